@@ -1,0 +1,1 @@
+//! Pipelines: continuous ingestion from Kafka, directories and Delta tables.
