@@ -4,12 +4,12 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Result, TableSpec};
 use tidegate_decode::DecodePlan;
 
-use crate::composer::Composer;
+use crate::composing::Composer;
 use crate::merging::MergeIntake;
-use crate::part::decide_feed;
+use crate::merging::part::decide_feed;
 use crate::plan::{BatchContext, BatchTable, COMPOSER, MergePlan, PhaseMeans, ReadSpec};
+use crate::read::settle::{Settled, Settlement, settle};
 use crate::read::{NumberedSource, ReadPart, read};
-use crate::settle::{Settled, Settlement, settle};
 use crate::work::{Manifest, Work};
 
 /// Applies one batch and returns what its commit must say. Nothing is visible before that commit.

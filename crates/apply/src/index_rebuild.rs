@@ -21,13 +21,12 @@ use tidegate_index::{FileRef, KeyRows, Spill};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::attempt_output::run_spill;
-use crate::files;
 use crate::limits::Limits;
 use crate::lookup::arrivals;
-use crate::progress::StateFile;
 use crate::spill::SpillDirectory;
-use crate::table::{TableView, key_columns};
+use crate::table::progress::StateFile;
+use crate::table::{TableView, key_columns, state_files};
+use crate::writing::attempt_output::run_spill;
 
 /// Rows that are decoded at a time.
 const BATCH_ROWS: usize = 64 * 1024;
@@ -96,7 +95,7 @@ impl Rows {
             keys,
             live,
             readers,
-            state_schema: files::state_schema(&table.layout),
+            state_schema: state_files::state_schema(&table.layout),
             purged_before_ms: table.progress.purged_before_ms,
             states: table.states.files.clone().into_iter(),
         }
@@ -118,7 +117,7 @@ impl Rows {
 
     async fn tombstones(&self, state: &StateFile) -> Result<KeyRows> {
         let root = &self.keys.root;
-        let all = files::read_state(root, &state.path, &self.state_schema, None).await?;
+        let all = state_files::read_state(root, &state.path, &self.state_schema, None).await?;
         let arrived = arrivals(&all)?;
         let arrived = arrived.as_primitive::<Int64Type>().values().iter();
         let remains = |ms: &i64| self.purged_before_ms.is_none_or(|before| *ms >= before);

@@ -22,47 +22,24 @@
 pub mod compaction;
 pub mod limits;
 pub mod observer;
-pub mod progress;
 pub mod work;
 
 mod allocated;
-mod attempt_output;
-mod backlog;
-mod bucket_set;
-mod carrying;
 mod classify;
-mod composer;
-mod dead_rows;
+mod composing;
 mod engine;
-mod event_part;
-mod files;
+mod events;
 mod foreign;
-mod holder;
-mod hot_keys;
 mod index_rebuild;
-mod kept_batches;
 mod lookup;
 mod merging;
-mod open_files;
-mod output;
-mod part;
-mod part_stage;
-mod partition;
 mod plan;
-mod raised_floors;
 mod read;
-mod regrouping;
 mod reject;
-mod retention;
-mod settle;
-mod slice;
 mod spill;
-mod spilled_slices;
-mod stored_rows;
-mod summary;
 mod table;
-mod truncation;
 mod verify;
+mod writing;
 
 /// The phases of a batch, for nodes that share one.
 ///
@@ -71,20 +48,20 @@ mod verify;
 /// take the events of theirs and merge them ([`MergeIntake`](phases::MergeIntake)), one node composes the
 /// commit of their parts ([`Composer`](phases::Composer)). What passes between them is data.
 pub mod phases {
-    pub use crate::attempt_output::OwnerFiles;
-    pub use crate::bucket_set::BucketSet;
-    pub use crate::composer::Composer;
+    pub use crate::composing::Composer;
+    pub use crate::composing::part_stage::PartStage;
+    pub use crate::events::bucket_set::BucketSet;
     pub use crate::merging::MergeIntake;
-    pub use crate::part::{
+    pub use crate::merging::part::{
         FeedDecision, FeedOutline, MergePart, PartBatch, PartKind, PartialManifest, decide_feed,
     };
-    pub use crate::part_stage::PartStage;
     pub use crate::plan::{
         BatchContext, BatchTable, COMPOSER, MergePlan, PhaseMeans, ReadCounts, ReadSpec,
     };
+    pub use crate::read::settle::{Settled, Settlement, settle};
+    pub use crate::read::summary::{ReadSummary, RefusedEvent};
     pub use crate::read::{EventCursor, NumberedSource, ReadPart, read};
-    pub use crate::settle::{Settled, Settlement, settle};
-    pub use crate::summary::{ReadSummary, RefusedEvent};
+    pub use crate::writing::attempt_output::OwnerFiles;
 }
 
 pub use engine::{check_supported, execute};
@@ -92,6 +69,7 @@ pub use foreign::{ForeignCounts, ForeignWork, Integration, integrate};
 pub use limits::Limits;
 pub use observer::{BatchObserver, BatchPhase, BatchProgress};
 pub use reject::reject_schema;
+pub use table::progress;
 pub use tidegate_index::{
     LARGE_ENTRIES as LARGE_RUN_ENTRIES, OpenIndexes, is_damage as is_index_damage,
 };

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::spilled_slices::WHOLE_SHARE;
+use crate::events::spilled_slices::WHOLE_SHARE;
 
 /// What is done to a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

@@ -17,11 +17,10 @@ use tidegate_merge::{MergeContext, MergeMode, MergeRules};
 use crate::index_rebuild;
 use crate::limits::Limits;
 use crate::observer::BatchObserver;
-use crate::progress::{self, sequence_from_json, sequence_to_json};
-use crate::retention;
-use crate::settle::{Settled, known_or_empty};
+use crate::read::settle::{Settled, known_or_empty};
 use crate::spill::SpillDirectory;
-use crate::table::{Attempt, TableView};
+use crate::table::progress::{sequence_from_json, sequence_to_json};
+use crate::table::{Attempt, TableView, progress, retention};
 use crate::work::Work;
 
 /// Number of the owner that composes, and of the only one of an embedded batch.

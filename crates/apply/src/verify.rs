@@ -16,11 +16,11 @@ use tidegate_delta::dv::DeletionVector;
 use tidegate_delta::{TableRoot, TableSnapshot, dv};
 use tidegate_index::{Difference, OpenIndexes, Position};
 
+use crate::index_rebuild;
 use crate::limits::Limits;
-use crate::progress::hidden_files;
 use crate::spill::SpillDirectory;
-use crate::table::{Attempt, TableView};
-use crate::{files, index_rebuild};
+use crate::table::progress::hidden_files;
+use crate::table::{Attempt, TableView, state_files};
 
 /// Differences that a report lists.
 const LISTED_MAX: usize = 100;
@@ -287,7 +287,7 @@ async fn purged_places(table: &TableView) -> Result<HashMap<Arc<str>, DeletionVe
     };
     let files = table.states.files.iter();
     for file in files.filter(|file| file.arrived_min_ms < before) {
-        let arrived = files::read_arrivals(&table.root, &file.path).await?;
+        let arrived = state_files::read_arrivals(&table.root, &file.path).await?;
         let arrived = (0u32..).zip(arrived.as_primitive::<Int64Type>().values());
         let gone = arrived.filter(|(_, ms)| **ms < before).map(|(row, _)| row);
         let gone = DeletionVector::from_positions(gone);

@@ -14,11 +14,11 @@ use tidegate_delta::{TableSnapshot, names};
 use tidegate_index::{DeadPlaces, FileRef, IndexManifest, MergedRuns, Presence};
 
 use super::rewrite::{Rewritten, Written};
-use crate::attempt_output::{AttemptOutput, OwnerFiles};
-use crate::progress::{self, StateFile, StateManifest};
-use crate::raised_floors::floors_of;
 use crate::spill::SpillDirectory;
-use crate::table::{Attempt, TableView};
+use crate::table::progress::{StateFile, StateManifest};
+use crate::table::{Attempt, TableView, progress};
+use crate::writing::attempt_output::{AttemptOutput, OwnerFiles};
+use crate::writing::raised_floors::floors_of;
 
 /// What a commit must hold.
 #[derive(Clone, Debug, Default)]

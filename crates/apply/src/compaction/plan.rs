@@ -15,7 +15,8 @@ use tidegate_delta::{TableSnapshot, path};
 use tidegate_index::IndexManifest;
 
 use crate::limits;
-use crate::progress::{self, StateFile, StateManifest};
+use crate::table::progress;
+use crate::table::progress::{StateFile, StateManifest};
 
 /// How many times larger the files of one size class may be than those of the next.
 const CLASS_RATIO: u64 = 8;

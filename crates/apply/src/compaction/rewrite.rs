@@ -17,12 +17,11 @@ use super::moves::Input;
 use super::plan::{CompactionPlan, FileGroup};
 use super::sorted;
 use super::tombstones::{self, MergedTombstones};
-use crate::attempt_output::AttemptOutput;
-use crate::files;
 use crate::limits::Limits;
-use crate::output::{Output, PlacedRows};
 use crate::spill::SpillDirectory;
-use crate::table::{Attempt, TableView};
+use crate::table::{Attempt, TableView, state_files};
+use crate::writing::attempt_output::AttemptOutput;
+use crate::writing::slice_output::{Output, PlacedRows};
 
 /// A plan, the version that it is of, and the attempt that carries it out.
 #[derive(Clone, Debug)]
@@ -240,7 +239,7 @@ impl Rewriting<'_> {
             data_change: false,
             is_sparse,
             has_dictionaries: true,
-            ..files::writer_options(table, self.work.now_ms)
+            ..state_files::writer_options(table, self.work.now_ms)
         };
         let writer = DataFileWriter::new(&table.root, &table.schema, &partition, &name, options)?;
         Ok(OpenFile {

@@ -16,9 +16,9 @@ use tidegate_change::{Error, Result};
 use tidegate_delta::data::{FileStream, ReadOptions};
 
 use super::file_runs::{self, FileRun, InputFile};
-use crate::kept_batches::KeptBatches;
 use crate::limits::Limits;
 use crate::spill::SpillDirectory;
+use crate::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
 
 /// Rows that are decoded at once, at most.

@@ -9,12 +9,11 @@ use tidegate_change::{Error, Result};
 use tidegate_index::{DeadPlaces, FileRef, IndexHash, Located, Location};
 
 use super::sorted::SortKeys;
-use crate::attempt_output::AttemptOutput;
-use crate::files;
 use crate::lookup::arrivals;
-use crate::output::Output;
-use crate::progress::StateFile;
-use crate::table::TableView;
+use crate::table::progress::StateFile;
+use crate::table::{TableView, state_files};
+use crate::writing::attempt_output::AttemptOutput;
+use crate::writing::slice_output::Output;
 
 /// What became of some files of tombstones.
 #[derive(Debug)]
@@ -40,10 +39,10 @@ pub(super) async fn merge(
     inputs: &[StateFile],
     output: &mut AttemptOutput,
 ) -> Result<MergedTombstones> {
-    let schema = files::state_schema(&table.layout);
+    let schema = state_files::state_schema(&table.layout);
     let (mut parts, mut origins) = (Vec::new(), Vec::new());
     for input in inputs {
-        let all = files::read_state(&table.root, &input.path, &schema, None).await?;
+        let all = state_files::read_state(&table.root, &input.path, &schema, None).await?;
         let hashes = hashes(table, &all)?;
         let located = table.index.locate(&hashes, &table.presence_of()).await?;
         let arrived = arrivals(&all)?;

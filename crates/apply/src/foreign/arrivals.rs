@@ -17,8 +17,8 @@ use tidegate_merge::foreign::{ForeignRows, adopt};
 
 use super::diff::FileDiff;
 use super::{Pass, duplicate, rewritten, unreadable};
-use crate::open_files::OpenFiles;
-use crate::output::Output;
+use crate::writing::open_files::OpenFiles;
+use crate::writing::slice_output::Output;
 
 /// Rows that wait to be handled together.
 struct Held {

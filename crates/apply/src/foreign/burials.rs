@@ -11,7 +11,7 @@ use tidegate_merge::foreign::bury;
 
 use super::arrivals::{positions, read_old};
 use super::{Pass, rewritten};
-use crate::output::{Output, Placed};
+use crate::writing::slice_output::{Output, Placed};
 
 /// Rows that are read of a file at once, and tombstones that are written as one file.
 const ROWS_AT_ONCE: usize = 64 << 10;

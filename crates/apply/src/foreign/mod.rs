@@ -25,13 +25,13 @@ use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_index::{OpenIndexes, is_said_twice};
 use tidegate_merge::{MergeContext, MergeMode, MergeRules};
 
-use crate::attempt_output::AttemptOutput;
 use crate::index_rebuild;
 use crate::limits::Limits;
-use crate::output::Output;
-use crate::progress::{self, StateManifest};
 use crate::spill::SpillDirectory;
-use crate::table::{Attempt, TableView};
+use crate::table::progress::StateManifest;
+use crate::table::{Attempt, TableView, progress};
+use crate::writing::attempt_output::AttemptOutput;
+use crate::writing::slice_output::Output;
 
 use diff::{Deaths, FileDiff};
 

@@ -11,11 +11,11 @@ use tidegate_delta::dv::DeletionVector;
 use tidegate_index::{FileRef, Located, Location};
 use tidegate_merge::{MergeMode, MergeRules, StoredRef, truncate};
 
-use crate::attempt_output::AttemptOutput;
 use crate::lookup::Found;
-use crate::open_files::OpenFiles;
-use crate::slice;
+use crate::merging::slice;
 use crate::table::TableView;
+use crate::writing::attempt_output::AttemptOutput;
+use crate::writing::open_files::OpenFiles;
 
 /// Rows that are merged at once.
 const BATCH_ROWS: usize = 64 << 10;

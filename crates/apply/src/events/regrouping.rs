@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tidegate_change::{Error, Result};
 
-use crate::backlog::EventReader;
-use crate::event_part::EventPart;
+use crate::events::backlog::EventReader;
+use crate::events::event_part::EventPart;
 use crate::spill::{Extent, SpillFile, SpilledBatch};
 
 /// Puts the events of parts into groups, part by part.

@@ -6,6 +6,9 @@
 //! so that all its events are read by one schema (R-E1). A round that turns out to be such a first look
 //! keeps no events.
 
+pub(crate) mod settle;
+pub(crate) mod summary;
+
 use std::fs::File;
 use std::sync::Arc;
 
@@ -18,17 +21,17 @@ use tidegate_change::spec::TableLayout;
 use tidegate_change::{AttemptId, Error, Result};
 use tidegate_decode::{Chunk, Chunks, DecodePlan, Findings, Input, evolve, open};
 
-use crate::backlog::{Backlog, Cursor};
-use crate::bucket_set::BucketSet;
 use crate::classify::Classifier;
-use crate::event_part::EventPart;
-use crate::kept_batches::KeptBatches;
+use crate::events::backlog::{Backlog, Cursor};
+use crate::events::bucket_set::BucketSet;
+use crate::events::event_part::EventPart;
 use crate::observer::Progressing;
 use crate::plan::{PhaseMeans, ReadSpec};
+use crate::read::settle::known_or_empty;
+use crate::read::summary::ReadSummary;
 use crate::reject;
-use crate::settle::known_or_empty;
 use crate::spill::SpillDirectory;
-use crate::summary::ReadSummary;
+use crate::spill::kept_batches::KeptBatches;
 use crate::work::{SourceFile, SourceInput};
 
 /// A source with its number in the batch.

@@ -6,7 +6,8 @@ use arrow::array::RecordBatch;
 use tidegate_change::Result;
 
 use crate::allocated::allocated_bytes;
-use crate::spill::{self, SpillDirectory, SpilledBatch};
+use crate::spill;
+use crate::spill::{SpillDirectory, SpilledBatch};
 
 /// Record batches of one schema, in order.
 #[derive(Debug)]

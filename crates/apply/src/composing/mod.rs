@@ -3,6 +3,9 @@
 //! It alone touches what several owners share: deletion vectors of old files, the rows that only a truncate
 //! reaches, the index run, rejects files, and the domains.
 
+pub(crate) mod part_stage;
+pub(crate) mod truncation;
+
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -15,17 +18,19 @@ use tidegate_delta::names;
 use tidegate_merge::{MergeMode, MergeRules};
 use tokio::task::JoinSet;
 
-use crate::merging::{Merged, died, start};
-use crate::part::{FeedDecision, FeedOutline, MergePart, PartBatch, PartKind, PartialManifest};
-use crate::part_stage::PartStage;
-use crate::plan::{BatchTable, MergePlan, Numbers, PhaseMeans};
-use crate::progress::{
-    self, Progress, RejectsFile, StateManifest, sequence_from_json, sequence_to_json,
+use crate::composing::part_stage::PartStage;
+use crate::merging::part::{
+    FeedDecision, FeedOutline, MergePart, PartBatch, PartKind, PartialManifest,
 };
+use crate::merging::{Merged, died, start};
+use crate::plan::{BatchTable, MergePlan, Numbers, PhaseMeans};
+use crate::reject;
 use crate::spill::SpillDirectory;
-use crate::table::TableView;
+use crate::table::progress::{
+    Progress, RejectsFile, StateManifest, sequence_from_json, sequence_to_json,
+};
+use crate::table::{TableView, progress, retention, state_files};
 use crate::work::Manifest;
-use crate::{files, reject, retention, truncation};
 
 /// Composes a commit.
 #[derive(Debug)]
@@ -197,7 +202,7 @@ impl Composer {
         for (number, group) in (0u32..).zip(merged.rejects.take_groups()) {
             let path = names::rejects_file(table.attempt, number);
             let batch = reject::sorted_rejects(&group.load()?)?;
-            counters.bytes_written += files::write_file(&table.root, &path, &batch).await?;
+            counters.bytes_written += state_files::write_file(&table.root, &path, &batch).await?;
             counters.files_written += 1;
             merged.output.written.push(path.clone());
             written.push(RejectsFile {

@@ -11,9 +11,8 @@ use tidegate_change::sequence::{SequenceBytes, normalize_floats};
 use tidegate_change::{Error, Result, hidden};
 use tidegate_index::Location;
 
-use crate::files;
-use crate::progress::{StateFile, sequence_from_json};
-use crate::table::TableView;
+use crate::table::progress::{StateFile, sequence_from_json};
+use crate::table::{TableView, state_files};
 
 /// The purge horizon of this batch.
 ///
@@ -56,9 +55,9 @@ async fn purged_in(
     from: i64,
     before: i64,
 ) -> Result<Option<SequenceBytes>> {
-    let schema = files::state_schema(&table.layout);
+    let schema = state_files::state_schema(&table.layout);
     // A merged file has arrivals of hours, of which each batch purges few.
-    let arrived = files::read_arrivals(&table.root, &file.path).await?;
+    let arrived = state_files::read_arrivals(&table.root, &file.path).await?;
     let arrived = (0u32..).zip(arrived.as_primitive::<Int64Type>().values());
     let due = arrived.filter(|(_, ms)| **ms < before && **ms >= from);
     let positions: Vec<u32> = due.map(|(position, _)| position).collect();
@@ -66,7 +65,7 @@ async fn purged_in(
         return Ok(None);
     }
     let wanted = Some(positions.clone());
-    let rows = files::read_state(&table.root, &file.path, &schema, wanted).await?;
+    let rows = state_files::read_state(&table.root, &file.path, &schema, wanted).await?;
     let live = still_state(table, &file.path, &rows, &positions).await?;
     let sequences = rows
         .column_by_name(hidden::SEQUENCE)

@@ -11,8 +11,8 @@ use tidegate_delta::TableRoot;
 use tidegate_delta::data::{RowSelection, WriterOptions, look_up_rows, read_rows, write_rows};
 
 use crate::lookup::arrivals;
-use crate::progress::StateFile;
 use crate::table::TableView;
+use crate::table::progress::StateFile;
 
 /// How a table's data files are written, but for what their rows decide.
 pub(crate) fn writer_options(table: &TableView, now_ms: i64) -> WriterOptions {

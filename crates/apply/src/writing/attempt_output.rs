@@ -15,15 +15,15 @@ use tidegate_delta::dv::{self, DeletionVector, Remains};
 use tidegate_delta::{cdc, path};
 use tidegate_index::{Entry, FileRef, IndexHash, Presence, RunDescriptor, RunWriter, Spill};
 
-use crate::dead_rows::DeadRows;
-use crate::kept_batches::KeptBatches;
 use crate::limits::Limits;
-use crate::output::{Output, Placed, PlacedRows};
-use crate::part::FeedDecision;
-use crate::progress::{self, StateFile};
-use crate::raised_floors::RaisedFloors;
+use crate::merging::part::FeedDecision;
 use crate::spill::SpillDirectory;
-use crate::table::TableView;
+use crate::spill::kept_batches::KeptBatches;
+use crate::table::progress::StateFile;
+use crate::table::{TableView, progress};
+use crate::writing::dead_rows::DeadRows;
+use crate::writing::raised_floors::RaisedFloors;
+use crate::writing::slice_output::{Output, Placed, PlacedRows};
 
 /// Bytes of deletion vectors that are written into one file, about.
 const VECTORS_BYTES: usize = 64 << 20;

@@ -11,7 +11,7 @@ use tidegate_change::{Code, Result, SourceBatch, json};
 use tidegate_decode::Findings;
 
 use crate::classify::Classified;
-use crate::event_part::EventPart;
+use crate::events::event_part::EventPart;
 
 /// What a source holds, events apart.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

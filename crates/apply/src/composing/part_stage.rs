@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use tidegate_change::Result;
 
-use crate::kept_batches::KeptBatches;
-use crate::part::{PartBatch, PartKind};
+use crate::merging::part::{PartBatch, PartKind};
 use crate::plan::{BatchTable, PhaseMeans};
 use crate::spill::SpillDirectory;
+use crate::spill::kept_batches::KeptBatches;
 
 /// Rows of a reader or of an owner. Memory holds what `Limits` allow.
 #[derive(Debug)]

@@ -1,5 +1,8 @@
 //! The stored state of keys: found by the index, read only where the merge needs it.
 
+pub(crate) mod holder;
+pub(crate) mod stored_rows;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,10 +22,10 @@ use tidegate_delta::data::read_floors;
 use tidegate_index::{IndexHash, Located, Location};
 use tidegate_merge::{FileBounds, Grouped, MergeRules, RowHead, Spared, StoredRef};
 
-use crate::holder::Holder;
-use crate::stored_rows::{Asked, READS_AT_ONCE, check_count, read_together};
-use crate::table::TableView;
-use crate::{files, limits};
+use crate::limits;
+use crate::lookup::holder::Holder;
+use crate::lookup::stored_rows::{Asked, READS_AT_ONCE, check_count, read_together};
+use crate::table::{TableView, state_files};
 
 /// Rows by file, with the key that has each.
 type Positions = BTreeMap<Arc<str>, Vec<(u32, usize)>>;
@@ -497,7 +500,7 @@ async fn read_tombstones(
     wanted: Positions,
     refs: &mut [StoredRef],
 ) -> Result<RecordBatch> {
-    let schema = files::tombstone_schema(&table.layout);
+    let schema = state_files::tombstone_schema(&table.layout);
     let mut parts = Vec::with_capacity(wanted.len());
     let mut next = 0u32;
     for (path, mut positions) in wanted {
@@ -505,7 +508,7 @@ async fn read_tombstones(
         let rows: Vec<u32> = positions.iter().map(|(row, _)| *row).collect();
         let wanted = rows.len();
         let file = table.state_file(&path)?;
-        let part = files::look_up_tombstones(&table.root, file, &schema, rows).await?;
+        let part = state_files::look_up_tombstones(&table.root, file, &schema, rows).await?;
         check_count(&path, part.num_rows(), wanted)?;
         let arrived = arrivals(&part)?;
         for (row, (_, key)) in positions.into_iter().enumerate() {

@@ -17,11 +17,12 @@ use tidegate_change::sequence::normalize_floats;
 use tidegate_change::{Error, IndexHash, Result};
 use tidegate_merge::{MergeRules, PayloadColumn, Stored, StoredRef, carry};
 
-use crate::backlog::{Backlog, EventReader};
-use crate::event_part::EventPart;
-use crate::lookup::{self, Need};
-use crate::partition::one_slice;
-use crate::regrouping::Regrouping;
+use crate::events::backlog::{Backlog, EventReader};
+use crate::events::event_part::EventPart;
+use crate::events::partition::one_slice;
+use crate::events::regrouping::Regrouping;
+use crate::lookup;
+use crate::lookup::Need;
 use crate::spill::SpilledBatch;
 use crate::table::TableView;
 

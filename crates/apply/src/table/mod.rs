@@ -1,5 +1,9 @@
 //! The table as one batch sees it: layout, rules' numbers, index and the files that rows are read from.
 
+pub mod progress;
+pub(crate) mod retention;
+pub(crate) mod state_files;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -13,7 +17,7 @@ use tidegate_delta::{TableRoot, TableSchema, TableSnapshot};
 use tidegate_index::{FileKind, FileRef, Index, IndexManifest, OpenIndexes, Presence, RunNames};
 use tidegate_merge::FileBounds;
 
-use crate::progress::{self, Progress, StateFile, StateManifest, sequence_from_json};
+use crate::table::progress::{Progress, StateFile, StateManifest, sequence_from_json};
 
 /// Floors that one attempt puts beside data files at most, and that a file has beside it when it gets more. Rows with
 /// others are written again.

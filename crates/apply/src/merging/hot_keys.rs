@@ -11,14 +11,16 @@ use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::{Counters, Result};
 use tidegate_merge::{Events, MergeRules, Stored, condense, group, resolve};
 
-use crate::backlog::EventReader;
-use crate::event_part::EventPart;
-use crate::lookup::{self, Need};
-use crate::partition::one_slice;
-use crate::regrouping::Regrouping;
-use crate::slice::{self, SliceMeans, SliceOutput};
+use crate::events::backlog::EventReader;
+use crate::events::event_part::EventPart;
+use crate::events::partition::one_slice;
+use crate::events::regrouping::Regrouping;
+use crate::events::spilled_slices::Chunk;
+use crate::lookup;
+use crate::lookup::Need;
+use crate::merging::slice;
+use crate::merging::slice::{SliceMeans, SliceOutput};
 use crate::spill::SpilledBatch;
-use crate::spilled_slices::Chunk;
 use crate::table::TableView;
 
 /// Sequences that are looked at to cut the events into pieces.

@@ -9,11 +9,12 @@ use tidegate_change::spec::TableLayout;
 use tidegate_change::{Error, KeyHash, Result};
 use tidegate_merge::PayloadColumn;
 
-use crate::bucket_set::BucketSet;
-use crate::event_part::{EventPart, EventSchema};
+use crate::events::bucket_set::BucketSet;
+use crate::events::event_part::{EventPart, EventSchema};
+use crate::events::partition::{Picked, Regrouped, places_by_group};
 use crate::limits::Limits;
-use crate::partition::{Picked, Regrouped, places_by_group};
-use crate::spill::{self, SpillDirectory, SpilledBatch};
+use crate::spill;
+use crate::spill::{SpillDirectory, SpilledBatch};
 
 /// Bits of the key hash that tell ranges apart when events go to files.
 const RANGE_BITS: u32 = 6;

@@ -14,15 +14,16 @@ use tidegate_index::IndexHash;
 use tidegate_merge::{Grouped, MergeRules, Merged, Stored, group, resolve};
 use tokio::task::JoinSet;
 
-use crate::event_part::{Places, Sources};
-use crate::files::write_file;
-use crate::lookup::{self, Found, Need};
+use crate::events::event_part::{Places, Sources};
+use crate::events::partition::Slice;
+use crate::lookup;
+use crate::lookup::{Found, Need};
 use crate::merging::{died, start};
-use crate::open_files::OpenFiles;
-use crate::output::{Output, Placed};
-use crate::partition::Slice;
 use crate::reject::rule_reject;
 use crate::table::TableView;
+use crate::table::state_files::write_file;
+use crate::writing::open_files::OpenFiles;
+use crate::writing::slice_output::{Output, Placed};
 
 /// What the slices of an attempt have in common.
 #[derive(Clone, Debug)]

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use tidegate_change::key::CanonicalKeys;
 use tidegate_change::{IndexHash, Result};
 
-use crate::backlog::{EventReader, RANGES, SpilledEvents};
-use crate::event_part::EventPart;
-use crate::regrouping::Regrouping;
+use crate::events::backlog::{EventReader, RANGES, SpilledEvents};
+use crate::events::event_part::EventPart;
+use crate::events::regrouping::Regrouping;
 use crate::spill::SpilledBatch;
 
 /// Parts that a range is split into at a time.

@@ -17,12 +17,12 @@ use tidegate_change::{Error, IndexHash, Result};
 use tidegate_delta::dv::DeletionVector;
 use tidegate_index::{Change, Changes, FileKind};
 
-use crate::attempt_output::OwnerFiles;
-use crate::dead_rows::Dead;
 use crate::merging::Merged;
-use crate::output::Placed;
 use crate::plan::BatchTable;
-use crate::progress::{sequence_from_json, sequence_to_json};
+use crate::table::progress::{sequence_from_json, sequence_to_json};
+use crate::writing::attempt_output::OwnerFiles;
+use crate::writing::dead_rows::Dead;
+use crate::writing::slice_output::Placed;
 
 /// Bytes of vectors that travel in one record batch, about.
 const VECTORS_BYTES: usize = 4 << 20;

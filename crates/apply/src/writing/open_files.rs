@@ -12,9 +12,8 @@ use tidegate_delta::data::{
 };
 use tidegate_delta::names::{self, FileLevel};
 
-use crate::files;
 use crate::limits::{FILE_BYTES, Limits};
-use crate::table::TableView;
+use crate::table::{TableView, state_files};
 
 /// Rows that are encoded at once.
 const PIECE_ROWS: usize = 64 << 10;
@@ -164,7 +163,7 @@ impl OpenFiles {
             is_sparse: rows.iter().any(has_sparse_rows),
             zstd_level: zstd_level(rows_expected),
             has_dictionaries: self.held_bytes_max.is_some(),
-            ..files::writer_options(table, table.now_ms)
+            ..state_files::writer_options(table, table.now_ms)
         }
     }
 

@@ -13,7 +13,7 @@ use tidegate_change::spec::TableLayout;
 use tidegate_change::{Error, KeyBucket, KeyHash, Result};
 use tidegate_merge::{EventKind, Events, PayloadColumn};
 
-use crate::event_part::{EventPart, Places, Sources};
+use crate::events::event_part::{EventPart, Places, Sources};
 
 /// The events of one range of the key hash.
 #[derive(Debug)]

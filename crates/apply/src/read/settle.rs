@@ -12,8 +12,8 @@ use tidegate_decode::{Findings, evolve};
 
 use crate::classify::Classifier;
 use crate::plan::{ReadCounts, ReadSpec};
+use crate::read::summary::{ReadSummary, RefusedEvent};
 use crate::reject::refusal;
-use crate::summary::{ReadSummary, RefusedEvent};
 
 /// Rounds of reading after which the columns must be known.
 const ROUNDS_MAX: u32 = 4;

@@ -1,5 +1,10 @@
 //! The events of a batch, merged slice by slice.
 
+pub(crate) mod carrying;
+pub(crate) mod hot_keys;
+pub(crate) mod part;
+pub(crate) mod slice;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -10,23 +15,23 @@ use tidegate_change::{Error, Result};
 use tidegate_merge::MergeRules;
 use tokio::task::JoinSet;
 
-use crate::attempt_output::AttemptOutput;
-use crate::backlog::{Backlog, Cursor, SpilledEvents, Waiting};
-use crate::bucket_set::BucketSet;
-use crate::event_part::EventPart;
-use crate::kept_batches::KeptBatches;
+use crate::events::backlog::{Backlog, Cursor, SpilledEvents, Waiting};
+use crate::events::bucket_set::BucketSet;
+use crate::events::event_part::EventPart;
+use crate::events::partition::{Cut, Slice, one_slice, slice_by_bucket};
+use crate::events::spilled_slices::{Next, SliceQueue, WHOLE_SHARE};
 use crate::limits::Limits;
+use crate::merging::part::MergePart;
+use crate::merging::slice::{SliceMeans, SliceOutput, Sliced};
 use crate::observer::Progressing;
-use crate::open_files::OpenFiles;
-use crate::output::Output;
-use crate::part::MergePart;
-use crate::partition::{Cut, Slice, one_slice, slice_by_bucket};
 use crate::plan::{BatchTable, MergePlan, Numbers, PhaseMeans};
 use crate::read::ReadPart;
-use crate::slice::{self, SliceMeans, SliceOutput, Sliced};
+use crate::reject;
 use crate::spill::SpillDirectory;
-use crate::spilled_slices::{Next, SliceQueue, WHOLE_SHARE};
-use crate::{carrying, hot_keys, reject};
+use crate::spill::kept_batches::KeptBatches;
+use crate::writing::attempt_output::AttemptOutput;
+use crate::writing::open_files::OpenFiles;
+use crate::writing::slice_output::Output;
 
 /// Events of a slice at least: below, threads cost more than they save.
 const SLICE_EVENTS_MIN: u64 = 4_000;

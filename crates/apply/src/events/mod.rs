@@ -1,0 +1,8 @@
+//! Decoded events between the read and merge phases: buffered, spilled and partitioned by key.
+
+pub(crate) mod backlog;
+pub(crate) mod bucket_set;
+pub(crate) mod event_part;
+pub(crate) mod partition;
+pub(crate) mod regrouping;
+pub(crate) mod spilled_slices;
