@@ -6,11 +6,12 @@ use tidegate_decode::DecodePlan;
 
 use crate::composing::Composer;
 use crate::merging::MergeIntake;
-use crate::merging::part::decide_feed;
-use crate::plan::{BatchContext, BatchTable, COMPOSER, MergePlan, PhaseMeans, ReadSpec};
+use crate::plan::{BatchContext, BatchTable, COMPOSER, MergePlan};
 use crate::read::settle::{Settled, Settlement, settle};
+use crate::read::spec::ReadSpec;
 use crate::read::{NumberedSource, ReadPart, read};
-use crate::work::{Manifest, Work};
+use crate::work::{Manifest, PhaseMeans, Work};
+use crate::writing::feed_decision::decide_feed;
 
 /// Applies one batch and returns what its commit must say. Nothing is visible before that commit.
 ///

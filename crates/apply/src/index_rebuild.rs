@@ -22,11 +22,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::limits::Limits;
-use crate::lookup::arrivals;
 use crate::spill::SpillDirectory;
+use crate::spill::index_spill::run_spill;
 use crate::table::progress::StateFile;
+use crate::table::state_files::arrivals;
 use crate::table::{TableView, key_columns, state_files};
-use crate::writing::attempt_output::run_spill;
 
 /// Rows that are decoded at a time.
 const BATCH_ROWS: usize = 64 * 1024;

@@ -2,14 +2,10 @@
 //!
 //! [`execute`] is the [`phases`] one after the other, in one process:
 //!
-//! - read: `read` decodes in parallel and lets `classify` evaluate the spec's conditions; the `backlog`
-//!   holds the events, in files beyond its share of memory (`spill`);
-//! - settle: `settle` says from the summaries of all sources whether the columns are known;
-//! - merge: `carrying` fills in what key changes take along, `merging` takes the events slice by slice
-//!   (`partition` in memory, `spilled_slices` and `hot_keys` from files), each `slice` groups, finds
-//!   (`lookup`), resolves and writes (`output`, `open_files`), `attempt_output` gathers what all slices did;
-//! - compose: `composer` joins what all owners did (`part`), `truncation` meets the rows that no event
-//!   names, `retention` purges tombstones, and the actions are put together.
+//! - `read` decodes the sources in parallel, evaluates the spec's conditions (`classify`) and settles the
+//!   columns; `events` buffers the result, spilling to disk beyond the memory budget (`spill`);
+//! - `merging` resolves the events slice by slice against stored rows (`lookup`) and writes them (`writing`);
+//! - `composing` combines the work of all owners into the actions of one commit.
 //!
 //! Where the key index is lost, `index_rebuild` makes it anew before anything is merged. [`integrate`] takes in
 //! what other engines committed (`foreign`), [`compaction`] merges files while batches go on. [`verify`] compares
@@ -17,7 +13,7 @@
 //!
 //! Decisions are those of the `merge` crate; this one moves data. Every file carries the attempt's name and
 //! nothing is visible before the commit. Memory is bounded by [`Limits`], whatever the batch (invariant 7).
-//! How the phases go to several machines: ARCHITECTURE.md, "A batch over several workers".
+//! How the phases go to several machines: `docs/architecture.md`.
 
 pub mod compaction;
 pub mod limits;
@@ -38,6 +34,7 @@ mod read;
 mod reject;
 mod spill;
 mod table;
+mod tasks;
 mod verify;
 mod writing;
 
@@ -52,16 +49,15 @@ pub mod phases {
     pub use crate::composing::part_stage::PartStage;
     pub use crate::events::bucket_set::BucketSet;
     pub use crate::merging::MergeIntake;
-    pub use crate::merging::part::{
-        FeedDecision, FeedOutline, MergePart, PartBatch, PartKind, PartialManifest, decide_feed,
-    };
-    pub use crate::plan::{
-        BatchContext, BatchTable, COMPOSER, MergePlan, PhaseMeans, ReadCounts, ReadSpec,
-    };
+    pub use crate::merging::part::{MergePart, PartBatch, PartKind, PartialManifest};
+    pub use crate::plan::{BatchContext, BatchTable, COMPOSER, MergePlan};
     pub use crate::read::settle::{Settled, Settlement, settle};
+    pub use crate::read::spec::{ReadCounts, ReadSpec};
     pub use crate::read::summary::{ReadSummary, RefusedEvent};
     pub use crate::read::{EventCursor, NumberedSource, ReadPart, read};
+    pub use crate::work::PhaseMeans;
     pub use crate::writing::attempt_output::OwnerFiles;
+    pub use crate::writing::feed_decision::{FeedDecision, FeedOutline, decide_feed};
 }
 
 pub use engine::{check_supported, execute};

@@ -1,13 +1,11 @@
 //! What all phases of a batch agree on: the table as the batch sees it, what is read of the sources, and
 //! what is merged.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
-use tidegate_change::spec::{ResolvedSpec, TableLayout};
 use tidegate_change::{AttemptId, Error, Result};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{TableDefinition, TableRoot, TableSnapshot};
@@ -15,13 +13,11 @@ use tidegate_index::{IndexManifest, OpenIndexes};
 use tidegate_merge::{MergeContext, MergeMode, MergeRules};
 
 use crate::index_rebuild;
-use crate::limits::Limits;
-use crate::observer::BatchObserver;
 use crate::read::settle::{Settled, known_or_empty};
 use crate::spill::SpillDirectory;
 use crate::table::progress::{sequence_from_json, sequence_to_json};
-use crate::table::{Attempt, TableView, progress, retention};
-use crate::work::Work;
+use crate::table::{Attempt, TableView, retention};
+use crate::work::{PhaseMeans, Work};
 
 /// Number of the owner that composes, and of the only one of an embedded batch.
 pub const COMPOSER: u32 = 0;
@@ -57,51 +53,6 @@ impl BatchContext {
             now_ms: work.now_ms,
             sources: names.map(Arc::from).collect(),
             indexes: work.indexes.clone(),
-        }
-    }
-}
-
-/// What a node gives to a phase.
-#[derive(Clone, Debug, Default)]
-pub struct PhaseMeans {
-    /// Memory and temporary space.
-    pub limits: Limits,
-    /// Who sees how far the batch is.
-    pub observer: Option<Arc<dyn BatchObserver>>,
-}
-
-/// How the sources of a batch are read; the same for all of them.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ReadSpec {
-    /// The spec that they are read by.
-    pub resolved: ResolvedSpec,
-    /// Whether no batch has fixed the table's columns yet.
-    pub first: bool,
-    /// How often they were read before.
-    pub round: u32,
-    /// Whether earlier rounds changed the spec.
-    pub evolved: bool,
-    /// Whether a reader may leave events out that will be read again.
-    pub may_skip: bool,
-    /// Whether events are read although none of them tells what orders them: each is then told as invalid.
-    pub without_order: bool,
-}
-
-impl ReadSpec {
-    /// The first round on a version of a table.
-    #[must_use]
-    pub fn new(resolved: ResolvedSpec, snapshot: &TableSnapshot) -> Self {
-        // A declared sequence has its type from the start; only an inferred one is stored by itself.
-        let known = |layout: TableLayout| layout.sequence_type.is_some();
-        let first = !resolved.layout().is_ok_and(known)
-            || !snapshot.domains.contains_key(progress::PROGRESS);
-        Self {
-            resolved,
-            first,
-            round: 0,
-            evolved: false,
-            may_skip: true,
-            without_order: false,
         }
     }
 }
@@ -284,21 +235,4 @@ fn sequences(
 ) -> Result<Vec<SequenceBytes>> {
     let one = |value| sequence_from_json(encoder, &value).transpose();
     values.filter_map(one).collect()
-}
-
-/// Counts of reading a batch.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct ReadCounts {
-    /// Events read, quarantined ones included.
-    pub events: u64,
-    /// Truncates that the policy ignores (R-X6).
-    pub ignored: u64,
-    /// Fields that JSON events lacked (R-N5).
-    pub absent: u64,
-    /// Values that Delta cannot hold (R-K9).
-    pub unrepresentable: u64,
-    /// Records that are no row events, by class.
-    pub other: BTreeMap<String, u64>,
-    /// Greatest offset + 1 found in records, by `topic/partition`.
-    pub offsets: BTreeMap<String, i64>,
 }

@@ -140,6 +140,15 @@ pub struct Manifest {
     pub tie_example: Option<Value>,
 }
 
+/// What a node gives to a phase.
+#[derive(Clone, Debug, Default)]
+pub struct PhaseMeans {
+    /// Memory and temporary space.
+    pub limits: Limits,
+    /// Who sees how far the batch is.
+    pub observer: Option<Arc<dyn BatchObserver>>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

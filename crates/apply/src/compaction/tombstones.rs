@@ -9,8 +9,8 @@ use tidegate_change::{Error, Result};
 use tidegate_index::{DeadPlaces, FileRef, IndexHash, Located, Location};
 
 use super::sorted::SortKeys;
-use crate::lookup::arrivals;
 use crate::table::progress::StateFile;
+use crate::table::state_files::arrivals;
 use crate::table::{TableView, state_files};
 use crate::writing::attempt_output::AttemptOutput;
 use crate::writing::slice_output::Output;

@@ -19,18 +19,18 @@ use tidegate_merge::{MergeMode, MergeRules};
 use tokio::task::JoinSet;
 
 use crate::composing::part_stage::PartStage;
-use crate::merging::part::{
-    FeedDecision, FeedOutline, MergePart, PartBatch, PartKind, PartialManifest,
-};
-use crate::merging::{Merged, died, start};
-use crate::plan::{BatchTable, MergePlan, Numbers, PhaseMeans};
+use crate::merging::merged::Merged;
+use crate::merging::part::{MergePart, PartBatch, PartKind, PartialManifest};
+use crate::plan::{BatchTable, MergePlan, Numbers};
 use crate::reject;
 use crate::spill::SpillDirectory;
 use crate::table::progress::{
     Progress, RejectsFile, StateManifest, sequence_from_json, sequence_to_json,
 };
 use crate::table::{TableView, progress, retention, state_files};
-use crate::work::Manifest;
+use crate::tasks::{died, start};
+use crate::work::{Manifest, PhaseMeans};
+use crate::writing::feed_decision::{FeedDecision, FeedOutline};
 
 /// Composes a commit.
 #[derive(Debug)]

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use tidegate_change::Result;
 
 use crate::merging::part::{PartBatch, PartKind};
-use crate::plan::{BatchTable, PhaseMeans};
+use crate::plan::BatchTable;
 use crate::spill::SpillDirectory;
 use crate::spill::kept_batches::KeptBatches;
+use crate::work::PhaseMeans;
 
 /// Rows of a reader or of an owner. Memory holds what `Limits` allow.
 #[derive(Debug)]

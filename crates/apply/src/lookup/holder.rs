@@ -7,7 +7,7 @@ use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{Floors, later_floors};
 use tidegate_merge::{FileBounds, StoredRef};
 
-use crate::lookup::{Need, set};
+use crate::lookup::need::{Need, set};
 use crate::table::TableView;
 
 /// A data file that holds rows of keys, and what to read of them: rows with the key that has each.

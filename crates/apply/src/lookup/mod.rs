@@ -1,34 +1,30 @@
 //! The stored state of keys: found by the index, read only where the merge needs it.
 
+pub(crate) mod heads;
 pub(crate) mod holder;
+pub(crate) mod need;
 pub(crate) mod stored_rows;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{
-    Array, ArrayRef, AsArray, Int32Array, RecordBatch, UInt32Array, new_null_array,
-};
-use arrow::buffer::NullBuffer;
-use arrow::compute::{concat_batches, take};
-use arrow::datatypes::{FieldRef, Int32Type, Int64Type, SchemaRef};
-use arrow::row::Rows;
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, new_null_array};
+use arrow::compute::concat_batches;
+use arrow::datatypes::{FieldRef, Int64Type};
 use tidegate_change::key::CanonicalKeys;
 use tidegate_change::mutants::{Mutant, is_on};
-use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::{Error, Result, hidden};
 use tidegate_delta::data::read_floors;
 use tidegate_index::{IndexHash, Located, Location};
-use tidegate_merge::{FileBounds, Grouped, MergeRules, RowHead, Spared, StoredRef};
+use tidegate_merge::StoredRef;
 
 use crate::limits;
+use crate::lookup::heads::{Heads, head_columns};
 use crate::lookup::holder::Holder;
+use crate::lookup::need::{Need, Positions, set};
 use crate::lookup::stored_rows::{Asked, READS_AT_ONCE, check_count, read_together};
+use crate::table::state_files::arrivals;
 use crate::table::{TableView, state_files};
-
-/// Rows by file, with the key that has each.
-type Positions = BTreeMap<Arc<str>, Vec<(u32, usize)>>;
 
 /// Where the state of keys lies, and the rows of it that were read.
 #[derive(Debug)]
@@ -61,55 +57,6 @@ impl Found {
         match self.located.locations.get(key)? {
             Location::Live { file, row } => Some((*file, *row)),
             Location::Absent | Location::Tombstone { .. } => None,
-        }
-    }
-}
-
-/// Says which stored rows must be read.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Need<'a> {
-    /// All.
-    All,
-    /// Those that the merge of these groups asks for.
-    Merge(&'a MergeRules, &'a Grouped),
-}
-
-impl Need<'_> {
-    pub(crate) fn of(self, key: usize, bounds: &FileBounds) -> bool {
-        match self {
-            Self::All => true,
-            Self::Merge(rules, grouped) => grouped.needs_stored(rules, key, bounds),
-        }
-    }
-
-    /// Whether only the floor is of a stored row that is needed.
-    pub(crate) fn of_floor(self, key: usize, bounds: &FileBounds) -> bool {
-        match self {
-            Self::All => false,
-            Self::Merge(rules, grouped) => grouped.needs_floor(rules, key, bounds),
-        }
-    }
-
-    /// Whether the head of a stored row that is needed may spare the rest.
-    pub(crate) fn asks_head(self, key: usize) -> bool {
-        match self {
-            Self::All => false,
-            Self::Merge(rules, grouped) => grouped.asks_head(rules, key),
-        }
-    }
-
-    /// What the file's bounds tell of a stored row that is needed otherwise.
-    pub(crate) fn outdated(self, key: usize, bounds: &FileBounds) -> Option<StoredRef> {
-        match self {
-            Self::All => None,
-            Self::Merge(rules, grouped) => grouped.outdated(rules, key, bounds),
-        }
-    }
-
-    fn spared(self, key: usize, head: &RowHead) -> Option<Spared> {
-        match self {
-            Self::All => None,
-            Self::Merge(rules, grouped) => grouped.spared(rules, key, head),
         }
     }
 }
@@ -358,121 +305,6 @@ fn with_floors(
     }
 }
 
-/// No more than sequence and schema number of rows, and what is sparse where their file has it; None for a table
-/// without these columns.
-///
-/// A file of millions of rows holds newer ones than many an event: few small columns tell which of them matter, where
-/// whole rows would have all its pages decoded.
-fn head_columns(table: &TableView, bounds: &FileBounds) -> Result<Option<SchemaRef>> {
-    let sparse: &[&str] = match bounds.has_sparse_hidden {
-        true => &[hidden::FLOOR, hidden::LEAVES],
-        false => &[],
-    };
-    let names = [hidden::SEQUENCE, hidden::SCHEMA].iter().chain(sparse);
-    let columns: Result<Vec<usize>, _> = names.map(|n| table.file_schema.index_of(n)).collect();
-    let Ok(columns) = columns else {
-        return Ok(None);
-    };
-    let head = table.file_schema.project(&columns);
-    let head = head.map_err(|e| Error::internal("the head of a row").with_source(e))?;
-    Ok(Some(Arc::new(head)))
-}
-
-/// What hidden columns say of some rows of a file.
-struct Heads {
-    sequences: Rows,
-    schemas: Int32Array,
-    /// Where some row has one.
-    floors: Option<(ArrayRef, Rows)>,
-    /// Where some row has them.
-    leaves: Option<ArrayRef>,
-    /// Whose sequence is known.
-    known: Option<NullBuffer>,
-}
-
-/// What follows from the heads of a file's rows.
-#[derive(Default)]
-struct Judged {
-    /// Keys of which no more is needed.
-    known: Vec<(usize, StoredRef)>,
-    /// Rows of which only the floor is needed, and their keys.
-    floored: Vec<(u32, usize)>,
-    /// Positions of which all is needed, and their keys.
-    rest: Vec<(u32, usize)>,
-    /// Events older than rows that need no reading.
-    late: u64,
-}
-
-impl Heads {
-    fn new(table: &TableView, heads: &RecordBatch) -> Result<Self> {
-        let sparse = |name: &str| {
-            let column = heads.column_by_name(name);
-            column.filter(|c| c.null_count() < c.len()).cloned()
-        };
-        let sequences = heads.column(0);
-        let encoded = |floors: ArrayRef| -> Result<(ArrayRef, Rows)> {
-            let rows = table.encoder.encode(&floors)?;
-            Ok((floors, rows))
-        };
-        Ok(Self {
-            sequences: table.encoder.encode(sequences)?,
-            schemas: heads.column(1).as_primitive::<Int32Type>().clone(),
-            floors: sparse(hidden::FLOOR).map(encoded).transpose()?,
-            leaves: sparse(hidden::LEAVES),
-            known: sequences.nulls().cloned(),
-        })
-    }
-
-    /// None for a row whose leaves have sequences of their own.
-    fn of(&self, row: usize) -> Option<RowHead> {
-        let is_known = self.known.as_ref().is_none_or(|known| known.is_valid(row));
-        let is_full = self.leaves.as_ref().is_none_or(|own| own.is_null(row));
-        let floors = self.floors.as_ref().filter(|(own, _)| own.is_valid(row));
-        (is_known && is_full).then(|| RowHead {
-            sequence: SequenceBytes::from_row(self.sequences.row(row)),
-            schema: self.schemas.is_valid(row).then(|| self.schemas.value(row)),
-            floor: floors.map(|(_, own)| SequenceBytes::from_row(own.row(row))),
-        })
-    }
-
-    fn judge(
-        &self,
-        positions: Vec<(u32, usize)>,
-        need: Need<'_>,
-        takes_floor: impl Fn() -> bool,
-    ) -> Judged {
-        let mut judged = Judged::default();
-        for (row, (position, key)) in (0u32..).zip(positions) {
-            let head = self.of(row as usize);
-            let spared = head.as_ref().and_then(|head| need.spared(key, head));
-            let has_floor = head.is_some_and(|head| head.floor.is_some());
-            let Some(Spared { own, late }) = spared else {
-                judged.rest.push((position, key));
-                continue;
-            };
-            judged.late += late;
-            match own {
-                StoredRef::Unread if has_floor => judged.floored.push((row, key)),
-                StoredRef::Raised if !takes_floor() => judged.rest.push((position, key)),
-                own => judged.known.push((key, own)),
-            }
-        }
-        judged
-    }
-}
-
-impl Judged {
-    /// The floors of the rows of which only these are needed.
-    fn floors(&self, heads: &RecordBatch) -> Result<(ArrayRef, Vec<usize>)> {
-        let column = heads.column_by_name(hidden::FLOOR);
-        let column = column.ok_or_else(|| Error::internal("a floor without a column"))?;
-        let rows = self.floored.iter().map(|(row, _)| *row);
-        let floors = take(column, &UInt32Array::from_iter_values(rows), None)
-            .map_err(|e| Error::internal("floors cannot be gathered").with_source(e))?;
-        Ok((floors, self.floored.iter().map(|(_, key)| *key).collect()))
-    }
-}
-
 async fn read_live(
     table: &TableView,
     wanted: Positions,
@@ -523,17 +355,6 @@ async fn read_tombstones(
         .map_err(|e| Error::internal("tombstones cannot be joined").with_source(e))
 }
 
-/// The arrivals of tombstones, ms.
-///
-/// # Errors
-/// `CORRUPT` when the state file has none.
-pub(crate) fn arrivals(tombstones: &RecordBatch) -> Result<ArrayRef> {
-    let column = tombstones.column_by_name(hidden::ARRIVED).cloned();
-    column
-        .filter(|c| c.as_primitive_opt::<Int64Type>().is_some() && c.null_count() == 0)
-        .ok_or_else(|| Error::corrupt("a state file lacks the arrival of its tombstones"))
-}
-
 /// Whether a tombstone that arrived then is purged for this batch.
 #[must_use]
 pub(crate) fn is_purged(table: &TableView, arrived_ms: i64) -> bool {
@@ -549,12 +370,6 @@ fn path_of(located: &Located, file: u32) -> Result<&Arc<str>> {
 
 fn no_file() -> Error {
     Error::internal("a location names no file")
-}
-
-pub(crate) fn set(refs: &mut [StoredRef], key: usize, to: StoredRef) {
-    if let Some(entry) = refs.get_mut(key) {
-        *entry = to;
-    }
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use tidegate_delta::data::{ReadOptions, read_file};
 use tidegate_delta::{TableRoot, TableSchema};
 use tokio::task::JoinSet;
 
-use crate::merging::at_once;
 use crate::table::TableView;
+use crate::tasks::at_once;
 
 /// Reads at the same time: each holds pages of its file.
 pub(crate) const READS_AT_ONCE: usize = 16;

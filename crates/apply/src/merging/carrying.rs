@@ -22,7 +22,7 @@ use crate::events::event_part::EventPart;
 use crate::events::partition::one_slice;
 use crate::events::regrouping::Regrouping;
 use crate::lookup;
-use crate::lookup::Need;
+use crate::lookup::need::Need;
 use crate::spill::SpilledBatch;
 use crate::table::TableView;
 

@@ -17,7 +17,7 @@ use crate::events::partition::one_slice;
 use crate::events::regrouping::Regrouping;
 use crate::events::spilled_slices::Chunk;
 use crate::lookup;
-use crate::lookup::Need;
+use crate::lookup::need::Need;
 use crate::merging::slice;
 use crate::merging::slice::{SliceMeans, SliceOutput};
 use crate::spill::SpilledBatch;

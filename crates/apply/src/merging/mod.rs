@@ -2,6 +2,7 @@
 
 pub(crate) mod carrying;
 pub(crate) mod hot_keys;
+pub(crate) mod merged;
 pub(crate) mod part;
 pub(crate) mod slice;
 
@@ -9,9 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use serde_json::Value;
-use tidegate_change::sequence::SequenceBytes;
-use tidegate_change::{Error, Result};
+use tidegate_change::Result;
 use tidegate_merge::MergeRules;
 use tokio::task::JoinSet;
 
@@ -21,15 +20,15 @@ use crate::events::event_part::EventPart;
 use crate::events::partition::{Cut, Slice, one_slice, slice_by_bucket};
 use crate::events::spilled_slices::{Next, SliceQueue, WHOLE_SHARE};
 use crate::limits::Limits;
+use crate::merging::merged::Merged;
 use crate::merging::part::MergePart;
-use crate::merging::slice::{SliceMeans, SliceOutput, Sliced};
+use crate::merging::slice::{SliceMeans, Sliced};
 use crate::observer::Progressing;
-use crate::plan::{BatchTable, MergePlan, Numbers, PhaseMeans};
+use crate::plan::{BatchTable, MergePlan, Numbers};
 use crate::read::ReadPart;
-use crate::reject;
 use crate::spill::SpillDirectory;
-use crate::spill::kept_batches::KeptBatches;
-use crate::writing::attempt_output::AttemptOutput;
+use crate::tasks::{at_once, died};
+use crate::work::PhaseMeans;
 use crate::writing::open_files::OpenFiles;
 use crate::writing::slice_output::Output;
 
@@ -37,47 +36,6 @@ use crate::writing::slice_output::Output;
 const SLICE_EVENTS_MIN: u64 = 4_000;
 /// Events below which the slices of a batch are written to one file.
 const FILE_EVENTS_MIN: u64 = 50_000;
-
-/// What all slices did together.
-#[derive(Debug)]
-pub(crate) struct Merged {
-    /// What they wrote.
-    pub output: AttemptOutput,
-    /// Events that are set apart.
-    pub rejects: KeptBatches,
-    /// Greatest sequence of the events that were taken (R-W1).
-    pub max_sequence: Option<SequenceBytes>,
-    /// A key with a tie, as JSON (R-T5).
-    pub tie_example: Option<Value>,
-    /// Unavailable values that could not be carried (R-K6).
-    pub unresolved: u64,
-}
-
-impl Merged {
-    /// Nothing yet.
-    ///
-    /// # Errors
-    /// `INTERNAL` when the place for temporary files is none.
-    pub(crate) fn new(limits: &Limits, directory: &Arc<SpillDirectory>) -> Result<Self> {
-        Ok(Self {
-            output: AttemptOutput::new(limits, directory)?,
-            rejects: KeptBatches::new(directory, limits.list_bytes()),
-            max_sequence: None,
-            tie_example: None,
-            unresolved: 0,
-        })
-    }
-
-    async fn take(&mut self, part: SliceOutput) -> Result<()> {
-        self.output.take(part.output).await?;
-        if !part.rejects.is_empty() {
-            self.rejects.push(reject::reject_rows(&part.rejects)?)?;
-        }
-        self.max_sequence = self.max_sequence.take().max(part.max_sequence);
-        self.tie_example = self.tie_example.take().or(part.tie_example);
-        Ok(())
-    }
-}
 
 /// The events of some buckets, on the node that merges them.
 #[derive(Debug)]
@@ -402,25 +360,4 @@ impl Merging<'_> {
             self.progressing.merged(share);
         }
     }
-}
-
-/// Slices that are merged at once.
-pub(crate) fn at_once() -> usize {
-    rayon::current_num_threads().max(1)
-}
-
-/// Starts work that goes on while its caller does other things without a pause.
-///
-/// A thread of the runtime keeps for itself what was spawned last: with an empty task behind it, others may take it.
-pub(crate) fn start<T: Send + 'static>(
-    tasks: &mut JoinSet<T>,
-    work: impl Future<Output = T> + Send + 'static,
-) {
-    tasks.spawn(work);
-    tokio::spawn(async {});
-}
-
-/// A part of the batch that ran beside others ended without result.
-pub(crate) fn died(error: tokio::task::JoinError) -> Error {
-    Error::internal("a part of the batch died").with_source(error)
 }

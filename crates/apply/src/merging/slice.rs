@@ -17,11 +17,12 @@ use tokio::task::JoinSet;
 use crate::events::event_part::{Places, Sources};
 use crate::events::partition::Slice;
 use crate::lookup;
-use crate::lookup::{Found, Need};
-use crate::merging::{died, start};
+use crate::lookup::Found;
+use crate::lookup::need::Need;
 use crate::reject::rule_reject;
 use crate::table::TableView;
 use crate::table::state_files::write_file;
+use crate::tasks::{died, start};
 use crate::writing::open_files::OpenFiles;
 use crate::writing::slice_output::{Output, Placed};
 

@@ -7,6 +7,7 @@
 //! keeps no events.
 
 pub(crate) mod settle;
+pub(crate) mod spec;
 pub(crate) mod summary;
 
 use std::fs::File;
@@ -26,13 +27,13 @@ use crate::events::backlog::{Backlog, Cursor};
 use crate::events::bucket_set::BucketSet;
 use crate::events::event_part::EventPart;
 use crate::observer::Progressing;
-use crate::plan::{PhaseMeans, ReadSpec};
 use crate::read::settle::known_or_empty;
+use crate::read::spec::ReadSpec;
 use crate::read::summary::ReadSummary;
 use crate::reject;
 use crate::spill::SpillDirectory;
 use crate::spill::kept_batches::KeptBatches;
-use crate::work::{SourceFile, SourceInput};
+use crate::work::{PhaseMeans, SourceFile, SourceInput};
 
 /// A source with its number in the batch.
 #[derive(Clone, Copy, Debug)]

@@ -11,7 +11,7 @@ use tidegate_change::{Error, Result};
 use tidegate_decode::{Findings, evolve};
 
 use crate::classify::Classifier;
-use crate::plan::{ReadCounts, ReadSpec};
+use crate::read::spec::{ReadCounts, ReadSpec};
 use crate::read::summary::{ReadSummary, RefusedEvent};
 use crate::reject::refusal;
 

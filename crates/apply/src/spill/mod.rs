@@ -8,6 +8,7 @@
 //! directory removes when it starts again.
 
 mod batches;
+pub(crate) mod index_spill;
 pub(crate) mod kept_batches;
 
 use std::fs::{self, File};

@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::compute::concat_batches;
-use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Fields, Int64Type, Schema, SchemaRef};
 use tidegate_change::spec::{FeedMode, TableLayout};
 use tidegate_change::{Error, Result, hidden, types};
 use tidegate_delta::TableRoot;
 use tidegate_delta::data::{RowSelection, WriterOptions, look_up_rows, read_rows, write_rows};
 
-use crate::lookup::arrivals;
 use crate::table::TableView;
 use crate::table::progress::StateFile;
 
@@ -122,4 +121,15 @@ fn joined(path: &str, schema: &SchemaRef, batches: &[RecordBatch]) -> Result<Rec
 /// Failures of storage.
 pub(crate) async fn write_file(root: &TableRoot, path: &str, batch: &RecordBatch) -> Result<u64> {
     write_rows(root, path, &batch.schema(), std::slice::from_ref(batch)).await
+}
+
+/// The arrivals of tombstones, ms.
+///
+/// # Errors
+/// `CORRUPT` when the state file has none.
+pub(crate) fn arrivals(tombstones: &RecordBatch) -> Result<ArrayRef> {
+    let column = tombstones.column_by_name(hidden::ARRIVED).cloned();
+    column
+        .filter(|c| c.as_primitive_opt::<Int64Type>().is_some() && c.null_count() == 0)
+        .ok_or_else(|| Error::corrupt("a state file lacks the arrival of its tombstones"))
 }

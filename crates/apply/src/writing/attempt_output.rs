@@ -6,22 +6,22 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use object_store::local::LocalFileSystem;
-use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Counters, Error, Result};
-use tidegate_delta::actions::{Action, AddFile, CdcFile, DomainMetadata};
+use tidegate_delta::actions::{Action, AddFile, CdcFile};
 use tidegate_delta::dv::{self, DeletionVector, Remains};
 use tidegate_delta::{cdc, path};
-use tidegate_index::{Entry, FileRef, IndexHash, Presence, RunDescriptor, RunWriter, Spill};
+use tidegate_index::{Entry, FileRef, IndexHash, RunDescriptor, RunWriter};
 
 use crate::limits::Limits;
-use crate::merging::part::FeedDecision;
 use crate::spill::SpillDirectory;
+use crate::spill::index_spill::run_spill;
 use crate::spill::kept_batches::KeptBatches;
+use crate::table::TableView;
 use crate::table::progress::StateFile;
-use crate::table::{TableView, progress};
 use crate::writing::dead_rows::DeadRows;
+use crate::writing::feed_decision::FeedDecision;
+use crate::writing::index_changes::{IndexChanges, WrittenIndex};
 use crate::writing::raised_floors::RaisedFloors;
 use crate::writing::slice_output::{Output, Placed, PlacedRows};
 
@@ -408,75 +408,6 @@ impl AttemptOutput {
     }
 }
 
-/// What a commit changes of the index.
-#[derive(Debug)]
-pub(crate) struct IndexChanges {
-    run: RunWriter,
-    dropped: HashSet<Arc<str>>,
-    new_files: HashSet<String>,
-    /// Runs of other keys.
-    runs: Vec<RunDescriptor>,
-}
-
-/// Runs that were written for a commit.
-#[derive(Debug, Default)]
-pub(crate) struct WrittenIndex {
-    /// What makes them the table's; None where the index stays as it is.
-    action: Option<Action>,
-    paths: Vec<String>,
-    bytes: u64,
-}
-
-impl IndexChanges {
-    /// Writes the index run; what it says of files is true of the version that the batch makes. No action where
-    /// no key's place changes and the index was not rebuilt.
-    ///
-    /// # Errors
-    /// Failures of storage.
-    pub(crate) async fn write(self, table: &TableView) -> Result<WrittenIndex> {
-        let Self {
-            run,
-            dropped,
-            new_files,
-            mut runs,
-        } = self;
-        if run.is_empty() && runs.is_empty() && !table.has_own_index {
-            return Ok(WrittenIndex::default());
-        }
-        let presence = |file: &FileRef| {
-            if new_files.contains(&*file.path) {
-                Presence::Present
-            } else if dropped.contains(&file.path) {
-                Presence::Dropped
-            } else {
-                table.presence(file)
-            }
-        };
-        let known = table.index.manifest();
-        let before = table.snapshot.domains.get(progress::INDEX);
-        let mut manifest = match run.is_empty() {
-            true => known.clone(),
-            false => {
-                let mut names = table.run_names.clone();
-                table.index.commit(run, &mut names, &presence).await?
-            }
-        };
-        // In an order that does not depend on who was first.
-        runs.sort_by(|a, b| a.path.cmp(&b.path));
-        manifest.runs.append(&mut runs);
-        let is_new = |path: &str| before.is_none_or(|known| !known.contains(path));
-        let new = manifest.runs.iter().filter(|run| is_new(&run.path));
-        Ok(WrittenIndex {
-            paths: new.clone().map(|run| run.path.clone()).collect(),
-            bytes: new.map(|run| run.bytes).sum(),
-            action: Some(Action::Domain(DomainMetadata::set(
-                progress::INDEX,
-                manifest.to_json()?,
-            ))),
-        })
-    }
-}
-
 /// Deletion vectors that are to be written into one file.
 #[derive(Default)]
 struct Vectors {
@@ -491,19 +422,4 @@ impl Vectors {
         self.files.push(file);
         self.vectors.push(vector);
     }
-}
-
-/// Where index changes go beyond their share of memory; None where the attempt may not spill.
-pub(crate) fn run_spill(directory: &SpillDirectory, memory_bytes: usize) -> Result<Option<Spill>> {
-    let Some(path) = directory.path() else {
-        return Ok(None);
-    };
-    let prefix = Path::from_absolute_path(path.join("index")).map_err(|e| {
-        Error::internal(format!("temporary file {}: is no path", path.display())).with_source(e)
-    })?;
-    Ok(Some(Spill {
-        store: Arc::new(LocalFileSystem::new()),
-        prefix,
-        memory_bytes,
-    }))
 }

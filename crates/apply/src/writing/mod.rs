@@ -2,6 +2,8 @@
 
 pub(crate) mod attempt_output;
 pub(crate) mod dead_rows;
+pub(crate) mod feed_decision;
+pub(crate) mod index_changes;
 pub(crate) mod open_files;
 pub(crate) mod raised_floors;
 pub(crate) mod slice_output;

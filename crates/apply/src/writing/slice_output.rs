@@ -12,10 +12,9 @@ use tidegate_delta::actions::AddFile;
 use tidegate_delta::{PartitionValues, names, split_by_partition};
 use tidegate_index::IndexHash;
 
-use crate::lookup::arrivals;
 use crate::table::TableView;
 use crate::table::progress::StateFile;
-use crate::table::state_files::write_file;
+use crate::table::state_files::{arrivals, write_file};
 use crate::writing::open_files::OpenFiles;
 
 /// The new state of a key, for the index.

@@ -1,0 +1,55 @@
+//! The accumulated result of the slices that one owner has merged.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use tidegate_change::Result;
+use tidegate_change::sequence::SequenceBytes;
+
+use crate::limits::Limits;
+use crate::merging::slice::SliceOutput;
+use crate::reject;
+use crate::spill::SpillDirectory;
+use crate::spill::kept_batches::KeptBatches;
+use crate::writing::attempt_output::AttemptOutput;
+
+/// What all slices did together.
+#[derive(Debug)]
+pub(crate) struct Merged {
+    /// What they wrote.
+    pub output: AttemptOutput,
+    /// Events that are set apart.
+    pub rejects: KeptBatches,
+    /// Greatest sequence of the events that were taken (R-W1).
+    pub max_sequence: Option<SequenceBytes>,
+    /// A key with a tie, as JSON (R-T5).
+    pub tie_example: Option<Value>,
+    /// Unavailable values that could not be carried (R-K6).
+    pub unresolved: u64,
+}
+
+impl Merged {
+    /// Nothing yet.
+    ///
+    /// # Errors
+    /// `INTERNAL` when the place for temporary files is none.
+    pub(crate) fn new(limits: &Limits, directory: &Arc<SpillDirectory>) -> Result<Self> {
+        Ok(Self {
+            output: AttemptOutput::new(limits, directory)?,
+            rejects: KeptBatches::new(directory, limits.list_bytes()),
+            max_sequence: None,
+            tie_example: None,
+            unresolved: 0,
+        })
+    }
+
+    pub(super) async fn take(&mut self, part: SliceOutput) -> Result<()> {
+        self.output.take(part.output).await?;
+        if !part.rejects.is_empty() {
+            self.rejects.push(reject::reject_rows(&part.rejects)?)?;
+        }
+        self.max_sequence = self.max_sequence.take().max(part.max_sequence);
+        self.tie_example = self.tie_example.take().or(part.tie_example);
+        Ok(())
+    }
+}

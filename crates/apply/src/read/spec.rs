@@ -1,0 +1,62 @@
+//! The input and the counters of the read phase.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use tidegate_change::spec::{ResolvedSpec, TableLayout};
+use tidegate_delta::TableSnapshot;
+
+use crate::table::progress;
+
+/// How the sources of a batch are read; the same for all of them.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ReadSpec {
+    /// The spec that they are read by.
+    pub resolved: ResolvedSpec,
+    /// Whether no batch has fixed the table's columns yet.
+    pub first: bool,
+    /// How often they were read before.
+    pub round: u32,
+    /// Whether earlier rounds changed the spec.
+    pub evolved: bool,
+    /// Whether a reader may leave events out that will be read again.
+    pub may_skip: bool,
+    /// Whether events are read although none of them tells what orders them: each is then told as invalid.
+    pub without_order: bool,
+}
+
+impl ReadSpec {
+    /// The first round on a version of a table.
+    #[must_use]
+    pub fn new(resolved: ResolvedSpec, snapshot: &TableSnapshot) -> Self {
+        // A declared sequence has its type from the start; only an inferred one is stored by itself.
+        let known = |layout: TableLayout| layout.sequence_type.is_some();
+        let first = !resolved.layout().is_ok_and(known)
+            || !snapshot.domains.contains_key(progress::PROGRESS);
+        Self {
+            resolved,
+            first,
+            round: 0,
+            evolved: false,
+            may_skip: true,
+            without_order: false,
+        }
+    }
+}
+
+/// Counts of reading a batch.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ReadCounts {
+    /// Events read, quarantined ones included.
+    pub events: u64,
+    /// Truncates that the policy ignores (R-X6).
+    pub ignored: u64,
+    /// Fields that JSON events lacked (R-N5).
+    pub absent: u64,
+    /// Values that Delta cannot hold (R-K9).
+    pub unrepresentable: u64,
+    /// Records that are no row events, by class.
+    pub other: BTreeMap<String, u64>,
+    /// Greatest offset + 1 found in records, by `topic/partition`.
+    pub offsets: BTreeMap<String, i64>,
+}

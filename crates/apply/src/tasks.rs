@@ -1,0 +1,27 @@
+//! Concurrent tasks within one phase.
+
+use tidegate_change::Error;
+use tokio::task::JoinSet;
+
+use crate::writing::slice_output::Output;
+
+/// Slices that are merged at once.
+pub(crate) fn at_once() -> usize {
+    rayon::current_num_threads().max(1)
+}
+
+/// Starts work that goes on while its caller does other things without a pause.
+///
+/// A thread of the runtime keeps for itself what was spawned last: with an empty task behind it, others may take it.
+pub(crate) fn start<T: Send + 'static>(
+    tasks: &mut JoinSet<T>,
+    work: impl Future<Output = T> + Send + 'static,
+) {
+    tasks.spawn(work);
+    tokio::spawn(async {});
+}
+
+/// A part of the batch that ran beside others ended without result.
+pub(crate) fn died(error: tokio::task::JoinError) -> Error {
+    Error::internal("a part of the batch died").with_source(error)
+}
