@@ -103,7 +103,7 @@ impl MetadataField {
 /// # Errors
 /// `INVALID_SPEC` for a field that no format has, or under format `flat`, which has no envelope.
 pub fn metadata_columns(source: &SourceSpec) -> Result<Vec<ColumnSpec>> {
-    if source.format == "flat" && !source.metadata_columns.is_empty() {
+    if !source.format.has_envelope() && !source.metadata_columns.is_empty() {
         let message = "source format flat has no metadata columns";
         return Err(Error::new(Code::InvalidSpec, message).with_hint("declare the field in schema"));
     }

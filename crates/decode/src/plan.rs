@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, HashMap};
 
 use arrow::datatypes::DataType;
-use tidegate_change::spec::{AbsentFields, OnInvalid, OnUnrepresentable, ResolvedSpec};
+use tidegate_change::spec::{
+    AbsentFields, OnInvalid, OnUnrepresentable, ResolvedSpec, SourceFormat,
+};
 use tidegate_change::{Code, Error, Result, SourceBatch};
 
 use crate::chunk::{Chunk, Content};
@@ -73,7 +75,7 @@ impl DecodePlan {
     pub fn new(spec: &ResolvedSpec) -> Result<Self> {
         let table = &spec.spec;
         let source = &table.source;
-        let envelope = envelope_of(&source.format)?;
+        let envelope = envelope_of(source.format)?;
         let source_names: HashMap<&str, &str> = source
             .columns
             .iter()
@@ -211,18 +213,13 @@ impl PlanColumn {
     }
 }
 
-fn envelope_of(format: &str) -> Result<Envelope> {
+fn envelope_of(format: SourceFormat) -> Result<Envelope> {
     match format {
-        "flat" => Ok(Envelope::Flat),
-        "debezium" => Ok(Envelope::Debezium),
-        "debezium-flat" | "dms" | "maxwell" | "canal" | "goldengate" | "delta"
-        | "sqlserver-cdc" => {
-            let message = format!("source format {format} is not read by this build");
-            Err(Error::new(Code::Unsupported, message).with_hint("use flat or debezium"))
-        }
+        SourceFormat::Flat => Ok(Envelope::Flat),
+        SourceFormat::Debezium => Ok(Envelope::Debezium),
         _ => {
-            let message = format!("source format {format:?} is unknown");
-            Err(Error::new(Code::InvalidSpec, message).with_hint("use flat or debezium"))
+            let message = format!("source format {format} is not supported");
+            Err(Error::new(Code::Unsupported, message).with_hint("use flat or debezium"))
         }
     }
 }

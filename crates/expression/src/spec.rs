@@ -20,7 +20,7 @@ pub fn check_conditions(spec: &TableSpec) -> Result<()> {
         .map(|column| Ok(Field::new(&column.name, column.data_type()?, true)))
         .collect::<Result<Vec<_>>>()?;
     let is_complete = spec.schema.is_some()
-        && spec.source.format == "flat"
+        && !spec.source.format.has_envelope()
         && spec.source.metadata_columns.is_empty();
     let schema = Schema::new(declared);
     let conditions = [

@@ -36,14 +36,19 @@ const UNITS: [(&str, i64); 6] = [
     ("w", 604_800_000),
 ];
 
-/// Milliseconds of a duration such as `90s` or `7d`; None when it is not one.
+/// Parses a duration such as `90s`, `1h30m` or `7 days`. Returns `None` unless it is a whole number of
+/// milliseconds.
 #[must_use]
 pub fn parse_duration_ms(text: &str) -> Option<i64> {
-    let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit())?;
-    let (number, unit) = text.split_at(digits);
-    let scale = UNITS.iter().find(|(name, _)| *name == unit.trim())?.1;
-    number.parse::<i64>().ok()?.checked_mul(scale)
+    // The parser reads `30M` as months, where a user is as likely to mean minutes.
+    if text.contains('M') {
+        return None;
+    }
+    let duration = humantime::parse_duration(text.trim()).ok()?;
+    let is_whole = duration.subsec_nanos().is_multiple_of(1_000_000);
+    i64::try_from(duration.as_millis())
+        .ok()
+        .filter(|_| is_whole)
 }
 
 impl Serialize for Retention {
@@ -71,7 +76,28 @@ impl<'de> Deserialize<'de> for Retention {
         parse_duration_ms(&text)
             .map(|ms| Self::For { ms })
             .ok_or_else(|| {
-                D::Error::custom("a duration is forever or a number with ms, s, m, h, d or w")
+                D::Error::custom("expected `forever` or a duration such as 90s, 1h30m or 7d")
             })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_may_combine_and_spell_out_units() {
+        for (text, ms) in [
+            ("5ms", 5),
+            (" 90 s", 90_000),
+            ("1h30m", 5_400_000),
+            ("7 days", 604_800_000),
+            ("1w", 604_800_000),
+        ] {
+            assert_eq!(parse_duration_ms(text), Some(ms), "{text}");
+        }
+        for text in ["", "7", "-1s", "1us", "30M", "99999999999999999w"] {
+            assert_eq!(parse_duration_ms(text), None, "{text}");
+        }
     }
 }

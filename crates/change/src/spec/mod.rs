@@ -9,6 +9,8 @@ mod duration;
 pub mod layout;
 mod options;
 mod parse;
+mod source;
+mod source_format;
 mod validate;
 
 use serde::{Deserialize, Serialize};
@@ -20,6 +22,8 @@ pub use options::{
     OnInvalid, OnTruncate, OnUnrepresentable, OneOrMany, ScdType, SchemaEvolution, TableMode,
     TimestampEncoding,
 };
+pub use source::SourceSpec;
+pub use source_format::SourceFormat;
 pub use validate::{PSEUDO_COLUMNS, RESERVED};
 
 use crate::{Result, hidden, types};
@@ -51,43 +55,6 @@ impl ColumnSpec {
     /// `INVALID_SPEC` that names the column.
     pub fn data_type(&self) -> Result<arrow::datatypes::DataType> {
         types::parse_type(&self.type_name).map_err(|e| e.context(format!("column {}", self.name)))
-    }
-}
-
-/// Where the events come from.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SourceSpec {
-    /// `flat`, `debezium`, and the formats that later builds read.
-    #[serde(default = "options::flat")]
-    pub format: String,
-    /// Picks one table of a mixed source: `schema.table` (or `db.table`).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub table: Option<String>,
-    /// Text that stands for an unavailable value.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unavailable_value: Option<String>,
-    /// Text that stands for NULL in CSV.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub null_value: Option<String>,
-    /// Renames: source name to table name; everywhere else the table's names are used.
-    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
-    pub columns: std::collections::BTreeMap<String, String>,
-    /// Envelope fields that become source columns: `op`, `lsn`, `commit_time`, … to a column name.
-    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
-    pub metadata_columns: std::collections::BTreeMap<String, String>,
-}
-
-impl Default for SourceSpec {
-    fn default() -> Self {
-        Self {
-            format: options::flat(),
-            table: None,
-            unavailable_value: None,
-            null_value: None,
-            columns: Default::default(),
-            metadata_columns: Default::default(),
-        }
     }
 }
 
@@ -130,7 +97,7 @@ impl Default for CheckpointSpec {
     }
 }
 
-/// A table spec as a user writes it. The interface document describes every field.
+/// A table spec as a user writes it. `docs/spec.md` describes every field.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TableSpec {
@@ -247,7 +214,7 @@ impl TableSpec {
     /// Whether the spec authors whole rows, so that ties compare whole payloads (R-T2, R-T3).
     #[must_use]
     pub fn is_row_mode(&self) -> bool {
-        self.source.format == "flat"
+        !self.source.format.has_envelope()
             && self.ignore_null_updates.is_off()
             && self.columns_to_update.is_none()
             && self.absent_fields == AbsentFields::Null

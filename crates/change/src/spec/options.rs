@@ -5,10 +5,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Retention;
 
-pub(super) fn flat() -> String {
-    "flat".into()
-}
-
 pub(super) fn seven_days() -> Retention {
     Retention::For { ms: 7 * 86_400_000 }
 }

@@ -46,7 +46,7 @@ impl TableSpec {
     /// Whether the format derives a sequence from the source position (R-T6).
     #[must_use]
     pub fn has_derived_sequence(&self) -> bool {
-        self.source.format != "flat"
+        self.source.format.has_envelope()
     }
 
     fn invalid(&self, message: &str) -> Error {
@@ -173,7 +173,8 @@ impl TableSpec {
 
     /// Self-describing sources may bring columns that the spec does not declare.
     fn is_declared_elsewhere(&self, name: &str) -> bool {
-        self.source.format != "flat" || self.source.metadata_columns.values().any(|n| n == name)
+        self.source.format.has_envelope()
+            || self.source.metadata_columns.values().any(|n| n == name)
     }
 
     fn unknown_column(&self, name: &str, declared: &BTreeSet<&str>) -> Error {

@@ -123,7 +123,7 @@ impl Put {
             (limits.flight_message_bytes.0, limits.put_silence.duration());
         let intake = Intake {
             spool: self.serving.spool.clone(),
-            is_flat: resolved.spec.source.format == "flat",
+            is_flat: !resolved.spec.source.format.has_envelope(),
             is_append: resolved.spec.mode == TableMode::Append,
             content: request.content,
             rows: request.rows,
