@@ -8,7 +8,7 @@ use std::time::UNIX_EPOCH;
 use bytes::Bytes;
 use serde_json::Value;
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{AttemptId, Code, Counters, Error, Result};
+use tidegate_change::{AttemptId, Code, Counters, Error, Result, Warning};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_index::OpenIndexes;
@@ -85,9 +85,9 @@ impl SourceFile {
         if now == Some(stamp) {
             return Ok(());
         }
-        let message = format!("source {}: is not as it was submitted", self.name);
+        let message = format!("source {} changed after it was submitted", self.name);
         Err(Error::new(Code::BatchContentMismatch, message)
-            .with_hint("submit it again once nobody writes to it"))
+            .with_hint("resubmit the file once it is completely written"))
     }
 }
 
@@ -136,8 +136,8 @@ pub struct Manifest {
     pub written: Vec<String>,
     /// The spec with the columns that this batch added.
     pub resolved: Option<ResolvedSpec>,
-    /// JSON of one key with a tie, for a warning (R-T5).
-    pub tie_example: Option<Value>,
+    /// Conditions that did not fail the batch.
+    pub warnings: Vec<Warning>,
 }
 
 /// What a node gives to a phase.

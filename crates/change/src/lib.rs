@@ -29,6 +29,7 @@ pub mod spec;
 pub mod store;
 pub mod text;
 pub mod types;
+mod warning;
 pub mod yaml;
 
 pub use clock::{Clock, Random};
@@ -37,6 +38,7 @@ pub use key::{CanonicalKeys, IndexHash, KeyBucket, KeyHash};
 pub use outcome::{AttemptId, BatchId, BatchResult, Counters, Digest, TableVersion, WriterId};
 pub use source::SourceBatch;
 pub use spec::TableSpec;
+pub use warning::{Warning, Warnings};
 
 /// Prefix of every hidden physical column and of every reserved name (R-CL2).
 pub const HIDDEN_PREFIX: &str = "__tidegate_";

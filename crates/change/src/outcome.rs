@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Error, Result};
+use crate::{Error, Result, Warning};
 
 /// A version of a table: the number of its commit in the Delta log.
 #[derive(
@@ -119,7 +119,7 @@ impl<'de> Deserialize<'de> for Digest {
     }
 }
 
-/// What a batch did, counted. The interface document says what each counts.
+/// What a batch did, counted. `docs/cli.md` defines each counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counters {
@@ -200,6 +200,8 @@ pub struct BatchResult {
     pub other: BTreeMap<String, u64>,
     /// Duration of the apply, seconds.
     pub seconds: f64,
+    /// Conditions that did not fail the batch.
+    pub warnings: Vec<Warning>,
 }
 
 /// The members of a stored result that stand beside its counters.
@@ -216,6 +218,8 @@ struct StoredResult {
     other: BTreeMap<String, u64>,
     #[serde(default)]
     seconds: f64,
+    #[serde(default)]
+    warnings: Vec<Warning>,
 }
 
 impl BatchResult {
@@ -237,6 +241,7 @@ impl BatchResult {
             counters,
             other: stored.other,
             seconds: stored.seconds,
+            warnings: stored.warnings,
         })
     }
 }
@@ -260,6 +265,7 @@ mod tests {
             },
             other: BTreeMap::from([("heartbeat".into(), 1)]),
             seconds: 0.25,
+            warnings: vec![Warning::new("TIES", "text").at("a.csv line 2")],
         };
         let text = serde_json::to_string(&result).unwrap();
         let json: Value = serde_json::from_str(&text).unwrap();

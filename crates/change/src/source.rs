@@ -8,8 +8,8 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, RecordBatch, StructArray};
 use arrow::buffer::BooleanBuffer;
 
-use crate::Code;
 use crate::spec::OnInvalid;
+use crate::{Code, Warnings};
 
 /// What the envelope of a format says of an event; flat sources say nothing and are all `Unspecified`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -171,6 +171,8 @@ pub struct SourceBatch {
     pub invalid: Vec<InvalidEvent>,
     /// Other records met on the way.
     pub other: OtherRecords,
+    /// Warnings for the result of the batch.
+    pub warnings: Warnings,
     /// Declared fields that JSON events lacked under `absent_fields: null` (R-N5).
     pub absent: u64,
     /// Values that Delta cannot hold and that read NULL (R-K9).

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use tidegate_change::{BatchId, BatchResult, Counters, Error, Result, TableVersion};
+use tidegate_change::{BatchId, BatchResult, Counters, Error, Result, TableVersion, Warning};
 
 use crate::status::causes_of;
 use crate::{time, v1};
@@ -34,6 +34,12 @@ pub fn result_message(result: &BatchResult) -> v1::BatchResult {
         bytes_written: counters.bytes_written,
         elapsed: Some(time::duration(result.seconds)),
         other: result.other.clone(),
+        warnings: result
+            .warnings
+            .iter()
+            .cloned()
+            .map(warning_message)
+            .collect(),
     }
 }
 
@@ -67,8 +73,29 @@ pub fn result_from(table: &str, batch_id: &str, message: v1::BatchResult) -> Res
             bytes_written: message.bytes_written,
         },
         other: message.other,
+        warnings: message.warnings.into_iter().map(warning_from).collect(),
         seconds: message.elapsed.as_ref().map_or(0.0, time::seconds),
     })
+}
+
+fn warning_message(warning: Warning) -> v1::BatchWarning {
+    v1::BatchWarning {
+        code: warning.code,
+        message: warning.message,
+        column: warning.column,
+        position: warning.position,
+        count: warning.count,
+    }
+}
+
+fn warning_from(warning: v1::BatchWarning) -> Warning {
+    Warning {
+        code: warning.code,
+        message: warning.message,
+        column: warning.column,
+        position: warning.position,
+        count: warning.count,
+    }
 }
 
 /// The result as the object that `apply` prints.
@@ -152,6 +179,7 @@ mod tests {
                 bytes_written: 16,
             },
             other: BTreeMap::from([("heartbeat".to_owned(), 2)]),
+            warnings: vec![Warning::new("TIES", "text").in_column("seq").times(2)],
             seconds: 0.5,
         };
         let back = result_from("t", "b", result_message(&result)).unwrap();

@@ -5,6 +5,7 @@
 
 pub(crate) mod part_stage;
 pub(crate) mod truncation;
+mod warnings;
 
 use std::sync::Arc;
 
@@ -180,6 +181,12 @@ impl Composer {
         counters.absent = settled.counts.absent;
         counters.unrepresentable = settled.counts.unrepresentable;
         counters.unresolved = self.merged.unresolved;
+        let warnings = warnings::of_batch(
+            &table.layout,
+            &settled.counts,
+            counters,
+            self.merged.tie_example,
+        );
         Ok(Manifest {
             actions,
             counters: *counters,
@@ -188,7 +195,7 @@ impl Composer {
             other: settled.counts.other,
             written: std::mem::take(&mut output.written),
             resolved: settled.evolved.then_some(settled.resolved),
-            tie_example: self.merged.tie_example,
+            warnings,
         })
     }
 

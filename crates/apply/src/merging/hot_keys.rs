@@ -88,7 +88,7 @@ struct Condensing {
     counters: Counters,
     rejects: Vec<tidegate_change::source::InvalidEvent>,
     max_sequence: Option<SequenceBytes>,
-    tie_example: Option<serde_json::Value>,
+    tie_example: Option<String>,
 }
 
 impl Condensing {
@@ -120,7 +120,8 @@ impl Condensing {
         let greatest = slice::accepted_max(table, rules, &grouped, &condensed.rejects)?;
         self.max_sequence = self.max_sequence.take().max(greatest);
         if self.tie_example.is_none() {
-            self.tie_example = slice::tie_example(table, &grouped, condensed.tie_example)?;
+            self.tie_example =
+                slice::tie_example(table, &slice.places, &grouped, condensed.tie_example);
         }
         let survivors = grouped.events().take(&condensed.survivors)?;
         self.survivors.push(survivors);

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use serde_json::Value;
 use tidegate_change::Result;
 use tidegate_change::sequence::SequenceBytes;
 
@@ -22,8 +21,8 @@ pub(crate) struct Merged {
     pub rejects: KeptBatches,
     /// Greatest sequence of the events that were taken (R-W1).
     pub max_sequence: Option<SequenceBytes>,
-    /// A key with a tie, as JSON (R-T5).
-    pub tie_example: Option<Value>,
+    /// The position of an event whose key has a tie.
+    pub tie_example: Option<String>,
     /// Unavailable values that could not be carried (R-K6).
     pub unresolved: u64,
 }

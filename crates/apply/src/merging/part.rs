@@ -50,8 +50,8 @@ pub struct PartialManifest {
     pub files: OwnerFiles,
     /// Greatest sequence of the events that were taken, as JSON (R-W1).
     pub max_sequence: Value,
-    /// A key with a tie, as JSON (R-T5).
-    pub tie_example: Option<Value>,
+    /// The position of an event whose key has a tie.
+    pub tie_example: Option<String>,
     /// Unavailable values that could not be carried (R-K6).
     pub unresolved: u64,
 }

@@ -46,8 +46,8 @@ pub(crate) struct SliceOutput {
     pub rejects: Vec<InvalidEvent>,
     /// Greatest sequence of the events that were taken (R-W1).
     pub max_sequence: Option<SequenceBytes>,
-    /// A key with a tie, as JSON.
-    pub tie_example: Option<serde_json::Value>,
+    /// The position of an event whose key has a tie.
+    pub tie_example: Option<String>,
 }
 
 /// A slice that is merged, and not written yet.
@@ -57,7 +57,7 @@ pub(crate) struct MergedSlice {
     merged: Merged,
     rejects: Vec<InvalidEvent>,
     max_sequence: Option<SequenceBytes>,
-    tie_example: Option<serde_json::Value>,
+    tie_example: Option<String>,
 }
 
 /// What became of a slice.
@@ -165,7 +165,7 @@ fn merge(
     Ok(MergedSlice {
         rejects: rejects_of(table, places, grouped, &merged.rejects)?,
         max_sequence: accepted_max(table, rules, grouped, &merged.rejects)?,
-        tie_example: tie_example(table, grouped, merged.tie_example)?,
+        tie_example: tie_example(table, places, grouped, merged.tie_example),
         found,
         merged,
     })
@@ -388,27 +388,19 @@ pub(crate) fn accepted_max(
     Ok(taken.map(|(_, row)| row).max().map(SequenceBytes::from_row))
 }
 
-/// The key with a tie as JSON, for a warning (R-T5); what tells rows apart without keys never shows.
+/// The position of the last event of a key with a tie (R-T5). Warnings never show the key itself.
 pub(crate) fn tie_example(
     table: &TableView,
+    places: &Places,
     grouped: &Grouped,
     key: Option<u32>,
-) -> Result<Option<serde_json::Value>> {
-    key.filter(|_| table.layout.position.is_none())
-        .map(|key| key_json(table, grouped, key))
-        .transpose()
-}
-
-/// A key as JSON.
-///
-/// # Errors
-/// `INTERNAL` for a key that is not there.
-fn key_json(table: &TableView, grouped: &Grouped, key: u32) -> Result<serde_json::Value> {
-    let mut object = serde_json::Map::new();
-    for (column, values) in table.layout.key_columns().zip(grouped.key_columns()) {
-        object.insert(column.name.clone(), json::value_at(values, key as usize)?);
-    }
-    Ok(serde_json::Value::Object(object))
+) -> Option<String> {
+    let events = grouped.event_rows(key? as usize);
+    let (source, row) = events
+        .filter_map(|event| places.get(event as usize))
+        .max()?;
+    let file = table.sources.get(source as usize)?;
+    Some(format!("{file} record {}", row + 1))
 }
 
 #[cfg(test)]

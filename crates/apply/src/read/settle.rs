@@ -107,6 +107,7 @@ pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settle
             absent: all.absent,
             unrepresentable: all.unrepresentable,
             other: all.other,
+            warnings: all.warnings,
             offsets: all.offsets,
         },
     })))

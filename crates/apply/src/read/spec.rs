@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tidegate_change::Warnings;
 use tidegate_change::spec::{ResolvedSpec, TableLayout};
 use tidegate_delta::TableSnapshot;
 
@@ -57,6 +58,9 @@ pub struct ReadCounts {
     pub unrepresentable: u64,
     /// Records that are no row events, by class.
     pub other: BTreeMap<String, u64>,
+    /// Warnings from decoding and classifying.
+    #[serde(default)]
+    pub warnings: Warnings,
     /// Greatest offset + 1 found in records, by `topic/partition`.
     pub offsets: BTreeMap<String, i64>,
 }

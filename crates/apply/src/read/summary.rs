@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::source::InvalidEvent;
 use tidegate_change::spec::OnInvalid;
-use tidegate_change::{Code, Result, SourceBatch, json};
+use tidegate_change::{Code, Result, SourceBatch, Warnings, json};
 use tidegate_decode::Findings;
 
 use crate::classify::Classified;
@@ -24,6 +24,9 @@ pub struct ReadSummary {
     pub is_in_vain: bool,
     /// Records that are no row events, by class.
     pub other: BTreeMap<String, u64>,
+    /// Warnings from decoding and classifying.
+    #[serde(default)]
+    pub warnings: Warnings,
     /// Greatest offset + 1 found in records, by `topic/partition`.
     pub offsets: BTreeMap<String, i64>,
     /// Events read, quarantined ones included.
@@ -95,6 +98,7 @@ impl ReadSummary {
             *self.other.entry((*class).to_owned()).or_default() += count;
         }
         self.absent += batch.absent;
+        self.warnings.add(&batch.warnings);
         self.unrepresentable += batch.unrepresentable;
         for (partition, next) in &batch.offsets {
             let entry = self.offsets.entry(partition.clone()).or_insert(*next);
@@ -170,6 +174,7 @@ impl ReadSummary {
         self.unread += other.unread;
         self.ignored += other.ignored;
         self.absent += other.absent;
+        self.warnings.add(&other.warnings);
         self.unrepresentable += other.unrepresentable;
         self.truncates.extend(other.truncates);
         if let Some(own) = other.refused

@@ -38,6 +38,7 @@ fn batch(columns: Vec<(&str, ArrayRef)>, file: &str, row: u64) -> SourceBatch {
         },
         invalid: Vec::new(),
         other: OtherRecords::default(),
+        warnings: Default::default(),
         absent: 0,
         unrepresentable: 0,
         offsets: BTreeMap::new(),

@@ -81,5 +81,6 @@ pub(super) async fn stored_answer(
         counters: Counters::default(),
         other: Default::default(),
         seconds: 0.0,
+        warnings: Vec::new(),
     }))
 }

@@ -281,6 +281,7 @@ impl Coordinator {
             offsets: next_offsets(&manifest.offsets, &request.offsets),
             counters: manifest.counters,
             other: manifest.other.clone(),
+            warnings: manifest.warnings.clone(),
             seconds: seconds(self.parts.clock.monotonic_ns().saturating_sub(started)),
         };
         if request.dry_run {

@@ -55,6 +55,7 @@ pub(super) fn keep(batch: SourceBatch, kept: BooleanBuffer) -> Result<SourceBatc
         },
         invalid: batch.invalid,
         other: batch.other,
+        warnings: batch.warnings,
         absent: batch.absent,
         unrepresentable: batch.unrepresentable,
         offsets: batch.offsets,

@@ -106,6 +106,7 @@ pub(crate) struct Rows<'p> {
     invalid: Vec<InvalidEvent>,
     /// Other records, counted by class.
     pub(crate) other: OtherRecords,
+    pub(crate) warnings: tidegate_change::Warnings,
     /// Greatest offset + 1 by `topic/partition`.
     pub(crate) next_offsets: BTreeMap<String, i64>,
     /// By column: what values that did not fit would need.
@@ -184,6 +185,7 @@ impl<'p> Rows<'p> {
             old_keys: None,
             invalid: Vec::new(),
             other: OtherRecords::default(),
+            warnings: Default::default(),
             next_offsets: BTreeMap::new(),
             absent: 0,
             unrepresentable: 0,
@@ -420,6 +422,7 @@ impl<'p> Rows<'p> {
             },
             invalid: self.invalid,
             other: self.other,
+            warnings: self.warnings,
             absent: self.absent,
             unrepresentable: self.unrepresentable,
             offsets: self.next_offsets,

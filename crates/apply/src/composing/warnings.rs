@@ -1,0 +1,60 @@
+//! Warnings that follow from the outcome of a whole batch.
+
+use tidegate_change::spec::TableLayout;
+use tidegate_change::spec::layout::SequenceSource;
+use tidegate_change::{Counters, Warning};
+
+use crate::read::spec::ReadCounts;
+
+/// The warnings of the read phase, with those for ties (R-T5) and for batches that had no effect.
+pub(super) fn of_batch(
+    layout: &TableLayout,
+    read: &ReadCounts,
+    counters: &Counters,
+    tie_position: Option<String>,
+) -> Vec<Warning> {
+    let mut warnings = read.warnings.clone();
+    let column = match &layout.sequence_by {
+        SequenceSource::Column(name) => Some(name.clone()),
+        SequenceSource::Struct(names) => Some(names.join(", ")),
+        SequenceSource::Position | SequenceSource::None => None,
+    };
+    if counters.ties > 0 {
+        let message = "different events have the same key and sequence, so their values decided \
+                       the winner; `sequence_by` should be unique within a key";
+        warnings.push(Warning {
+            column: column.clone(),
+            position: tie_position,
+            ..Warning::new("TIES", message).times(counters.ties)
+        });
+    }
+    // Late events can still fill columns of a partial row, or add history.
+    let changed = counters.inserted + counters.updated + counters.deleted;
+    let discarded = counters.late + counters.duplicates + counters.quarantined + counters.ignored;
+    if counters.late > 0 && changed == 0 && discarded >= counters.events {
+        let message = "every event was late or a duplicate, so no row changed; unless this is a \
+                       replay, check that the source's sequence has not restarted";
+        warnings.push(Warning {
+            column,
+            ..Warning::new("ALL_LATE", message).times(counters.late)
+        });
+    }
+    let skipped: u64 = read.other.values().sum();
+    if counters.events == 0 && read.other.contains_key("other_table") {
+        let message = "every event was filtered out because it belongs to another table; check `source.table`";
+        warnings.push(Warning::new("ALL_FILTERED", message).times(skipped));
+    } else if counters.events == counters.ignored && skipped + counters.ignored > 0 {
+        let message = "every record was filtered out; see `other` and `ignored` in the result";
+        warnings.push(Warning::new("ALL_FILTERED", message).times(skipped + counters.ignored));
+    }
+    if counters.quarantined > 0 {
+        let message = "invalid events were quarantined; `tidegate rejects TABLE` lists them";
+        warnings.push(Warning::new("QUARANTINED_EVENTS", message).times(counters.quarantined));
+    }
+    if counters.unresolved > 0 {
+        let message =
+            "a key change omitted an unchanged value that the table does not have, so it is NULL";
+        warnings.push(Warning::new("UNRESOLVED_VALUES", message).times(counters.unresolved));
+    }
+    warnings.into_vec()
+}

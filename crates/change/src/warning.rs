@@ -1,0 +1,147 @@
+//! Conditions that do not fail a batch, but that its submitter should know about.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Most warnings kept for one code. Results are stored in the Delta log, so they must stay small.
+const PER_CODE_MAX: usize = 20;
+
+/// One condition in one column. It never contains a row's values.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Warning {
+    /// A stable name, such as `TIES`.
+    pub code: String,
+    /// What happened, and which setting changes it.
+    pub message: String,
+    /// The affected column.
+    pub column: Option<String>,
+    /// An example, such as `day-2.jsonl line 7`.
+    pub position: Option<String>,
+    /// The number of occurrences.
+    pub count: u64,
+}
+
+impl Warning {
+    /// A condition that occurred once.
+    #[must_use]
+    pub fn new(code: &str, message: impl Into<String>) -> Self {
+        Self {
+            code: code.to_owned(),
+            message: message.into(),
+            column: None,
+            position: None,
+            count: 1,
+        }
+    }
+
+    /// Sets the column.
+    #[must_use]
+    pub fn in_column(mut self, column: impl Into<String>) -> Self {
+        self.column = Some(column.into());
+        self
+    }
+
+    /// Sets the example position.
+    #[must_use]
+    pub fn at(mut self, position: impl Into<String>) -> Self {
+        self.position = Some(position.into());
+        self
+    }
+
+    /// Sets the number of occurrences.
+    #[must_use]
+    pub fn times(mut self, count: u64) -> Self {
+        self.count = count;
+        self
+    }
+
+    fn identity(&self) -> (&str, Option<&str>, &str) {
+        (&self.code, self.column.as_deref(), &self.message)
+    }
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "warning[{}]: ", self.code)?;
+        if let Some(column) = &self.column {
+            write!(f, "column {column}: ")?;
+        }
+        f.write_str(&self.message)?;
+        match (self.count, &self.position) {
+            (0 | 1, None) => Ok(()),
+            (0 | 1, Some(position)) => write!(f, " ({position})"),
+            (count, None) => write!(f, " ({count} times)"),
+            (count, Some(position)) => write!(f, " ({count} times, for example {position})"),
+        }
+    }
+}
+
+/// A bounded set of warnings that does not depend on the order in which they were added.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Warnings(Vec<Warning>);
+
+impl Warnings {
+    /// Adds a warning, or merges it into the one with the same code, column and message.
+    pub fn push(&mut self, warning: Warning) {
+        if let Some(known) = self
+            .0
+            .iter_mut()
+            .find(|known| known.identity() == warning.identity())
+        {
+            known.count += warning.count;
+            // Shorter first, so that line 9 precedes line 10.
+            let positions = known.position.take().into_iter().chain(warning.position);
+            known.position = positions.min_by(|a, b| (a.len(), a).cmp(&(b.len(), b)));
+            return;
+        }
+        let start = self.0.partition_point(|known| known.code < warning.code);
+        let end = self.0.partition_point(|known| known.code <= warning.code);
+        let at = self
+            .0
+            .partition_point(|known| known.identity() < warning.identity());
+        self.0.insert(at, warning);
+        if end - start >= PER_CODE_MAX {
+            self.0.remove(end);
+        }
+    }
+
+    /// Adds all warnings of another set.
+    pub fn add(&mut self, other: &Self) {
+        for warning in &other.0 {
+            self.push(warning.clone());
+        }
+    }
+
+    /// The warnings, ordered by code and column.
+    #[must_use]
+    pub fn into_vec(self) -> Vec<Warning> {
+        self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn collect(lines: impl Iterator<Item = u32>) -> Vec<Warning> {
+        let mut warnings = Warnings::default();
+        for line in lines {
+            let warning = Warning::new("X", "text").in_column(format!("c{}", line % 50));
+            warnings.push(warning.at(format!("line {line}")));
+        }
+        warnings.into_vec()
+    }
+
+    #[test]
+    fn warnings_are_merged_and_bounded_in_any_order() {
+        let warnings = collect(1..=100);
+        assert_eq!(warnings, collect((1..=100).rev()));
+        assert_eq!(warnings.len(), PER_CODE_MAX);
+        assert_eq!(
+            warnings[0].to_string(),
+            "warning[X]: column c0: text (2 times, for example line 50)"
+        );
+    }
+}
