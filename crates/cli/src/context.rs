@@ -11,6 +11,7 @@ use tidegate_query::output::{Output, OutputFormat};
 use tidegate_server::{Embedded, OpenOptions, Reader};
 
 use crate::arguments::GlobalOptions;
+use crate::backend::{Backend, Local, Remote};
 
 /// Directory of the local lake where none is named.
 pub(crate) const LOCAL_DEFAULT: &str = "./tidegate-data";
@@ -56,6 +57,17 @@ impl Context {
             memory: options.memory.map(|bytes| bytes.0),
             clock: clock(std::env::var(CLOCK_VARIABLE).ok().as_deref())?,
         })
+    }
+
+    /// The cluster if an endpoint is set, otherwise the local directory.
+    pub(crate) fn backend(&self) -> Box<dyn Backend + '_> {
+        match &self.client {
+            Some(client) => Box::new(Remote {
+                context: self,
+                client,
+            }),
+            None => Box::new(Local { context: self }),
+        }
     }
 
     /// The cluster that commands talk to; None where they work on the local directory.

@@ -5,6 +5,7 @@
 //! nothing about tables: they read arguments, call `tidegate_server` or `tidegate_query` and print.
 
 mod arguments;
+mod backend;
 mod commands;
 mod context;
 mod failure;

@@ -47,6 +47,7 @@ pub use lake::Lake;
 pub use node::{Node, NodeEnd};
 pub use optimize::Optimized;
 pub use reader::Reader;
+pub use reads::{Opened, open as open_ticket};
 pub use source::{LocalFile, LocalInput, LocalStream, SourceArgument, local_files};
 pub use stores::RemoteStores;
 pub use tidegate_apply::{BatchObserver, BatchPhase, BatchProgress, TableCheck};

@@ -8,17 +8,18 @@ use crate::reader::Reader;
 
 /// Rows, and the version that they reach where a stream reader asked.
 #[derive(Debug)]
-pub(crate) struct Opened {
-    pub(crate) rows: Rows,
+pub struct Opened {
+    /// The rows.
+    pub rows: Rows,
     /// For a stream: where it ends, if there was anything to read.
-    pub(crate) until: Option<Option<TableVersion>>,
+    pub until: Option<Option<TableVersion>>,
 }
 
 /// Opens what a ticket asks for.
 ///
 /// # Errors
 /// What refuses the request; failures of reading come with the rows.
-pub(crate) async fn open(reader: &Reader, ticket: Ticket) -> Result<Opened> {
+pub async fn open(reader: &Reader, ticket: Ticket) -> Result<Opened> {
     let rows = match ticket {
         Ticket::Read(ticket) => read(reader, ticket).await?,
         Ticket::Changes(ticket) => changes(reader, &ticket).await?,
@@ -71,7 +72,7 @@ async fn check_min_version(reader: &Reader, ticket: &ReadTicket) -> Result<()> {
     let newest = reader.snapshot(&ticket.table, None).await?.version;
     if i128::from(newest.0) < i128::from(least) {
         let message = format!(
-            "table {}: version {least} is not here yet, the newest is {newest}",
+            "table {}: version {least} is not available yet; the latest is {newest}",
             ticket.table
         );
         return Err(Error::new(Code::Unavailable, message));
@@ -82,7 +83,7 @@ async fn check_min_version(reader: &Reader, ticket: &ReadTicket) -> Result<()> {
 async fn version_of(reader: &Reader, ticket: &ReadTicket) -> Result<Option<TableVersion>> {
     match (ticket.version, ticket.timestamp_ms) {
         (Some(_), Some(_)) => {
-            let message = "a version and a time are given together";
+            let message = "specify a version or a timestamp, not both";
             Err(Error::new(Code::InvalidVersion, message))
         }
         (Some(version), None) => Ok(Some(version_from("version", version)?)),
@@ -137,7 +138,7 @@ async fn rejects(reader: &Reader, ticket: &RejectsTicket) -> Result<Rows> {
 
 fn version_from(what: &str, version: i64) -> Result<TableVersion> {
     u64::try_from(version).map(TableVersion).map_err(|_| {
-        let message = format!("{what} {version} is no version, a number from 0");
+        let message = format!("{what}: expected a version number of 0 or more, found {version}");
         Error::new(Code::InvalidVersion, message)
     })
 }

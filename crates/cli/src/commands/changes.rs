@@ -6,11 +6,9 @@ use std::time::Duration;
 use arrow::datatypes::{Schema, SchemaRef};
 use clap::Args;
 use tidegate_change::{Code, Error, Result, TableVersion};
-use tidegate_client::Client;
 use tidegate_client::flight::{ChangesTicket, StreamTicket, Ticket};
 use tidegate_query::output::{OutputFormat, RowWriter, row_writer};
 use tidegate_query::{ChangesStart, FeedBounds, StreamedChanges};
-use tidegate_server::Reader;
 
 use super::read::{parse_time_ms, parse_version, signed_version};
 use crate::commands;
@@ -70,24 +68,15 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
     if arguments.stream {
         return stream(context, &arguments, bounds).await;
     }
-    if let Some(client) = context.cluster() {
-        let ticket = ChangesTicket {
-            table: table.clone(),
-            from_version: bounds.start_version,
-            from_timestamp_ms: bounds.start_timestamp_ms,
-            to_version: bounds.end_version,
-            to_timestamp_ms: bounds.end_timestamp_ms,
-            allow_out_of_range: bounds.allow_out_of_range,
-        };
-        return commands::print_from(context, client, &Ticket::Changes(ticket)).await;
-    }
-    let reader = context.reader()?;
-    reader.check(table).await?;
-    let log = reader.log(table)?;
-    let rows = tidegate_query::changes(&log, &bounds)
-        .await
-        .map_err(|e| named(table, e))?;
-    commands::print(context, rows).await
+    let ticket = ChangesTicket {
+        table: table.clone(),
+        from_version: bounds.start_version,
+        from_timestamp_ms: bounds.start_timestamp_ms,
+        to_version: bounds.end_version,
+        to_timestamp_ms: bounds.end_timestamp_ms,
+        allow_out_of_range: bounds.allow_out_of_range,
+    };
+    commands::print_ticket(context, Ticket::Changes(ticket)).await
 }
 
 async fn stream(context: &Context, arguments: &Arguments, bounds: FeedBounds) -> Result<()> {
@@ -100,10 +89,10 @@ async fn stream(context: &Context, arguments: &Arguments, bounds: FeedBounds) ->
         return Err(Error::new(Code::InvalidArgument, message)
             .with_hint("without --follow, --position goes on where the last file ended"));
     }
-    let feed = Feed::open(context, table)?;
+    let backend = context.backend();
     let position = match &arguments.position {
         Some(name) => {
-            let id = feed.table_id(table).await?;
+            let id = backend.describe_table(table).await?.id;
             Some(Position::named(&context.local, table, &id, name)?)
         }
         None => None,
@@ -127,7 +116,7 @@ async fn stream(context: &Context, arguments: &Arguments, bounds: FeedBounds) ->
             None => ChangesStart::Table,
         };
         let waits = arguments.follow || arguments.allow_out_of_range;
-        let changes = feed.next(table, start, waits).await?;
+        let changes = backend.rows(stream_ticket(table, start, waits)?).await?;
         delivery
             .check_columns(context.format, changes.rows.schema())
             .map_err(|error| named(table, error))?;
@@ -140,63 +129,23 @@ async fn stream(context: &Context, arguments: &Arguments, bounds: FeedBounds) ->
     }
 }
 
-/// Where a stream reader gets its changes.
-enum Feed {
-    /// From the directory.
-    Local(Reader),
-    /// From a node.
-    Remote(Client),
-}
-
-impl Feed {
-    fn open(context: &Context, table: &str) -> Result<Self> {
-        if let Some(client) = context.cluster() {
-            return Ok(Self::Remote(client.clone()));
+fn stream_ticket(table: &str, start: ChangesStart, waits: bool) -> Result<Ticket> {
+    let mut ticket = StreamTicket {
+        table: table.to_owned(),
+        waits,
+        ..StreamTicket::default()
+    };
+    match start {
+        ChangesStart::Table => {}
+        ChangesStart::From(bounds) => {
+            ticket.from_version = bounds.start_version;
+            ticket.from_timestamp_ms = bounds.start_timestamp_ms;
         }
-        let reader = context.reader()?;
-        reader.log(table)?;
-        Ok(Self::Local(reader))
-    }
-
-    async fn table_id(&self, table: &str) -> Result<String> {
-        match self {
-            Self::Local(reader) => Ok(reader.snapshot(table, None).await?.metadata.id.clone()),
-            Self::Remote(client) => Ok(client.describe_table(table).await?.id),
+        ChangesStart::After(seen) => {
+            ticket.after = Some(signed_version("--after", &seen.to_string())?);
         }
     }
-
-    async fn next(&self, table: &str, start: ChangesStart, waits: bool) -> Result<StreamedChanges> {
-        let client = match self {
-            Self::Local(reader) => {
-                reader.check(table).await?;
-                let log = reader.log(table)?;
-                let changes = tidegate_query::stream_changes(&log, start, waits).await;
-                return changes.map_err(|error| named(table, error));
-            }
-            Self::Remote(client) => client,
-        };
-        let mut ticket = StreamTicket {
-            table: table.to_owned(),
-            waits,
-            ..StreamTicket::default()
-        };
-        match start {
-            ChangesStart::Table => {}
-            ChangesStart::From(bounds) => {
-                ticket.from_version = bounds.start_version;
-                ticket.from_timestamp_ms = bounds.start_timestamp_ms;
-            }
-            ChangesStart::After(seen) => {
-                ticket.after = Some(signed_version("--after", &seen.to_string())?);
-            }
-        }
-        let stream = client.rows(&Ticket::Stream(ticket)).await?;
-        let until = stream.until;
-        Ok(StreamedChanges {
-            rows: commands::rows_of(stream),
-            until,
-        })
-    }
+    Ok(Ticket::Stream(ticket))
 }
 
 /// Changes on their way out, and how far they got.

@@ -18,7 +18,6 @@ use std::ffi::OsString;
 use clap::CommandFactory;
 use tidegate_change::{Code, Error, Result};
 use tidegate_client::flight::Ticket;
-use tidegate_client::{Client, RowStream};
 use tidegate_query::Rows;
 use tidegate_query::output::row_writer;
 
@@ -71,11 +70,6 @@ pub(crate) async fn print(context: &Context, mut rows: Rows) -> Result<()> {
 }
 
 /// Prints the rows of a ticket.
-pub(crate) async fn print_from(context: &Context, client: &Client, ticket: &Ticket) -> Result<()> {
-    print(context, rows_of(client.rows(ticket).await?)).await
-}
-
-/// Rows that another process reads.
-pub(crate) fn rows_of(stream: RowStream) -> Rows {
-    Rows::new(stream.schema, stream.batches)
+pub(crate) async fn print_ticket(context: &Context, ticket: Ticket) -> Result<()> {
+    print(context, context.backend().rows(ticket).await?.rows).await
 }

@@ -3,7 +3,6 @@
 use clap::Args;
 use tidegate_change::{Code, Error, Result, TableVersion, text};
 use tidegate_client::flight::{ReadTicket, Ticket};
-use tidegate_query::ReadOptions;
 
 use crate::commands;
 use crate::context::Context;
@@ -43,37 +42,7 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
             "--as-of: this build does not have it",
         ));
     }
-    if let Some(client) = context.cluster() {
-        let ticket = Ticket::Read(ticket_of(&arguments)?);
-        return commands::print_from(context, client, &ticket).await;
-    }
-    let reader = context.reader()?;
-    let table = &arguments.table;
-    let version = match (&arguments.version, &arguments.timestamp) {
-        (Some(_), Some(_)) => return Err(given_together()),
-        (Some(version), None) => Some(parse_version("--version", version)?),
-        (None, Some(time)) => {
-            let time = parse_time_ms("--timestamp", time)?;
-            let version = reader.log(table)?.version_at(time).await;
-            Some(version.map_err(|error| error.context(format!("table {table}")))?)
-        }
-        (None, None) => None,
-    };
-    let snapshot = reader.snapshot(table, version).await?;
-    let order_by = if arguments.order {
-        Some(reader.resolved(table).await?.spec.order_columns())
-    } else {
-        None
-    };
-    let options = ReadOptions {
-        columns: arguments.columns,
-        filter: arguments.filter,
-        order_by,
-        limit: arguments.limit,
-    };
-    let rows = tidegate_query::read(&reader.root(table)?, &snapshot, &options)
-        .map_err(|error| error.context(format!("table {table}")))?;
-    commands::print(context, rows).await
+    commands::print_ticket(context, Ticket::Read(ticket_of(&arguments)?)).await
 }
 
 fn ticket_of(arguments: &Arguments) -> Result<ReadTicket> {

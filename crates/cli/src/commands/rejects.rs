@@ -18,19 +18,9 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) async fn run(context: &Context, arguments: &Arguments) -> Result<()> {
-    if let Some(client) = context.cluster() {
-        let ticket = RejectsTicket {
-            table: arguments.table.clone(),
-            limit: arguments.limit,
-        };
-        return commands::print_from(context, client, &Ticket::Rejects(ticket)).await;
-    }
-    let reader = context.reader()?;
-    let table = &arguments.table;
-    reader.check(table).await?;
-    let log = reader.log(table)?;
-    let rows = tidegate_query::rejects(&log)
-        .await
-        .map_err(|error| error.context(format!("table {table}")))?;
-    commands::print(context, rows.limited(arguments.limit)).await
+    let ticket = RejectsTicket {
+        table: arguments.table.clone(),
+        limit: arguments.limit,
+    };
+    commands::print_ticket(context, Ticket::Rejects(ticket)).await
 }

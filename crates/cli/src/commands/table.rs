@@ -13,9 +13,6 @@ use tidegate_server::HistoryLine;
 use crate::context::Context;
 use crate::render;
 
-#[path = "table_remote.rs"]
-mod remote;
-
 /// What can be done with tables.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Noun {
@@ -158,86 +155,46 @@ const HISTORY_COLUMNS: [&str; 11] = [
 ];
 
 pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
-    if let Some(client) = context.cluster() {
-        return remote::run(context, client, noun).await;
-    }
-    match noun {
-        Noun::Create(arguments) => create(context, &arguments).await,
-        Noun::List => {
-            let tables = context.reader()?.list().await?;
-            render::objects(context, &tables, &["name", "location", "version"])
+    let backend = context.backend();
+    let (table, version) = match noun {
+        Noun::Create(arguments) => {
+            let (spec, text) = read_spec_text(&arguments.file)?;
+            (spec.name.clone(), backend.create_table(spec, &text).await?)
         }
-        Noun::Describe(arguments) => {
-            let description = context.reader()?.describe(&arguments.table).await?;
-            render::object(context, &description)
+        Noun::Alter(AlterArguments { table, file }) => {
+            let (spec, text) = read_spec_text(&file)?;
+            let version = backend.alter_table(&table, spec, &text).await?;
+            (table, version)
         }
-        Noun::Alter(arguments) => alter(context, arguments).await,
-        Noun::Drop(arguments) => drop_table(context, &arguments).await,
-        Noun::Release(arguments) => {
-            let table = arguments.table;
-            let version = context.writer().await?.release_table(&table).await?;
-            render::object(context, &Standing { table, version })
+        Noun::Release(NameArguments { table }) => {
+            let version = backend.release_table(&table).await?;
+            (table, version)
         }
-        Noun::History(arguments) => {
-            let reader = context.reader()?;
-            let lines = reader.history(&arguments.table, arguments.limit).await?;
-            let lines: Vec<VersionLine> = lines.into_iter().map(VersionLine::of).collect();
-            render::objects(context, &lines, &HISTORY_COLUMNS)
+        Noun::Adopt(AdoptArguments { location, name }) => {
+            backend.adopt_table(&location, name.as_deref()).await?
         }
-        Noun::Adopt(arguments) => {
-            let embedded = context.writer().await?;
-            let table = embedded
-                .adopt(
-                    &seen_from_here(&arguments.location)?,
-                    arguments.name.as_deref(),
-                )
+        Noun::Drop(arguments) => {
+            confirm_drop(&arguments)?;
+            backend
+                .drop_table(&arguments.table, arguments.keep_files)
                 .await?;
-            let version = embedded.reader().snapshot(&table, None).await?.version;
-            render::object(context, &Standing { table, version })
+            context.say(&format!("dropped {}", arguments.table));
+            return Ok(());
         }
-    }
-}
-
-async fn create(context: &Context, arguments: &CreateArguments) -> Result<()> {
-    let spec = read_spec(&arguments.file)?;
-    let table = spec.name.clone();
-    let version = context.writer().await?.create_table(spec).await?;
+        Noun::List => {
+            let tables = backend.list_tables().await?;
+            return render::objects(context, &tables, &["name", "location", "version"]);
+        }
+        Noun::Describe(NameArguments { table }) => {
+            return render::description(context, &backend.describe_table(&table).await?);
+        }
+        Noun::History(HistoryArguments { table, limit }) => {
+            let lines = backend.history(&table, limit).await?;
+            let lines: Vec<VersionLine> = lines.into_iter().map(VersionLine::of).collect();
+            return render::objects(context, &lines, &HISTORY_COLUMNS);
+        }
+    };
     render::object(context, &Standing { table, version })
-}
-
-async fn alter(context: &Context, arguments: AlterArguments) -> Result<()> {
-    let spec = read_spec(&arguments.file)?;
-    let version = context
-        .writer()
-        .await?
-        .alter_table(&arguments.table, spec)
-        .await?;
-    render::object(
-        context,
-        &Standing {
-            table: arguments.table,
-            version,
-        },
-    )
-}
-
-/// A location as the lake takes it: a directory that is there, seen from here, by its whole path.
-fn seen_from_here(location: &str) -> Result<String> {
-    if !Path::new(location).is_dir() {
-        return Ok(location.to_owned());
-    }
-    let whole = std::path::absolute(location).map_err(|e| Error::io(location, e))?;
-    Ok(whole.display().to_string())
-}
-
-async fn drop_table(context: &Context, arguments: &DropArguments) -> Result<()> {
-    confirm_drop(arguments)?;
-    let embedded = context.writer().await?;
-    embedded
-        .drop_table(&arguments.table, arguments.keep_files)
-        .await?;
-    context.say(&format!("dropped {}", arguments.table));
-    Ok(())
 }
 
 /// Asks before files are lost; where nobody can be asked, `--yes` must say it.
@@ -278,11 +235,6 @@ fn confirmed(question: &str) -> Result<bool> {
         answer.trim().to_ascii_lowercase().as_str(),
         "y" | "yes"
     ))
-}
-
-/// Reads a spec; errors name the file.
-fn read_spec(file: &Path) -> Result<TableSpec> {
-    read_spec_text(file).map(|(spec, _)| spec)
 }
 
 /// Reads a spec and gives back its text too.

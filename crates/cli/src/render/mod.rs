@@ -1,6 +1,8 @@
 //! Results that are no table rows: one object, or a list of objects of one shape.
 
+mod description;
 mod members;
+pub(crate) mod yaml;
 
 use std::io::Write;
 use std::sync::Arc;
@@ -12,6 +14,7 @@ use tidegate_change::{Error, Result};
 use tidegate_query::output::{OutputFormat, align, row_writer};
 
 use crate::context::Context;
+pub(crate) use description::description;
 use members::Members;
 
 /// Prints one object.
@@ -19,7 +22,9 @@ pub(crate) fn object(context: &Context, object: &impl Serialize) -> Result<()> {
     let mut output = context.output();
     let text = match context.format {
         OutputFormat::Table => {
-            let members = Members::of(object)?;
+            let mut members = Members::of(object)?;
+            // Warnings are printed on stderr.
+            members.0.retain(|(name, _)| name != "warnings");
             let (nested, flat): (Vec<_>, Vec<_>) = members.0.into_iter().partition(is_long);
             let rows: Vec<Vec<String>> = flat
                 .into_iter()

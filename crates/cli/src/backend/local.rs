@@ -1,0 +1,179 @@
+//! The backend of embedded mode. Only operations that write take the directory lock.
+
+use std::path::Path;
+
+use async_trait::async_trait;
+use tidegate_change::{BatchResult, Code, Error, Result, TableSpec, TableVersion};
+use tidegate_client::SubmitOptions;
+use tidegate_client::flight::Ticket;
+use tidegate_client::v1::BatchState;
+use tidegate_query::StreamedChanges;
+use tidegate_server::{
+    ApplyOptions, FileFormat, HistoryLine, Optimized, ProducerSequence, SourceArgument, TableCheck,
+    TableDescription, TableListing, VacuumReport, VerifyOptions, open_ticket,
+};
+
+use super::{Applied, ApplyRequest, Backend, BatchLine, BatchStatus};
+use crate::context::Context;
+use crate::progress::BatchBars;
+
+/// The tables of a local data directory.
+pub(crate) struct Local<'a> {
+    pub(crate) context: &'a Context,
+}
+
+impl Local<'_> {
+    async fn results(&self, table: &str) -> Result<Vec<BatchResult>> {
+        let reader = self.context.reader()?;
+        reader.check(table).await?;
+        tidegate_query::batches(&reader.log(table)?).await
+    }
+}
+
+#[async_trait(?Send)]
+impl Backend for Local<'_> {
+    async fn create_table(&self, spec: TableSpec, _text: &str) -> Result<TableVersion> {
+        self.context.writer().await?.create_table(spec).await
+    }
+
+    async fn alter_table(&self, table: &str, spec: TableSpec, _text: &str) -> Result<TableVersion> {
+        self.context.writer().await?.alter_table(table, spec).await
+    }
+
+    async fn adopt_table(
+        &self,
+        location: &str,
+        name: Option<&str>,
+    ) -> Result<(String, TableVersion)> {
+        let embedded = self.context.writer().await?;
+        let table = embedded
+            .adopt(&absolute_if_directory(location)?, name)
+            .await?;
+        let version = embedded.reader().snapshot(&table, None).await?.version;
+        Ok((table, version))
+    }
+
+    async fn drop_table(&self, table: &str, keep_files: bool) -> Result<()> {
+        self.context
+            .writer()
+            .await?
+            .drop_table(table, keep_files)
+            .await
+    }
+
+    async fn release_table(&self, table: &str) -> Result<TableVersion> {
+        self.context.writer().await?.release_table(table).await
+    }
+
+    async fn list_tables(&self) -> Result<Vec<TableListing>> {
+        self.context.reader()?.list().await
+    }
+
+    async fn describe_table(&self, table: &str) -> Result<TableDescription> {
+        self.context.reader()?.describe(table).await
+    }
+
+    async fn history(&self, table: &str, limit: Option<usize>) -> Result<Vec<HistoryLine>> {
+        self.context.reader()?.history(table, limit).await
+    }
+
+    async fn apply(&self, request: &ApplyRequest) -> Result<Applied> {
+        if request.no_wait || request.timeout.is_some() {
+            self.context.require_cluster("--no-wait and --timeout")?;
+        }
+        let sources: Vec<_> = request
+            .sources
+            .iter()
+            .map(|text| SourceArgument::parse(text))
+            .collect();
+        let mut options = apply_options(request.options.clone())?;
+        let embedded = self.context.writer().await?;
+        let version_before = embedded.newest_version(&request.table).await?;
+        let bars = BatchBars::start(self.context, &request.table);
+        options.observer = bars.observer();
+        let result = embedded.apply(&request.table, &sources, &options).await;
+        bars.finish();
+        Ok(Applied {
+            status: BatchStatus::Done(Box::new(result?)),
+            version_before,
+        })
+    }
+
+    async fn list_batches(&self, table: &str, limit: usize) -> Result<Vec<BatchLine>> {
+        let results = self.results(table).await?;
+        Ok(results
+            .iter()
+            .take(limit)
+            .map(|result| BatchLine::new(&result.batch_id.0, BatchState::Succeeded, Some(result)))
+            .collect())
+    }
+
+    async fn batch(&self, table: &str, batch_id: &str) -> Result<BatchStatus> {
+        let results = self.results(table).await?;
+        match results
+            .into_iter()
+            .find(|result| result.batch_id.0 == batch_id)
+        {
+            Some(result) => Ok(BatchStatus::Done(Box::new(result))),
+            None => Err(Error::new(
+                Code::NotFound,
+                format!("table {table}: batch {batch_id} not found"),
+            )),
+        }
+    }
+
+    async fn rows(&self, ticket: Ticket) -> Result<StreamedChanges> {
+        let opened = open_ticket(&self.context.reader()?, ticket).await?;
+        Ok(StreamedChanges {
+            rows: opened.rows,
+            until: opened.until.flatten(),
+        })
+    }
+
+    async fn optimize(&self, table: &str, full: bool) -> Result<Optimized> {
+        Box::pin(self.context.writer().await?.optimize(table, full)).await
+    }
+
+    async fn vacuum(&self, table: &str, dry_run: bool) -> Result<VacuumReport> {
+        self.context.writer().await?.vacuum(table, dry_run).await
+    }
+
+    async fn verify(&self, table: &str, with_index: bool) -> Result<TableCheck> {
+        let options = VerifyOptions {
+            with_index,
+            memory_bytes: self.context.open_options().memory_bytes,
+            // Another process may hold the data directory, and clears its spill files.
+            spill: std::env::temp_dir(),
+        };
+        self.context.reader()?.verify(table, &options).await
+    }
+}
+
+fn apply_options(options: SubmitOptions) -> Result<ApplyOptions> {
+    Ok(ApplyOptions {
+        logical_time_ms: options.logical_time_ms,
+        batch_id: options.batch_id,
+        sequence: options.sequence.map(|sequence| ProducerSequence {
+            source: sequence.source,
+            producer_epoch: sequence.producer_epoch,
+            number: sequence.number,
+        }),
+        format: options
+            .format
+            .as_deref()
+            .map(FileFormat::from_word)
+            .transpose()?,
+        force: options.force,
+        dry_run: options.dry_run,
+        ..ApplyOptions::default()
+    })
+}
+
+/// Resolves an existing directory against the working directory instead of the lake.
+fn absolute_if_directory(location: &str) -> Result<String> {
+    if !Path::new(location).is_dir() {
+        return Ok(location.to_owned());
+    }
+    let whole = std::path::absolute(location).map_err(|e| Error::io(location, e))?;
+    Ok(whole.display().to_string())
+}

@@ -1,0 +1,70 @@
+//! The interface through which commands reach tables, in a local directory or in a cluster.
+
+mod batches;
+mod local;
+mod remote;
+
+use async_trait::async_trait;
+use tidegate_change::{Result, TableSpec, TableVersion};
+use tidegate_client::flight::Ticket;
+use tidegate_query::StreamedChanges;
+use tidegate_server::{
+    HistoryLine, Optimized, TableCheck, TableDescription, TableListing, VacuumReport,
+};
+
+pub(crate) use batches::{Applied, ApplyRequest, BatchLine, BatchStatus};
+pub(crate) use local::Local;
+pub(crate) use remote::Remote;
+
+/// Operations that work the same way locally and against a cluster.
+#[async_trait(?Send)]
+pub(crate) trait Backend {
+    /// Creates a table. `text` is the spec as the user wrote it.
+    async fn create_table(&self, spec: TableSpec, text: &str) -> Result<TableVersion>;
+
+    /// Replaces a table's spec.
+    async fn alter_table(&self, table: &str, spec: TableSpec, text: &str) -> Result<TableVersion>;
+
+    /// Registers an existing table, and returns its name and version.
+    async fn adopt_table(
+        &self,
+        location: &str,
+        name: Option<&str>,
+    ) -> Result<(String, TableVersion)>;
+
+    /// Drops a table.
+    async fn drop_table(&self, table: &str, keep_files: bool) -> Result<()>;
+
+    /// Ends the quarantine of a table.
+    async fn release_table(&self, table: &str) -> Result<TableVersion>;
+
+    /// Lists the tables by name.
+    async fn list_tables(&self) -> Result<Vec<TableListing>>;
+
+    /// Describes a table.
+    async fn describe_table(&self, table: &str) -> Result<TableDescription>;
+
+    /// Lists the versions of a table, latest first.
+    async fn history(&self, table: &str, limit: Option<usize>) -> Result<Vec<HistoryLine>>;
+
+    /// Applies a batch and shows its progress.
+    async fn apply(&self, request: &ApplyRequest) -> Result<Applied>;
+
+    /// Lists the batches of a table, latest first.
+    async fn list_batches(&self, table: &str, limit: usize) -> Result<Vec<BatchLine>>;
+
+    /// Returns the status of a batch.
+    async fn batch(&self, table: &str, batch_id: &str) -> Result<BatchStatus>;
+
+    /// Reads rows, changes or rejects.
+    async fn rows(&self, ticket: Ticket) -> Result<StreamedChanges>;
+
+    /// Compacts a table.
+    async fn optimize(&self, table: &str, full: bool) -> Result<Optimized>;
+
+    /// Deletes expired files.
+    async fn vacuum(&self, table: &str, dry_run: bool) -> Result<VacuumReport>;
+
+    /// Checks a table's files and, optionally, its key index.
+    async fn verify(&self, table: &str, with_index: bool) -> Result<TableCheck>;
+}

@@ -1,0 +1,143 @@
+//! The backend of `--endpoint`.
+
+mod responses;
+mod submit;
+
+use async_trait::async_trait;
+use tidegate_change::{Result, TableSpec, TableVersion};
+use tidegate_client::flight::Ticket;
+use tidegate_client::{Client, version_from};
+use tidegate_query::{Rows, StreamedChanges};
+use tidegate_server::{
+    HistoryLine, Optimized, TableCheck, TableDescription, TableListing, VacuumReport,
+};
+
+use super::{Applied, ApplyRequest, Backend, BatchLine, BatchStatus};
+use crate::context::Context;
+
+/// Entries requested per page.
+const PAGE_SIZE: u32 = 500;
+
+/// The tables of a cluster.
+pub(crate) struct Remote<'a> {
+    pub(crate) context: &'a Context,
+    pub(crate) client: &'a Client,
+}
+
+#[async_trait(?Send)]
+impl Backend for Remote<'_> {
+    async fn create_table(&self, _spec: TableSpec, text: &str) -> Result<TableVersion> {
+        Ok(self.client.create_table(text).await?.1)
+    }
+
+    async fn alter_table(&self, table: &str, _spec: TableSpec, text: &str) -> Result<TableVersion> {
+        self.client.alter_table(table, text).await
+    }
+
+    async fn adopt_table(
+        &self,
+        location: &str,
+        name: Option<&str>,
+    ) -> Result<(String, TableVersion)> {
+        self.client.adopt_table(location, name).await
+    }
+
+    async fn drop_table(&self, table: &str, keep_files: bool) -> Result<()> {
+        self.client.drop_table(table, keep_files).await
+    }
+
+    async fn release_table(&self, table: &str) -> Result<TableVersion> {
+        self.client.release_table(table).await
+    }
+
+    async fn list_tables(&self) -> Result<Vec<TableListing>> {
+        let (mut tables, mut token) = (Vec::new(), String::new());
+        loop {
+            let page = self.client.list_tables(PAGE_SIZE, &token).await?;
+            for table in page.tables {
+                tables.push(TableListing {
+                    name: table.name,
+                    location: table.location,
+                    version: version_from(table.version)?,
+                });
+            }
+            token = page.next_page_token;
+            if token.is_empty() {
+                return Ok(tables);
+            }
+        }
+    }
+
+    async fn describe_table(&self, table: &str) -> Result<TableDescription> {
+        responses::description(self.client.describe_table(table).await?)
+    }
+
+    async fn history(&self, table: &str, limit: Option<usize>) -> Result<Vec<HistoryLine>> {
+        let limit = limit.unwrap_or(usize::MAX);
+        let (mut lines, mut token) = (Vec::new(), String::new());
+        while lines.len() < limit {
+            let rest = u32::try_from(limit - lines.len()).unwrap_or(PAGE_SIZE);
+            let size = rest.min(PAGE_SIZE);
+            let page = self.client.list_table_history(table, size, &token).await?;
+            for version in page.versions {
+                lines.push(responses::version_line(version)?);
+            }
+            token = page.next_page_token;
+            if token.is_empty() {
+                break;
+            }
+        }
+        Ok(lines)
+    }
+
+    async fn apply(&self, request: &ApplyRequest) -> Result<Applied> {
+        let status = submit::run(self.context, self.client, request).await?;
+        Ok(Applied {
+            status,
+            version_before: None,
+        })
+    }
+
+    async fn list_batches(&self, table: &str, limit: usize) -> Result<Vec<BatchLine>> {
+        let (mut lines, mut token) = (Vec::new(), String::new());
+        while lines.len() < limit {
+            let page = self
+                .client
+                .list_batches(Some(table), PAGE_SIZE, &token)
+                .await?;
+            for batch in page.batches {
+                lines.push(BatchLine::of(table, batch)?);
+            }
+            token = page.next_page_token;
+            if token.is_empty() {
+                break;
+            }
+        }
+        lines.truncate(limit);
+        Ok(lines)
+    }
+
+    async fn batch(&self, table: &str, batch_id: &str) -> Result<BatchStatus> {
+        BatchStatus::of(self.client.batch(table, batch_id).await?)
+    }
+
+    async fn rows(&self, ticket: Ticket) -> Result<StreamedChanges> {
+        let stream = self.client.rows(&ticket).await?;
+        Ok(StreamedChanges {
+            rows: Rows::new(stream.schema, stream.batches),
+            until: stream.until,
+        })
+    }
+
+    async fn optimize(&self, table: &str, full: bool) -> Result<Optimized> {
+        responses::optimized_of(self.client.optimize(table, full).await?, table.to_owned())
+    }
+
+    async fn vacuum(&self, table: &str, dry_run: bool) -> Result<VacuumReport> {
+        responses::report_of(self.client.vacuum(table, dry_run).await?, table.to_owned())
+    }
+
+    async fn verify(&self, table: &str, with_index: bool) -> Result<TableCheck> {
+        responses::check_of(self.client.verify(table, with_index).await?)
+    }
+}

@@ -1,0 +1,89 @@
+//! Converts gRPC responses to the results that both backends return.
+
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::{BatchId, Error, Result};
+use tidegate_client::{json_from, timestamp_ms, v1, version_from};
+use tidegate_server::{
+    HistoryLine, Optimized, TableCheck, TableCondition, TableDescription, VacuumReport,
+};
+
+pub(super) fn version_line(version: v1::TableVersion) -> Result<HistoryLine> {
+    let committed_ms = version.committed_at.as_ref().map_or(0, timestamp_ms);
+    Ok(HistoryLine {
+        version: version_from(version.version)?,
+        timestamp_ms: committed_ms,
+        operation: version.operation,
+        batch_id: version.batch_id.map(BatchId),
+        watermark: json_from("watermark", &version.watermark)?,
+        inserted: version.inserted,
+        updated: version.updated,
+        deleted: version.deleted,
+        files_added: version.files_added,
+        files_removed: version.files_removed,
+        bytes_written: version.bytes_written,
+    })
+}
+
+pub(super) fn description(table: v1::Table) -> Result<TableDescription> {
+    let spec: ResolvedSpec = serde_json::from_str(&table.spec)
+        .map_err(|e| Error::internal("failed to parse the spec in the response").with_source(e))?;
+    Ok(TableDescription {
+        name: table.name,
+        id: table.id,
+        location: table.location,
+        version: version_from(table.version)?,
+        watermark: json_from("watermark", &table.watermark)?,
+        rows: table.rows_count,
+        files: table.files_count,
+        bytes: table.bytes,
+        condition: TableCondition {
+            dead_fraction: table.dead_fraction,
+            files_by_level: table.files_by_level,
+            index_bytes: table.index_bytes,
+            index_bytes_per_key: table.index_bytes_per_key,
+            tombstones: table.tombstones_count,
+            tombstones_per_row: table.tombstones_per_row,
+            log_bytes: table.log_bytes,
+        },
+        spec,
+    })
+}
+
+pub(super) fn optimized_of(answer: v1::OptimizeResponse, table: String) -> Result<Optimized> {
+    Ok(Optimized {
+        table,
+        version: answer.version.map(version_from).transpose()?,
+        files_removed: answer.files_removed_count,
+        files_added: answer.files_added_count,
+        bytes_removed: answer.bytes_removed,
+        bytes_added: answer.bytes_added,
+        rows: answer.rows_count,
+        dead_rows_dropped: answer.dead_rows_dropped_count,
+    })
+}
+
+pub(super) fn report_of(answer: v1::VacuumResponse, table: String) -> Result<VacuumReport> {
+    Ok(VacuumReport {
+        table,
+        oldest_version: version_from(answer.oldest_version)?,
+        files: answer.files_count,
+        bytes: answer.bytes,
+        log_files: answer.log_files_count,
+        has_more: answer.has_more,
+        paths: answer.paths,
+    })
+}
+
+pub(super) fn check_of(answer: v1::VerifyResponse) -> Result<TableCheck> {
+    Ok(TableCheck {
+        version: version_from(answer.version)?,
+        files: answer.files_count,
+        bytes: answer.bytes,
+        deleted_rows: answer.deleted_rows_count,
+        hidden_files: answer.hidden_files_count,
+        rows: answer.rows_count,
+        tombstones: answer.tombstones_count,
+        differences_count: answer.differences_count,
+        differences: answer.differences,
+    })
+}
