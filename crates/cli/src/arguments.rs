@@ -12,7 +12,7 @@ use crate::commands::{
     table,
 };
 
-/// Keeps lakehouse tables equal to their sources by applying change events.
+/// Keeps Delta Lake tables equal to their sources by applying change events.
 #[derive(Debug, Parser)]
 #[command(
     name = "tidegate",
@@ -31,7 +31,7 @@ pub(crate) struct Cli {
 /// Options of every command.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct GlobalOptions {
-    /// Directory of the local lake; its tables lie below DIR/lake.
+    /// Local data directory; tables are stored in DIR/lake [default: ./tidegate-data].
     #[arg(
         long,
         global = true,
@@ -40,8 +40,8 @@ pub(crate) struct GlobalOptions {
         help_heading = "Global options"
     )]
     pub(crate) local: Option<PathBuf>,
-    /// Root of the tables where they do not lie below DIR/lake: an address, s3://BUCKET/PREFIX, gs:// or az://,
-    /// which the directory remembers, or another directory; all nodes of a cluster share it.
+    /// Store tables here instead of DIR/lake: a directory, or an s3://, gs:// or az:// URL.
+    /// The data directory remembers a URL. All nodes of a cluster must use the same lake.
     #[arg(
         long,
         global = true,
@@ -50,7 +50,7 @@ pub(crate) struct GlobalOptions {
         help_heading = "Global options"
     )]
     pub(crate) lake: Option<String>,
-    /// Any node of a cluster to talk to, http://HOST:PORT, instead of a local directory.
+    /// Connect to a cluster through any of its nodes, as http://HOST:PORT.
     #[arg(
         long,
         global = true,
@@ -59,7 +59,7 @@ pub(crate) struct GlobalOptions {
         help_heading = "Global options"
     )]
     pub(crate) endpoint: Option<String>,
-    /// Authority that the certificates of https nodes come from, a PEM file.
+    /// CA certificate (PEM) used to verify the server.
     #[arg(
         long,
         global = true,
@@ -69,7 +69,7 @@ pub(crate) struct GlobalOptions {
         help_heading = "Global options"
     )]
     pub(crate) authority: Option<PathBuf>,
-    /// Certificate to show to https nodes, a PEM file.
+    /// Client certificate (PEM) for mutual TLS.
     #[arg(
         long,
         global = true,
@@ -79,7 +79,7 @@ pub(crate) struct GlobalOptions {
         help_heading = "Global options"
     )]
     pub(crate) client_certificate: Option<PathBuf>,
-    /// Key of that certificate, a PEM file.
+    /// Private key (PEM) of the client certificate.
     #[arg(
         long,
         global = true,
@@ -89,14 +89,14 @@ pub(crate) struct GlobalOptions {
         help_heading = "Global options"
     )]
     pub(crate) client_key: Option<PathBuf>,
-    /// Form of the output.
+    /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t = Form::Table, help_heading = "Global options")]
     pub(crate) output: Form,
-    /// Print nothing but data and errors.
+    /// Print only results and errors.
     #[arg(short, long, global = true, help_heading = "Global options")]
     pub(crate) quiet: bool,
-    /// Memory of a batch, as in 512MiB; what exceeds it goes to temporary files. By default a quarter of
-    /// the machine's, at most 1GiB.
+    /// Memory budget of a batch, such as 512MiB; the excess spills to disk. Defaults to a quarter of
+    /// the machine's memory, up to 1GiB.
     #[arg(
         long,
         global = true,
@@ -106,23 +106,23 @@ pub(crate) struct GlobalOptions {
         help_heading = "Global options"
     )]
     pub(crate) memory: Option<Bytes>,
-    /// Wait while another process holds the directory, instead of failing.
+    /// Wait for the data directory's lock instead of failing.
     #[arg(long, global = true, help_heading = "Global options")]
     pub(crate) wait_lock: bool,
 }
 
 fn bytes(text: &str) -> Result<Bytes, String> {
-    Bytes::parse(text).ok_or_else(|| "is no size such as 512MiB".to_owned())
+    Bytes::parse(text).ok_or_else(|| "expected a size such as 512MiB or 1.5GiB".to_owned())
 }
 
 /// Forms of output, as words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Form {
-    /// Aligned columns, for people.
+    /// Aligned columns.
     Table,
     /// One JSON array or object.
     Json,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Jsonl,
     /// RFC 4180 with a header.
     Csv,
@@ -145,7 +145,7 @@ impl From<Form> for OutputFormat {
 /// The nouns and the short verbs.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show how it works: two days of a customers table, end to end.
+    /// Run an example: two days of changes to a customers table.
     Demo(demo::Arguments),
     /// Create, list, describe, alter and drop tables.
     #[command(subcommand)]
@@ -158,21 +158,21 @@ pub(crate) enum Command {
     Changes(changes::Arguments),
     /// Print quarantined events with reason and position.
     Rejects(rejects::Arguments),
-    /// Merge small files of a table, and drop dead rows.
+    /// Compact small files and purge deleted rows.
     Optimize(maintenance::OptimizeArguments),
-    /// Delete files and log entries that no version inside retention needs.
+    /// Delete files and log entries that are past their retention period.
     Vacuum(maintenance::VacuumArguments),
     /// Compare a table with its files and its key index.
     Verify(maintenance::VerifyArguments),
-    /// Look at batches, wait for them, cancel them.
+    /// List, show, wait for and cancel batches.
     #[command(subcommand)]
     Batch(batch::Noun),
-    /// Run a node that serves its tables to others.
+    /// Run a server node.
     Serve(serve::Arguments),
-    /// Look at the nodes of a cluster and change them.
+    /// Show and change the members of a cluster.
     #[command(subcommand)]
     Cluster(cluster::Noun),
-    /// Show the configuration in effect.
+    /// Show or validate the effective configuration.
     #[command(subcommand)]
     Config(config::Noun),
     /// Print completions for a shell.

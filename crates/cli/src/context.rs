@@ -29,7 +29,7 @@ pub(crate) struct Context {
     pub(crate) local_is_named: bool,
     /// Address of the lake, where one is named.
     pub(crate) lake: Option<String>,
-    /// Form of the output.
+    /// Output format.
     pub(crate) format: OutputFormat,
     /// Whether to print nothing but data and errors.
     pub(crate) quiet: bool,
@@ -78,9 +78,9 @@ impl Context {
     /// The cluster, for commands that need one.
     pub(crate) fn require_cluster(&self, what: &str) -> Result<&Client> {
         self.client.as_ref().ok_or_else(|| {
-            let message = format!("{what}: needs a cluster");
+            let message = format!("{what}: requires a cluster");
             Error::new(Code::InvalidArgument, message)
-                .with_hint("name a node with --endpoint http://HOST:PORT or TIDEGATE_ENDPOINT")
+                .with_hint("specify a node with --endpoint http://HOST:PORT or TIDEGATE_ENDPOINT")
         })
     }
 
@@ -88,9 +88,9 @@ impl Context {
     pub(crate) fn require_local(&self, what: &str) -> Result<()> {
         match self.client {
             Some(_) => {
-                let message = format!("{what}: works on a local directory");
+                let message = format!("{what}: requires a local data directory");
                 Err(Error::new(Code::InvalidArgument, message)
-                    .with_hint("leave --endpoint and TIDEGATE_ENDPOINT out"))
+                    .with_hint("omit --endpoint and unset TIDEGATE_ENDPOINT"))
             }
             None => Ok(()),
         }
@@ -171,7 +171,7 @@ fn clock(fixed: Option<&str>) -> Result<Arc<dyn Clock>> {
     match now_ms {
         Some(now_ms) => Ok(Arc::new(FixedClock { now_ms })),
         None => {
-            let message = format!("{CLOCK_VARIABLE}={text:?} is no whole number of unix seconds");
+            let message = format!("{CLOCK_VARIABLE}: expected Unix seconds, found {text:?}");
             Err(Error::new(Code::InvalidArgument, message))
         }
     }

@@ -65,7 +65,7 @@ pub(crate) fn tame_panics() {
             .location()
             .map_or_else(String::new, |l| format!(" at {l}"));
         write_stderr(&format!(
-            "error[{}]: a fault of Tidegate{place}\nhint: please report it; what was acknowledged is safe\n",
+            "error[{}]: internal error{place}\nhint: please report this bug; acknowledged batches are safe\n",
             Code::Internal
         ));
     }));

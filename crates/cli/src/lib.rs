@@ -48,7 +48,7 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .map_err(|e| Error::io("the threads of the process", e))?;
+        .map_err(|e| Error::io("the async runtime", e))?;
     let done = runtime.block_on(async {
         let done = match command {
             Command::Serve(arguments) => {
@@ -81,7 +81,7 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
 /// Batches beyond their memory wait in many files: takes what the system allows, not the 1,024 that shells begin with.
 fn allow_many_files() {
     if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
-        tracing::warn!(%error, "the limit of open files stays as it is");
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
 }
 
@@ -100,6 +100,6 @@ fn log_to_stderr(is_node: bool) {
         .log_internal_errors(false)
         .try_init();
     if started.is_err() {
-        tracing::debug!("a log is set up already");
+        tracing::debug!("logging is already initialized");
     }
 }

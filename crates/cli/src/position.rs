@@ -30,7 +30,8 @@ impl Position {
     pub(crate) fn named(local: &Path, table: &str, table_id: &str, name: &str) -> Result<Self> {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
         if name.is_empty() || name.starts_with('.') || !name.chars().all(is_plain) {
-            let message = format!("position {name:?}: letters, digits, _, - and . make a name");
+            let message =
+                format!("invalid position name {name:?}: use letters, digits, _, - and .");
             return Err(Error::new(Code::InvalidArgument, message));
         }
         let path = local
@@ -54,7 +55,8 @@ impl Position {
             Err(error) => return Err(Error::io(self.path.display(), error)),
         };
         let stored: Stored = serde_json::from_slice(&text).map_err(|e| {
-            Error::corrupt(format!("{}: no position", self.path.display())).with_source(e)
+            Error::corrupt(format!("{}: invalid stream position", self.path.display()))
+                .with_source(e)
         })?;
         Ok((stored.table_id == self.table_id).then_some(stored.version))
     }
@@ -70,7 +72,7 @@ impl Position {
             version,
         };
         let text = serde_json::to_vec(&stored)
-            .map_err(|e| Error::internal("a position cannot be written").with_source(e))?;
+            .map_err(|e| Error::internal("failed to write the stream position").with_source(e))?;
         if let Some(directory) = self.path.parent() {
             std::fs::create_dir_all(directory).map_err(failed)?;
         }

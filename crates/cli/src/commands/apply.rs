@@ -16,34 +16,34 @@ use crate::context::Context;
 /// Arguments of `apply`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// The table.
+    /// Table name.
     pub(crate) table: String,
-    /// Files or directories with events; - is standard input. All of one call are one batch.
+    /// Files, directories or URLs to apply as one batch; - reads stdin.
     #[arg(required = true, value_name = "SOURCE")]
     pub(crate) sources: Vec<String>,
-    /// Id of the batch; by default it is derived from the content, so that the same events apply once.
+    /// Idempotency key. Derived from the content by default, so the same input is applied once.
     #[arg(long, value_name = "ID")]
     pub(crate) batch_id: Option<String>,
-    /// Place of the batch in the sequence of its source: a number is applied once, however old it is.
+    /// Producer sequence number. Each number is applied once, and never expires.
     #[arg(long, value_name = "SOURCE:EPOCH:NUMBER", conflicts_with = "force", value_parser = sequence)]
     pub(crate) sequence: Option<v1::SourceSequence>,
-    /// Your own time of the batch: refuse an id that is older than those that the table remembers.
+    /// The scheduler's time for the batch. Rejects a batch older than the retained batch ids.
     #[arg(long, value_name = "TIME")]
     pub(crate) logical_time: Option<String>,
-    /// Kind of the files; by default it is told by content and name.
+    /// Input format. Detected from content and file name by default.
     #[arg(long, value_name = "FORMAT", value_parser = ["jsonl", "csv", "parquet", "avro"])]
     pub(crate) format: Option<String>,
-    /// Apply again what was applied already.
+    /// Apply the input even if it was applied before.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Say what would happen, and change nothing.
+    /// Report the result without committing it.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Answer as soon as the cluster has taken the batch.
+    /// Return as soon as the cluster accepts the batch.
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) no_wait: bool,
-    /// Wait that long for the cluster at most, 30s or 5m; the batch goes on.
-    #[arg(long, value_name = "SPAN", conflicts_with = "no_wait", value_parser = span)]
+    /// Stop waiting after this time, such as 30s or 5m; the batch continues.
+    #[arg(long, value_name = "DURATION", conflicts_with = "no_wait", value_parser = span)]
     pub(crate) timeout: Option<Duration>,
     /// The sources are a whole snapshot of the table (not in this build).
     #[arg(long)]
@@ -115,7 +115,7 @@ fn sequence(text: &str) -> std::result::Result<v1::SourceSequence, String> {
                 number,
             })
         }
-        _ => Err("a place is SOURCE:EPOCH:NUMBER, orders:1:42".to_owned()),
+        _ => Err("expected SOURCE:EPOCH:NUMBER, such as orders:1:42".to_owned()),
     }
 }
 
@@ -123,7 +123,7 @@ fn sequence(text: &str) -> std::result::Result<v1::SourceSequence, String> {
 pub(crate) fn span(text: &str) -> std::result::Result<Duration, String> {
     match Span::parse(text) {
         Some(span) => Ok(span.duration()),
-        None => Err("a span is a number with ms, s, m, h, d or w".to_owned()),
+        None => Err("expected a duration such as 30s, 5m or 1h30m".to_owned()),
     }
 }
 

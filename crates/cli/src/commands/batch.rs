@@ -15,22 +15,22 @@ use crate::render;
 /// What can be asked about batches.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Noun {
-    /// List the batches of a table, the newest first.
+    /// List the batches of a table, latest first.
     List(ListArguments),
-    /// Show the result of a batch, or how it stands.
+    /// Show the result or status of a batch.
     Show(ShowArguments),
     /// Wait for a batch of a cluster and show its result.
     Wait(WaitArguments),
-    /// Stop a batch of a cluster, unless it is being published.
+    /// Cancel a batch on a cluster, unless it is already committing.
     Cancel(ShowArguments),
 }
 
 /// Arguments of `list`.
 #[derive(Debug, Args)]
 pub(crate) struct ListArguments {
-    /// The table.
+    /// Table name.
     table: String,
-    /// Batches at most.
+    /// Maximum number of batches.
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
 }
@@ -38,21 +38,21 @@ pub(crate) struct ListArguments {
 /// Arguments of `show` and `cancel`.
 #[derive(Debug, Args)]
 pub(crate) struct ShowArguments {
-    /// The table.
+    /// Table name.
     table: String,
-    /// The batch.
+    /// Batch id.
     batch_id: String,
 }
 
 /// Arguments of `wait`.
 #[derive(Debug, Args)]
 pub(crate) struct WaitArguments {
-    /// The table.
+    /// Table name.
     table: String,
-    /// The batch.
+    /// Batch id.
     batch_id: String,
-    /// Wait that long at most, 30s or 5m.
-    #[arg(long, value_name = "SPAN", value_parser = span)]
+    /// Stop waiting after this time, such as 30s or 5m.
+    #[arg(long, value_name = "DURATION", value_parser = span)]
     timeout: Option<Duration>,
 }
 

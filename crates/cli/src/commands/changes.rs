@@ -21,27 +21,27 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// Arguments of `changes`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// The table.
+    /// Table name.
     pub(crate) table: String,
     /// First version whose changes are printed.
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     pub(crate) from: Option<String>,
-    /// Last version whose changes are printed; by default the newest.
+    /// Last version whose changes are printed; defaults to the latest.
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     pub(crate) to: Option<String>,
     /// Print changes of versions that were committed at that time or later.
     #[arg(long, value_name = "T", allow_hyphen_values = true)]
     pub(crate) from_timestamp: Option<String>,
-    /// Print changes of versions that were committed until that time.
+    /// Print changes of versions that were committed at that time or earlier.
     #[arg(long, value_name = "T", allow_hyphen_values = true)]
     pub(crate) to_timestamp: Option<String>,
-    /// Take a range beyond the newest version as far as it goes, instead of failing.
+    /// Clamp a range that exceeds the latest version instead of failing.
     #[arg(long)]
     pub(crate) allow_out_of_range: bool,
-    /// Print what a stream reader sees: without --from the table as inserts, then its changes.
+    /// Read as a stream. Without --from, starts with the current rows as inserts.
     #[arg(long)]
     pub(crate) stream: bool,
-    /// The last version that the stream reader has seen; wins over --from.
+    /// Resume after this version; overrides --from.
     #[arg(
         long,
         value_name = "N",
@@ -49,7 +49,7 @@ pub(crate) struct Arguments {
         allow_hyphen_values = true
     )]
     pub(crate) after: Option<String>,
-    /// Go on after what was printed under this name, and remember how far that is; wins over --from.
+    /// Resume from this named checkpoint and advance it; overrides --from.
     #[arg(
         long,
         value_name = "NAME",
@@ -82,12 +82,15 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
 async fn stream(context: &Context, arguments: &Arguments, bounds: FeedBounds) -> Result<()> {
     let table = &arguments.table;
     if arguments.to.is_some() || arguments.to_timestamp.is_some() {
-        return Err(Error::new(Code::InvalidRange, "--to: a stream has no end"));
+        return Err(Error::new(
+            Code::InvalidRange,
+            "--to and --to-timestamp cannot be used with --stream",
+        ));
     }
     if arguments.follow && context.format == OutputFormat::Parquet {
-        let message = "--follow: a Parquet file is none before its end, and this has none";
+        let message = "--follow cannot be used with --output parquet";
         return Err(Error::new(Code::InvalidArgument, message)
-            .with_hint("without --follow, --position goes on where the last file ended"));
+            .with_hint("omit --follow, and use --position to resume after the previous file"));
     }
     let backend = context.backend();
     let position = match &arguments.position {
@@ -170,14 +173,15 @@ impl Delivery {
         }
         let word = format.word();
         let Some(after) = self.after else {
-            let message = format!("the columns changed, and output {word} has one set of them");
-            return Err(Error::new(Code::Unsupported, message).with_hint("start it again"));
+            let message = format!("the columns changed, but {word} output has a fixed schema");
+            return Err(Error::new(Code::Unsupported, message).with_hint("run the command again"));
         };
-        let message =
-            format!("the columns changed after version {after}, and output {word} has one set");
+        let message = format!(
+            "the columns changed after version {after}, but {word} output has a fixed schema"
+        );
         let hint = match &self.position {
-            Some(_) => "the same --position goes on there, into another output".to_owned(),
-            None => format!("--after {after} goes on there, into another output"),
+            Some(_) => "resume into a new file with the same --position".to_owned(),
+            None => format!("resume into a new file with --after {after}"),
         };
         Err(Error::new(Code::Unsupported, message).with_hint(hint))
     }

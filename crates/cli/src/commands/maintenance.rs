@@ -9,9 +9,9 @@ use crate::render;
 /// Arguments of `optimize`.
 #[derive(Debug, Args)]
 pub(crate) struct OptimizeArguments {
-    /// The table.
+    /// Table name.
     table: String,
-    /// Rewrite all files, also those that are large and without dead rows.
+    /// Rewrite all files, including large files without deleted rows.
     #[arg(long)]
     full: bool,
 }
@@ -19,9 +19,9 @@ pub(crate) struct OptimizeArguments {
 /// Arguments of `vacuum`.
 #[derive(Debug, Args)]
 pub(crate) struct VacuumArguments {
-    /// The table.
+    /// Table name.
     table: String,
-    /// Say what would go, and delete nothing.
+    /// List the files that would be deleted, without deleting them.
     #[arg(long)]
     dry_run: bool,
 }
@@ -29,9 +29,9 @@ pub(crate) struct VacuumArguments {
 /// Arguments of `verify`.
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArguments {
-    /// The table.
+    /// Table name.
     table: String,
-    /// Compare the key index with all rows too, which reads the keys of the whole table.
+    /// Also check the key index. Reads every key of the table.
     #[arg(long)]
     index: bool,
 }
@@ -46,7 +46,7 @@ pub(crate) async fn vacuum(context: &Context, arguments: VacuumArguments) -> Res
     let (table, dry_run) = (arguments.table, arguments.dry_run);
     let report = context.backend().vacuum(&table, dry_run).await?;
     if report.has_more {
-        context.say("there is more: run it again");
+        context.say("more files have expired; run vacuum again");
     }
     render::object(context, &report)
 }

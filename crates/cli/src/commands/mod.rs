@@ -34,14 +34,11 @@ pub(crate) fn later(words: &[OsString]) -> Result<()> {
         .map(|word| word.to_string_lossy().into_owned())
         .unwrap_or_default();
     if LATER.contains(&word.as_str()) {
-        let message = format!("command {word}: this build does not have it");
+        let message = format!("command {word} is not supported");
         return Err(Error::new(Code::Unsupported, message)
-            .with_hint("`tidegate --help` lists the commands that it has"));
+            .with_hint("`tidegate --help` lists the commands"));
     }
-    let error = Error::new(
-        Code::InvalidArgument,
-        format!("command {word:?}: there is none"),
-    );
+    let error = Error::new(Code::InvalidArgument, format!("unknown command {word:?}"));
     let command = Cli::command();
     let nearest = command
         .get_subcommands()

@@ -10,24 +10,24 @@ use crate::context::Context;
 /// Arguments of `read`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// The table.
+    /// Table name.
     pub(crate) table: String,
-    /// The version to read; by default the newest.
+    /// The version to read; defaults to the latest.
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     pub(crate) version: Option<String>,
-    /// Read what was the newest version at that time.
+    /// Read the version that was current at this time.
     #[arg(long, value_name = "T", allow_hyphen_values = true)]
     pub(crate) timestamp: Option<String>,
-    /// Columns, in that order.
+    /// Columns to print, in order.
     #[arg(long, value_name = "A,B", value_delimiter = ',')]
     pub(crate) columns: Option<Vec<String>>,
-    /// A condition over the table's columns.
+    /// Print only rows that match this SQL condition.
     #[arg(long = "where", value_name = "SQL")]
     pub(crate) filter: Option<String>,
-    /// Print rows in primary key order; of an append table in the order of the source.
+    /// Print rows in primary key order, or in source order for an append table.
     #[arg(long)]
     pub(crate) order: bool,
-    /// Rows at most.
+    /// Maximum number of rows.
     #[arg(long, value_name = "N")]
     pub(crate) limit: Option<u64>,
     /// SCD 2: the versions valid at that sequence value (not in this build).
@@ -68,7 +68,7 @@ fn ticket_of(arguments: &Arguments) -> Result<ReadTicket> {
 }
 
 fn given_together() -> Error {
-    let message = "--version and --timestamp are given together";
+    let message = "--version cannot be used with --timestamp";
     Error::new(Code::InvalidVersion, message)
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn parse_version(option: &str, text: &str) -> Result<TableVersion> {
 fn invalid_version(option: &str, text: &str) -> Error {
     Error::new(
         Code::InvalidVersion,
-        format!("{option} {text:?} is no version, a number from 0"),
+        format!("{option}: expected a version number of 0 or more, found {text:?}"),
     )
 }
 
@@ -98,9 +98,9 @@ pub(crate) fn parse_time_ms(option: &str, text: &str) -> Result<i64> {
     match text::time::parse_timestamp(text) {
         Ok(time) => Ok(time.micros.div_euclid(1000)),
         Err(_) => {
-            let message = format!("{option} {text:?} is no time");
+            let message = format!("{option}: expected a timestamp, found {text:?}");
             Err(Error::new(Code::InvalidVersion, message)
-                .with_hint("write it as 2026-05-01T10:00:00Z; without offset it is UTC"))
+                .with_hint("use the form 2026-05-01T10:00:00Z; the default time zone is UTC"))
         }
     }
 }

@@ -10,9 +10,9 @@ use crate::context::Context;
 /// Arguments of `rejects`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// The table.
+    /// Table name.
     pub(crate) table: String,
-    /// Rows at most.
+    /// Maximum number of rows.
     #[arg(long, value_name = "N")]
     pub(crate) limit: Option<u64>,
 }

@@ -20,17 +20,17 @@ pub(crate) enum Noun {
     Create(CreateArguments),
     /// List the tables.
     List,
-    /// Show what a table is: version, watermark, size, spec.
+    /// Show a table's version, watermark, size and spec.
     Describe(NameArguments),
-    /// Give a table a whole new spec.
+    /// Replace a table's spec.
     Alter(AlterArguments),
     /// Drop a table and its files.
     Drop(DropArguments),
-    /// Let a table in quarantine take writes again, once the reason is gone.
+    /// Allow writes to a quarantined table after fixing the cause.
     Release(NameArguments),
-    /// Show the versions of a table, the newest first.
+    /// Show the versions of a table, latest first.
     History(HistoryArguments),
-    /// Go on with a table that lies in the lake and is not known, by what the table itself holds.
+    /// Register an existing table, recovering its state from its files.
     Adopt(AdoptArguments),
 }
 
@@ -45,14 +45,14 @@ pub(crate) struct CreateArguments {
 /// Arguments of commands that take a table.
 #[derive(Debug, Args)]
 pub(crate) struct NameArguments {
-    /// The table.
+    /// Table name.
     table: String,
 }
 
 /// Arguments of `alter`.
 #[derive(Debug, Args)]
 pub(crate) struct AlterArguments {
-    /// The table.
+    /// Table name.
     table: String,
     /// The new spec, YAML or JSON; - is standard input.
     #[arg(short, long, value_name = "SPEC")]
@@ -62,12 +62,12 @@ pub(crate) struct AlterArguments {
 /// Arguments of `drop`.
 #[derive(Debug, Args)]
 pub(crate) struct DropArguments {
-    /// The table.
+    /// Table name.
     table: String,
-    /// Leave the files where they are, so that the table can be adopted again.
+    /// Keep the files, so that the table can be adopted again.
     #[arg(long)]
     keep_files: bool,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(short, long)]
     yes: bool,
 }
@@ -75,9 +75,9 @@ pub(crate) struct DropArguments {
 /// Arguments of `history`.
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArguments {
-    /// The table.
+    /// Table name.
     table: String,
-    /// Versions at most.
+    /// Maximum number of versions.
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
 }
@@ -85,9 +85,9 @@ pub(crate) struct HistoryArguments {
 /// Arguments of `adopt`.
 #[derive(Debug, Args)]
 pub(crate) struct AdoptArguments {
-    /// Where the table lies: its directory, or its place in the lake.
+    /// The table's directory, or its path within the lake.
     location: String,
-    /// Another name for it than its spec says.
+    /// Register the table under this name instead of the one in its spec.
     #[arg(long)]
     name: Option<String>,
 }
@@ -204,10 +204,10 @@ fn confirm_drop(arguments: &DropArguments) -> Result<()> {
     }
     if !std::io::stdin().is_terminal() {
         let message = format!(
-            "table {}: a drop deletes its files, and nobody can be asked",
+            "table {}: deleting its files requires confirmation, but stdin is not a terminal",
             arguments.table
         );
-        return Err(Error::new(Code::InvalidArgument, message).with_hint("say --yes"));
+        return Err(Error::new(Code::InvalidArgument, message).with_hint("pass --yes to confirm"));
     }
     let question = format!(
         "Drop table {} and delete its files? [y/N] ",
@@ -248,11 +248,11 @@ fn read_spec_text(file: &Path) -> Result<(TableSpec, String)> {
     read.map_err(|error| match error.kind() {
         std::io::ErrorKind::InvalidData => Error::new(
             Code::InvalidSpec,
-            format!("spec {}: no UTF-8 text", file.display()),
+            format!("spec {}: invalid UTF-8", file.display()),
         ),
         _ => Error::new(
             Code::InvalidArgument,
-            format!("spec {}: cannot be read", file.display()),
+            format!("failed to read spec {}", file.display()),
         )
         .with_source(error),
     })?;

@@ -14,7 +14,7 @@ pub(super) struct Members(pub(super) Vec<(String, Value)>);
 impl Members {
     /// The members of what serialises as an object.
     pub(super) fn of(object: &impl Serialize) -> Result<Self> {
-        let failed = |e| Error::internal("a result is no object").with_source(e);
+        let failed = |e| Error::internal("expected the result to be an object").with_source(e);
         let text = serde_json::to_string(object).map_err(failed)?;
         serde_json::from_str(&text).map_err(failed)
     }

@@ -87,7 +87,7 @@ fn batch(rows: &[Members], names: &[&str]) -> Result<RecordBatch> {
         (*name, column(&values), true)
     });
     RecordBatch::try_from_iter_with_nullable(arrays)
-        .map_err(|e| Error::internal("a result has no form").with_source(e))
+        .map_err(|e| Error::internal("failed to convert the result to columns").with_source(e))
 }
 
 fn column(values: &[&Value]) -> ArrayRef {
@@ -138,7 +138,7 @@ fn failed(error: std::io::Error) -> Error {
 }
 
 fn unwritable(error: serde_json::Error) -> Error {
-    Error::internal("a result cannot be written as JSON").with_source(error)
+    Error::internal("failed to write the result as JSON").with_source(error)
 }
 
 #[cfg(test)]
