@@ -1,0 +1,167 @@
+"""Fixtures that drive the `tidegate` binary as a user would."""
+
+import json
+import os
+import socket
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+class Cli:
+    """The command line, run in `cwd` against one data directory or one endpoint."""
+
+    def __init__(self, binary, cwd, **variables):
+        self.binary, self.cwd = binary, cwd
+        ambient = ("TIDEGATE_", "AWS_", "AZURE_", "GOOGLE_")
+        self.env = {k: v for k, v in os.environ.items() if not k.startswith(ambient)} | variables
+        self.files = 0
+
+    def run(self, *args, code=0, stdin="", env=None):
+        """Runs a command and checks its exit code, unless `code` is None."""
+        done = subprocess.run(
+            [self.binary, *map(str, args)],
+            cwd=self.cwd,
+            env=self.env | (env or {}),
+            input=stdin,
+            capture_output=True,
+            text=True,
+        )
+        assert code is None or done.returncode == code, f"{args}: exit {done.returncode}\n{done.stderr}"
+        return done
+
+    def fails(self, *args, code=1, **options):
+        return self.run(*args, code=code, **options).stderr
+
+    def json(self, *args, **options):
+        return json.loads(self.run(*args, "-o", "json", **options).stdout)
+
+    def write(self, name, content):
+        """Writes bytes, text, or a list of objects as JSON lines."""
+        if isinstance(content, list):
+            content = "".join(json.dumps(event) + "\n" for event in content)
+        path = self.cwd / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(content.encode() if isinstance(content, str) else content)
+        return path
+
+    def create(self, spec):
+        return self.json("table", "create", "-f", "-", stdin=spec if isinstance(spec, str) else json.dumps(spec))
+
+    def apply(self, table, source, *args, **options):
+        """Applies a path, or a list of events."""
+        if isinstance(source, list):
+            self.files += 1
+            source = self.write(f"batch-{self.files}.jsonl", source)
+        return self.json("apply", table, source, *args, **options)
+
+    def rows(self, table, *args):
+        return self.json("read", table, "--order", *args)
+
+    def location(self, table):
+        return self.json("table", "describe", table)["location"].removeprefix("file://")
+
+
+@pytest.fixture(scope="session")
+def repo():
+    return ROOT
+
+
+@pytest.fixture(scope="session")
+def binary():
+    return os.environ["TIDEGATE_TEST_BINARY"]
+
+
+@pytest.fixture(scope="session")
+def free_port():
+    def pick():
+        with socket.socket() as probe:
+            probe.bind(("127.0.0.1", 0))
+            return probe.getsockname()[1]
+
+    return pick
+
+
+@pytest.fixture(scope="session")
+def eventually():
+    """Polls until a function returns a true value, and returns that value."""
+
+    def poll(condition, seconds=90):
+        deadline = time.monotonic() + seconds
+        while not (value := condition()):
+            assert time.monotonic() < deadline, f"condition not met within {seconds} s"
+            time.sleep(0.1)
+        return value
+
+    return poll
+
+
+@pytest.fixture
+def cli(binary, tmp_path):
+    """The command line in embedded mode."""
+    return Cli(binary, tmp_path, TIDEGATE_LOCAL=str(tmp_path / "data"))
+
+
+@pytest.fixture
+def serve(cli, free_port, eventually):
+    """Starts nodes. Each call returns a `Cli` that also has `process`, `port`, `endpoint` and `log`."""
+    processes = []
+
+    def start(*args, data="node", port=None, env=None, wait=True):
+        port = port or free_port()
+        endpoint = f"http://127.0.0.1:{port}"
+        node = Cli(cli.binary, cli.cwd, TIDEGATE_ENDPOINT=endpoint)
+        node.port, node.endpoint, node.log = port, endpoint, cli.cwd / f"node-{port}.log"
+        command = [cli.binary, "serve", "--local", data, "--listen", f"127.0.0.1:{port}", *map(str, args)]
+        with node.log.open("a") as log:
+            node.process = subprocess.Popen(command, cwd=cli.cwd, env=cli.env | (env or {}), stdout=log, stderr=log)
+        processes.append(node.process)
+
+        def listens():
+            assert node.process.poll() is None, node.log.read_text()
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", port)) == 0
+
+        if wait:
+            eventually(listens)
+        return node
+
+    yield start
+    for process in processes:
+        process.kill()
+        process.wait()
+
+
+@pytest.fixture(params=["embedded", "server"])
+def any_cli(request, cli, serve):
+    """Runs a test in embedded mode and against a node."""
+    return cli if request.param == "embedded" else serve()
+
+
+@pytest.fixture(scope="session")
+def other_readers():
+    """Reads a table's location with delta-rs, DuckDB and Polars; returns the rows by reader."""
+
+    def read(location):
+        import deltalake
+        import duckdb
+        import duckdb_extensions
+        import polars
+        import pyarrow
+
+        duckdb_extensions.import_extension("delta")
+        database = duckdb.connect()
+        database.execute("LOAD delta; SET TimeZone = 'UTC'")
+        query = deltalake.QueryBuilder().register("t", deltalake.DeltaTable(location))
+        tables = {
+            "delta-rs": query.execute("SELECT * FROM t").read_all(),
+            "DuckDB": database.execute("SELECT * FROM delta_scan(?)", [location]).to_arrow_table(),
+            "Polars": polars.read_delta(location).to_arrow(),
+        }
+        return {name: pyarrow.table(table).to_pylist() for name, table in tables.items()}
+
+    return read
