@@ -106,6 +106,9 @@ pub(crate) struct GlobalOptions {
         help_heading = "Global options"
     )]
     pub(crate) memory: Option<Bytes>,
+    /// Memory budget of the file metadata and key index caches. Defaults to half of --memory.
+    #[arg(long, global = true, value_name = "SIZE", env = "TIDEGATE_CACHE_MEMORY", value_parser = bytes, hide_short_help = true, help_heading = "Global options")]
+    pub(crate) cache_memory: Option<Bytes>,
     /// Wait for the data directory's lock instead of failing.
     #[arg(long, global = true, help_heading = "Global options")]
     pub(crate) wait_lock: bool,

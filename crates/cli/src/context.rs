@@ -37,6 +37,8 @@ pub(crate) struct Context {
     pub(crate) wait_lock: bool,
     /// Bytes of memory of a batch, where they are given.
     pub(crate) memory: Option<u64>,
+    /// The cache budget in bytes, if it is set.
+    pub(crate) cache_memory: Option<u64>,
     /// Time.
     pub(crate) clock: Arc<dyn Clock>,
 }
@@ -55,6 +57,7 @@ impl Context {
             quiet: options.quiet,
             wait_lock: options.wait_lock,
             memory: options.memory.map(|bytes| bytes.0),
+            cache_memory: options.cache_memory.map(|bytes| bytes.0),
             clock: clock(std::env::var(CLOCK_VARIABLE).ok().as_deref())?,
         })
     }

@@ -17,7 +17,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Parser;
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, cache_budget};
 
 use crate::arguments::{Cli, Command, Role};
 use crate::commands::serve::Served;
@@ -45,6 +45,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn dispatch(context: &Context, command: Command) -> Result<Served> {
     log_to_stderr(matches!(command, Command::Serve(_)));
     allow_many_files();
+    let half = context.open_options().memory_bytes / 2;
+    cache_budget::set(context.cache_memory.unwrap_or(half));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()

@@ -9,8 +9,6 @@ use crate::locate::Index;
 use crate::manifest::IndexManifest;
 use crate::marks::Marks;
 
-/// Bytes of open runs that stay in memory, about; the index that was opened last stays whatever its size.
-const BYTES_MAX: usize = 256 << 20;
 /// Indexes that stay open.
 const INDEXES_MAX: usize = 256;
 
@@ -39,8 +37,10 @@ impl OpenIndexes {
             Some(known) => index.sharing(&known),
             None => index,
         };
+        // The index in use stays open whatever its size.
+        let budget = tidegate_change::cache_budget::index_bytes();
         let mut bytes: usize = indexes.iter().map(Index::memory_bytes).sum();
-        while !indexes.is_empty() && (bytes > BYTES_MAX || indexes.len() >= INDEXES_MAX) {
+        while !indexes.is_empty() && (bytes > budget || indexes.len() >= INDEXES_MAX) {
             // Another batch may have opened a run of it since the sum.
             bytes = bytes.saturating_sub(indexes.remove(0).memory_bytes());
         }

@@ -1,16 +1,20 @@
 //! What is known of data files and kept from batch to batch.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::RecordBatch;
 use object_store::path::Path;
 use parquet::arrow::arrow_reader::ArrowReaderMetadata;
+use quick_cache::Weighter;
+use quick_cache::unsync::Cache;
+use tidegate_change::cache_budget;
 
 use super::floors::Floors;
 
-/// Bytes that are kept of each kind, about: the page indexes of a table of 100 million rows, or the floors of 5 million.
-const BYTES_MAX: usize = 64 << 20;
+/// Expected number of cached files; it only sizes the cache's bookkeeping.
+const FILES_ESTIMATE: usize = 256;
+/// Bytes charged for an entry in addition to its value.
+const ENTRY_BYTES: usize = 256;
 
 /// What was read of a store's data files, which never change. Clones are one and the same.
 ///
@@ -18,7 +22,7 @@ const BYTES_MAX: usize = 64 << 20;
 /// their pages each time, and look up in the pages which rows have a floor.
 #[derive(Clone, Debug, Default)]
 pub struct MetadataCache {
-    /// The ends of files.
+    /// Parquet footers.
     pub(super) ends: Kept<ArrowReaderMetadata>,
     /// Floors; None where a file has more of them than are kept.
     pub(super) floors: Kept<Option<Arc<Floors>>>,
@@ -28,72 +32,43 @@ pub struct MetadataCache {
     pub(super) rows: Kept<Option<RecordBatch>>,
 }
 
-/// Values by file, as many as have room.
+/// Values by file, bounded by their size in bytes.
 #[derive(Clone, Debug)]
-pub(super) struct Kept<V>(Arc<Mutex<Held<V>>>);
+pub(super) struct Kept<V>(Arc<Mutex<Cache<Path, (V, usize), BySize>>>);
 
-#[derive(Debug)]
-struct Held<V> {
-    files: HashMap<Path, Entry<V>>,
-    bytes: usize,
-    /// Counts the looks, so that the files that were not asked for the longest are known.
-    now: u64,
+#[derive(Clone, Debug)]
+struct BySize;
+
+impl<V> Weighter<Path, (V, usize)> for BySize {
+    fn weight(&self, _: &Path, (_, bytes): &(V, usize)) -> u64 {
+        (bytes + ENTRY_BYTES) as u64
+    }
 }
 
-#[derive(Debug)]
-struct Entry<V> {
-    value: V,
-    bytes: usize,
-    last: u64,
-}
-
-impl<V> Default for Kept<V> {
+impl<V: Clone> Default for Kept<V> {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(Held {
-            files: HashMap::new(),
-            bytes: 0,
-            now: 0,
-        })))
+        Self::with_capacity(cache_budget::file_metadata_bytes())
     }
 }
 
 impl<V: Clone> Kept<V> {
-    fn held(&self) -> MutexGuard<'_, Held<V>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    // Not sharded: a single entry may take half of the capacity.
+    fn with_capacity(bytes: usize) -> Self {
+        Self(Arc::new(Mutex::new(Cache::with_weighter(
+            FILES_ESTIMATE,
+            bytes as u64,
+            BySize,
+        ))))
     }
 
     pub(super) fn get(&self, file: &Path) -> Option<V> {
-        let mut held = self.held();
-        held.now += 1;
-        let now = held.now;
-        let known = held.files.get_mut(file)?;
-        known.last = now;
-        Some(known.value.clone())
+        let cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.get(file).map(|(value, _)| value.clone())
     }
 
     pub(super) fn put(&self, file: Path, value: V, bytes: usize) {
-        let mut held = self.held();
-        held.now += 1;
-        let last = held.now;
-        held.bytes += bytes;
-        let entry = Entry { value, bytes, last };
-        if let Some(before) = held.files.insert(file, entry) {
-            held.bytes -= before.bytes;
-        }
-        if held.bytes > BYTES_MAX {
-            held.shrink();
-        }
-    }
-}
-
-impl<V> Held<V> {
-    /// Forgets the older half, so that the next file finds room without a look at all others.
-    fn shrink(&mut self) {
-        let mut ages: Vec<u64> = self.files.values().map(|entry| entry.last).collect();
-        ages.sort_unstable();
-        let middle = ages.get(ages.len() / 2).copied().unwrap_or_default();
-        self.files.retain(|_, entry| entry.last > middle);
-        self.bytes = self.files.values().map(|entry| entry.bytes).sum();
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.insert(file, (value, bytes));
     }
 }
 
@@ -108,5 +83,23 @@ pub(super) fn is_asked_often(asked: usize, rows: u64) -> bool {
 
 /// Whether one file's part is small enough to be kept beside others.
 pub(super) fn has_room(bytes: usize) -> bool {
-    bytes <= BYTES_MAX / 2
+    bytes <= cache_budget::file_metadata_bytes() / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cache_stays_within_its_capacity() {
+        let cache = Kept::with_capacity(100_000);
+        let file = |n: u32| Path::from(n.to_string());
+        for n in 0..100 {
+            cache.put(file(n), n, 10_000);
+        }
+        let cached = (0..100)
+            .filter(|n| cache.get(&file(*n)) == Some(*n))
+            .count();
+        assert!((5..=10).contains(&cached), "{cached}");
+    }
 }
