@@ -29,6 +29,8 @@ pub const SPARSE_COLUMNS: [&str; 3] = [hidden::FLOOR, hidden::LEAVES, hidden::DE
 
 /// Bytes of a dictionary at most: who reads a single row decodes it too.
 const DICTIONARY_BYTES_MAX: usize = 128 << 10;
+/// Most delta-packed columns of a file: the encoder allocates 1 MiB for each, even for one row.
+const PACKED_COLUMNS_MAX: usize = 48;
 
 /// How a data file is written.
 #[derive(Clone, Debug)]
@@ -406,11 +408,17 @@ impl WriterOptions {
                 crate::actions::ENGINE,
                 env!("CARGO_PKG_VERSION")
             ));
-        for column in file_schema
-            .fields()
-            .iter()
-            .flat_map(|field| integer_leaves(field))
-        {
+        // Lookups read the hidden and key columns, so those are packed first.
+        let mut fields: Vec<_> = file_schema.fields().iter().collect();
+        fields.sort_by_key(|field| {
+            let is_key = self
+                .keys
+                .iter()
+                .any(|key| schema.physical_name(key) == field.name());
+            !is_key && !field.name().starts_with(tidegate_change::HIDDEN_PREFIX)
+        });
+        let integers = fields.into_iter().flat_map(|field| integer_leaves(field));
+        for column in integers.take(PACKED_COLUMNS_MAX) {
             properties = properties
                 .set_column_encoding(column.clone(), Encoding::DELTA_BINARY_PACKED)
                 .set_column_dictionary_enabled(column.clone(), false)
