@@ -24,7 +24,7 @@ use tidegate_change::{Code, Error, Result};
 
 use crate::catalog::{Catalog, GROWTH_MAX};
 use crate::parse::{self, Parsed, invalid, quoted};
-use crate::{names, overflow};
+use crate::{expansion, names, overflow};
 
 /// Stack of the thread that plans a deep expression, bytes; only what is touched is used.
 const DEEP_STACK_BYTES: usize = 256 << 20;
@@ -64,7 +64,9 @@ impl Compiled {
             let planning = std::thread::Builder::new()
                 .stack_size(DEEP_STACK_BYTES)
                 .spawn_scoped(scope, || plan(sql, parsed, input))
-                .map_err(|e| Error::internal("no thread to plan an expression").with_source(e))?;
+                .map_err(|e| {
+                    Error::internal("failed to start the planning thread").with_source(e)
+                })?;
             planning
                 .join()
                 .unwrap_or_else(|_| Err(Error::internal("planning an expression failed")))
@@ -81,7 +83,7 @@ impl Compiled {
             DataType::Boolean | DataType::Null => Ok(compiled),
             ref other => Err(invalid(
                 sql,
-                &format!("a condition is expected, but the type is {other}"),
+                &format!("expected a boolean condition, found {other}"),
             )),
         }
     }
@@ -109,7 +111,7 @@ impl Compiled {
     /// Evaluates the expression for each row.
     ///
     /// # Errors
-    /// `INVALID_EXPRESSION` when a row has no result (an overflow, a failed cast); it never quotes values.
+    /// `INVALID_EXPRESSION` when evaluation failed for a row (an overflow, a failed cast); it never quotes values.
     pub fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef> {
         self.evaluate_input(&self.input_of(batch)?)
     }
@@ -178,7 +180,7 @@ impl Compiled {
             DataType::Null => Ok(BooleanArray::from(vec![false; values.len()])),
             other => Err(invalid(
                 &self.sql,
-                &format!("a condition is expected, but the type is {other}"),
+                &format!("expected a boolean condition, found {other}"),
             )),
         }
     }
@@ -211,11 +213,11 @@ impl Compiled {
                 ArrowError::DivideByZero => "a row divides by zero",
                 ArrowError::ArithmeticOverflow(_) => "a row overflows",
                 ArrowError::CastError(_) | ArrowError::ParseError(_) => {
-                    "a value cannot be cast to the type that is asked for"
+                    "a value cannot be cast to the requested type"
                 }
-                _ => "a row has no result",
+                _ => "evaluation failed for a row",
             },
-            _ => "a row has no result",
+            _ => "evaluation failed for a row",
         };
         self.without_result(what)
     }
@@ -263,6 +265,7 @@ fn plan(sql: &str, parsed: Parsed, input: SchemaRef) -> Result<Compiled> {
         .map_err(refused)?;
     refuse_volatile(sql, &logical)?;
     refuse_growth(sql, &logical)?;
+    expansion::expanded_size(&logical).map_err(refused)?;
 
     let context = SimplifyContext::builder()
         .with_schema(Arc::clone(&schema))
@@ -326,9 +329,9 @@ fn refuse_volatile(sql: &str, logical: &Expr) -> Result<()> {
     match volatile {
         Some(name) => Err(invalid(
             sql,
-            &format!("function {name} is refused, its result is not a function of the row"),
+            &format!("function {name} is not allowed because it is not deterministic"),
         )
-        .with_hint("a replay must decide as the first try did; use a column of the event")),
+        .with_hint("a retry must give the same result; use a column of the event")),
         None => Ok(()),
     }
 }
@@ -349,7 +352,7 @@ fn refuse_growth(sql: &str, logical: &Expr) -> Result<()> {
     match grown {
         Some(name) => Err(invalid(
             sql,
-            &format!("function {name} needs its length as a number of at most {GROWTH_MAX}"),
+            &format!("function {name} requires a constant length of at most {GROWTH_MAX}"),
         )),
         None => Ok(()),
     }

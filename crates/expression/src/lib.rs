@@ -15,11 +15,13 @@
 
 mod catalog;
 mod compiled;
+mod expansion;
 mod names;
 mod overflow;
 mod parse;
 mod spec;
 
 pub use compiled::{Compiled, FailedRow, Verdicts};
+pub use expansion::expanded_size;
 pub use spec::check_conditions;
 pub use tidegate_change::{Error, Result};

@@ -115,7 +115,7 @@ impl Resolver<'_> {
         for member in members {
             let DataType::Struct(fields) = data_type else {
                 let what = format!(
-                    "column {parent} is no struct and has no member {}",
+                    "column {parent} is not a struct and has no field {}",
                     member.value
                 );
                 return Err(invalid(self.sql, &what));
@@ -173,7 +173,7 @@ impl Resolver<'_> {
         match nearest(fields, &ident.value) {
             Some(name) => error.with_hint(format!("did you mean {name:?}?")),
             None if ident.quote_style == Some('"') => error.with_hint(format!(
-                "text is written in single quotes: '{}'",
+                "string literals use single quotes: '{}'",
                 ident.value
             )),
             None => error.with_hint(format!("known names: {}", listed(fields))),
