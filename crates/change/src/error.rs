@@ -236,10 +236,10 @@ impl Error {
                 (Code::StorageFull, "no space left")
             }
             std::io::ErrorKind::PermissionDenied | std::io::ErrorKind::ReadOnlyFilesystem => {
-                (Code::PermissionDenied, "storage refuses access")
+                (Code::PermissionDenied, "permission denied")
             }
             std::io::ErrorKind::NotFound => (Code::NotFound, "does not exist"),
-            _ => (Code::Io, "cannot be read or written"),
+            _ => (Code::Io, "I/O error"),
         };
         Self::new(code, format!("{object}: {what}")).with_source(error)
     }

@@ -22,7 +22,7 @@ fn refused(what: &str, code: Code, error: &serde_saphyr::Error) -> Error {
         .trim_start_matches("error: ");
     // The list of all known names helps nobody; the nearest one does.
     let (message, known) = line.split_once(", expected").unwrap_or((line, ""));
-    let built = Error::new(code, format!("{what} cannot be read: {message}"));
+    let built = Error::new(code, format!("failed to parse {what}: {message}"));
     match suggestion(message, known) {
         Some(name) => built.with_hint(format!("did you mean {name:?}?")),
         None => built,

@@ -131,19 +131,19 @@ pub fn version_message(version: TableVersion) -> i64 {
 pub fn version_from(version: i64) -> Result<TableVersion> {
     u64::try_from(version)
         .map(TableVersion)
-        .map_err(|_| Error::internal(format!("version {version} is below zero")))
+        .map_err(|_| Error::internal(format!("version {version} is negative")))
 }
 
 /// JSON text in a message; empty text is null.
 ///
 /// # Errors
-/// `INTERNAL` for what is no JSON, which no server of Tidegate sends.
+/// `INTERNAL` for what is not valid JSON, which no server of Tidegate sends.
 pub fn json_from(field: &str, text: &str) -> Result<Value> {
     if text.is_empty() {
         return Ok(Value::Null);
     }
     serde_json::from_str(text)
-        .map_err(|e| Error::internal(format!("field {field} is no JSON")).with_source(e))
+        .map_err(|e| Error::internal(format!("field {field} is not valid JSON")).with_source(e))
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub fn alter(stored: &ResolvedSpec, new: TableSpec) -> Result<ResolvedSpec> {
 
 fn refused(spec: &TableSpec, what: &str) -> Error {
     Error::new(Code::InvalidAlter, format!("table {}: {what}", spec.name))
-        .with_hint("make a new table for it and load it anew")
+        .with_hint("create a new table with this spec and reload the data")
 }
 
 fn check_fixed(old: &TableSpec, new: &TableSpec) -> Result<()> {
@@ -123,7 +123,7 @@ fn check_column_lists(old: &TableSpec, new: &TableSpec) -> Result<()> {
             None => Ok(()),
             Some(name) => Err(refused(
                 old,
-                &format!("column_list cannot lose column {name}"),
+                &format!("column_list cannot drop column {name}"),
             )),
         },
         _ => Err(refused(old, "column_list can only gain columns")),
@@ -149,7 +149,7 @@ fn merge_columns(stored: &ResolvedSpec, new: &TableSpec) -> Result<(Vec<Resolved
                     .any(|known| known.column.name.eq_ignore_ascii_case(&column.name));
                 if names_other_case {
                     let what = format!(
-                        "column {} differs from one of the table only by case",
+                        "column {} differs from an existing column only by case",
                         column.name
                     );
                     return Err(refused(&stored.spec, &what));
@@ -191,7 +191,7 @@ fn check_none_lost(stored: &ResolvedSpec, new: &TableSpec, declared: &[ColumnSpe
         None => Ok(()),
         Some(lost) => Err(refused(
             &stored.spec,
-            &format!("schema cannot lose column {}", lost.name),
+            &format!("schema cannot drop column {}", lost.name),
         )),
     }
 }
@@ -213,7 +213,7 @@ fn change_column(spec: &TableSpec, known: &mut ColumnSpec, new: &ColumnSpec) -> 
     }
     if !types::widens_to(&from, &to) {
         let what = format!(
-            "column {} cannot change from {} to {}, which is no widening",
+            "column {} cannot change from {} to {}, which is not a widening conversion",
             new.name, known.type_name, new.type_name
         );
         return Err(refused(spec, &what));

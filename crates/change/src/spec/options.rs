@@ -151,7 +151,7 @@ impl<'de> Deserialize<'de> for ScdType {
             1 => Ok(Self::One),
             2 => Ok(Self::Two),
             other => Err(D::Error::custom(format!(
-                "stored_as_scd_type is 0, 1 or 2, not {other}"
+                "stored_as_scd_type: expected 0, 1 or 2, found {other}"
             ))),
         }
     }
@@ -256,7 +256,7 @@ impl<'de> Deserialize<'de> for FeedMode {
                 "true" => Ok(Self::True),
                 "false" => Ok(Self::False),
                 _ => Err(D::Error::custom(
-                    "change_data_feed is inferred, true or false",
+                    "change_data_feed: expected inferred, true or false",
                 )),
             },
         }
@@ -305,7 +305,9 @@ impl<'de> Deserialize<'de> for Buckets {
         match NumberOrWord::deserialize(deserializer)? {
             NumberOrWord::Number(count) => Ok(Self::Count(count)),
             NumberOrWord::Word(word) if word == "auto" => Ok(Self::Auto),
-            NumberOrWord::Word(_) => Err(D::Error::custom("buckets is auto or a power of two")),
+            NumberOrWord::Word(_) => {
+                Err(D::Error::custom("buckets: expected auto or a power of two"))
+            }
         }
     }
 }
