@@ -92,6 +92,14 @@ pub(crate) struct GlobalOptions {
     /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t = Form::Table, help_heading = "Global options")]
     pub(crate) output: Form,
+    /// In CSV output, prefix text that a spreadsheet would run as a formula with an apostrophe.
+    #[arg(
+        long,
+        global = true,
+        hide_short_help = true,
+        help_heading = "Global options"
+    )]
+    pub(crate) escape_formulas: bool,
     /// Print only results and errors.
     #[arg(short, long, global = true, help_heading = "Global options")]
     pub(crate) quiet: bool,

@@ -12,6 +12,7 @@ use tidegate_server::{Embedded, OpenOptions, Reader};
 
 use crate::arguments::GlobalOptions;
 use crate::backend::{Backend, Local, Remote};
+use crate::terminal::Escaping;
 
 /// Directory of the local lake where none is named.
 pub(crate) const LOCAL_DEFAULT: &str = "./tidegate-data";
@@ -53,7 +54,7 @@ impl Context {
                 .unwrap_or_else(|| LOCAL_DEFAULT.into()),
             local_is_named: options.local.is_some(),
             lake: options.lake.clone().filter(|lake| !lake.is_empty()),
-            format: options.output.into(),
+            format: output_format(options)?,
             quiet: options.quiet,
             wait_lock: options.wait_lock,
             memory: options.memory.map(|bytes| bytes.0),
@@ -125,14 +126,19 @@ impl Context {
 
     /// Where data goes.
     pub(crate) fn output(&self) -> Output {
-        Box::new(BufWriter::with_capacity(64 << 10, std::io::stdout()))
+        let stdout = BufWriter::with_capacity(64 << 10, std::io::stdout());
+        // Files and pipes get the exact values in every machine-readable format.
+        if self.format == OutputFormat::Table || std::io::stdout().is_terminal() {
+            return Box::new(Escaping(stdout));
+        }
+        Box::new(stdout)
     }
 
     /// Tells the user something that is no data.
     pub(crate) fn say(&self, text: &str) {
         if !self.quiet {
             // Talk that nobody can hear is no reason to fail.
-            let _ = writeln!(std::io::stderr().lock(), "{text}");
+            let _ = writeln!(Escaping(std::io::stderr().lock()), "{text}");
         }
     }
 
@@ -144,6 +150,17 @@ impl Context {
     /// Whether progress is shown.
     pub(crate) fn shows_progress(&self) -> bool {
         !self.quiet && std::io::stderr().is_terminal()
+    }
+}
+
+fn output_format(options: &GlobalOptions) -> Result<OutputFormat> {
+    match (options.output.into(), options.escape_formulas) {
+        (format, false) => Ok(format),
+        (OutputFormat::Csv, true) => Ok(OutputFormat::SpreadsheetCsv),
+        (_, true) => Err(Error::new(
+            Code::InvalidArgument,
+            "--escape-formulas requires --output csv",
+        )),
     }
 }
 

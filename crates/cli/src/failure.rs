@@ -8,6 +8,7 @@ use clap::error::ErrorKind;
 use tidegate_change::{Code, Error, Kind};
 
 use crate::arguments::Role;
+use crate::terminal::Escaping;
 
 /// The command failed, a refused batch included.
 const FAILED: u8 = 1;
@@ -127,7 +128,7 @@ fn is_broken_pipe(error: &Error) -> bool {
 
 /// Nobody is left to tell when standard error fails.
 fn write_stderr(text: &str) {
-    let _ = std::io::stderr().lock().write_all(text.as_bytes());
+    let _ = Escaping(std::io::stderr().lock()).write_all(text.as_bytes());
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ mod failure;
 mod position;
 mod progress;
 mod render;
+mod terminal;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

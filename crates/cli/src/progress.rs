@@ -9,6 +9,7 @@ use tidegate_client::v1;
 use tidegate_server::{BatchObserver, BatchPhase, BatchProgress};
 
 use crate::context::Context;
+use crate::terminal::Escaping;
 
 const READING: &str =
     "{spinner} {prefix}: reading {bar:24} {bytes}/{total_bytes}, {msg} events, {eta} left";
@@ -40,7 +41,7 @@ impl BatchObserver for Warnings {
 
 /// Talk that nobody can hear is no reason to fail.
 fn write_warning(text: &str) {
-    let _ = writeln!(std::io::stderr().lock(), "warning: {text}");
+    let _ = writeln!(Escaping(std::io::stderr().lock()), "warning: {text}");
 }
 
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use arrow::array::{ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch
 use serde::Serialize;
 use serde_json::Value;
 use tidegate_change::{Error, Result};
-use tidegate_query::output::{OutputFormat, align, row_writer};
+use tidegate_query::output::{OutputFormat, align, printable, row_writer};
 
 use crate::context::Context;
 pub(crate) use description::description;
@@ -28,7 +28,7 @@ pub(crate) fn object(context: &Context, object: &impl Serialize) -> Result<()> {
             let (nested, flat): (Vec<_>, Vec<_>) = members.0.into_iter().partition(is_long);
             let rows: Vec<Vec<String>> = flat
                 .into_iter()
-                .map(|(name, value)| vec![name, cell(&value)])
+                .map(|(name, value)| vec![name, printable(&cell(&value))])
                 .collect();
             let mut text = lines(&rows);
             for (name, value) in nested {
@@ -42,7 +42,9 @@ pub(crate) fn object(context: &Context, object: &impl Serialize) -> Result<()> {
             text.map_err(unwritable)? + "\n"
         }
         OutputFormat::JsonLines => serde_json::to_string(object).map_err(unwritable)? + "\n",
-        OutputFormat::Csv | OutputFormat::Parquet => return objects(context, &[object], &[]),
+        OutputFormat::Csv | OutputFormat::SpreadsheetCsv | OutputFormat::Parquet => {
+            return objects(context, &[object], &[]);
+        }
     };
     output
         .write_all(text.as_bytes())

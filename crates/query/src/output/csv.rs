@@ -15,20 +15,28 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Writes a header and a record a row.
 pub(super) struct CsvWriter {
     output: Output,
+    escapes_formulas: bool,
 }
 
 impl CsvWriter {
-    pub(super) fn new(schema: &Schema, mut output: Output) -> Result<Self> {
+    pub(super) fn new(schema: &Schema, mut output: Output, escapes_formulas: bool) -> Result<Self> {
         let mut header = Vec::new();
         for (position, field) in schema.fields().iter().enumerate() {
             if position > 0 {
                 header.push(b',');
             }
-            write_cell(field.name().as_bytes(), &mut header);
+            let mut name = field.name().as_bytes().to_vec();
+            if escapes_formulas {
+                escape_formula(&mut name);
+            }
+            write_cell(&name, &mut header);
         }
         header.extend_from_slice(b"\n");
         output.write_all(&header).map_err(failed)?;
-        Ok(Self { output })
+        Ok(Self {
+            output,
+            escapes_formulas,
+        })
     }
 }
 
@@ -48,6 +56,9 @@ impl RowWriter for CsvWriter {
                 if nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)) {
                     cell.clear();
                     encoder.write_text(row, &mut cell);
+                    if self.escapes_formulas && !batch.column(position).data_type().is_numeric() {
+                        escape_formula(&mut cell);
+                    }
                     write_cell(&cell, &mut text);
                 }
             }
@@ -66,6 +77,15 @@ impl RowWriter for CsvWriter {
 
     fn finish(mut self: Box<Self>) -> Result<()> {
         self.flush()
+    }
+}
+
+fn escape_formula(cell: &mut Vec<u8>) {
+    if matches!(
+        cell.trim_ascii_start().first(),
+        Some(b'=' | b'+' | b'-' | b'@')
+    ) {
+        cell.insert(0, b'\'');
     }
 }
 

@@ -12,7 +12,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use tidegate_change::{Code, Error, Result};
 
-pub use table::align;
+pub use table::{align, printable};
 
 /// Where rows are written to.
 pub type Output = Box<dyn Write + Send>;
@@ -28,6 +28,8 @@ pub enum OutputFormat {
     JsonLines,
     /// RFC 4180 with a header; an empty cell is NULL, `""` the empty string.
     Csv,
+    /// CSV in which text that a spreadsheet would evaluate is prefixed with an apostrophe.
+    SpreadsheetCsv,
     /// A Parquet file.
     Parquet,
 }
@@ -43,7 +45,7 @@ impl OutputFormat {
             Self::Table => "table",
             Self::Json => "json",
             Self::JsonLines => "jsonl",
-            Self::Csv => "csv",
+            Self::Csv | Self::SpreadsheetCsv => "csv",
             Self::Parquet => "parquet",
         }
     }
@@ -60,7 +62,10 @@ impl OutputFormat {
             "csv" => Self::Csv,
             "parquet" => Self::Parquet,
             _ => {
-                let message = format!("output {word:?} is none of {}", Self::WORDS.join(", "));
+                let message = format!(
+                    "invalid output {word:?}: expected one of {}",
+                    Self::WORDS.join(", ")
+                );
                 return Err(Error::new(Code::InvalidArgument, message));
             }
         })
@@ -101,7 +106,8 @@ pub fn row_writer(
         OutputFormat::Table => Box::new(table::TableWriter::new(schema, output)),
         OutputFormat::Json => Box::new(json::ArrayWriter::new(output)),
         OutputFormat::JsonLines => Box::new(json::LineWriter::new(output)),
-        OutputFormat::Csv => Box::new(csv::CsvWriter::new(schema, output)?),
+        OutputFormat::Csv => Box::new(csv::CsvWriter::new(schema, output, false)?),
+        OutputFormat::SpreadsheetCsv => Box::new(csv::CsvWriter::new(schema, output, true)?),
         OutputFormat::Parquet => Box::new(parquet::ParquetWriter::new(schema, output)?),
     })
 }

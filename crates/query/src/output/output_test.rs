@@ -155,7 +155,14 @@ fn tables_without_columns_are_written_in_every_form() {
     let schema: SchemaRef = Arc::new(Schema::empty());
     for word in OutputFormat::WORDS {
         let format = OutputFormat::from_word(word).unwrap();
-        let writer = row_writer(format, &schema, Box::new(Sink::default())).unwrap();
+        let sink = Sink::default();
+        let writer = row_writer(format, &schema, Box::new(sink.clone())).unwrap();
         writer.finish().unwrap();
+        let bytes = sink.0.lock().unwrap();
+        match word {
+            "parquet" => assert!(bytes.starts_with(b"PAR1") && bytes.ends_with(b"PAR1")),
+            "json" => assert_eq!(bytes.trim_ascii(), b"[]"),
+            _ => assert_eq!(bytes.trim_ascii(), b"", "{word}"),
+        }
     }
 }

@@ -6,6 +6,7 @@ use arrow::array::{Array, RecordBatch};
 use arrow::datatypes::{DataType, Schema};
 use tidegate_change::Result;
 use tidegate_change::json::Encoder;
+use unicode_width::UnicodeWidthStr;
 
 use super::{Output, RowWriter, failed};
 
@@ -110,10 +111,7 @@ fn widths(header: &[String], rows: &[Vec<String>]) -> Vec<usize> {
             .iter()
             .filter_map(|row| row.get(column))
             .chain(header.get(column));
-        cells
-            .map(|cell| cell.chars().count())
-            .max()
-            .unwrap_or_default()
+        cells.map(|cell| cell.width()).max().unwrap_or_default()
     };
     (0..header.len()).map(width_of).collect()
 }
@@ -124,7 +122,7 @@ fn push_line(cells: &[String], widths: &[usize], right: &[bool], text: &mut Stri
         if position > 0 {
             text.push_str(GAP);
         }
-        let padding = width.saturating_sub(cell.chars().count());
+        let padding = width.saturating_sub(cell.width());
         let is_right = right.get(position).copied().unwrap_or_default();
         if is_right {
             text.extend(std::iter::repeat_n(' ', padding));
@@ -139,8 +137,9 @@ fn push_line(cells: &[String], widths: &[usize], right: &[bool], text: &mut Stri
     text.push('\n');
 }
 
-/// The text without what would move the cursor of a terminal.
-fn printable(text: &str) -> String {
+/// Escapes control characters, which a terminal would interpret.
+#[must_use]
+pub fn printable(text: &str) -> String {
     if !text.chars().any(char::is_control) {
         return text.to_owned();
     }
