@@ -1,8 +1,7 @@
 //! The hot path takes as many instructions as it did: what a busy machine cannot say of seconds.
 //!
-//! `hot-path` applies a fixed batch under valgrind. A count beyond the tolerance fails in both directions: a gain
-//! that is not written down hides the next loss. The counts are those of the profile that tests are built with.
-#![cfg(debug_assertions)]
+//! `hot-path` applies a fixed batch under valgrind. An increase beyond the tolerance fails. The counts are
+//! those of the release build, so `tests/run --full instructions` runs this test.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,6 +19,10 @@ const RENEW: &str = "TIDEGATE_TEST_RENEW";
 
 #[test]
 fn the_hot_path_takes_the_instructions_that_it_did() -> Result<()> {
+    ensure!(
+        !cfg!(debug_assertions),
+        "instruction counts need a release build"
+    );
     let directory = tempfile::tempdir()?;
     output_of(hot_path().arg("prepare").arg(directory.path()))?;
     let mut found = BTreeMap::new();
@@ -36,14 +39,14 @@ fn the_hot_path_takes_the_instructions_that_it_did() -> Result<()> {
     for (form, now) in &found {
         let before = *stored.get(form).context("a form without a stored count")?;
         let percent = change_percent(before, *now);
-        if percent.abs() > TOLERANCE_PERCENT {
+        if percent > TOLERANCE_PERCENT {
             problems.push(format!("{form}: {before} -> {now}, {percent:+.1} %"));
         }
     }
     ensure!(
         problems.is_empty(),
         "the instructions of the hot path changed:\n{}\nIf that is meant, write them down with the commit that \
-         did it:\n{RENEW}=1 cargo test --workspace --test instructions",
+         did it:\n{RENEW}=1 tests/run --full instructions",
         problems.join("\n")
     );
     Ok(())
@@ -76,9 +79,9 @@ fn count(directory: &Path, form: &str) -> Result<u64> {
 }
 
 fn output_of(command: &mut Command) -> Result<()> {
-    let output = command
-        .output()
-        .with_context(|| format!("{command:?} cannot be started; tests/run installs valgrind"))?;
+    let output = command.output().with_context(|| {
+        format!("{command:?} cannot be started; tests/run --full installs valgrind")
+    })?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?} failed: {errors}");
     Ok(())

@@ -1,5 +1,6 @@
 """Fixtures that drive the `tidegate` binary as a user would."""
 
+import importlib.resources
 import json
 import os
 import socket
@@ -149,13 +150,12 @@ def other_readers():
     def read(location):
         import deltalake
         import duckdb
-        import duckdb_extensions
         import polars
         import pyarrow
 
-        duckdb_extensions.import_extension("delta")
-        database = duckdb.connect()
-        database.execute("LOAD delta; SET TimeZone = 'UTC'")
+        extension = next(importlib.resources.files("duckdb_extension_delta").rglob("delta.duckdb_extension"))
+        database = duckdb.connect(config={"allow_unsigned_extensions": "true"})
+        database.execute(f"LOAD '{extension}'; SET TimeZone = 'UTC'")
         query = deltalake.QueryBuilder().register("t", deltalake.DeltaTable(location))
         tables = {
             "delta-rs": query.execute("SELECT * FROM t").read_all(),

@@ -16,6 +16,7 @@ pub mod histories;
 pub mod oracle;
 pub mod property;
 pub mod scenario;
+pub mod tier;
 pub mod toxic;
 pub mod value;
 

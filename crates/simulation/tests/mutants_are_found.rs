@@ -8,14 +8,10 @@ use std::sync::{Mutex, PoisonError};
 use tidegate_change::mutants::{Mutant, turn_on};
 use tidegate_simulation::commits::run;
 use tidegate_simulation::property::{Path, first_difference};
+use tidegate_simulation::tier;
 
 /// Held while a bug is on.
 static TURN: Mutex<()> = Mutex::new(());
-
-/// Histories within which a bug must be found: no more than the gate runs.
-const HISTORIES: u64 = 1_000;
-/// The same for the commit path.
-const COMMIT_HISTORIES: u64 = 600;
 
 /// Turns on one bug after the other, and looks for each of them.
 fn find_all<F: Display>(
@@ -46,14 +42,18 @@ fn every_deliberate_bug_is_found() {
             | Mutant::HorizonIsOpen => Path::Merge,
             _ => Path::Embedded,
         };
-        first_difference(path, 0..HISTORIES)
+        let seeds = match path {
+            Path::Merge => tier::merge_seeds(),
+            _ => tier::embedded_seeds(),
+        };
+        first_difference(path, 0..seeds)
     });
 }
 
 #[test]
 fn every_deliberate_bug_of_the_commit_path_is_found() {
     find_all(Mutant::OF_COMMITS, |_| {
-        let found = (0..COMMIT_HISTORIES).find_map(|seed| run(seed).err());
+        let found = (0..tier::COMMIT_SEEDS).find_map(|seed| run(seed).err());
         found.map(|violation| (violation.seed, violation.what))
     });
 }

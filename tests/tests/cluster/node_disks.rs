@@ -1,7 +1,7 @@
 //! Metadata nodes whose own disk fails, as real processes with a stream of batches: the node ends with the
 //! reason, the others go on, nothing is lost or doubled. The numbers are those of the fault matrix.
 //!
-//! Root only: the full disk is a small file system in memory.
+//! The full disk is a small tmpfs.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -10,6 +10,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
+use tidegate_simulation::tier::reran_with_mount_permission;
 use tidegate_tests::cluster::{Cluster, remove_node};
 use tidegate_tests::harness::Harness;
 use tidegate_tests::ledger::{self, Signals, wait_for_progress};
@@ -33,7 +34,7 @@ impl SmallDisk {
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &size, "tidegate-test"]);
         let mounted = workspace::output_of(mount.arg(at.path()));
-        mounted.context("a file system is mounted by root only")?;
+        mounted.context("failed to mount a tmpfs")?;
         Ok(Self(at))
     }
 
@@ -134,6 +135,9 @@ fn tear_log(cluster: &mut Cluster, signals: &Signals) -> Result<()> {
 
 #[test]
 fn faults_31_and_32_full_disks_and_a_torn_log() -> Result<()> {
+    if reran_with_mount_permission("node_disks::faults_31_and_32_full_disks_and_a_torn_log")? {
+        return Ok(());
+    }
     // The processes end before their disks.
     let mut disks = Vec::new();
     let mut cluster = Cluster::start(3)?;

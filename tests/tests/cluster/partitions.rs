@@ -35,25 +35,25 @@ fn fault_lasts() -> Result<Duration> {
     Ok(Duration::from_secs(seconds))
 }
 
-/// Runs a fault until so few terms passed meanwhile: a busy machine elects now and then, a follower that disturbs
-/// does so each time.
+/// Runs a fault three times. One run may exceed the allowed elections, as happens on a busy machine.
 fn require_few_terms(
     stage: &Stage<'_>,
     allowed: u64,
     mut fault: impl FnMut() -> Result<()>,
 ) -> Result<()> {
     let mut risen = Vec::new();
-    for _ in 0..4 {
+    for _ in 0..3 {
         let term = stage.cluster.term()?;
         fault()?;
         let now = stage.cluster.term()?;
         risen.push(now.saturating_sub(term));
-        println!("{risen:?} terms more");
-        if now <= term + allowed {
-            return Ok(());
-        }
     }
-    anyhow::bail!("{risen:?} terms more, each time")
+    let excessive = risen.iter().filter(|terms| **terms > allowed).count();
+    ensure!(
+        excessive <= 1,
+        "expected at most {allowed} elections per run, found {risen:?}"
+    );
+    Ok(())
 }
 
 #[test]

@@ -3,13 +3,11 @@
 use std::sync::Mutex;
 
 use anyhow::{Result, ensure};
+use tidegate_simulation::tier::by_tier;
 use tidegate_tests::binary::Binary;
 use tidegate_tests::case::{self, Case};
 use tidegate_tests::embedded::InProcess;
 use tidegate_tests::workspace;
-
-/// Seeds of shuffling, splitting and duplicating for each order-free case.
-const SEEDS: u64 = 20;
 
 /// Bytes of memory in which some events of a case go to files and some do not.
 const LITTLE_MEMORY: u64 = 100_000;
@@ -54,7 +52,7 @@ fn order_free_cases_pass_in_any_order_and_batching() -> Result<()> {
     let mut cases = case::discover(&workspace::tests_dir("cases"))?;
     cases.retain(|case| case.order_free);
     check_all(&cases, |case| {
-        (0..SEEDS).try_for_each(|seed| {
+        (0..by_tier(4, 20)).try_for_each(|seed| {
             let harness = match seed % 4 {
                 3 => InProcess::with_memory(LITTLE_MEMORY)?,
                 _ => InProcess::new()?,

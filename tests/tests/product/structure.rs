@@ -8,7 +8,7 @@ use serde_json::Value;
 use tidegate_tests::rust_source::{code_of, functions, test_modules, without_tests};
 use tidegate_tests::workspace;
 
-/// Most lines of a source file, of a function, of ARCHITECTURE.md.
+/// Most lines of a source file, of a function, of docs/architecture.md.
 const FILE_LINES_MAX: usize = 800;
 const FUNCTION_LINES_MAX: usize = 70;
 const ARCHITECTURE_LINES_MAX: usize = 400;
@@ -53,16 +53,16 @@ fn rust_sources() -> Result<Vec<(String, String)>> {
     Ok(sources)
 }
 
-/// A crate's row in ARCHITECTURE.md.
+/// A crate's row in docs/architecture.md.
 #[derive(Debug)]
 struct CrateRow {
     layer: Option<usize>,
     edges: BTreeSet<String>,
 }
 
-/// The table of crates in ARCHITECTURE.md: `| layer | crate | purpose | may depend on |`.
+/// The table of crates in docs/architecture.md: `| layer | crate | purpose | may depend on |`.
 fn crate_rows() -> Result<BTreeMap<String, CrateRow>> {
-    let text = std::fs::read_to_string(workspace::root().join("crates/ARCHITECTURE.md"))?;
+    let text = std::fs::read_to_string(workspace::root().join("docs/architecture.md"))?;
     let mut rows = BTreeMap::new();
     let mut inside = false;
     for line in text.lines() {
@@ -93,7 +93,10 @@ fn crate_rows() -> Result<BTreeMap<String, CrateRow>> {
             _ => inside = false,
         }
     }
-    ensure!(!rows.is_empty(), "ARCHITECTURE.md has no table of crates");
+    ensure!(
+        !rows.is_empty(),
+        "docs/architecture.md has no table of crates"
+    );
     Ok(rows)
 }
 
@@ -181,11 +184,9 @@ fn crate_edges_are_those_of_the_architecture() -> Result<()> {
     let mut problems = Vec::new();
     let (listed, found): (BTreeSet<_>, BTreeSet<_>) =
         (rows.keys().collect(), edges.keys().collect());
-    problems.extend(
-        listed.symmetric_difference(&found).map(|name| {
-            format!("crate {name} is in one of ARCHITECTURE.md and the workspace only")
-        }),
-    );
+    problems.extend(listed.symmetric_difference(&found).map(|name| {
+        format!("crate {name} is in one of docs/architecture.md and the workspace only")
+    }));
     for (name, row) in &rows {
         let Some(layer) = row.layer else { continue };
         let used = edges.get(name).cloned().unwrap_or_default();
@@ -233,13 +234,13 @@ fn files_are_short() -> Result<()> {
             .unwrap_or(0)
     };
     let (median, p90) = (at(50), at(90));
-    println!(
-        "{} files, without tests: median {median} lines, p90 {p90}",
-        lengths.len()
+    ensure!(
+        median <= 250 && p90 <= 450,
+        "files are growing: median {median} lines, p90 {p90}"
     );
-    let architecture = std::fs::read_to_string(workspace::root().join("crates/ARCHITECTURE.md"))?;
+    let architecture = std::fs::read_to_string(workspace::root().join("docs/architecture.md"))?;
     if architecture.lines().count() > ARCHITECTURE_LINES_MAX {
-        problems.push("ARCHITECTURE.md is too long".to_owned());
+        problems.push("docs/architecture.md is too long".to_owned());
     }
     fail_on(&problems)
 }
@@ -377,6 +378,7 @@ fn the_top_level_is_as_fixed() -> Result<()> {
         "crates",
         "proto",
         "deploy",
+        "docs",
         "benches",
         "tests",
     ];

@@ -155,25 +155,24 @@ fn the_rules_hold_for_a_batch_over_two_tables() {
 }
 
 #[test]
+#[ignore = "slow: run by `tests/run --full model`"]
 fn the_large_configurations_hold() {
-    if std::env::var("TIDEGATE_MODEL").as_deref() == Ok("large") {
-        let large = Limits {
-            crashes: 2,
-            attempts: 3,
-            slots: 4,
-            ..Limits::SMALL
-        };
-        require_safe("large, one batch", &large);
-        require_safe(
-            "large, two batches",
-            &Limits {
-                batches: 2,
-                crashes: 1,
-                slots: 3,
-                ..large
-            },
-        );
-    }
+    let large = Limits {
+        crashes: 2,
+        attempts: 3,
+        slots: 4,
+        ..Limits::SMALL
+    };
+    require_safe("large, one batch", &large);
+    require_safe(
+        "large, two batches",
+        &Limits {
+            batches: 2,
+            crashes: 1,
+            slots: 3,
+            ..large
+        },
+    );
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tidegate_simulation::drivers::embedded::scratch;
 use tidegate_simulation::faults::{Fault, FaultHook, Side};
+use tidegate_simulation::tier::by_tier;
 
 use crate::crashes::{fault_of_this_child, killed};
 use crate::table::{copy, left_behind, optimize_faulted, prepare, rerun_and_check};
@@ -34,7 +35,7 @@ fn a_kill_at_any_step_loses_nothing_and_leaves_nothing() {
     assert!(done.files_removed > 1 && done.files_added == 1, "{done:?}");
     let steps = hook.steps();
     let mut left = 0;
-    for (step, seen) in steps.iter().enumerate() {
+    for (step, seen) in steps.iter().enumerate().step_by(by_tier(3, 1)) {
         let done = seen.is_done.then_some(Side::After);
         for side in std::iter::once(Side::Before).chain(done) {
             let what = format!("compaction killed {side:?} step {step} ({seen:?})");
@@ -47,5 +48,5 @@ fn a_kill_at_any_step_loses_nothing_and_leaves_nothing() {
             std::fs::remove_dir_all(&directory).unwrap();
         }
     }
-    assert!(left > 20, "kills left only {left} files behind");
+    assert!(left > by_tier(6, 20), "kills left only {left} files behind");
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use tidegate_simulation::drivers::embedded::scratch;
 use tidegate_simulation::faults::{Fault, FaultHook, Side};
+use tidegate_simulation::tier::by_tier;
 
 use crate::table::{apply_faulted, copy, left_behind, prepare, rerun_and_check, temporary_files};
 
@@ -117,7 +118,8 @@ fn kill_at_every_step(spills: bool) {
     assert!(steps.len() > 30, "only {} steps are seen", steps.len());
     rerun_and_check(&counted, "without a kill");
     let (mut kills, mut left, mut temporary) = (0, 0, 0);
-    for (step, seen) in steps.iter().enumerate() {
+    let stride = if spills { by_tier(5, 1) } else { 1 };
+    for (step, seen) in steps.iter().enumerate().step_by(stride) {
         let done = seen.is_done.then_some(Side::After);
         for side in std::iter::once(Side::Before).chain(done) {
             let what = format!("killed {side:?} step {step} ({seen:?})");
@@ -135,10 +137,14 @@ fn kill_at_every_step(spills: bool) {
         }
     }
     assert!(
-        left > 50,
+        left > 50 / stride,
         "kills left only {left} files behind: the check sees too little"
     );
-    assert_eq!(spills, temporary > 50, "{temporary} temporary files");
+    assert_eq!(
+        spills,
+        temporary > 50 / stride,
+        "{temporary} temporary files"
+    );
     println!("{kills} kills, nothing lost or doubled, {left} files left behind and removed");
 }
 
@@ -148,7 +154,7 @@ fn a_second_kill_during_recovery_loses_and_doubles_nothing() {
     let base = scratch.path().join("base");
     prepare(&base);
     let mut kills = 0;
-    for first in (0..).step_by(SECOND_KILL_EVERY * 2 + 1) {
+    for first in (0..).step_by(SECOND_KILL_EVERY * by_tier(6, 2) + 1) {
         let once = scratch.path().join("once");
         copy(&base, &once);
         if !crash(&once, first, Side::After, false) {
@@ -170,6 +176,6 @@ fn a_second_kill_during_recovery_loses_and_doubles_nothing() {
         }
         std::fs::remove_dir_all(&once).unwrap();
     }
-    assert!(kills > 20, "only {kills} second kills");
+    assert!(kills > by_tier(6, 20), "only {kills} second kills");
     println!("{kills} second kills, nothing lost or doubled");
 }

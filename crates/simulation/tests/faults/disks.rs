@@ -10,6 +10,7 @@ use std::sync::Arc;
 use tidegate_change::{Code, Error};
 use tidegate_simulation::drivers::embedded::scratch;
 use tidegate_simulation::faults::{Fault, FaultHook};
+use tidegate_simulation::tier::{by_tier, reran_with_mount_permission};
 
 use crate::table::{
     FAULTED, apply, apply_faulted, copy, newest, open, open_spilling, prepare, rerun_and_check,
@@ -21,7 +22,8 @@ fn fails_clearly_from_every_step(kind: io::ErrorKind, code: Code) {
     let base = scratch.path().join("base");
     prepare(&base);
     let (mut failures, mut open_outcomes) = (0, 0);
-    for step in 0.. {
+    let stride = by_tier(3, 1);
+    for step in (0..).step_by(stride) {
         let directory = scratch.path().join("bad");
         copy(&base, &directory);
         let hook = Arc::new(FaultHook::with(Fault::FailFrom(step, kind)));
@@ -37,7 +39,7 @@ fn fails_clearly_from_every_step(kind: io::ErrorKind, code: Code) {
         if let Err(error) = &outcome {
             assert_eq!(error.code(), code, "{what}: {error:?}");
             failures += 1;
-            open_outcomes += u32::from(tells_the_outcome(&directory, error, &what));
+            open_outcomes += usize::from(tells_the_outcome(&directory, error, &what));
         }
         rerun_and_check(&directory, &what);
         fs::remove_dir_all(&directory).unwrap();
@@ -46,8 +48,11 @@ fn fails_clearly_from_every_step(kind: io::ErrorKind, code: Code) {
             break;
         }
     }
-    assert!(failures > 30, "only {failures} failures");
-    assert!(open_outcomes > 2, "only {open_outcomes} outcomes were open");
+    assert!(failures > 30 / stride, "only {failures} failures");
+    assert!(
+        open_outcomes > 2 / stride,
+        "only {open_outcomes} outcomes were open"
+    );
     println!("{kind:?}: {failures} failures, nothing lost");
 }
 
@@ -117,31 +122,10 @@ impl Drop for Mount<'_> {
     }
 }
 
-/// Runs a test of this file again where it may mount (by `unshare` of util-linux); true when that is done, false when it may here.
-fn ran_where_mounting_is_allowed(test: &str) -> bool {
-    const INNER: &str = "TIDEGATE_TEST_MAY_MOUNT";
-    let user = Command::new("id").arg("-u").output().unwrap();
-    if user.stdout.trim_ascii() == b"0" || std::env::var_os(INNER).is_some() {
-        return false;
-    }
-    let inner = Command::new("unshare")
-        .args(["--map-root-user", "--mount"])
-        .arg(std::env::current_exe().unwrap())
-        .args(["--exact", test])
-        .env(INNER, "1")
-        .status();
-    let inner = inner.unwrap();
-    assert!(
-        inner.success(),
-        "{test} fails in a namespace of its own, or there can be none"
-    );
-    true
-}
-
 #[test]
 fn a_file_system_that_is_full_or_read_only_is_told_and_loses_nothing() {
     let name = "disks::a_file_system_that_is_full_or_read_only_is_told_and_loses_nothing";
-    if ran_where_mounting_is_allowed(name) {
+    if reran_with_mount_permission(name).unwrap() {
         return;
     }
     let scratch = scratch().unwrap();
@@ -165,7 +149,8 @@ fn a_file_system_that_is_full_or_read_only_is_told_and_loses_nothing() {
 
 #[test]
 fn no_room_for_temporary_files_is_told_and_loses_nothing() {
-    if ran_where_mounting_is_allowed("disks::no_room_for_temporary_files_is_told_and_loses_nothing")
+    if reran_with_mount_permission("disks::no_room_for_temporary_files_is_told_and_loses_nothing")
+        .unwrap()
     {
         return;
     }

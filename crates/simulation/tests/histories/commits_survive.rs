@@ -8,7 +8,7 @@
 use tidegate_simulation::commits::{Report, run};
 
 /// Histories that the gate runs; `--example commits` runs more.
-const SEEDS: u64 = 300;
+const SEEDS: u64 = tidegate_simulation::tier::COMMIT_SEEDS;
 
 /// Faults without which the run shows nothing.
 const MUST_STRIKE: [&str; 27] = [

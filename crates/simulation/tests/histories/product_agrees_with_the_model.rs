@@ -2,13 +2,7 @@
 //! some with so little memory that events go to files. The example `histories` runs as many more as one likes.
 
 use tidegate_simulation::property::{Path, run_seeds};
-
-const HISTORIES: u64 = 1_000;
-/// Histories through the whole path, which take longer.
-const EMBEDDED_HISTORIES: u64 = 600;
-
-/// Histories with little memory, which take longest.
-const SPILLING_HISTORIES: u64 = 100;
+use tidegate_simulation::tier;
 
 fn agrees(path: Path, histories: u64) {
     let survey = run_seeds(path, 0..histories, 3);
@@ -18,7 +12,7 @@ fn agrees(path: Path, histories: u64) {
         .map(|failure| failure.report(path))
         .collect();
     assert!(reports.is_empty(), "{}", reports.join("\n"));
-    let (open, most) = (survey.open, histories / 100);
+    let (open, most) = (survey.open, histories.div_ceil(100));
     assert!(
         open <= most,
         "{open} histories end where the rules leave the outcome open"
@@ -42,15 +36,15 @@ fn histories_that_found_a_fault_agree_with_the_model() {
 
 #[test]
 fn merge_agrees_with_the_model() {
-    agrees(Path::Merge, HISTORIES);
+    agrees(Path::Merge, tier::merge_seeds());
 }
 
 #[test]
 fn the_embedded_path_agrees_with_the_model() {
-    agrees(Path::Embedded, EMBEDDED_HISTORIES);
+    agrees(Path::Embedded, tier::embedded_seeds());
 }
 
 #[test]
 fn the_embedded_path_agrees_with_the_model_in_little_memory() {
-    agrees(Path::Spilling, SPILLING_HISTORIES);
+    agrees(Path::Spilling, tier::by_tier(25, 100));
 }
