@@ -262,7 +262,7 @@ fn errors_name_the_place_and_a_way_out() {
     let text = error("_cdc_operation = \"DDDDDDDD\"");
     assert_eq!(
         text.hint(),
-        Some("text is written in single quotes: 'DDDDDDDD'")
+        Some("string literals use single quotes: 'DDDDDDDD'")
     );
     for sql in [
         "id =",
