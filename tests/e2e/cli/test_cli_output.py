@@ -1,0 +1,73 @@
+"""Warnings, summaries and escaping."""
+
+import csv
+import json
+import re
+
+import pytest
+import yaml
+
+COLUMNS = [{"name": "id", "type": "long"}, {"name": "seq", "type": "long"}, {"name": "v", "type": "string"}]
+SPEC = {"name": "t", "keys": ["id"], "sequence_by": "seq", "schema": COLUMNS}
+
+
+def codes(result):
+    return [warning["code"] for warning in result["warnings"]]
+
+
+def test_a_tie_warns_with_column_and_position_but_no_value(any_cli):
+    any_cli.create(SPEC)
+    source = any_cli.write("a.jsonl", [{"id": 4711, "seq": 1, "v": v} for v in "ab"])
+    for _ in ("first run", "retry"):
+        done = any_cli.run("apply", "t", source, "-o", "json")
+        (warning,) = json.loads(done.stdout)["warnings"]
+        assert (warning["code"], warning["column"], warning["position"]) == ("TIES", "seq", "a.jsonl record 2")
+        assert "warning[TIES]" in done.stderr and "4711" not in done.stderr
+
+
+def test_only_a_wholly_late_batch_warns(cli):
+    cli.create(SPEC)
+    assert codes(cli.apply("t", [{"id": 1, "seq": 5, "v": "a"}])) == []
+    assert codes(cli.apply("t", [{"id": 1, "seq": 4, "v": "b"}])) == ["ALL_LATE"]
+    assert codes(cli.apply("t", [{"id": 1, "seq": 3, "v": "c"}, {"id": 2, "seq": 1, "v": "d"}])) == []
+
+
+def test_a_misspelled_source_table_warns(cli):
+    cli.create({**SPEC, "source": {"format": "debezium", "table": "shop.odrers"}})
+    source = {"connector": "postgresql", "schema": "shop", "table": "orders", "lsn": 1}
+    assert codes(cli.apply("t", [{"op": "c", "after": {"id": 1, "seq": 1}, "source": source}])) == ["ALL_FILTERED"]
+
+
+def test_describe_prints_a_spec_that_alter_accepts(any_cli):
+    any_cli.create({**SPEC, "tombstone_retention": "1h30m"})
+    any_cli.apply("t", [{"id": 1, "seq": 1, "v": "a", "added": True}])
+    summary, spec = any_cli.run("table", "describe", "t").stdout.split("\nspec:\n")
+    assert re.search(r"^rows +1$", summary, re.M)
+    assert yaml.safe_load(spec)["tombstone_retention"] == "90m"
+    assert yaml.safe_load(spec)["schema"][-1] == {"name": "added", "type": "boolean"}
+    any_cli.run("table", "alter", "t", "-f", "-", stdin=spec)
+
+
+def test_formulas_are_escaped_only_on_request(cli):
+    cli.create(SPEC)
+    cli.apply("t", [{"id": -1, "seq": 1, "v": "=1+1"}])
+    for options, cell in ([], "=1+1"), (["--escape-formulas"], "'=1+1"):
+        assert list(csv.reader(cli.run("read", "t", "-o", "csv", *options).stdout.splitlines()))[1] == ["-1", "1", cell]
+
+
+def test_control_characters_are_escaped(cli):
+    text = "a\x1b[31m\x07\x9b"
+    cli.create({**SPEC, "sequence_by": "v"})
+    shown = cli.run("apply", "t", cli.write("a.jsonl", [{"id": 1, "v": text}]), "--batch-id", text).stdout
+    shown += cli.fails("apply", "t", cli.write(f"{text}.csv", "id,v\nx,1\n"))
+    for command in (["read"], ["table", "describe"], ["table", "history"], ["batch", "list"]):
+        shown += cli.run(*command, "t").stdout
+    assert not re.search("[\x1b\x07\x9b]", shown)
+    assert cli.rows("t")[0]["v"] == text
+
+
+@pytest.mark.parametrize("function", ["coalesce", "ifnull"])
+def test_exponential_expressions_are_rejected(cli, function):
+    condition = f"{function}(" * 30 + "id" + ", seq)" * 30 + " = 0"
+    cli.create(SPEC)
+    assert "nested too deeply" in cli.fails("read", "t", "--where", condition, code=2)
