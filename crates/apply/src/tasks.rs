@@ -3,8 +3,6 @@
 use tidegate_change::Error;
 use tokio::task::JoinSet;
 
-use crate::writing::slice_output::Output;
-
 /// Slices that are merged at once.
 pub(crate) fn at_once() -> usize {
     rayon::current_num_threads().max(1)

@@ -85,6 +85,14 @@ codes! {
     NullSnapshotVersion = "NULL_SNAPSHOT_VERSION", Invalid;
     /// A resync without position (R-P7).
     NoSnapshotPosition = "NO_SNAPSHOT_POSITION", Invalid;
+    /// The source's positions restarted.
+    SourceReset = "SOURCE_RESET", Invalid;
+    /// A second initial snapshot without `source.on_resnapshot`.
+    Resnapshot = "RESNAPSHOT", Invalid;
+    /// A batch would quarantine more events than the spec allows.
+    TooManyRejects = "TOO_MANY_REJECTS", Invalid;
+    /// A table differs from the dump that it was compared with.
+    TableDiffers = "TABLE_DIFFERS", Invalid;
     /// A feed read without start (R-F1).
     NoStart = "NO_START", Invalid;
     /// A feed range that ends before it starts (R-F2).

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use tidegate_change::{Error, Result};
-use tidegate_delta::path;
 use tidegate_index::Spill;
 
 use crate::spill::SpillDirectory;

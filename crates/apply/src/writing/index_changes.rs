@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use tidegate_change::Result;
 use tidegate_delta::actions::{Action, DomainMetadata};
-use tidegate_delta::path;
 use tidegate_index::{FileRef, Presence, RunDescriptor, RunWriter};
 
 use crate::table::{TableView, progress};

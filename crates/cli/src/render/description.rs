@@ -28,7 +28,12 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
     }
     // Include inferred columns. Metadata columns come from `source` and cannot be declared.
     let mut spec = table.spec.spec.clone();
-    let mut columns = table.spec.columns.clone();
+    let mut columns: Vec<_> = table
+        .spec
+        .columns
+        .iter()
+        .map(|own| own.column.clone())
+        .collect();
     columns.retain(|column| {
         !spec
             .source
