@@ -1,4 +1,6 @@
-//! What the README shows works: its first command, and its example word for word.
+//! The README's commands and specs work. `tests/e2e/docs` also runs its shell sessions verbatim.
+
+use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -15,7 +17,7 @@ fn readme() -> Result<String> {
 /// The first block of the README in a language.
 fn block(text: &str, language: &str) -> Result<String> {
     let start = text
-        .find(&format!("```{language}\n"))
+        .find(&format!("```{language}"))
         .context("no such block")?;
     let body = text
         .get(start..)
@@ -29,15 +31,39 @@ fn block(text: &str, language: &str) -> Result<String> {
         .to_owned())
 }
 
+/// The rest of the first line that starts with a prefix.
+fn after_prefix<'a>(text: &'a str, prefix: &str) -> Result<&'a str> {
+    text.lines()
+        .find_map(|line| line.strip_prefix(prefix))
+        .with_context(|| format!("no line starts with {prefix:?}"))
+}
+
 #[test]
 fn the_commands_are_the_documented_ones() -> Result<()> {
-    let text = readme()?;
-    for command in ["cargo run --bin tidegate -- demo", "tests/run"] {
-        ensure!(
-            text.contains(&format!("```sh\n{command}\n```")),
-            "the README lacks {command}"
-        );
-    }
+    let (text, root) = (readme()?, workspace::root());
+
+    let package = after_prefix(&text, "cargo install --locked --path ")?;
+    let manifest = std::fs::read_to_string(root.join(package).join("Cargo.toml"))?;
+    ensure!(
+        manifest.contains("[[bin]]\nname = \"tidegate\""),
+        "{package} does not build the binary"
+    );
+
+    let arguments = after_prefix(&text, "cargo run --bin tidegate -- ")?;
+    let arguments: Vec<&str> = arguments.split_whitespace().collect();
+    let printed = String::from_utf8(Binary::new()?.run(&arguments)?)?;
+    ensure!(printed.contains("Bangalore"), "{printed}");
+
+    // The test command cannot run inside itself, so check that it is the one that CI runs.
+    let tests = format!("tests/{}", after_prefix(&text, "tests/")?);
+    let ci = std::fs::read_to_string(root.join(".ci/run"))?;
+    ensure!(
+        ci.lines()
+            .any(|line| !line.starts_with('#') && line.contains(&tests)),
+        "CI does not run {tests}"
+    );
+    let mode = std::fs::metadata(root.join(&tests))?.permissions().mode();
+    ensure!(mode & 0o100 != 0, "{tests} is not executable");
     Ok(())
 }
 
@@ -97,7 +123,7 @@ fn the_example_works() -> Result<()> {
 
 #[test]
 fn the_table_from_debezium_works() -> Result<()> {
-    let text = readme()?;
+    let text = std::fs::read_to_string(workspace::root().join("docs/getting-started.md"))?;
     let (_, after) = text
         .split_once("## A table from Debezium")
         .context("no such part")?;

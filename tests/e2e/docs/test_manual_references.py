@@ -1,0 +1,90 @@
+"""The manual defines what the product and its sources refer to, and its links resolve."""
+
+import re
+import subprocess
+
+from transcript import BLOCK
+
+RULE = r"\bR-(?:[A-Z]{1,2}\d+[a-z]?|0)\b"
+
+
+def files(repo, *patterns):
+    command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", *patterns]
+    paths = [repo / name for name in subprocess.check_output(command, cwd=repo, text=True).splitlines()]
+    assert paths
+    return [path for path in paths if path.is_file()]
+
+
+def prose(page):
+    return BLOCK.sub("", page.read_text())
+
+
+def links(page):
+    for link in re.findall(r"\]\(([^)\s]+)\)", re.sub(r"`[^`\n]*`", "", prose(page))):
+        if "://" not in link:
+            path, _, anchor = link.partition("#")
+            yield (page.parent / path).resolve() if path else page, anchor
+
+
+def anchors(page):
+    headings = re.findall(r"^#+ (.*)", prose(page), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_links_resolve(repo):
+    broken = [
+        f"{page.relative_to(repo)}: {target.name}#{anchor}"
+        for page in files(repo, "*.md")
+        for target, anchor in links(page)
+        if not target.exists() or (anchor and anchor not in anchors(target))
+    ]
+    assert broken == []
+
+
+def test_the_readme_lists_every_page(repo):
+    assert set((repo / "docs").glob("*.md")) - {target for target, _ in links(repo / "README.md")} == set()
+
+
+def test_every_cited_rule_is_defined_once(repo):
+    defined = re.findall(rf"^\| ({RULE}) \|", prose(repo / "docs/semantics.md"), re.MULTILINE)
+    sources = files(repo, "*.rs", "*.proto", "*.py", "*.md", "tests/cases/*.json")
+    cited = {rule for path in sources for rule in re.findall(RULE, path.read_text())}
+    assert sorted(defined) == sorted(cited)
+
+
+def test_the_error_codes_are_the_documented_ones(repo):
+    codes = re.findall(r'= "([A-Z0-9_]+)", \w+;', (repo / "crates/change/src/error.rs").read_text())
+    documented = re.findall(r"^\| `([A-Z0-9_]+)` \|", prose(repo / "docs/errors.md"), re.MULTILINE)
+    assert "NULL_KEY" in codes
+    assert sorted(documented) == sorted(codes)
+
+
+def test_every_command_is_documented(repo, cli):
+    def commands(*words):
+        section = cli.run(*words, "-h").stdout.partition("Commands:\n")[2].partition("\n\n")[0]
+        names = [name for name in re.findall(r"^  (\S+)", section, re.MULTILINE) if name != "help"]
+        return [command for name in names for command in commands(*words, name)] or [" ".join(words)]
+
+    found, page = commands(), prose(repo / "docs/cli.md")
+    assert "table create" in found
+    assert [command for command in found if not re.search(f"`{command}[` ]", page)] == []
+
+
+def test_every_setting_is_documented(repo, cli):
+    def names(value, *path):
+        if isinstance(value, dict) and value:
+            return [name for key, inner in value.items() for name in names(inner, *path, key)]
+        return [".".join(path)]
+
+    found, page = names(cli.json("config", "show")["node"]), prose(repo / "docs/configuration.md")
+    assert "limits.batches" in found
+    assert [name for name in found if f"`{name}`" not in page] == []
+
+
+def test_every_spec_field_is_documented(repo):
+    source = "".join(path.read_text() for path in files(repo, "crates/change/src/spec/*.rs"))
+    structs = re.findall(r"^pub struct (?:Table|Column|Source)Spec \{(.*?)^\}", source, re.MULTILINE | re.DOTALL)
+    assert len(structs) == 3
+    fields = re.findall(r'(?:rename = "(\w+)"\)\]\s+)?pub (\w+):', "".join(structs))
+    page = prose(repo / "docs/spec.md")
+    assert [name for renamed, name in fields if f"`{renamed or name}`" not in page] == []
