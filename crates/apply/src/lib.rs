@@ -63,6 +63,7 @@ pub mod phases {
 pub use engine::{check_supported, execute};
 pub use foreign::{ForeignCounts, ForeignWork, Integration, integrate};
 pub use limits::Limits;
+pub use lookup::key_state::{KeyState, key_state};
 pub use observer::{BatchObserver, BatchPhase, BatchProgress};
 pub use reject::reject_schema;
 pub use table::progress;

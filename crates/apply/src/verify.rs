@@ -110,7 +110,7 @@ pub async fn verify(work: &VerifyWork) -> Result<TableCheck> {
 }
 
 /// The table as an attempt sees it that writes nothing.
-fn view(work: &VerifyWork) -> Result<TableView> {
+pub(crate) fn view(work: &VerifyWork) -> Result<TableView> {
     let attempt = Attempt {
         id: no_attempt(),
         now_ms: 0,

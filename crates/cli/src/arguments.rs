@@ -8,8 +8,8 @@ use tidegate_query::output::OutputFormat;
 use tidegate_server::config::Bytes;
 
 use crate::commands::{
-    apply, batch, changes, cluster, completions, config, demo, maintenance, read, rejects, serve,
-    table,
+    apply, batch, changes, cluster, completions, config, demo, explain, maintenance, read, rejects,
+    serve, table,
 };
 
 /// Keeps Delta Lake tables equal to their sources by applying change events.
@@ -167,8 +167,10 @@ pub(crate) enum Command {
     Read(read::Arguments),
     /// Print the changes of a table.
     Changes(changes::Arguments),
-    /// Print quarantined events with reason and position.
+    /// List or replay quarantined events.
     Rejects(rejects::Arguments),
+    /// Show a key's row or tombstone, its sequence, and the batch that wrote it.
+    Explain(explain::Arguments),
     /// Compact small files and purge deleted rows.
     Optimize(maintenance::OptimizeArguments),
     /// Delete files and log entries that are past their retention period.

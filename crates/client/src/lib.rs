@@ -15,6 +15,7 @@ mod maintenance;
 mod options;
 mod pause;
 mod put;
+mod repair;
 mod repeat;
 mod rows;
 mod tables;

@@ -13,17 +13,19 @@
 mod batches;
 mod changes;
 mod columns;
+pub mod compare;
 #[cfg(test)]
 mod fixture;
 mod order;
 pub mod output;
 mod read;
 mod rejects;
+pub mod replayable;
 mod rows;
 
 pub use batches::batches;
 pub use changes::{ChangesStart, StreamedChanges, changes, stream_changes};
 pub use read::{ReadOptions, read};
-pub use rejects::rejects;
+pub use rejects::{rejects, rejects_at};
 pub use rows::Rows;
 pub use tidegate_delta::feed::FeedBounds;

@@ -12,7 +12,7 @@ use tidegate_change::{Error, Result, TableVersion};
 use tidegate_delta::data::{RowSelection, read_rows};
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
-use crate::Rows;
+use crate::{Rows, replayable};
 
 /// Begins the names of the domains that name the files of rejects.
 const PREFIX: &str = "tidegate.state.2.";
@@ -39,12 +39,30 @@ struct File {
 /// # Errors
 /// `CORRUPT` when the table's own state cannot be read, else what reading says.
 pub async fn rejects(log: &DeltaLog) -> Result<Rows> {
-    let files = files(&log.snapshot(None).await?)?;
+    rejects_at(log, &log.snapshot(None).await?)
+}
+
+/// The events that are in quarantine at a version.
+///
+/// # Errors
+/// As [`rejects`].
+pub fn rejects_at(log: &DeltaLog, snapshot: &TableSnapshot) -> Result<Rows> {
+    let files = files(snapshot)?;
+    let replayed_below = replayable::next_version(snapshot).unsigned_abs();
     let log = log.clone();
     let stream = futures::stream::iter(files)
         .then(move |file| {
             let log = log.clone();
-            async move { rows_of(&log, &file).await }
+            async move {
+                let batches = rows_of(&log, &file).await?;
+                if file.version.0 >= replayed_below {
+                    return Ok(batches);
+                }
+                batches
+                    .iter()
+                    .map(|batch| replayable::select(batch, false))
+                    .collect::<Result<Vec<_>>>()
+            }
         })
         .map_ok(|batches| futures::stream::iter(batches.into_iter().map(Ok)))
         .try_flatten();

@@ -28,6 +28,7 @@ mod node;
 mod optimize;
 mod reader;
 mod reads;
+mod repair;
 mod services;
 mod source;
 mod spool;

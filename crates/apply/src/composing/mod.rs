@@ -4,6 +4,7 @@
 //! reaches, the index run, rejects files, and the domains.
 
 pub(crate) mod part_stage;
+mod reject_limit;
 pub(crate) mod truncation;
 mod warnings;
 
@@ -204,6 +205,11 @@ impl Composer {
         let (table, merged) = (&self.table.view, &mut self.merged);
         let counters = &mut merged.output.counters;
         counters.quarantined = merged.rejects.rows();
+        reject_limit::check(
+            &table.resolved.spec,
+            counters.quarantined,
+            self.plan.settled.counts.events,
+        )?;
         let mut written = Vec::new();
         let version = table.snapshot.version.next().0;
         for (number, group) in (0u32..).zip(merged.rejects.take_groups()) {

@@ -2,6 +2,7 @@
 
 pub(crate) mod heads;
 pub(crate) mod holder;
+pub(crate) mod key_state;
 pub(crate) mod need;
 pub(crate) mod stored_rows;
 

@@ -157,6 +157,13 @@ pub struct TableSpec {
     /// What happens to invalid events (R-S2, R-S2q).
     #[serde(default)]
     pub on_invalid: OnInvalid,
+    /// Fails a batch that would quarantine more events than this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_rejects: Option<u64>,
+    /// Fails a batch that would quarantine more than this fraction of its events.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "options::fraction")]
+    pub max_reject_fraction: Option<f64>,
     /// How long tombstones are kept (R-G1, R-G2).
     #[serde(default)]
     pub tombstone_retention: Retention,

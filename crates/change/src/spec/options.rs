@@ -5,6 +5,17 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Retention;
 
+pub(super) fn fraction<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<f64>, D::Error> {
+    match Option::<f64>::deserialize(deserializer)? {
+        Some(value) if !(0.0..=1.0).contains(&value) => Err(D::Error::custom(format!(
+            "expected a fraction from 0 to 1, found {value}"
+        ))),
+        value => Ok(value),
+    }
+}
+
 pub(super) fn seven_days() -> Retention {
     Retention::For { ms: 7 * 86_400_000 }
 }

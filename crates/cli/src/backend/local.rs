@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use async_trait::async_trait;
+use serde_json::Value;
 use tidegate_change::{BatchResult, Code, Error, Result, TableSpec, TableVersion};
 use tidegate_client::SubmitOptions;
 use tidegate_client::flight::Ticket;
@@ -128,6 +129,18 @@ impl Backend for Local<'_> {
             rows: opened.rows,
             until: opened.until.flatten(),
         })
+    }
+
+    async fn explain(&self, table: &str, key: &Value) -> Result<Value> {
+        self.context.reader()?.explain(table, key).await
+    }
+
+    async fn replay_rejects(&self, table: &str, dry_run: bool) -> Result<Option<BatchResult>> {
+        self.context
+            .writer()
+            .await?
+            .replay_rejects(table, dry_run)
+            .await
     }
 
     async fn optimize(&self, table: &str, full: bool) -> Result<Optimized> {

@@ -5,7 +5,8 @@ mod local;
 mod remote;
 
 use async_trait::async_trait;
-use tidegate_change::{Result, TableSpec, TableVersion};
+use serde_json::Value;
+use tidegate_change::{BatchResult, Result, TableSpec, TableVersion};
 use tidegate_client::flight::Ticket;
 use tidegate_query::StreamedChanges;
 use tidegate_server::{
@@ -58,6 +59,12 @@ pub(crate) trait Backend {
 
     /// Reads rows, changes or rejects.
     async fn rows(&self, ticket: Ticket) -> Result<StreamedChanges>;
+
+    /// Returns the stored state of one key.
+    async fn explain(&self, table: &str, key: &Value) -> Result<Value>;
+
+    /// Applies quarantined events; `None` if there are none.
+    async fn replay_rejects(&self, table: &str, dry_run: bool) -> Result<Option<BatchResult>>;
 
     /// Compacts a table.
     async fn optimize(&self, table: &str, full: bool) -> Result<Optimized>;

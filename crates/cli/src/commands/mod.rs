@@ -7,6 +7,7 @@ pub(crate) mod cluster;
 pub(crate) mod completions;
 pub(crate) mod config;
 pub(crate) mod demo;
+pub(crate) mod explain;
 pub(crate) mod maintenance;
 pub(crate) mod read;
 pub(crate) mod rejects;
@@ -24,8 +25,8 @@ use tidegate_query::output::row_writer;
 use crate::arguments::Cli;
 use crate::context::Context;
 
-/// Commands of the interface that this build does not have.
-const LATER: [&str; 5] = ["pipeline", "explain", "erase", "restore", "query"];
+/// Reserved command names.
+const LATER: [&str; 2] = ["erase", "query"];
 
 /// Refuses a command that this build does not have.
 pub(crate) fn later(words: &[OsString]) -> Result<()> {

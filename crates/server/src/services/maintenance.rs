@@ -1,8 +1,9 @@
 //! `MaintenanceService`.
 
 use tidegate_apply::TableCheck;
+use tidegate_change::{Code, Error};
 use tidegate_cluster::VacuumReport;
-use tidegate_rpc::batch::version_message;
+use tidegate_rpc::batch::{result_message, version_message};
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::maintenance_service_server::MaintenanceService;
 use tonic::{Request, Response, Status};
@@ -35,6 +36,37 @@ impl MaintenanceService for MaintenanceApi {
             Box::pin(embedded.optimize(&asked.table, asked.full)).await
         });
         Ok(Response::new(optimized_message(&done.await?)))
+    }
+
+    async fn explain_key(
+        &self,
+        request: Request<v1::ExplainKeyRequest>,
+    ) -> Result<Response<v1::ExplainKeyResponse>, Status> {
+        let v1::ExplainKeyRequest { table, key } = request.get_ref().clone();
+        let found = change(&self.serving, request.metadata(), |embedded| async move {
+            let key = serde_json::from_str(&key).map_err(|e| {
+                Error::new(Code::InvalidArgument, "the key is not valid JSON").with_source(e)
+            })?;
+            embedded.current_reader().await?.explain(&table, &key).await
+        });
+        Ok(Response::new(v1::ExplainKeyResponse {
+            explanation: found.await?.to_string(),
+        }))
+    }
+
+    async fn replay_rejects(
+        &self,
+        request: Request<v1::ReplayRejectsRequest>,
+    ) -> Result<Response<v1::ReplayRejectsResponse>, Status> {
+        let v1::ReplayRejectsRequest { table, dry_run } = request.get_ref().clone();
+        let replayed = change(&self.serving, request.metadata(), |embedded| async move {
+            embedded.replay_rejects(&table, dry_run).await
+        });
+        let response = replayed.await?.map(|result| v1::ReplayRejectsResponse {
+            result: Some(result_message(&result)),
+            batch_id: result.batch_id.0,
+        });
+        Ok(Response::new(response.unwrap_or_default()))
     }
 
     async fn vacuum(

@@ -4,9 +4,10 @@ mod responses;
 mod submit;
 
 use async_trait::async_trait;
-use tidegate_change::{Result, TableSpec, TableVersion};
+use serde_json::Value;
+use tidegate_change::{BatchResult, Result, TableSpec, TableVersion};
 use tidegate_client::flight::Ticket;
-use tidegate_client::{Client, version_from};
+use tidegate_client::{Client, json_from, version_from};
 use tidegate_query::{Rows, StreamedChanges};
 use tidegate_server::{
     HistoryLine, Optimized, TableCheck, TableDescription, TableListing, VacuumReport,
@@ -127,6 +128,17 @@ impl Backend for Remote<'_> {
             rows: Rows::new(stream.schema, stream.batches),
             until: stream.until,
         })
+    }
+
+    async fn explain(&self, table: &str, key: &Value) -> Result<Value> {
+        json_from(
+            "explanation",
+            &self.client.explain_key(table, &key.to_string()).await?,
+        )
+    }
+
+    async fn replay_rejects(&self, table: &str, dry_run: bool) -> Result<Option<BatchResult>> {
+        self.client.replay_rejects(table, dry_run).await
     }
 
     async fn optimize(&self, table: &str, full: bool) -> Result<Optimized> {

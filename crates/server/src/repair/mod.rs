@@ -1,0 +1,4 @@
+//! Diagnosing and repairing the contents of a table.
+
+mod explain;
+mod replay;
