@@ -13,12 +13,14 @@
 //! stream, `spill/` and `work-spill/` what the memory of batches does not hold; they are empty between
 //! batches.
 
+pub mod access;
 mod addresses;
 mod apply;
 mod batches;
 pub mod config;
 mod description;
 mod embedded;
+pub mod extension;
 mod flight;
 mod glob;
 mod group;

@@ -6,10 +6,14 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use tidegate_change::{Error, Result};
 use tidegate_server::config::{Bytes, NodeRole, Overrides};
+use tidegate_server::extension::Install;
 use tidegate_server::{Config, Node, NodeEnd};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::context::Context;
+
+/// What the layers above the server add to a node.
+const EXTENSIONS: &[Install] = &[];
 
 /// Arguments of `serve`.
 #[derive(Debug, Args)]
@@ -77,7 +81,7 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<Serve
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
     let config = load(context, arguments.config.as_ref(), arguments.node)?;
-    let mut node = Box::pin(Node::start(config, context.open_options())).await?;
+    let mut node = Box::pin(Node::start_with(config, context.open_options(), EXTENSIONS)).await?;
     context.say(&format!("serving on {}", node.endpoint()));
     tokio::select! {
         _ = terminate.recv() => {}

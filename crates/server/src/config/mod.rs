@@ -126,6 +126,10 @@ pub struct Limits {
     pub batches: usize,
     /// Batches that wait.
     pub batches_queued: usize,
+    /// Memory shared by all SQL queries of the node.
+    pub query_memory: Bytes,
+    /// Timeout of one SQL query.
+    pub query_timeout: Span,
 }
 
 impl Default for Limits {
@@ -144,6 +148,8 @@ impl Default for Limits {
             columns: 10_000,
             batches: 2,
             batches_queued: 1024,
+            query_memory: Bytes(1 << 30),
+            query_timeout: Span::from_ms(600_000),
         }
     }
 }
@@ -214,6 +220,8 @@ impl Config {
             ("limits.put_files", limits.put_files as u64),
             ("limits.columns", limits.columns as u64),
             ("limits.batches", limits.batches as u64),
+            ("limits.query_memory", limits.query_memory.0),
+            ("limits.query_timeout", limits.query_timeout.ms()),
             ("keep_alive.interval", self.keep_alive.interval.ms()),
             ("keep_alive.timeout", self.keep_alive.timeout.ms()),
         ];

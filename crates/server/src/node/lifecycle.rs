@@ -17,8 +17,10 @@ use tonic_health::server::HealthReporter;
 use super::listener::{ConnectionLimits, connections};
 use super::router::{outside_router, peers_of, router, set_not_serving, set_serving};
 use super::serving::Serving;
+use super::tasks::Tasks;
 use crate::config::{Config, NodeRole};
 use crate::embedded::{OpenOptions, RAFT_DIRECTORY, lake_of};
+use crate::extension::{Extensions, Install, NodeHandle};
 use crate::group::{Channels, Outside, Steward, StewardParts};
 use crate::stores::RemoteStores;
 use crate::threads::WorkThreads;
@@ -42,6 +44,8 @@ pub struct Node {
     /// Brings the node into its cluster and watches; ends when the node must.
     steward: Option<JoinHandle<Error>>,
     work: Option<Working>,
+    /// The tasks of extensions, which end by themselves when the node stops.
+    extension_tasks: Tasks,
     /// The directory of a node without the log; one with it holds its own.
     _lock: Option<DirectoryLock>,
 }
@@ -157,6 +161,18 @@ impl Node {
     /// # Errors
     /// As [`Config::validate`]; `DIRECTORY_HELD`; `IO` when the address cannot be listened on.
     pub async fn start(config: Config, options: OpenOptions) -> Result<Self> {
+        Box::pin(Self::start_with(config, options, &[])).await
+    }
+
+    /// Like [`Self::start`], with extensions. A node that is only a worker installs none.
+    ///
+    /// # Errors
+    /// As [`Self::start`], or the error of an extension.
+    pub async fn start_with(
+        config: Config,
+        options: OpenOptions,
+        installers: &[Install],
+    ) -> Result<Self> {
         config.validate()?;
         let memory_bytes = config.memory.map_or(options.memory_bytes, |bytes| bytes.0);
         let options = OpenOptions {
@@ -173,7 +189,15 @@ impl Node {
         }
         let random = Arc::clone(&options.random);
         let serving = Serving::open(config, options, door.endpoint.clone(), channels).await?;
-        let (router, health) = router(&serving)?;
+        let handle = NodeHandle {
+            serving: serving.clone(),
+        };
+        let extensions = Extensions::install(&handle, installers)?;
+        let (router, health) = router(&serving, &extensions)?;
+        let mut extension_tasks = Tasks::default();
+        for task in extensions.tasks {
+            extension_tasks.spawn(task);
+        }
         let steward = match serving.config.is_clustered() {
             true => {
                 set_not_serving(&health).await;
@@ -198,6 +222,7 @@ impl Node {
             stop_listening: Some(stop_listening),
             server,
             steward,
+            extension_tasks,
             _lock: None,
         })
     }
@@ -224,6 +249,7 @@ impl Node {
             server,
             steward: None,
             work: Some(Working::new(work, Arc::new(config), None)),
+            extension_tasks: Tasks::default(),
             _lock: Some(lock),
         })
     }
@@ -264,6 +290,7 @@ impl Node {
         tokio::select! {
             error = log => NodeEnd::Failed(error),
             end = work => end,
+            error = self.extension_tasks.failed() => NodeEnd::Failed(error),
             ended = steward => match ended {
                 Ok(error) => NodeEnd::Refused(error),
                 Err(panic) => {
@@ -294,7 +321,7 @@ impl Node {
             if let Some(serving) = &self.serving {
                 serving.begin_stop();
                 hand_over(serving).await;
-                drain(serving).await;
+                drain(serving, &mut self.extension_tasks).await;
             }
         };
         let of_others = async {
@@ -403,13 +430,25 @@ async fn hand_over(serving: &Serving) {
     }
 }
 
-async fn drain(serving: &Serving) {
-    let limit = serving.config.drain.duration();
-    if within(limit, serving.threads.idle()).await.is_none() {
-        tracing::warn!("batches are cancelled, the drain is over");
+async fn drain(serving: &Serving, extension_tasks: &mut Tasks) {
+    let idle = async {
+        while let Err(error) = extension_tasks.finished().await {
+            tracing::warn!(%error, "a background task failed during shutdown");
+        }
+        serving.threads.idle().await;
+    };
+    if within(serving.config.drain.duration(), idle)
+        .await
+        .is_none()
+    {
+        tracing::warn!("the drain timed out; cancelling running batches");
         serving.batches.cancel_all();
-        if within(LAST_CALL, serving.threads.idle()).await.is_none() {
-            tracing::warn!("a batch does not end; the next start takes it up");
+        let cancelled = async {
+            extension_tasks.abort().await;
+            serving.threads.idle().await;
+        };
+        if within(LAST_CALL, cancelled).await.is_none() {
+            tracing::warn!("a batch is still running; it will be recovered at the next start");
         }
     }
 }

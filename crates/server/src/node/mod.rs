@@ -7,8 +7,10 @@
 
 mod lifecycle;
 mod listener;
+mod reflection;
 mod router;
 mod serving;
+mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
 

@@ -9,7 +9,6 @@ use tidegate_change::clock::Clock;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::replicated::transport::grpc::peer_service;
 use tidegate_cluster::worker::grpc::{placement_service, work_flight};
-use tidegate_rpc::DESCRIPTORS;
 use tidegate_rpc::peers::Peers;
 use tidegate_rpc::v1::batch_service_server::BatchServiceServer;
 use tidegate_rpc::v1::cluster_service_server::ClusterServiceServer;
@@ -19,10 +18,12 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::server::Router;
 use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic_health::server::HealthReporter;
-use tonic_reflection::server::Builder as ReflectionBuilder;
 
+use super::reflection::with_reflection;
 use super::serving::Serving;
+use crate::access::Caller;
 use crate::config::{Config, Tls};
+use crate::extension::Extensions;
 use crate::flight::FlightEndpoint;
 use crate::group::{Outside, group_service};
 use crate::services::{BatchApi, ClusterApi, MaintenanceApi, TableApi};
@@ -37,17 +38,11 @@ const CONNECTION_WINDOW_BYTES_MAX: u32 = i32::MAX.unsigned_abs();
 /// heartbeats of that time, and no attack.
 const RESETS_MAX: usize = 1_024;
 
-/// The services that reflection shows.
-const PUBLIC: [&str; 5] = [
-    "tidegate.v1.BatchService",
-    "tidegate.v1.ClusterService",
-    "tidegate.v1.MaintenanceService",
-    "tidegate.v1.TableService",
-    "grpc.health.v1.Health",
-];
-
 /// All services, and what says that they serve.
-pub(super) fn router(serving: &Serving) -> Result<(Router, HealthReporter)> {
+pub(super) fn router(
+    serving: &Serving,
+    extensions: &Extensions,
+) -> Result<(Router, HealthReporter)> {
     let limits = &serving.config.limits;
     let (message, flight) = (
         limits.message_bytes.as_length(),
@@ -64,17 +59,17 @@ pub(super) fn router(serving: &Serving) -> Result<(Router, HealthReporter)> {
     let flights = FlightServiceServer::new(FlightEndpoint::new(serving.clone()))
         .max_decoding_message_size(flight);
     let (reporter, health) = tonic_health::server::health_reporter();
-    let (v1, v1alpha) = (reflection().build_v1(), reflection().build_v1alpha());
-    let invalid = |e| Error::internal("the descriptors cannot be served").with_source(e);
-    let router = server(&serving.config)?
+    let routes = with_reflection(extensions.services.clone().routes())?
         .add_service(batches)
         .add_service(tables)
         .add_service(maintenance)
         .add_service(cluster)
         .add_service(flights)
-        .add_service(health)
-        .add_service(v1.map_err(invalid)?)
-        .add_service(v1alpha.map_err(invalid)?);
+        .add_service(health);
+    let routes = routes
+        .into_axum_router()
+        .layer(axum::Extension(Caller::unrestricted()));
+    let router = server(&serving.config)?.add_routes(routes.into());
     if !serving.config.is_clustered() {
         return Ok((router, reporter));
     }
@@ -103,18 +98,14 @@ pub(super) fn outside_router(
     peers: &Peers,
 ) -> Result<(Router, HealthReporter)> {
     let (reporter, health) = tonic_health::server::health_reporter();
-    let (v1, v1alpha) = (reflection().build_v1(), reflection().build_v1alpha());
-    let invalid = |e| Error::internal("the descriptors cannot be served").with_source(e);
     let worker = Arc::clone(&work.worker);
     let flights = work_flight(worker, work.handle(), outside.redirector(), peers.clone());
     let work = work.service();
     let router = server(config)?
-        .add_routes(outside.routes())
+        .add_routes(with_reflection(outside.routes())?)
         .add_service(InterceptedService::new(work, peers.clone()))
         .add_service(flights)
-        .add_service(health)
-        .add_service(v1.map_err(invalid)?)
-        .add_service(v1alpha.map_err(invalid)?);
+        .add_service(health);
     Ok((router, reporter))
 }
 
@@ -154,16 +145,6 @@ pub(super) async fn set_not_serving(reporter: &HealthReporter) {
         .await;
     let whole = tonic_health::ServingStatus::NotServing;
     reporter.set_service_status("", whole).await;
-}
-
-fn reflection() -> ReflectionBuilder<'static> {
-    let mut builder = ReflectionBuilder::configure()
-        .register_encoded_file_descriptor_set(DESCRIPTORS)
-        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
-    for name in PUBLIC {
-        builder = builder.with_service_name(name);
-    }
-    builder
 }
 
 fn server(config: &Config) -> Result<Server> {

@@ -1,0 +1,117 @@
+//! The identity behind a request.
+
+use std::sync::Arc;
+
+use tidegate_change::{Code, Error, Result};
+use tonic::Extensions;
+
+use super::audit::Trail;
+use super::role::{Permission, Role};
+
+/// An authenticated client and its roles.
+#[derive(Clone, Debug)]
+pub(super) struct Principal {
+    /// Prefixed with the method, as in `token:airflow`, so that names from different sources never collide.
+    pub(super) name: String,
+    pub(super) roles: Vec<Role>,
+}
+
+impl Principal {
+    pub(super) fn admin(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            roles: vec![Role::Admin],
+        }
+    }
+}
+
+/// The client that made one request.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    principal: Arc<Principal>,
+    trail: Option<Arc<Trail>>,
+}
+
+impl Caller {
+    pub(super) fn new(principal: Principal, trail: Trail) -> Self {
+        Self {
+            principal: Arc::new(principal),
+            trail: Some(Arc::new(trail)),
+        }
+    }
+
+    /// The process itself, as in embedded mode and background tasks: allowed everything, and not audited.
+    #[must_use]
+    pub fn unrestricted() -> Self {
+        Self {
+            principal: Arc::new(Principal::admin("local")),
+            trail: None,
+        }
+    }
+
+    /// The caller of a request.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` if the request did not pass through authentication.
+    pub fn of(extensions: &Extensions) -> Result<Self> {
+        let caller = extensions.get::<Self>().cloned();
+        caller.ok_or_else(|| Error::new(Code::PermissionDenied, "the request is not authenticated"))
+    }
+
+    /// The name that the audit log shows.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.principal.name
+    }
+
+    /// Whether the caller has a permission. Records nothing: use it to filter listings.
+    #[must_use]
+    pub fn allows(&self, permission: Permission<'_>) -> bool {
+        self.principal
+            .roles
+            .iter()
+            .any(|role| role.grants(permission))
+    }
+
+    /// Checks a permission, and records changes and denials in the audit log.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED`, or an I/O error if a change cannot be recorded.
+    pub fn require(&self, permission: Permission<'_>) -> Result<()> {
+        self.require_on(permission, permission.table().unwrap_or_default())
+    }
+
+    /// Like [`Self::require`], and names the object for the audit log when the permission does not.
+    ///
+    /// # Errors
+    /// As [`Self::require`].
+    pub fn require_on(&self, permission: Permission<'_>, object: &str) -> Result<()> {
+        if !self.allows(permission) {
+            let reason = format!(
+                "{} does not have the role {}",
+                self.name(),
+                permission.least_role()
+            );
+            return Err(self.deny(object, Error::new(Code::PermissionDenied, reason)));
+        }
+        match &self.trail {
+            Some(trail) if permission.is_audited() => trail.allowed(object),
+            _ => Ok(()),
+        }
+    }
+
+    /// Records a denial and returns its error.
+    pub(super) fn deny(&self, object: &str, error: Error) -> Error {
+        if let Some(trail) = &self.trail {
+            trail.denied(object, &error);
+        }
+        error
+    }
+
+    /// Records the status with which the request ended, if it was allowed to change anything.
+    pub(super) fn finish(&self, status: &str) {
+        if let Some(trail) = &self.trail {
+            trail.finished(status);
+        }
+    }
+}

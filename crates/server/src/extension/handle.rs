@@ -1,0 +1,72 @@
+//! A node as its extensions see it.
+
+use std::sync::Arc;
+
+use tidegate_change::Result;
+
+use crate::config::Config;
+use crate::embedded::Embedded;
+use crate::node::Serving;
+use crate::reader::Reader;
+
+/// A handle to a running metadata node.
+#[derive(Clone, Debug)]
+pub struct NodeHandle {
+    pub(crate) serving: Serving,
+}
+
+impl NodeHandle {
+    /// The node's tables.
+    #[must_use]
+    pub fn embedded(&self) -> &Arc<Embedded> {
+        &self.serving.embedded
+    }
+
+    /// The node's configuration.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.serving.config
+    }
+
+    /// The URL that the node advertises.
+    #[must_use]
+    pub fn endpoint(&self) -> &str {
+        &self.serving.endpoint
+    }
+
+    /// The node's id.
+    #[must_use]
+    pub fn node_id(&self) -> u64 {
+        self.embedded().member().node().0
+    }
+
+    /// Whether the node believes that it is the leader. This can be stale, so it is no substitute for fencing.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.embedded().member().status().leads()
+    }
+
+    /// A reader that sees every commit acknowledged by any node before this call.
+    ///
+    /// # Errors
+    /// `NOT_LEADER` without a quorum.
+    pub async fn reader(&self) -> Result<Reader> {
+        self.embedded().current_reader().await
+    }
+
+    /// Waits until the node begins to shut down.
+    pub async fn stopped(&self) {
+        self.serving.stopped().await;
+    }
+
+    /// Runs work on the node's work threads. It completes even if this future is dropped, and shutdown drains it.
+    ///
+    /// # Errors
+    /// The error of the work, or `INTERNAL` if it panics.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        self.serving.threads.run(work).await
+    }
+}

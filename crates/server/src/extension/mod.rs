@@ -1,0 +1,65 @@
+//! The hook through which higher layers (pipelines, SQL) add services and tasks to a node.
+
+mod handle;
+mod views;
+
+use std::fmt;
+use std::sync::Arc;
+
+use arrow_flight::flight_service_server::FlightService;
+use arrow_flight::{ActionType, FlightData, FlightInfo, HandshakeResponse, PutResult};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use tidegate_change::Result;
+use tonic::Status;
+use tonic::service::RoutesBuilder;
+
+pub use handle::NodeHandle;
+pub use views::{PipelineMonitor, PipelineTableView, PipelineView, ReadOnlySql};
+
+/// Installs an extension. Runs once on each metadata node, before it serves and before a leader is known.
+pub type Install = fn(&NodeHandle, &mut Extensions) -> Result<()>;
+
+/// Handles the Flight calls that carry Flight SQL commands.
+pub type FlightSql = Arc<
+    dyn FlightService<
+            HandshakeStream = BoxStream<'static, Result<HandshakeResponse, Status>>,
+            ListFlightsStream = BoxStream<'static, Result<FlightInfo, Status>>,
+            DoGetStream = BoxStream<'static, Result<FlightData, Status>>,
+            DoPutStream = BoxStream<'static, Result<PutResult, Status>>,
+            DoActionStream = BoxStream<'static, Result<arrow_flight::Result, Status>>,
+            ListActionsStream = BoxStream<'static, Result<ActionType, Status>>,
+            DoExchangeStream = BoxStream<'static, Result<FlightData, Status>>,
+        >,
+>;
+
+/// What extensions add to a node.
+#[derive(Default)]
+pub struct Extensions {
+    /// Additional gRPC services. Each method needs an access rule.
+    pub services: RoutesBuilder,
+    /// Background tasks. Each returns soon after [`NodeHandle::stopped`]; an error or a panic ends the node.
+    pub tasks: Vec<BoxFuture<'static, Result<()>>>,
+    /// The Flight SQL handler.
+    pub flight_sql: Option<FlightSql>,
+    /// Pipeline status, for metrics and the console.
+    pub pipelines: Option<Arc<dyn PipelineMonitor>>,
+    /// Runs the console's queries.
+    pub queries: Option<Arc<dyn ReadOnlySql>>,
+}
+
+impl Extensions {
+    pub(crate) fn install(node: &NodeHandle, installers: &[Install]) -> Result<Self> {
+        let mut extensions = Self::default();
+        for install in installers {
+            install(node, &mut extensions)?;
+        }
+        Ok(extensions)
+    }
+}
+
+impl fmt::Debug for Extensions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Extensions").finish_non_exhaustive()
+    }
+}
