@@ -3,9 +3,12 @@
 import pytest
 from transcript import follow
 
+WALKTHROUGHS = [["README.md", "docs/table-format.md"], ["docs/getting-started.md"], ["docs/python.md"]]
 
-@pytest.mark.parametrize("pages", [["README.md", "docs/table-format.md"], ["docs/getting-started.md"]], ids="+".join)
-def test_commands_print_what_the_page_shows(pages, repo, tmp_path, binary):
+
+@pytest.mark.parametrize("pages", WALKTHROUGHS, ids="+".join)
+def test_commands_print_what_the_page_shows(pages, repo, tmp_path, binary, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(repo / "crates/client/python/src"))
     text = "".join((repo / page).read_text() for page in pages)
     assert follow(text, tmp_path, binary) == text.count("\n$ ") + text.count("```python\n") > 0
 

@@ -1,0 +1,216 @@
+"""AUTO CDC flows, with the function names and arguments of Databricks."""
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from datetime import date, datetime
+from typing import Any, TypeAlias
+
+from . import _statements
+from ._client import Client, SnapshotVersion
+from ._cluster import Cluster
+from ._errors import TidegateError
+from ._upload import Data, Rows, StrPath
+
+NextSnapshot: TypeAlias = Callable[[Any], tuple[Data, SnapshotVersion] | None]
+
+# Options of `create_streaming_table` that a table spec can express.
+_SPEC_FIELDS = {"partition_cols": "partition_by", "path": "location"}
+
+
+class FlowClient(Client):
+    """Flows from named sources run on the server as SQL. Those from Python data run in this process."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster)
+        self._streaming_tables: dict[str, dict[str, Any]] = {}
+
+    def create_streaming_table(
+        self,
+        name: str,
+        comment: str | None = None,
+        *,
+        table_properties: Mapping[str, str] | None = None,
+        partition_cols: Sequence[str] | None = None,
+        cluster_by: Sequence[str] | None = None,
+        path: str | None = None,
+        schema: str | None = None,
+    ) -> None:
+        """Declares the options of a flow's target. The first flow creates the table. `schema` is a SQL column list."""
+        options = {
+            "comment": comment,
+            "table_properties": table_properties,
+            "partition_cols": _names("partition_cols", partition_cols),
+            "cluster_by": _names("cluster_by", cluster_by),
+            "path": path,
+            "schema": schema,
+        }
+        self._streaming_tables[name] = {option: value for option, value in options.items() if value}
+
+    def create_auto_cdc_flow(
+        self,
+        target: str,
+        source: StrPath | Rows,
+        keys: Sequence[str],
+        sequence_by: str | Sequence[str],
+        system_sequence_by: str | None = None,
+        ignore_null_updates: bool = False,
+        ignore_null_updates_column_list: Sequence[str] | None = None,
+        ignore_null_updates_except_column_list: Sequence[str] | None = None,
+        columns_to_update: str | None = None,
+        apply_as_deletes: str | None = None,
+        apply_as_truncates: str | None = None,
+        column_list: Sequence[str] | None = None,
+        except_column_list: Sequence[str] | None = None,
+        stored_as_scd_type: int | str = "1",
+        track_history_column_list: Sequence[str] | None = None,
+        track_history_except_column_list: Sequence[str] | None = None,
+        name: str | None = None,
+        once: bool = False,
+        depends_on: Sequence[str] | None = None,
+    ) -> None:
+        """Applies the change events of `source` to `target`, creating it if necessary, and returns when caught up.
+
+        `source` is a table, a temporary view, a directory or URL, or a data frame. Calling it again is safe.
+        """
+        _reject(system_sequence_by=system_sequence_by, depends_on=depends_on)
+        sequence = _names("sequence_by", sequence_by)
+        spec = {
+            **_target(target, keys, stored_as_scd_type),
+            **_selection("", column_list, except_column_list),
+            **_selection("track_history_", track_history_column_list, track_history_except_column_list),
+            "mode": "cdc",
+            "sequence_by": sequence[0] if sequence and len(sequence) == 1 else sequence,
+            "ignore_null_updates": ignore_null_updates,
+            "columns_to_update": _text("columns_to_update", columns_to_update),
+            "apply_as_deletes": _text("apply_as_deletes", apply_as_deletes),
+            "apply_as_truncates": _text("apply_as_truncates", apply_as_truncates),
+        }
+        null_lists = ignore_null_updates_column_list, ignore_null_updates_except_column_list
+        only, excluded = _selection("ignore_null_updates_", *null_lists).values()
+        if only is not None:
+            spec["ignore_null_updates"] = only
+        elif ignore_null_updates_except_column_list is not None:
+            spec["ignore_null_updates"] = {"except": excluded} if excluded else True
+        if isinstance(source, str | os.PathLike):
+            self._run_on_server(name or target, source, spec, once)
+        else:
+            self._ensure_table(spec)
+            self.apply(target, source)
+
+    def create_auto_cdc_from_snapshot_flow(
+        self,
+        target: str,
+        source: StrPath | NextSnapshot,
+        keys: Sequence[str],
+        stored_as_scd_type: int | str = "1",
+        track_history_column_list: Sequence[str] | None = None,
+        track_history_except_column_list: Sequence[str] | None = None,
+        once: bool = False,
+        name: str | None = None,
+        depends_on: Sequence[str] | None = None,
+    ) -> None:
+        """Derives inserts, updates and deletes by comparing snapshots with `target`.
+
+        `source` is a table, a view, or a function. The function gets the last applied version (None at first), and
+        returns the next `(data, version)`, or None if there is none.
+        """
+        _reject(depends_on=depends_on)
+        spec = {
+            **_target(target, keys, stored_as_scd_type),
+            **_selection("track_history_", track_history_column_list, track_history_except_column_list),
+            "mode": "snapshot",
+        }
+        if isinstance(source, str | os.PathLike):
+            self._run_on_server(name or target, source, spec, once)
+            return
+        if not callable(source):
+            raise TypeError(f"source: expected a name, a path or a function, found {type(source).__name__}")
+        _reject(**{"once with a function as source": once})
+        latest = self._latest_snapshot_version(target)
+        while (snapshot := source(latest)) is not None:
+            data, version = snapshot
+            self._ensure_table(spec, snapshot_version_type=_version_type(version))
+            before = self.describe(target).version
+            # A repeated snapshot is a successful retry to the server, and would loop forever.
+            if self.apply(target, data, snapshot_version=version).version <= before:
+                message = f"table {target}: expected a snapshot version above {latest}, found {version}"
+                raise TidegateError("OUT_OF_ORDER_SNAPSHOT_VERSION", message, "return None after the last snapshot")
+            latest = version
+
+    apply_changes = create_auto_cdc_flow
+    apply_changes_from_snapshot = create_auto_cdc_from_snapshot_flow
+
+    def _run_on_server(self, name: str, source: StrPath, spec: dict[str, Any], once: bool) -> None:
+        table = _statements.create_streaming_table(spec["name"], self._streaming_tables.get(spec["name"], {}))
+        self.sql(f"{table};\n{_statements.create_flow(name, _statements.relation(source), spec, once)}")
+
+    def _ensure_table(self, spec: dict[str, Any], **on_create: str) -> None:
+        options = self._streaming_tables.get(spec["name"], {})
+        _reject(**{f"{option} with Python data as source": True for option in options if option not in _SPEC_FIELDS})
+        declared = {_SPEC_FIELDS[option]: value for option, value in options.items()}
+        self.create_table({**spec, **declared, **on_create}, exist_ok=True)
+        stored = self.describe(spec["name"]).spec
+        declared.pop("location", None)
+        if changed := [field for field, value in (spec | declared).items() if stored.get(field) != value]:
+            message = f"table {spec['name']} already exists with different settings: {', '.join(changed)}"
+            raise TidegateError("INVALID_ALTER", message, "use another target, or drop the table and reload it")
+
+    def _latest_snapshot_version(self, target: str) -> Any:
+        try:
+            table = self.describe(target)
+        except TidegateError as error:
+            if error.code == "TABLE_NOT_FOUND":
+                return None
+            raise
+        match table.spec.get("snapshot_version_type"), table.watermark:
+            case "date", str(text):
+                return date.fromisoformat(text)
+            case "timestamp" | "timestamp_ntz", str(text):
+                return datetime.fromisoformat(text.replace("Z", "+00:00"))
+        return table.watermark
+
+
+def _reject(**arguments: object) -> None:
+    for argument, value in arguments.items():
+        if value:
+            raise TidegateError("UNSUPPORTED", f"{argument} is not supported")
+
+
+def _text(argument: str, value: str | None) -> str | None:
+    if value is not None and not isinstance(value, str):
+        raise TypeError(f"{argument}: expected SQL text, such as \"op = 'D'\", found {type(value).__name__}")
+    return value
+
+
+def _names(argument: str, value: Sequence[str] | None) -> list[str] | None:
+    if value is None:
+        return None
+    names = [value] if isinstance(value, str) else value
+    if not isinstance(names, Sequence) or not all(isinstance(name, str) for name in names):
+        raise TypeError(f"{argument}: expected column names; import col and struct from tidegate instead of pyspark")
+    return list(names)
+
+
+def _selection(prefix: str, only: Sequence[str] | None, excluded: Sequence[str] | None) -> dict[str, Any]:
+    first, second = f"{prefix}column_list", f"{prefix}except_column_list"
+    if only is not None and excluded is not None:
+        raise TidegateError("COLUMNS_AND_EXCEPT", f"{first} and {second} cannot be used together")
+    return {first: _names(first, only), second: _names(second, excluded) or None}
+
+
+def _target(name: str, keys: Sequence[str], scd_type: int | str) -> dict[str, Any]:
+    if str(scd_type) not in ("0", "1", "2"):
+        raise TidegateError("UNSUPPORTED", f"stored_as_scd_type: expected 0, 1 or 2, found {scd_type!r}")
+    return {"name": name, "keys": _names("keys", keys), "stored_as_scd_type": int(scd_type)}
+
+
+def _version_type(version: SnapshotVersion) -> str:
+    if isinstance(version, datetime):
+        return "timestamp" if version.tzinfo else "timestamp_ntz"
+    if isinstance(version, date):
+        return "date"
+    if isinstance(version, str):
+        return "string"
+    if hasattr(version, "__index__"):
+        return "long"
+    raise TypeError(f"snapshot version: expected an int, str, date or datetime, found {type(version).__name__}")

@@ -1,0 +1,93 @@
+"""A private node for `connect(local=...)`."""
+
+import hashlib
+import json
+import os
+import re
+import secrets
+import shutil
+import subprocess
+import tempfile
+import time
+import weakref
+from contextlib import ExitStack
+from pathlib import Path
+
+from ._errors import TidegateError
+
+_START_SECONDS = 120
+_STOP_SECONDS = 15
+
+
+class LocalNode:
+    """Runs `tidegate serve` on a free loopback port until it is closed or this process ends.
+
+    The node reads any file that this user can, so it requires a token that only this process knows.
+    """
+
+    def __init__(self, directory: Path, binary: str, config: Path | None) -> None:
+        program = shutil.which(binary)
+        if program is None:
+            raise FileNotFoundError(f"{binary} was not found: put it on PATH, or pass binary= or set TIDEGATE_BINARY")
+        if subprocess.run([program, "token", "--help"], capture_output=True).returncode != 0:
+            raise TidegateError("UNSUPPORTED", f"{program} does not support token authentication", "upgrade it")
+        self.token = secrets.token_urlsafe(32)
+        command = [program, "serve", "--local", str(directory.absolute()), "--listen", "127.0.0.1:0"]
+        command += ["--config", str(config)] if config else []
+        with ExitStack() as resources:
+            private = Path(tempfile.mkdtemp(prefix="tidegate-"))
+            resources.callback(shutil.rmtree, private, ignore_errors=True)
+            log = private / "node.log"
+            with log.open("wb") as output:
+                # Its own session keeps Ctrl-C in a notebook or shell from stopping the node.
+                node = subprocess.Popen(
+                    command,
+                    env=self._environment(private),
+                    stdin=subprocess.DEVNULL,
+                    stdout=output,
+                    stderr=output,
+                    start_new_session=True,
+                )
+            resources.callback(_stop, node)
+            # If this process is killed, the pipe closes and the watchdog releases the data directory.
+            script = ["/bin/sh", "-c", 'read -r line; kill "$0"; rm -r "$1"', str(node.pid), str(private)]
+            watchdog = resources.enter_context(subprocess.Popen(script, stdin=subprocess.PIPE, start_new_session=True))
+            resources.callback(watchdog.kill)
+            self.endpoint = _await_endpoint(node, log)
+            self.close = weakref.finalize(self, _release, resources.pop_all(), os.getpid())
+
+    def _environment(self, private: Path) -> dict[str, str]:
+        tokens = private / "tokens.json"
+        digest = hashlib.sha256(self.token.encode()).hexdigest()
+        tokens.write_text(json.dumps({"tokens": [{"name": "python", "sha256": digest, "roles": ["admin"]}]}))
+        inherited = {name: value for name, value in os.environ.items() if name != "TIDEGATE_ENDPOINT"}
+        return {"TIDEGATE_SOURCES_DIRECTORIES": "/", **inherited, "TIDEGATE_AUTH_TOKENS_FILE": str(tokens)}
+
+
+def _await_endpoint(node: subprocess.Popen[bytes], log: Path) -> str:
+    deadline = time.monotonic() + _START_SECONDS
+    while time.monotonic() < deadline:
+        status, printed = node.poll(), log.read_text(errors="replace")
+        if status is not None:
+            if error := re.search(r"error\[(\w+)\]: (.*)", printed, re.DOTALL):
+                raise TidegateError(error[1], error[2].strip())
+            raise TidegateError("UNAVAILABLE", f"tidegate serve exited with status {status}: {printed.strip()}")
+        if serving := re.search(r"serving on (https?://[\w.]+:\d+)\D", printed):
+            return serving[1]
+        time.sleep(0.02)
+    raise TidegateError("TIMED_OUT", f"tidegate serve did not start within {_START_SECONDS} s")
+
+
+def _release(resources: ExitStack, owner_pid: int) -> None:
+    # A forked child must leave its parent's node running.
+    if os.getpid() == owner_pid:
+        resources.close()
+
+
+def _stop(node: subprocess.Popen[bytes]) -> None:
+    node.terminate()
+    try:
+        node.wait(_STOP_SECONDS)
+    except subprocess.TimeoutExpired:
+        node.kill()
+        node.wait()

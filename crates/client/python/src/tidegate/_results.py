@@ -1,0 +1,130 @@
+"""What calls return. Fields that a newer server adds are ignored."""
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from typing import Any, Literal
+
+from ._errors import TidegateError
+
+
+@dataclass(frozen=True)
+class BatchWarning:
+    """A condition worth attention in a committed batch, with an example position."""
+
+    code: str
+    message: str
+    column: str | None
+    position: str | None
+    count: int
+
+    def __str__(self) -> str:
+        where = ", ".join(filter(None, [self.column and f"column {self.column}", self.position]))
+        return f"{self.code}: {self.message}" + (f" ({where})" if where else "")
+
+
+@dataclass(frozen=True)
+class BatchResult:
+    """The outcome of a batch, with the fields of `tidegate apply -o json`.
+
+    `watermark` is a JSON value: a number, an ISO 8601 string, or a dict for a composite sequence.
+    """
+
+    table: str
+    batch_id: str
+    version: int
+    watermark: Any
+    offsets: dict[str, int]
+    events: int
+    inserted: int
+    updated: int
+    deleted: int
+    unchanged: int
+    late: int
+    duplicates: int
+    ties: int
+    ignored: int
+    unresolved: int
+    absent: int
+    unrepresentable: int
+    quarantined: int
+    files_written: int
+    files_touched: int
+    bytes_written: int
+    seconds: float
+    other: dict[str, int]
+    warnings: list[BatchWarning]
+
+
+@dataclass(frozen=True)
+class Batch:
+    """The status of a submitted batch."""
+
+    table: str
+    batch_id: str
+    state: Literal["running", "succeeded", "failed", "cancelled"]
+    result: BatchResult | None = None
+    error: TidegateError | None = None
+
+
+@dataclass(frozen=True)
+class TableInfo:
+    """A table at its latest version. `watermark` is None before the first event."""
+
+    name: str
+    location: str
+    version: int
+    watermark: Any
+    rows: int
+    files: int
+    bytes: int
+    spec: dict[str, Any]
+
+
+def result_from_json(result: Mapping[str, Any]) -> BatchResult:
+    warnings = [
+        BatchWarning(item["code"], item["message"], item["column"] or None, item["position"] or None, item["count"])
+        for item in result.get("warnings", ())
+    ]
+    values = {"other": {}, **result, "warnings": warnings}
+    return BatchResult(**{field.name: values[field.name] for field in fields(BatchResult)})
+
+
+def batch_from_message(batch: Any) -> Batch:
+    table, batch_id = batch.table, batch.batch_id
+    if batch.HasField("result"):
+        values = _fields(batch.result)
+        values.update(
+            table=table,
+            batch_id=batch_id,
+            watermark=json.loads(values["watermark"] or "null"),
+            offsets=dict(values["offsets"]),
+            other=dict(values["other"]),
+            seconds=values["elapsed"].ToNanoseconds() / 1e9,
+            warnings=map(_fields, values.get("warnings", ())),
+        )
+        return Batch(table, batch_id, "succeeded", result_from_json(values))
+    if batch.HasField("error"):
+        error = TidegateError(batch.error.code, batch.error.message, batch.error.hint, batch.error.causes)
+        return Batch(table, batch_id, "failed", error=error)
+    states = batch.DESCRIPTOR.fields_by_name["state"].enum_type.values_by_name
+    if batch.state == states["BATCH_STATE_CANCELLED"].number:
+        return Batch(table, batch_id, "cancelled", error=TidegateError("CANCELLED", f"batch {batch_id} was cancelled"))
+    return Batch(table, batch_id, "running")
+
+
+def table_from_message(table: Any) -> TableInfo:
+    return TableInfo(
+        name=table.name,
+        location=table.location,
+        version=table.version,
+        watermark=json.loads(table.watermark or "null"),
+        rows=table.rows_count,
+        files=table.files_count,
+        bytes=table.bytes,
+        spec=json.loads(table.spec)["spec"],
+    )
+
+
+def _fields(message: Any) -> dict[str, Any]:
+    return {name: getattr(message, name) for name in message.DESCRIPTOR.fields_by_name}

@@ -1,0 +1,95 @@
+"""Airflow retries a task, and one table version results."""
+
+import json
+import os
+import re
+import secrets
+import signal
+import sqlite3
+import subprocess
+import sys
+from contextlib import ExitStack, closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+
+@pytest.fixture(autouse=True)
+def airflow_home(tmp_path, monkeypatch):
+    monkeypatch.setenv("AIRFLOW_HOME", str(tmp_path / "airflow"))
+    return tmp_path / "airflow"
+
+
+@pytest.fixture
+def node(serve, tmp_path):
+    return serve(env={"TIDEGATE_SOURCES_DIRECTORIES": str(tmp_path)})
+
+
+@pytest.fixture
+def airflow(node, airflow_home, monkeypatch, free_port, eventually):
+    """Starts the API server, scheduler and triggerer. Returns a function that queries their database."""
+    port = free_port()
+    settings = {
+        "API__HOST": "127.0.0.1",
+        "API__PORT": str(port),
+        "API__BASE_URL": f"http://127.0.0.1:{port}",
+        "API_AUTH__JWT_SECRET": secrets.token_hex(32),
+        "CORE__DAGS_FOLDER": str(Path(__file__).parent / "dags"),
+        "CORE__LOAD_EXAMPLES": "false",
+        "CORE__PARALLELISM": "1",
+    }
+    for name, value in settings.items():
+        monkeypatch.setenv(f"AIRFLOW__{name}", value)
+    monkeypatch.setenv("AIRFLOW_CONN_TIDEGATE_DEFAULT", json.dumps({"conn_type": "generic", "host": node.endpoint}))
+    subprocess.run(["airflow", "db", "migrate"], check=True)
+    subprocess.run(["airflow", "dags", "reserialize"], check=True)
+    with ExitStack() as stack:
+        for command in [["api-server"], ["scheduler", "--skip-serve-logs"], ["triggerer", "--skip-serve-logs"]]:
+            log = stack.enter_context((airflow_home / f"{command[0]}.log").open("w"))
+            process = subprocess.Popen(["airflow", *command], stdout=log, stderr=log, start_new_session=True)
+            stack.enter_context(process)
+            stack.callback(os.killpg, process.pid, signal.SIGKILL)
+        eventually(lambda: "startup complete" in (airflow_home / "api-server.log").read_text(), 300)
+        database = stack.enter_context(closing(sqlite3.connect(airflow_home / "airflow.db", timeout=60)))
+        yield lambda query: database.execute(query).fetchall()
+
+
+@pytest.mark.timeout(900)
+def test_a_retried_task_makes_one_version(airflow, node, airflow_home, tmp_path, eventually):
+    schema = [{"name": "id", "type": "long"}, {"name": "seq", "type": "long"}]
+    for table in ["deferred", "blocking"]:
+        node.create({"name": table, "keys": ["id"], "sequence_by": "seq", "schema": schema})
+    node.write("events.jsonl", [{"id": 1, "seq": 5}, {"id": 2, "seq": 7}])
+    node.write("invalid.jsonl", [{"id": None, "seq": 1}])
+
+    conf = json.dumps({"directory": str(tmp_path)})
+    subprocess.run(["airflow", "dags", "trigger", "retried", "--conf", conf], check=True)
+    eventually(lambda: airflow("SELECT 1 FROM dag_run WHERE state IN ('success', 'failed')"), 400)
+
+    assert airflow("SELECT task_id, state, try_number FROM task_instance ORDER BY 1") == [
+        ("blocking", "success", 2),
+        ("deferred", "success", 2),
+        ("invalid", "failed", 1),
+        ("record", "success", 1),
+    ]
+    for table, step in [("deferred", "resumed"), ("blocking", "execute")]:
+        [batch_id] = [version["batch_id"] for version in node.json("table", "history", table) if version["version"]]
+        assert (tmp_path / f"{table}.tries").read_text() == f"1 {step} 1 {batch_id}\n2 {step} 1 {batch_id}\n"
+    assert (tmp_path / "xcom").read_text() == "2 7"
+    assert "NULL_KEY" in next(airflow_home.glob("logs/**/task_id=invalid/attempt=1.log")).read_text()
+
+
+def test_batch_ids_differ_between_task_instances():
+    from tidegate.airflow import task_batch_id
+
+    task = {"dag_id": "d" * 250, "task_id": "é" * 250, "run_id": "r" * 250, "map_index": -1}
+    variants = [{}, {"dag_id": "e"}, {"task_id": "u"}, {"run_id": "s"}, {"map_index": 0}]
+    ids = {task_batch_id({"ti": SimpleNamespace(**task | variant)}) for variant in variants}
+    assert len(ids) == len(variants)
+    assert max(len(batch_id.encode()) for batch_id in ids) <= 512
+
+
+def test_the_documented_dag_loads(repo):
+    [dag] = re.findall(r'title="orders_dag.py"\n(.*?)```', (repo / "docs/python.md").read_text(), re.DOTALL)
+    subprocess.run([sys.executable, "-c", dag], check=True)
