@@ -1,0 +1,68 @@
+image:
+  # Build deploy/docker/Dockerfile and push it to your registry.
+  repository: tidegate
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+lake:
+  # An object store location, such as s3://bucket/tables.
+  url: ""
+  # Without a URL, the lake is a ReadWriteMany volume: this claim, or one that the chart creates and never deletes.
+  existingClaim: ""
+  storageClass: ""
+  size: 100Gi
+
+# TLS and authentication are always on. deploy/credentials creates the files for both secrets.
+tls:
+  # A secret with tls.crt, tls.key and ca.crt.
+  secret: tidegate-credentials
+auth:
+  # A secret with tokens.yaml.
+  secret: tidegate-credentials
+  # Or list hashed tokens here, as {name, sha256, roles}, and the chart creates that secret.
+  tokens: []
+
+# More node settings, such as memory, sources, stores or auth.oidc. See docs/configuration.md.
+config: {}
+
+# Object store and Kafka credentials, for example envFrom: [{secretRef: {name: lake-credentials}}].
+env: []
+envFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+
+meta:
+  replicas: 3
+  # Holds the Raft log, uploads and spill files.
+  storage: {size: 50Gi, storageClass: ""}
+  resources:
+    requests: {cpu: "1", memory: 4Gi}
+    limits: {memory: 4Gi}
+  nodeSelector: {}
+  tolerations: []
+  # Defaults to preferring one pod per host.
+  affinity: {}
+
+worker:
+  # With 0, the metadata nodes also do the workers' job.
+  replicas: 2
+  # Holds the node id and spill files.
+  storage: {size: 50Gi, storageClass: ""}
+  resources:
+    requests: {cpu: "2", memory: 4Gi}
+    limits: {memory: 4Gi}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+
+service:
+  type: ClusterIP
+  annotations: {}
+serviceAccount:
+  # For workload identity.
+  annotations: {}
+podAnnotations: {}
+podLabels: {}
+clusterDomain: cluster.local

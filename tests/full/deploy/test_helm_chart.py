@@ -1,0 +1,103 @@
+"""The Helm chart renders valid manifests, from which real nodes form a cluster."""
+
+import base64
+import json
+import subprocess
+
+import pytest
+import yaml
+from rehearsal import Machine, Rehearsal, documented_credentials
+
+
+@pytest.fixture
+def render(repo, cli):
+    """Returns the validated manifests by kind and name."""
+
+    def run(values):
+        command = ["helm", "template", "-n", "lake", "tidegate", repo / "deploy/helm/tidegate", "-f", "-"]
+        done = subprocess.run(command, input=json.dumps(values), capture_output=True, text=True)
+        if done.returncode:
+            raise ValueError(done.stderr)
+        subprocess.run(["kubernetes-validate", "--strict", cli.write("all.yaml", done.stdout)], check=True)
+        return {(item["kind"], item["metadata"]["name"]): item for item in yaml.safe_load_all(done.stdout) if item}
+
+    return run
+
+
+def volume_directory(volume, pod, manifests, cli):
+    match volume:
+        case {"secret": {"secretName": "tidegate-credentials"}}:
+            return cli.cwd / "credentials/node"
+        case {"secret": {"secretName": name}}:
+            files = {key: base64.b64decode(value) for key, value in manifests["Secret", name]["data"].items()}
+        case {"configMap": {"name": name}}:
+            files = manifests["ConfigMap", name]["data"]
+        case {"persistentVolumeClaim": {"claimName": name}}:
+            assert manifests["PersistentVolumeClaim", name]["spec"]["accessModes"] == ["ReadWriteMany"]
+            files = {}
+        case _:
+            name, files = f"{volume['name']}-{pod}", {}
+    (cli.cwd / name).mkdir(exist_ok=True)
+    for key, content in files.items():
+        cli.write(f"{name}/{key}", content)
+    return cli.cwd / name
+
+
+def pods(manifests, name, cli):
+    spec = manifests["StatefulSet", name]["spec"]
+    template, service = spec["template"], manifests["Service", spec["serviceName"]]["spec"]
+    for selector in service["selector"], manifests["PodDisruptionBudget", name]["spec"]["selector"]["matchLabels"]:
+        assert selector.items() <= template["metadata"]["labels"].items()
+    [container] = template["spec"]["containers"]
+    ports = {port["name"]: port["containerPort"] for port in container["ports"]}
+    probes = [container[f"{kind}Probe"]["httpGet"] for kind in ("startup", "liveness", "readiness")]
+    assert {(probe["scheme"], ports[probe["port"]]) for probe in probes} == {("HTTPS", 7480)}
+    volumes = template["spec"]["volumes"] + [claim["metadata"] for claim in spec["volumeClaimTemplates"]]
+    for pod in (f"{name}-{ordinal}" for ordinal in range(spec["replicas"])):
+        directories = {volume["name"]: volume_directory(volume, pod, manifests, cli) for volume in volumes}
+        yield Machine(
+            host=f"{pod}.{spec['serviceName']}.lake.svc.cluster.local",
+            arguments=[argument.replace("$(POD_NAME)", pod) for argument in container["args"]],
+            mounts={mount["mountPath"]: directories[mount["name"]] for mount in container["volumeMounts"]},
+            environment={variable["name"]: variable.get("value", pod) for variable in container["env"]},
+            probes=tuple(probe["path"] for probe in probes),
+        )
+
+
+@pytest.mark.parametrize("size", [5, 1])
+def test_the_pods_form_a_cluster(size, render, repo, cli, free_port, eventually):
+    credentials = documented_credentials(repo, "Kubernetes", cli.cwd / "credentials")
+    tokens = yaml.safe_load((credentials / "node/tokens.yaml").read_text())
+    manifests = render({} if size == 5 else {"meta": {"replicas": 1}, "worker": {"replicas": 0}, "auth": tokens})
+    machines = [*pods(manifests, "tidegate-meta", cli), *pods(manifests, "tidegate-worker", cli)]
+    assert len(machines) == size
+    Rehearsal(machines, credentials, cli, free_port, eventually).check()
+
+
+def test_values_reach_the_configuration(render, cli):
+    manifests = render(
+        {
+            "lake": {"url": "s3://bucket/tables"},
+            "config": {"limits": {"put_files": 2_000_000}, "auth": {"anonymous_roles": ["monitor"]}},
+            "envFrom": [{"secretRef": {"name": "store"}}],
+            "env": [{"name": "AWS_REGION", "value": "eu-west-1"}],
+            "extraVolumes": [{"name": "landing", "emptyDir": {}}],
+            "extraVolumeMounts": [{"name": "landing", "mountPath": "/landing"}],
+            "podAnnotations": {"team": "data"},
+            "meta": {"replicas": 5, "storage": {"storageClass": "fast"}, "affinity": {"nodeAffinity": {}}},
+        }
+    )
+    assert ("PersistentVolumeClaim", "tidegate-lake") not in manifests
+    config = yaml.safe_load(manifests["ConfigMap", "tidegate"]["data"]["tidegate.yaml"])
+    assert (config["lake"], len(config["cluster"]["peers"])) == ("s3://bucket/tables", 5)
+    assert repr(config["limits"]["put_files"]) == "2000000"
+    assert sorted(config["auth"]) == ["anonymous_roles", "tokens_file"]
+
+
+@pytest.mark.parametrize(
+    ("section", "key", "value"),
+    [("meta", "replicas", 2), ("lake", "url", "/data"), ("auth", "secret", ""), ("config", "lake", "/data")],
+)
+def test_invalid_values_are_rejected(render, section, key, value):
+    with pytest.raises(ValueError, match=f"{section}.{key} "):
+        render({section: {key: value}})
