@@ -228,7 +228,7 @@ impl Leaf {
     fn new(column: &ArrayRef) -> Result<Self> {
         let cast = |to: DataType| {
             arrow::compute::cast(column, &to)
-                .map_err(|e| Error::internal("key column cannot be widened").with_source(e))
+                .map_err(|e| Error::internal("failed to widen a key column").with_source(e))
         };
         Ok(match column.data_type() {
             DataType::Int8

@@ -45,7 +45,7 @@ pub async fn write_changes(
     let mut partitions = std::collections::BTreeMap::<_, Vec<RecordBatch>>::new();
     for batch in changes.iter().filter(|batch| batch.num_rows() > 0) {
         if batch.column_by_name(CHANGE_TYPE).is_none() {
-            return Err(Error::internal("changes without their type"));
+            return Err(Error::internal("change rows lack the change type"));
         }
         for (partition, rows) in split_by_partition(schema, batch)? {
             partitions

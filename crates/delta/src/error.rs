@@ -22,7 +22,7 @@ pub fn storage(object: impl Display, error: object_store::Error) -> Error {
 pub fn parquet(object: impl Display, error: ParquetError) -> Error {
     let (code, what) = match find_cause(&error) {
         Some(found) => found,
-        None => (Code::Corrupt, "is no valid Parquet file"),
+        None => (Code::Corrupt, "invalid Parquet file"),
     };
     Error::new(code, format!("{object}: {what}")).with_source(error)
 }
@@ -32,7 +32,10 @@ pub fn parquet(object: impl Display, error: ParquetError) -> Error {
 pub fn arrow_read(object: impl Display, error: ArrowError) -> Error {
     let (code, what) = match find_cause(&error) {
         Some(found) => found,
-        None => (Code::Corrupt, "holds values that its schema does not allow"),
+        None => (
+            Code::Corrupt,
+            "contains values that do not match its schema",
+        ),
     };
     Error::new(code, format!("{object}: {what}")).with_source(error)
 }
@@ -46,7 +49,7 @@ pub fn arrow_internal(what: impl Display, error: ArrowError) -> Error {
 fn classify(error: &object_store::Error) -> (Code, &'static str) {
     match find_cause(error) {
         Some(found) => found,
-        None => (Code::Io, "cannot be read or written"),
+        None => (Code::Io, "I/O error"),
     }
 }
 
@@ -60,9 +63,9 @@ fn find_cause(error: &(dyn StdError + 'static)) -> Option<(Code, &'static str)> 
                 object_store::Error::NotFound { .. } => (Code::NotFound, "does not exist"),
                 object_store::Error::PermissionDenied { .. }
                 | object_store::Error::Unauthenticated { .. } => {
-                    (Code::PermissionDenied, "storage refuses access")
+                    (Code::PermissionDenied, "permission denied")
                 }
-                _ => found.unwrap_or((Code::Io, "cannot be read or written")),
+                _ => found.unwrap_or((Code::Io, "I/O error")),
             });
         }
         if let Some(io) = error.downcast_ref::<io::Error>() {
@@ -71,7 +74,7 @@ fn find_cause(error: &(dyn StdError + 'static)) -> Option<(Code, &'static str)> 
                     Some((Code::StorageFull, "no space left"))
                 }
                 io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
-                    Some((Code::PermissionDenied, "storage refuses access"))
+                    Some((Code::PermissionDenied, "permission denied"))
                 }
                 io::ErrorKind::NotFound => Some((Code::NotFound, "does not exist")),
                 _ => None,
@@ -79,7 +82,7 @@ fn find_cause(error: &(dyn StdError + 'static)) -> Option<(Code, &'static str)> 
             if code.is_some() {
                 return code;
             }
-            found = found.or(Some((Code::Io, "cannot be read or written")));
+            found = found.or(Some((Code::Io, "I/O error")));
             // An I/O error gives its inner error by `get_ref`, while `source` skips it.
             if let Some(inner) = io.get_ref() {
                 let inner: &(dyn StdError + 'static) = inner;

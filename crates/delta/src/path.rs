@@ -60,7 +60,11 @@ pub fn encode(relative: &str) -> String {
 /// # Errors
 /// `CORRUPT` for broken escapes, and for absolute paths, which Tidegate's tables never hold.
 pub fn decode(encoded: &str) -> Result<String> {
-    let damaged = || Error::corrupt(format!("path {encoded}: no URL-encoded relative path"));
+    let damaged = || {
+        Error::corrupt(format!(
+            "path {encoded}: expected a URL-encoded relative path"
+        ))
+    };
     if encoded.starts_with('/') || encoded.contains("://") {
         return Err(damaged());
     }

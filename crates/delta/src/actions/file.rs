@@ -243,7 +243,9 @@ impl AddFile {
     pub fn floors(&self) -> Result<Option<FloorsPart>> {
         let part = |text| {
             let part = FloorsPart::parse(text);
-            part.ok_or_else(|| Error::corrupt(format!("file {}: floors at {text:?}", self.path)))
+            part.ok_or_else(|| {
+                Error::corrupt(format!("file {}: invalid floors tag {text:?}", self.path))
+            })
         };
         self.tag(tags::FLOORS).map(part).transpose()
     }

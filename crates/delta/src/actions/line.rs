@@ -52,7 +52,7 @@ pub fn to_bytes(actions: &[Action]) -> Result<Bytes> {
     let mut bytes = Vec::with_capacity(actions.len().saturating_mul(256));
     for action in actions {
         serde_json::to_writer(&mut bytes, action)
-            .map_err(|e| Error::internal("an action has no JSON form").with_source(e))?;
+            .map_err(|e| Error::internal("failed to serialize a log action").with_source(e))?;
         bytes.push(b'\n');
     }
     Ok(bytes.into())
@@ -69,7 +69,7 @@ pub fn parse_commit(name: &str, bytes: &[u8]) -> Result<Vec<Action>> {
             continue;
         }
         let damaged = |e: serde_json::Error| {
-            Error::corrupt(format!("{name} line {}: no action", number + 1)).with_source(e)
+            Error::corrupt(format!("{name} line {}: invalid log action", number + 1)).with_source(e)
         };
         let parsed: ActionLine = serde_json::from_slice(line).map_err(damaged)?;
         match parsed.into_action() {
@@ -78,7 +78,7 @@ pub fn parse_commit(name: &str, bytes: &[u8]) -> Result<Vec<Action>> {
         }
     }
     if actions.is_empty() {
-        return Err(Error::corrupt(format!("{name}: holds no action")));
+        return Err(Error::corrupt(format!("{name}: contains no actions")));
     }
     Ok(actions)
 }

@@ -159,7 +159,7 @@ impl DomainMetadata {
     pub fn of<T: Serialize>(domain: impl Into<String>, value: &T) -> Result<Self> {
         let domain = domain.into();
         let configuration = serde_json::to_string(value).map_err(|e| {
-            Error::internal(format!("domain {domain} cannot be written")).with_source(e)
+            Error::internal(format!("failed to serialize domain {domain}")).with_source(e)
         })?;
         Ok(Self::set(domain, configuration))
     }
@@ -185,7 +185,7 @@ impl DomainMetadata {
 /// The value whose JSON the content of a domain is.
 pub(crate) fn domain_value<T: DeserializeOwned>(domain: &str, configuration: &str) -> Result<T> {
     serde_json::from_str(configuration)
-        .map_err(|e| Error::corrupt(format!("domain {domain} cannot be read")).with_source(e))
+        .map_err(|e| Error::corrupt(format!("failed to parse domain {domain}")).with_source(e))
 }
 
 /// The domain that holds the resolved spec ([`tidegate_change::spec::ResolvedSpec`]).

@@ -94,7 +94,7 @@ pub async fn look_up_rows(
     columns: &[&str],
     (total, positions): (u64, Vec<u32>),
 ) -> Result<Vec<RecordBatch>> {
-    let failed = |e| error::arrow_internal("rows of a file cannot be gathered", e);
+    let failed = |e| error::arrow_internal("failed to collect the rows of a file", e);
     let kept = &root.metadata().rows;
     let location = root.location(relative)?;
     let mut known = kept.get(&location);

@@ -305,7 +305,7 @@ impl FileStream {
         kept.extend_from_slice(rest);
         let live = BooleanArray::new(live.finish(), None);
         let batch = arrow::compute::filter_record_batch(&batch, &live)
-            .map_err(|e| error::arrow_internal("dead rows cannot be left out", e))?;
+            .map_err(|e| error::arrow_internal("failed to filter out deleted rows", e))?;
         Ok((batch, kept))
     }
 
@@ -352,7 +352,7 @@ fn origin(
         }
         Some((_, logical)) => {
             let message = format!(
-                "asked for as {wanted} where the table has {}",
+                "requested as {wanted}, but the table has {}",
                 logical.data_type()
             );
             return Err(Error::internal(message));
@@ -383,7 +383,8 @@ fn repeat(value: &ArrayRef, rows: usize) -> Result<ArrayRef> {
         return Ok(arrow::array::new_null_array(value.data_type(), rows));
     }
     let indices = UInt32Array::from(vec![0; rows]);
-    take(value, &indices, None).map_err(|e| error::arrow_internal("a value cannot be repeated", e))
+    take(value, &indices, None)
+        .map_err(|e| error::arrow_internal("failed to build a constant column", e))
 }
 
 #[cfg(test)]

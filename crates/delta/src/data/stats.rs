@@ -94,7 +94,7 @@ impl StatsCollector {
 fn fold(parts: &[(ArrayRef, ArrayRef)]) -> Result<Option<(ArrayRef, ArrayRef)>> {
     let join = |arrays: Vec<&dyn Array>| {
         arrow::compute::concat(&arrays)
-            .map_err(|e| Error::internal("bounds of unlike types").with_source(e))
+            .map_err(|e| Error::internal("bounds have different types").with_source(e))
     };
     if parts.len() < 2 {
         return Ok(parts.first().cloned());
@@ -208,7 +208,7 @@ impl SequenceBounds {
             return Ok((None, None));
         }
         let all = arrow::compute::concat(&parts)
-            .map_err(|e| Error::internal("sequences of unlike types").with_source(e))?;
+            .map_err(|e| Error::internal("sequences have different types").with_source(e))?;
         let Some((least, greatest)) = sequence_bounds(&all)? else {
             return Ok((None, None));
         };

@@ -18,7 +18,7 @@ pub(super) fn encode(vector: &DeletionVector) -> Result<Vec<u8>> {
     bytes.extend_from_slice(&MAGIC.to_le_bytes());
     bitmap
         .serialize_into(&mut bytes)
-        .map_err(|e| Error::internal("deletion vector: cannot be serialised").with_source(e))?;
+        .map_err(|e| Error::internal("failed to serialize a deletion vector").with_source(e))?;
     Ok(bytes)
 }
 
@@ -26,14 +26,14 @@ pub(super) fn decode(name: &str, bytes: &[u8]) -> Result<DeletionVector> {
     let damaged = |what: &str| Error::corrupt(format!("deletion vector {name}: {what}"));
     let (magic, rest) = bytes
         .split_first_chunk::<4>()
-        .ok_or_else(|| damaged("no magic number"))?;
+        .ok_or_else(|| damaged("missing magic number"))?;
     if u32::from_le_bytes(*magic) != MAGIC {
-        return Err(damaged("another magic number"));
+        return Err(damaged("invalid magic number"));
     }
     // The checked form: bytes of a foreign writer must not build an inconsistent bitmap.
     let mut rest = rest;
     let bitmap = RoaringTreemap::deserialize_from(&mut rest)
-        .map_err(|e| damaged("no Roaring bitmap").with_source(e))?;
+        .map_err(|e| damaged("invalid Roaring bitmap").with_source(e))?;
     if rest.is_empty() {
         Ok(DeletionVector(bitmap))
     } else {

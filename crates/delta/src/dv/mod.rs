@@ -167,7 +167,7 @@ impl DeletionVector {
         let died = self.merge(dead);
         if self.0.max().is_some_and(|last| last >= num_records) {
             let message =
-                format!("deletion vector: a position is behind the file's {num_records} rows");
+                format!("deletion vector: a position is beyond the file's {num_records} rows");
             return Err(Error::internal(message));
         }
         Ok(match died {
@@ -215,7 +215,7 @@ pub async fn of_files(root: &TableRoot, files: &[Arc<AddFile>]) -> Result<Vec<De
     let read = read_all(root, &descriptors.collect::<Vec<_>>()).await;
     let read = read.map_err(|e| {
         let first = files.first().map_or("", |file| &file.path);
-        e.context(format!("{} files from {first} on", files.len()))
+        e.context(format!("{} files starting at {first}", files.len()))
     });
     let mut read = read?.into_iter();
     let of = |file: &Arc<AddFile>| file.deletion_vector.as_ref().and_then(|_| read.next());
@@ -300,7 +300,7 @@ impl Place {
         match descriptor.storage_type.as_str() {
             "i" => {
                 let mut bytes = z85::decode(&descriptor.path_or_inline_dv)
-                    .ok_or_else(|| damaged("inline bytes are no base85"))?;
+                    .ok_or_else(|| damaged("inline bytes are not valid Z85"))?;
                 if bytes.len() < size {
                     return Err(damaged("too few bytes"));
                 }
@@ -309,7 +309,7 @@ impl Place {
             }
             "u" => {
                 let file = descriptor_file(&descriptor.path_or_inline_dv)
-                    .ok_or_else(|| damaged("no encoded UUID"))?;
+                    .ok_or_else(|| damaged("invalid encoded UUID"))?;
                 let start = u64::try_from(descriptor.offset.unwrap_or(1))
                     .map_err(|_| damaged("negative offset"))?;
                 let bytes = u64::try_from(size + 2 * FRAME_BYTES).unwrap_or(u64::MAX);
@@ -342,7 +342,7 @@ fn checked(descriptor: &DeletionVectorDescriptor, data: &[u8]) -> Result<Deletio
         true => Ok(vector),
         false => Err(damaged(
             descriptor,
-            "another number of rows than its descriptor says",
+            "row count does not match its descriptor",
         )),
     }
 }
@@ -362,7 +362,7 @@ fn data_of(descriptor: &DeletionVectorDescriptor, frame: &Bytes) -> Result<Bytes
     };
     let data = frame.slice(FRAME_BYTES..FRAME_BYTES + size);
     if number(0) != u32::try_from(size).ok() {
-        return Err(damaged("another size than its descriptor says"));
+        return Err(damaged("size does not match its descriptor"));
     }
     if number(FRAME_BYTES + size) != Some(crc32fast::hash(&data)) {
         return Err(damaged("checksum differs"));

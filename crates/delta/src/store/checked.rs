@@ -168,7 +168,7 @@ fn short(location: &Path, missing: u64) -> Error {
     Error::Generic {
         store: STORE,
         source: format!(
-            "{location}: the answer has another length than asked for ({missing} bytes are missing)"
+            "{location}: the response has the wrong length ({missing} bytes are missing)"
         )
         .into(),
     }

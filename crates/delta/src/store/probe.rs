@@ -37,8 +37,9 @@ pub async fn probe(store: &dyn ObjectStore, root: &Path, random: &dyn Random) ->
         return Err(storage(&location, error));
     }
     if winners != 1 || again.is_ok() {
-        let message =
-            format!("store of {root}: {winners} of {CONCURRENT_CREATES} creates of one object won");
+        let message = format!(
+            "store of {root}: {winners} of {CONCURRENT_CREATES} concurrent creates of one object succeeded"
+        );
         return Err(Error::new(Code::UnsafeStore, message)
             .with_hint("use a store that honours conditional creates (If-None-Match)"));
     }
