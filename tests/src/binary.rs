@@ -6,6 +6,7 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 use tempfile::TempDir;
+use tidegate_change::Snapshot;
 
 use crate::harness::{Answer, EventFile, FeedRequest, Harness, Refusal};
 use crate::workspace;
@@ -173,7 +174,13 @@ impl Harness for Binary {
         self.run(&["table", "alter", table, "-f", &file]).map(drop)
     }
 
-    fn apply(&self, table: &str, batch_id: &str, files: &[EventFile]) -> Answer<Value> {
+    fn apply_as(
+        &self,
+        table: &str,
+        batch_id: &str,
+        files: &[EventFile],
+        snapshot: Option<Snapshot>,
+    ) -> Answer<Value> {
         let mut arguments: Vec<String> = ["--quiet", "apply", table]
             .iter()
             .map(ToString::to_string)
@@ -181,23 +188,29 @@ impl Harness for Binary {
         for file in files {
             arguments.push(self.written(&file.name, &file.bytes)?);
         }
+        if let Some(Snapshot { version, position }) = snapshot {
+            arguments.push("--snapshot".into());
+            arguments.extend(version.map(|own| format!("--snapshot-version={own}")));
+            arguments.extend(position.map(|own| format!("--snapshot-position={own}")));
+        }
         arguments.extend(["--batch-id", batch_id, "--output", "json"].map(String::from));
         let bytes = self.run(&arguments.iter().map(String::as_str).collect::<Vec<_>>())?;
         serde_json::from_slice(&bytes).map_err(Refusal::outside)
     }
 
-    fn read(&self, table: &str, version: Option<i64>) -> Answer<Vec<Value>> {
-        match version {
-            None => self.run_lines(&["read", table, "-o", "jsonl"]),
-            Some(version) => self.run_lines(&[
-                "read",
-                table,
-                "--version",
-                &version.to_string(),
-                "-o",
-                "jsonl",
-            ]),
-        }
+    fn read_where(
+        &self,
+        table: &str,
+        version: Option<i64>,
+        filter: Option<String>,
+    ) -> Answer<Vec<Value>> {
+        let options = [
+            version.map(|own| format!("--version={own}")),
+            filter.map(|own| format!("--where={own}")),
+        ];
+        let mut arguments = vec!["read", table, "-o", "jsonl"];
+        arguments.extend(options.iter().flatten().map(String::as_str));
+        self.run_lines(&arguments)
     }
 
     fn changes(&self, table: &str, request: FeedRequest) -> Answer<Vec<Value>> {

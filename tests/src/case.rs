@@ -12,7 +12,10 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Map, Value, json};
+use tidegate_change::history::as_of_filter;
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::types::parse_type;
+use tidegate_change::{Snapshot, TableSpec};
 
 use crate::harness::{Answer, EventFile, FeedRequest, Harness};
 use crate::value::{self, Bag};
@@ -96,7 +99,10 @@ impl Case {
     }
 
     fn events(&self, batch: &Value) -> Result<Vec<Value>> {
-        let events = batch.get("events").and_then(Value::as_array);
+        let events = batch
+            .get("events")
+            .or_else(|| batch.get("rows"))
+            .and_then(Value::as_array);
         Ok(events
             .with_context(|| format!("case {}: a batch without events", self.id))?
             .clone())
@@ -133,10 +139,13 @@ impl Case {
                     members.collect::<Result<Vec<_>>>()?.into(),
                 ))
             }
-            _ => None,
+            _ => types.get("(version)").cloned(),
         };
         if let Some(sequence) = sequence {
-            types.insert("deleted_at".to_owned(), sequence);
+            types.extend(
+                ["deleted_at", "__START_AT", "__END_AT"]
+                    .map(|name| (name.to_owned(), sequence.clone())),
+            );
         }
         types.insert("is_deleted".to_owned(), DataType::Boolean);
         types.insert("_change_type".to_owned(), DataType::Utf8);
@@ -184,6 +193,13 @@ impl Case {
                     "mode",
                     json!(if is_true(asked) { "insert_only" } else { "cdc" }),
                 ),
+                "from_snapshot" if is_true(asked) => {
+                    spec.insert("mode".to_owned(), json!("snapshot"));
+                    (
+                        "snapshot_version_type",
+                        self.spec["types"]["(version)"].clone(),
+                    )
+                }
                 "append" => ("mode", json!(if is_true(asked) { "append" } else { "cdc" })),
                 "tombstone_retention_s" => ("tombstone_retention", json!(format!("{asked}s"))),
                 "late_after_gc" => {
@@ -251,6 +267,7 @@ impl Case {
                 &table,
                 &format!("batch-{number}"),
                 &self.events(batch)?,
+                batch.get("version"),
             );
             match applied {
                 Ok(result) => {
@@ -296,7 +313,13 @@ impl Case {
         let mut number = 0;
         while !rest.is_empty() {
             let (batch, after) = rest.split_at(random.random_range(1..=rest.len()));
-            apply(tidegate, &self.table(), &format!("part-{number}"), batch)?;
+            apply(
+                tidegate,
+                &self.table(),
+                &format!("part-{number}"),
+                batch,
+                None,
+            )?;
             number += 1;
             rest = after;
         }
@@ -380,6 +403,13 @@ impl Case {
     fn check_reads(&self, tidegate: &dyn Harness) -> Result<()> {
         for (number, read) in self.reads.iter().enumerate() {
             let what = format!("read {number}");
+            if read["kind"] == "as_of" {
+                let spec = ResolvedSpec::declared(TableSpec::from_yaml(&self.table_spec()?)?);
+                let filter = as_of_filter(&spec, &read["at"].to_string())?;
+                let found = tidegate.read_where(&self.table(), None, Some(filter))?;
+                self.compare(&what, read.get("expect"), &found)?;
+                continue;
+            }
             let request = request(read).context(what.clone())?;
             let expected = read.get("expect");
             let code = expected
@@ -418,10 +448,20 @@ impl Case {
     }
 }
 
-fn apply(tidegate: &dyn Harness, table: &str, batch_id: &str, events: &[Value]) -> Answer<Value> {
+fn apply(
+    tidegate: &dyn Harness,
+    table: &str,
+    batch_id: &str,
+    events: &[Value],
+    version: Option<&Value>,
+) -> Answer<Value> {
     let lines: Vec<String> = events.iter().map(Value::to_string).collect();
     let file = EventFile::json_lines("events.jsonl", lines.iter().map(String::as_str));
-    tidegate.apply(table, batch_id, &[file])
+    let snapshot = version.map(|version| Snapshot {
+        version: (!version.is_null()).then(|| version.to_string()),
+        position: None,
+    });
+    tidegate.apply_as(table, batch_id, &[file], snapshot)
 }
 
 fn request(read: &Value) -> Result<FeedRequest> {

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tidegate_apply::compaction::{CompactionBounds, CompactionScope};
 use tidegate_change::clock::{Clock, SystemClock};
-use tidegate_change::{Error, TableSpec, TableVersion, json};
+use tidegate_change::{Error, Snapshot, TableSpec, TableVersion, json};
 use tidegate_cluster::{LocalWorkers, Workers};
 use tidegate_query::{ChangesStart, FeedBounds, ReadOptions, Rows, stream_changes};
 use tidegate_server::config::Stores;
@@ -197,8 +197,21 @@ pub(crate) async fn rows_of(
     table: &str,
     version: Option<TableVersion>,
 ) -> Answer<Vec<Value>> {
+    rows_where(reader, table, version, None).await
+}
+
+async fn rows_where(
+    reader: &Reader,
+    table: &str,
+    version: Option<TableVersion>,
+    filter: Option<String>,
+) -> Answer<Vec<Value>> {
+    let options = ReadOptions {
+        filter,
+        ..ReadOptions::default()
+    };
     let snapshot = reader.snapshot(table, version).await?;
-    let rows = tidegate_query::read(&reader.root(table)?, &snapshot, &ReadOptions::default())?;
+    let rows = tidegate_query::read(&reader.root(table)?, &snapshot, &options)?;
     lines(rows).await
 }
 
@@ -254,7 +267,13 @@ impl Harness for InProcess {
             .map(drop)?)
     }
 
-    fn apply(&self, table: &str, batch_id: &str, files: &[EventFile]) -> Answer<Value> {
+    fn apply_as(
+        &self,
+        table: &str,
+        batch_id: &str,
+        files: &[EventFile],
+        snapshot: Option<Snapshot>,
+    ) -> Answer<Value> {
         let mut sources = Vec::new();
         for file in files {
             let path = self.scratch.path().join(&file.name);
@@ -263,6 +282,7 @@ impl Harness for InProcess {
         }
         let options = ApplyOptions {
             batch_id: Some(batch_id.to_owned()),
+            snapshot,
             ..ApplyOptions::default()
         };
         let result = self
@@ -271,14 +291,23 @@ impl Harness for InProcess {
         serde_json::to_value(result).map_err(Refusal::outside)
     }
 
-    fn read(&self, table: &str, version: Option<i64>) -> Answer<Vec<Value>> {
+    fn read_where(
+        &self,
+        table: &str,
+        version: Option<i64>,
+        filter: Option<String>,
+    ) -> Answer<Vec<Value>> {
         let version = version
             .map(u64::try_from)
             .transpose()
             .map_err(Refusal::outside)?;
         let reader = self.embedded.reader();
-        self.runtime
-            .block_on(rows_of(&reader, table, version.map(TableVersion)))
+        self.runtime.block_on(rows_where(
+            &reader,
+            table,
+            version.map(TableVersion),
+            filter,
+        ))
     }
 
     fn changes(&self, table: &str, request: FeedRequest) -> Answer<Vec<Value>> {

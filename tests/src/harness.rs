@@ -3,6 +3,7 @@
 use std::fmt;
 
 use serde_json::Value;
+use tidegate_change::Snapshot;
 
 /// Why Tidegate refused or failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,12 +97,37 @@ pub trait Harness {
     ///
     /// # Errors
     /// The refusal; nothing of the batch is applied then.
-    fn apply(&self, table: &str, batch_id: &str, files: &[EventFile]) -> Answer<Value>;
+    fn apply(&self, table: &str, batch_id: &str, files: &[EventFile]) -> Answer<Value> {
+        self.apply_as(table, batch_id, files, None)
+    }
+    /// Applies files as events or as a snapshot.
+    ///
+    /// # Errors
+    /// The refusal.
+    fn apply_as(
+        &self,
+        table: &str,
+        batch_id: &str,
+        files: &[EventFile],
+        snapshot: Option<Snapshot>,
+    ) -> Answer<Value>;
     /// Rows at a version, or at the latest one.
     ///
     /// # Errors
     /// The refusal.
-    fn read(&self, table: &str, version: Option<i64>) -> Answer<Vec<Value>>;
+    fn read(&self, table: &str, version: Option<i64>) -> Answer<Vec<Value>> {
+        self.read_where(table, version, None)
+    }
+    /// The rows that meet an SQL condition.
+    ///
+    /// # Errors
+    /// The refusal.
+    fn read_where(
+        &self,
+        table: &str,
+        version: Option<i64>,
+        filter: Option<String>,
+    ) -> Answer<Vec<Value>>;
     /// The change feed.
     ///
     /// # Errors
@@ -125,12 +151,23 @@ impl<H: Harness + ?Sized> Harness for &H {
         (**self).alter(table, spec)
     }
 
-    fn apply(&self, table: &str, batch_id: &str, files: &[EventFile]) -> Answer<Value> {
-        (**self).apply(table, batch_id, files)
+    fn apply_as(
+        &self,
+        table: &str,
+        batch_id: &str,
+        files: &[EventFile],
+        snapshot: Option<Snapshot>,
+    ) -> Answer<Value> {
+        (**self).apply_as(table, batch_id, files, snapshot)
     }
 
-    fn read(&self, table: &str, version: Option<i64>) -> Answer<Vec<Value>> {
-        (**self).read(table, version)
+    fn read_where(
+        &self,
+        table: &str,
+        version: Option<i64>,
+        filter: Option<String>,
+    ) -> Answer<Vec<Value>> {
+        (**self).read_where(table, version, filter)
     }
 
     fn changes(&self, table: &str, request: FeedRequest) -> Answer<Vec<Value>> {
@@ -174,12 +211,23 @@ impl<H: Harness> Harness for WithBuckets<H> {
         self.harness.alter(table, &self.spec(spec)?)
     }
 
-    fn apply(&self, table: &str, batch_id: &str, files: &[EventFile]) -> Answer<Value> {
-        self.harness.apply(table, batch_id, files)
+    fn apply_as(
+        &self,
+        table: &str,
+        batch_id: &str,
+        files: &[EventFile],
+        snapshot: Option<Snapshot>,
+    ) -> Answer<Value> {
+        self.harness.apply_as(table, batch_id, files, snapshot)
     }
 
-    fn read(&self, table: &str, version: Option<i64>) -> Answer<Vec<Value>> {
-        self.harness.read(table, version)
+    fn read_where(
+        &self,
+        table: &str,
+        version: Option<i64>,
+        filter: Option<String>,
+    ) -> Answer<Vec<Value>> {
+        self.harness.read_where(table, version, filter)
     }
 
     fn changes(&self, table: &str, request: FeedRequest) -> Answer<Vec<Value>> {
@@ -242,8 +290,16 @@ impl<H: Harness> Harness for Suffixed<H> {
         self.told(altered)
     }
 
-    fn apply(&self, table: &str, batch_id: &str, files: &[EventFile]) -> Answer<Value> {
-        let applied = self.harness.apply(&self.name(table), batch_id, files);
+    fn apply_as(
+        &self,
+        table: &str,
+        batch_id: &str,
+        files: &[EventFile],
+        snapshot: Option<Snapshot>,
+    ) -> Answer<Value> {
+        let applied = self
+            .harness
+            .apply_as(&self.name(table), batch_id, files, snapshot);
         let mut result = self.told(applied)?;
         if let Some(name) = result.get_mut("table") {
             *name = table.into();
@@ -251,8 +307,13 @@ impl<H: Harness> Harness for Suffixed<H> {
         Ok(result)
     }
 
-    fn read(&self, table: &str, version: Option<i64>) -> Answer<Vec<Value>> {
-        self.told(self.harness.read(&self.name(table), version))
+    fn read_where(
+        &self,
+        table: &str,
+        version: Option<i64>,
+        filter: Option<String>,
+    ) -> Answer<Vec<Value>> {
+        self.told(self.harness.read_where(&self.name(table), version, filter))
     }
 
     fn changes(&self, table: &str, request: FeedRequest) -> Answer<Vec<Value>> {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::TryStreamExt;
 use serde_json::Value;
+use tidegate_change::Snapshot;
 use tidegate_change::json;
 use tidegate_client::flight::{ChangesTicket, ReadTicket, RejectsTicket, StreamTicket, Ticket};
 use tidegate_client::{Client, ClientOptions, SentFile, SentInput, SubmitOptions, v1};
@@ -157,8 +158,17 @@ impl<'a> Remote<'a> {
         parsed(text.lines())
     }
 
-    async fn submit(&self, table: &str, batch_id: &str, files: &[EventFile]) -> Answer<Value> {
-        let client = self.batch_client()?;
+    async fn submit(
+        &self,
+        table: &str,
+        batch_id: &str,
+        files: &[EventFile],
+        snapshot: Option<Snapshot>,
+    ) -> Answer<Value> {
+        let client = match snapshot {
+            Some(snapshot) => self.batch_client()?.with_snapshot(snapshot),
+            None => self.batch_client()?,
+        };
         let options = SubmitOptions {
             batch_id: Some(batch_id.to_owned()),
             ..SubmitOptions::default()
@@ -255,17 +265,30 @@ impl Harness for Remote<'_> {
         Ok(altered.map(drop)?)
     }
 
-    fn apply(&self, table: &str, batch_id: &str, files: &[EventFile]) -> Answer<Value> {
-        self.runtime.block_on(self.submit(table, batch_id, files))
+    fn apply_as(
+        &self,
+        table: &str,
+        batch_id: &str,
+        files: &[EventFile],
+        snapshot: Option<Snapshot>,
+    ) -> Answer<Value> {
+        self.runtime
+            .block_on(self.submit(table, batch_id, files, snapshot))
     }
 
-    fn read(&self, table: &str, version: Option<i64>) -> Answer<Vec<Value>> {
+    fn read_where(
+        &self,
+        table: &str,
+        version: Option<i64>,
+        filter: Option<String>,
+    ) -> Answer<Vec<Value>> {
         let table = table.to_owned();
         self.runtime.block_on(async {
             if self.transport == Transport::Flight {
                 let ticket = ReadTicket {
                     table,
                     version,
+                    filter,
                     ..ReadTicket::default()
                 };
                 return self.get(Ticket::Read(ticket)).await;
@@ -273,6 +296,7 @@ impl Harness for Remote<'_> {
             let request = v1::ReadTableRequest {
                 table,
                 at: version.map(v1::read_table_request::At::Version),
+                r#where: filter.unwrap_or_default(),
                 ..v1::ReadTableRequest::default()
             };
             let answers = self.tables().await?.read_table(request).await;

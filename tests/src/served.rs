@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use serde_json::Value;
 use tempfile::TempDir;
+use tidegate_change::Snapshot;
 use tidegate_change::clock::Clock;
 use tidegate_server::{Config, Node, OpenOptions};
 use tokio::runtime::{Builder, Runtime};
@@ -117,12 +118,23 @@ impl Harness for ServedBinary<'_> {
         self.binary.alter(table, spec)
     }
 
-    fn apply(&self, table: &str, batch_id: &str, files: &[EventFile]) -> Answer<Value> {
-        self.binary.apply(table, batch_id, files)
+    fn apply_as(
+        &self,
+        table: &str,
+        batch_id: &str,
+        files: &[EventFile],
+        snapshot: Option<Snapshot>,
+    ) -> Answer<Value> {
+        self.binary.apply_as(table, batch_id, files, snapshot)
     }
 
-    fn read(&self, table: &str, version: Option<i64>) -> Answer<Vec<Value>> {
-        self.binary.read(table, version)
+    fn read_where(
+        &self,
+        table: &str,
+        version: Option<i64>,
+        filter: Option<String>,
+    ) -> Answer<Vec<Value>> {
+        self.binary.read_where(table, version, filter)
     }
 
     fn changes(&self, table: &str, request: FeedRequest) -> Answer<Vec<Value>> {
@@ -216,8 +228,14 @@ impl<H: Harness> Harness for Recorded<H> {
         answer
     }
 
-    fn apply(&self, table: &str, batch_id: &str, files: &[EventFile]) -> Answer<Value> {
-        let answer = self.harness.apply(table, batch_id, files);
+    fn apply_as(
+        &self,
+        table: &str,
+        batch_id: &str,
+        files: &[EventFile],
+        snapshot: Option<Snapshot>,
+    ) -> Answer<Value> {
+        let answer = self.harness.apply_as(table, batch_id, files, snapshot);
         let shown = answer.clone().map(|mut result| {
             if let Some(members) = result.as_object_mut() {
                 members.retain(|name, _| !self.incidental.contains(&name.as_str()));
@@ -228,8 +246,13 @@ impl<H: Harness> Harness for Recorded<H> {
         answer
     }
 
-    fn read(&self, table: &str, version: Option<i64>) -> Answer<Vec<Value>> {
-        let answer = self.harness.read(table, version);
+    fn read_where(
+        &self,
+        table: &str,
+        version: Option<i64>,
+        filter: Option<String>,
+    ) -> Answer<Vec<Value>> {
+        let answer = self.harness.read_where(table, version, filter);
         self.keep_rows("read", &answer);
         answer
     }

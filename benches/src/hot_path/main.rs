@@ -104,6 +104,7 @@ async fn run(directory: &Path, form: Form) -> Result<()> {
     let snapshot = DeltaLog::new(root.clone()).snapshot(None).await?;
     let spec = snapshot.domains.get(SPEC_DOMAIN).context("no spec")?;
     let work = Work {
+        source_snapshot: None,
         root,
         location: location.to_string_lossy().into_owned(),
         resolved: serde_json::from_str(spec)?,

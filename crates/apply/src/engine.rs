@@ -55,7 +55,7 @@ fn read_all(work: &Work, means: &PhaseMeans) -> Result<(ReadPart, Settled)> {
     let sources: Vec<NumberedSource<'_>> = sources
         .map(|(number, source)| NumberedSource { number, source })
         .collect();
-    let mut spec = ReadSpec::new(work.resolved.clone(), &work.snapshot);
+    let mut spec = ReadSpec::new(work.resolved.clone(), &work.snapshot).for_batch(work)?;
     loop {
         let mut part = read(work.attempt, &spec, &sources, means)?;
         match settle(&spec, std::mem::take(&mut part.summaries))? {
@@ -70,7 +70,16 @@ fn read_all(work: &Work, means: &PhaseMeans) -> Result<(ReadPart, Settled)> {
 /// # Errors
 /// `UNSUPPORTED` for a mode or a source format that this build does not have.
 pub fn check_supported(spec: &TableSpec) -> Result<()> {
-    tidegate_merge::check_supported(spec)?;
+    if spec
+        .history_columns
+        .as_ref()
+        .is_some_and(|own| own.start_time.is_some())
+    {
+        return Err(tidegate_change::Error::new(
+            Code::Unsupported,
+            "history_columns.start_time is not supported",
+        ));
+    }
     match DecodePlan::new(&ResolvedSpec::declared(spec.clone())) {
         Err(e) if e.code() == Code::Unsupported => Err(e),
         // What else a plan may lack comes with the columns of the first batch.

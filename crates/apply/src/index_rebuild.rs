@@ -13,7 +13,7 @@ use futures::stream::{self, Stream};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use tidegate_change::key::{CanonicalKeys, IndexHash};
-use tidegate_change::{Error, Result, hidden};
+use tidegate_change::{Error, Result, hidden, history};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{FileBatch, ReadOptions, read_file};
 use tidegate_delta::{TableRoot, TableSchema};
@@ -151,6 +151,7 @@ impl Keys {
         let columns = table.layout.key_columns();
         let columns: Vec<Field> = columns
             .map(|key| Field::new(&key.name, key.data_type.clone(), true))
+            .chain(table.layout.history.as_ref().map(|_| history::slot_field()))
             .collect();
         Self {
             root: table.root.clone(),
@@ -212,8 +213,16 @@ impl Keys {
 
     fn hashes(&self, rows: &RecordBatch) -> Result<Vec<IndexHash>> {
         let names = self.columns.fields().iter().map(|key| key.name().as_str());
-        let keys = key_columns(&self.schema, names, rows)?;
-        Ok(CanonicalKeys::encode(&keys)?.index_hashes(self.seed))
+        let keys = key_columns(
+            &self.schema,
+            names.filter(|name| *name != hidden::SLOT),
+            rows,
+        )?;
+        Ok(history::row_hashes(
+            &CanonicalKeys::encode(&keys)?,
+            rows,
+            self.seed,
+        ))
     }
 }
 

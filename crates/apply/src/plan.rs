@@ -1,11 +1,13 @@
 //! What all phases of a batch agree on: the table as the batch sees it, what is read of the sources, and
 //! what is merged.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
+use tidegate_change::spec::TableMode;
 use tidegate_change::{AttemptId, Error, Result};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{TableDefinition, TableRoot, TableSnapshot};
@@ -179,6 +181,10 @@ pub(crate) struct Numbers {
     pub new_truncates: Vec<SequenceBytes>,
     /// Greatest truncate of this one.
     pub max_truncate: Option<SequenceBytes>,
+    /// Commit times of truncates in microseconds, for SCD 2 tables with timestamp bounds.
+    pub truncate_times: BTreeMap<SequenceBytes, i64>,
+    /// The sequence of the batch's rows if it is a snapshot.
+    pub snapshot: Option<SequenceBytes>,
 }
 
 impl Numbers {
@@ -193,6 +199,8 @@ impl Numbers {
         own.dedup();
         Ok(Self {
             horizon: sequence_from_json(encoder, &plan.horizon)?,
+            truncate_times: BTreeMap::new(),
+            snapshot: sequence_from_json(encoder, &plan.settled.snapshot)?,
             max_truncate: own.last().cloned(),
             new_truncates: own
                 .into_iter()
@@ -204,13 +212,26 @@ impl Numbers {
 
     /// The rules of the merge.
     pub(crate) fn rules(&self, table: &TableView) -> Result<Arc<MergeRules>> {
-        let context = MergeContext {
+        MergeRules::new(&table.layout, &table.resolved.spec, self.context(table)).map(Arc::new)
+    }
+
+    /// The rules for rows that only a truncate reaches. An append table gets a truncate only from a second snapshot of
+    /// its source, which replaces its older rows.
+    pub(crate) fn sweep_rules(&self, table: &TableView) -> Result<MergeRules> {
+        let mut spec = table.resolved.spec.clone();
+        if spec.mode == TableMode::Append {
+            spec.mode = TableMode::Cdc;
+        }
+        MergeRules::new(&table.layout, &spec, self.context(table))
+    }
+
+    fn context(&self, table: &TableView) -> MergeContext {
+        MergeContext {
             truncates: self.truncates.clone(),
             new_truncates: self.new_truncates.clone(),
             horizon: self.horizon.clone(),
             now_ms: table.now_ms,
-        };
-        MergeRules::new(&table.layout, &table.resolved.spec, context).map(Arc::new)
+        }
     }
 
     /// The truncates that the table remembers: the greatest with hard deletes, all with soft ones (R-X3).
@@ -220,6 +241,7 @@ impl Numbers {
         all.sort();
         match mode {
             MergeMode::First | MergeMode::Once => all.clear(),
+            MergeMode::Last if table.layout.history.is_some() => {}
             MergeMode::Last => all = all.last().copied().into_iter().collect(),
             MergeMode::Flagged => {}
         }

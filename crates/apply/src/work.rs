@@ -108,6 +108,8 @@ pub struct Work {
     pub now_ms: i64,
     /// The sources; together one batch.
     pub sources: Vec<SourceFile>,
+    /// Set if the sources are a complete snapshot.
+    pub source_snapshot: Option<tidegate_change::Snapshot>,
     /// Whether the index is made anew from the table's files before anything is looked up, and committed
     /// with the batch: a run of it is lost or damaged.
     pub rebuild_index: bool,

@@ -85,6 +85,8 @@ codes! {
     NullSnapshotVersion = "NULL_SNAPSHOT_VERSION", Invalid;
     /// A resync without position (R-P7).
     NoSnapshotPosition = "NO_SNAPSHOT_POSITION", Invalid;
+    /// A snapshot would delete more rows than `max_delete_fraction` allows.
+    TooManyDeletes = "TOO_MANY_DELETES", Invalid;
     /// The source's positions restarted.
     SourceReset = "SOURCE_RESET", Invalid;
     /// A second initial snapshot without `source.on_resnapshot`.

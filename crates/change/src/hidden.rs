@@ -25,6 +25,16 @@ pub const DELETES: &str = "__tidegate_deletes";
 pub const POSITION: &str = "__tidegate_position";
 /// In hidden state files: when the tombstone's deciding delete arrived, ms since the epoch (R-G2).
 pub const ARRIVED: &str = "__tidegate_arrived";
+/// SCD 2: the record's slot among those of its key; 0 for the latest, see [`crate::history`].
+pub const SLOT: &str = "__tidegate_slot";
+/// SCD 2, in slot 0: the number of other records of the key.
+pub const SLOTS: &str = "__tidegate_slots";
+/// SCD 2: the bits of [`crate::history::flags`].
+pub const FLAGS: &str = "__tidegate_flags";
+/// SCD 2: NUL-separated paths of the leaves that the record's events do not author (R-H11).
+pub const INHERITED: &str = "__tidegate_inherited";
+/// SCD 2 with timestamp bounds: the commit time of the record's events.
+pub const COMMIT_TIME: &str = "__tidegate_commit_time";
 
 /// Type of [`LEAVES`].
 #[must_use]

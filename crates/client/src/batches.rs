@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidegate_change::{BatchResult, Code, Error, Result};
+use tidegate_change::{BatchResult, Code, Error, Result, Snapshot};
 use tidegate_rpc::batch::result_from;
 use tidegate_rpc::status::error_from;
 use tidegate_rpc::time::timestamp;
@@ -51,6 +51,14 @@ pub struct BatchPage {
 }
 
 impl Client {
+    /// A client on the same connection that submits its batches as this snapshot of the source.
+    #[must_use]
+    pub fn with_snapshot(&self, snapshot: Snapshot) -> Self {
+        let mut client = self.clone();
+        client.snapshot = Some(snapshot);
+        client
+    }
+
     /// Submits files that the nodes open themselves; answers as soon as the batch is taken, a dry run when it
     /// is done.
     ///
@@ -79,6 +87,10 @@ impl Client {
             force: options.force,
             sequence: options.sequence.clone(),
             logical_time: options.logical_time_ms.map(timestamp),
+            snapshot: self.snapshot.clone().map(|own| v1::Snapshot {
+                version: own.version,
+                position: own.position,
+            }),
         };
         // By force the same call twice is two batches.
         let repeat = match options.force {

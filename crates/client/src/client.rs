@@ -20,6 +20,7 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 256 << 20;
 pub struct Client {
     pub(crate) options: Arc<ClientOptions>,
     connection: Arc<Connection>,
+    pub(crate) snapshot: Option<tidegate_change::Snapshot>,
 }
 
 impl Client {
@@ -31,6 +32,7 @@ impl Client {
         Ok(Self {
             connection: Arc::new(Connection::new(&options)?),
             options: Arc::new(options),
+            snapshot: None,
         })
     }
 

@@ -28,6 +28,7 @@ pub use options::{ClientOptions, TlsOptions};
 pub use put::{SentFile, SentInput};
 pub use rows::RowStream;
 pub use tables::{TablePage, VersionPage};
+pub use tidegate_change::Snapshot;
 pub use tidegate_rpc::batch::{json_from, result_from, version_from};
 pub use tidegate_rpc::flight;
 pub use tidegate_rpc::time::timestamp_ms;

@@ -13,7 +13,7 @@ use arrow_flight::error::FlightError;
 use arrow_flight::flight_service_client::FlightServiceClient;
 use arrow_flight::{FlightData, FlightDescriptor};
 use futures::{Stream, StreamExt};
-use tidegate_change::{BatchResult, Code, Error, Result};
+use tidegate_change::{BatchResult, Code, Error, Result, Snapshot};
 use tidegate_rpc::flight::{
     CHUNK, FILE, FILE_NUMBER, PutAnswer, PutContent, PutOffsets, PutRequest, PutSequence,
     from_json, to_json,
@@ -116,7 +116,7 @@ impl Client {
         files: Vec<SentFile>,
         options: &SubmitOptions,
     ) -> Result<PutOutcome> {
-        let request = to_json("a put", &put_request(options))?;
+        let request = to_json("a put", &put_request(options, self.snapshot.clone()))?;
         let paths: Option<Vec<(String, PathBuf)>> = files.iter().map(path_of).collect();
         let Some(paths) = paths else {
             // The one try is not wasted on a node that is not there.
@@ -152,8 +152,9 @@ fn path_of(file: &SentFile) -> Option<(String, PathBuf)> {
     }
 }
 
-fn put_request(options: &SubmitOptions) -> PutRequest {
+fn put_request(options: &SubmitOptions, snapshot: Option<Snapshot>) -> PutRequest {
     PutRequest {
+        snapshot,
         batch_id: options.batch_id.clone(),
         sequence: options.sequence.clone().map(|sequence| PutSequence {
             source: sequence.source,

@@ -5,7 +5,7 @@
 //! the stored rows that [`Grouped::needs_stored`] asks for, [`resolve`] joins both and says which rows to
 //! write, [`truncate`] does the same for rows that no event of the batch names. [`condense`] takes the
 //! events of a key in pieces, where they are too many for one merge. [`foreign`] gives rows of other engines
-//! their hidden state.
+//! their hidden state. [`history`] takes the place of [`resolve`] for SCD type 2; [`snapshot`] finds unchanged rows.
 //!
 //! The state of a key is a join-semilattice: the greatest upsert, the greatest delete (with soft delete the
 //! set of them) and per leaf a register with the greatest (sequence, value). Events and stored rows are
@@ -24,10 +24,12 @@ mod events;
 mod feed;
 pub mod foreign;
 mod group;
+pub mod history;
 mod leaves;
 mod resolve;
 mod rules;
 mod sequences;
+pub mod snapshot;
 mod stored;
 #[cfg(test)]
 mod table_test;
@@ -40,7 +42,7 @@ pub use events::{EventKind, Events, PayloadColumn};
 pub use feed::CHANGE_TYPE;
 pub use group::{Grouped, group};
 pub use resolve::{Merged, resolve};
-pub use rules::{FileBounds, MergeContext, MergeMode, MergeRules, check_supported};
+pub use rules::{FileBounds, MergeContext, MergeMode, MergeRules};
 pub use stored::{RowHead, Spared, Stored, StoredRef};
 pub use tidegate_change::{Error, Result};
 pub use truncate::truncate;

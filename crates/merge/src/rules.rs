@@ -1,5 +1,8 @@
 //! The rules of one table for one batch: its spec, its layout, and what the table remembers.
 
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, StringArray};
 use arrow::datatypes::DataType;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 use tidegate_change::spec::layout::{ColumnRole, TableColumn};
@@ -60,17 +63,17 @@ pub struct MergeRules {
     pub(crate) leaves: Leaves,
     pub(crate) context: MergeContext,
     late_policy: LatePolicy,
+    partition_by: Vec<String>,
 }
 
 impl MergeRules {
     /// The rules of a table.
     ///
     /// # Errors
-    /// `UNSUPPORTED` for SCD type 2 and snapshots; `INVALID_SPEC` while the type of the
-    /// sequence is not known.
+    /// `INVALID_SPEC` while the type of the sequence is not known.
     pub fn new(layout: &TableLayout, spec: &TableSpec, context: MergeContext) -> Result<Self> {
         let name = &spec.name;
-        let mode = merge_mode(spec)?;
+        let mode = merge_mode(spec);
         let sequence_type = layout.sequence_type.clone().ok_or_else(|| {
             let message = format!("table {name}: the type of the sequence is not known");
             Error::new(Code::InvalidSpec, message)
@@ -89,6 +92,7 @@ impl MergeRules {
             payload,
             context,
             late_policy: spec.late_after_retention,
+            partition_by: spec.partition_by.clone(),
         })
     }
 
@@ -134,33 +138,29 @@ impl MergeRules {
         all.filter(|_| self.takes_deletes())
     }
 
+    /// The values of a payload column as they read back: Delta stores an empty partition value as NULL.
+    pub(crate) fn as_stored(&self, column: usize, values: &ArrayRef) -> ArrayRef {
+        match values.as_string_opt::<i32>() {
+            Some(texts) if self.partition_by.contains(&self.payload[column].name) => {
+                let texts = texts.iter().map(|text| text.filter(|own| !own.is_empty()));
+                Arc::new(texts.collect::<StringArray>())
+            }
+            Some(_) | None => Arc::clone(values),
+        }
+    }
+
     /// Whether a NULL of the payload column is not authored (R-N2).
     pub(crate) fn ignores_null(column: &TableColumn) -> bool {
         matches!(column.role, ColumnRole::Payload { ignore_null: true })
     }
 }
 
-/// Refuses specs whose rules this build does not merge.
-///
-/// # Errors
-/// `UNSUPPORTED` for SCD type 2 and snapshots.
-pub fn check_supported(spec: &TableSpec) -> Result<()> {
-    merge_mode(spec).map(drop)
-}
-
-fn merge_mode(spec: &TableSpec) -> Result<MergeMode> {
-    let unsupported = |what: &str| {
-        Err(Error::new(
-            Code::Unsupported,
-            format!("table {}: this build does not apply {what}", spec.name),
-        ))
-    };
+/// The current versions of SCD 2 are the rows of SCD 1 (R-H13), so both group and carry alike.
+fn merge_mode(spec: &TableSpec) -> MergeMode {
     match (spec.mode, spec.stored_as_scd_type) {
-        (TableMode::InsertOnly | TableMode::Append, _) => Ok(MergeMode::Once),
-        (TableMode::Cdc, ScdType::Zero) => Ok(MergeMode::First),
-        (TableMode::Cdc, ScdType::One) if spec.is_soft_delete() => Ok(MergeMode::Flagged),
-        (TableMode::Cdc, ScdType::One) => Ok(MergeMode::Last),
-        (TableMode::Cdc, ScdType::Two) => unsupported("scd type 2"),
-        (TableMode::Snapshot, _) => unsupported("mode snapshot"),
+        (TableMode::InsertOnly | TableMode::Append, _) => MergeMode::Once,
+        (_, ScdType::Zero) => MergeMode::First,
+        _ if spec.is_soft_delete() => MergeMode::Flagged,
+        _ => MergeMode::Last,
     }
 }

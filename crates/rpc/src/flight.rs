@@ -147,6 +147,9 @@ pub struct PutRequest {
     pub force: bool,
     /// Execute and count, but commit nothing.
     pub dry_run: bool,
+    /// Set if the messages are a complete snapshot of the source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<tidegate_change::Snapshot>,
 }
 
 /// Place of a batch in the sequence of its source, as `SourceSequence` of `BatchService`.

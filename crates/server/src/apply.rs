@@ -25,6 +25,8 @@ pub struct ApplyOptions {
     pub logical_time_ms: Option<i64>,
     /// Format of all files; told by content and name without it.
     pub format: Option<FileFormat>,
+    /// Set if the sources are a complete snapshot.
+    pub snapshot: Option<tidegate_change::Snapshot>,
     /// Apply again what was applied before.
     pub force: bool,
     /// Execute and count, but commit nothing.
@@ -109,7 +111,10 @@ impl Embedded {
         check_sequence(&submission.options)?;
         // What anybody was told before this call counts for the batch: from here on this member knows it.
         let (table_id, _) = self.coordinator.table_named(&submission.table).await?;
-        let input_digest = submission.input_digest;
+        let input_digest = match &submission.options.snapshot {
+            Some(snapshot) => snapshot.digest(submission.input_digest),
+            None => submission.input_digest,
+        };
         let request = BatchRequest {
             key: BatchKey {
                 id: self.batch_id(&table_id, input_digest, &submission.options)?,
@@ -120,6 +125,7 @@ impl Embedded {
             table: submission.table,
             table_id: Some(table_id.clone()),
             sources: submission.sources.files.clone(),
+            snapshot: submission.options.snapshot,
             offsets: submission.offsets,
             dry_run: submission.options.dry_run,
             observer: submission.options.observer,

@@ -38,8 +38,11 @@ pub struct Scenario {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Batch {
     /// The events in order.
-    #[serde(default)]
+    #[serde(default, alias = "rows")]
     pub events: Vec<JsonRow>,
+    /// The version, if the events are the rows of a snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<Json>,
     /// Processing time, seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<i64>,
@@ -261,6 +264,7 @@ impl ScenarioSpec {
         match (self.append, self.insert_only) {
             (true, _) => "append",
             (false, true) => "insert_only",
+            (false, false) if self.from_snapshot.is_some() => "snapshot",
             (false, false) => "cdc",
         }
     }
@@ -307,6 +311,7 @@ impl Scenario {
             "partition_by": spec.partition_by,
             "delete_mode": if spec.soft_delete { "soft" } else { "hard" },
             "mode": spec.mode(),
+            "snapshot_version_type": spec.types.get("(version)"),
             "on_invalid": spec.on_invalid.as_deref().unwrap_or("fail"),
         });
         let mut set = |name: &str, value: Option<Json>| {
@@ -337,14 +342,16 @@ impl Scenario {
             spec.tombstone_retention_s.map(|s| json!(format!("{s}s"))),
         );
         let late = spec.late_after_gc.as_deref();
-        let late = late.map(|policy| {
-            if policy == "apply" {
-                "apply"
-            } else {
-                "quarantine"
-            }
-        });
+        let late = late.map(|policy| policy.replace("reject", "quarantine"));
         set("late_after_retention", late.map(|policy| json!(policy)));
+        match spec
+            .track_history
+            .as_ref()
+            .and_then(|own| own.get("except"))
+        {
+            Some(except) => set("track_history_except_column_list", Some(except.clone())),
+            None => set("track_history_column_list", spec.track_history.clone()),
+        }
         set("buckets", spec.buckets.map(|count| json!(count)));
         let keep = spec.keeps_absent_fields(&self.batches);
         set("absent_fields", keep.then(|| json!("keep")));

@@ -5,6 +5,7 @@
 //!
 //! `classes` says what each event is; `sequence` what orders them; `payload` what they say of the columns.
 
+mod batch_values;
 mod classes;
 mod payload;
 mod sequence;
@@ -64,6 +65,7 @@ pub(crate) struct Classifier {
     source_schema: SchemaRef,
     /// Partition columns of text, with their places among the source columns.
     text_partitions: Vec<(String, usize)>,
+    batch: batch_values::BatchValues,
     deletes: Option<Compiled>,
     truncates: Option<Compiled>,
 }
@@ -99,6 +101,7 @@ impl Classifier {
         let conditions = [deletes.as_ref(), truncates.as_ref()];
         let source_schema = Arc::new(named_columns(&nameable, layout, conditions));
         Ok(Self {
+            batch: batch_values::BatchValues::default(),
             deletes,
             truncates,
             sequence_type: layout
@@ -118,7 +121,10 @@ impl Classifier {
     /// `TRUNCATE_REFUSED` under `on_truncate: fail`; failures of an expression.
     pub(crate) fn classify(&self, batch: &SourceBatch) -> Result<Classified> {
         let source = self.source_columns(batch)?;
-        let sequence = self.sequence(batch, &source)?;
+        let sequence = match &self.batch.sequence {
+            Some(sequence) => repeated(sequence, batch.len())?,
+            None => self.sequence(batch, &source)?,
+        };
         let null_sequence = null_sequences(
             &sequence,
             self.layout.sequence_by == SequenceSource::Position,

@@ -46,6 +46,7 @@ impl SortKeys {
     pub(super) fn of(table: &TableView, rows: &RecordBatch) -> Result<Self> {
         let keys = table.keys_of(rows)?;
         let canonical = CanonicalKeys::encode(&keys)?;
+        let hashes = tidegate_change::history::row_hashes(&canonical, rows, table.index.seed());
         let failed = |e| Error::internal("key columns of a type without order").with_source(e);
         let fields = keys
             .iter()
@@ -65,7 +66,7 @@ impl SortKeys {
         });
         Ok(Self {
             prefixes: prefixes.collect(),
-            hashes: canonical.index_hashes(table.index.seed()),
+            hashes,
             rows,
         })
     }

@@ -39,7 +39,7 @@ pub(super) async fn merge(
     inputs: &[StateFile],
     output: &mut AttemptOutput,
 ) -> Result<MergedTombstones> {
-    let schema = state_files::state_schema(&table.layout);
+    let schema = state_files::stored_schema(&table.layout);
     let (mut parts, mut origins) = (Vec::new(), Vec::new());
     for input in inputs {
         let all = state_files::read_state(&table.root, &input.path, &schema, None).await?;

@@ -13,18 +13,22 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::sequence::SequenceBytes;
+use tidegate_change::spec::TableMode;
 use tidegate_change::spec::layout::SequenceSource;
 use tidegate_change::{Error, Result};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::names;
-use tidegate_merge::{MergeMode, MergeRules};
+use tidegate_merge::MergeMode;
 use tokio::task::JoinSet;
 
 use crate::composing::part_stage::PartStage;
+use crate::history;
 use crate::merging::merged::Merged;
 use crate::merging::part::{MergePart, PartBatch, PartKind, PartialManifest};
+use crate::merging::slice::SliceMeans;
 use crate::plan::{BatchTable, MergePlan, Numbers};
 use crate::reject;
+use crate::snapshot::missing;
 use crate::spill::SpillDirectory;
 use crate::table::progress::{
     Progress, RejectsFile, StateManifest, sequence_from_json, sequence_to_json,
@@ -40,7 +44,7 @@ pub struct Composer {
     table: BatchTable,
     plan: MergePlan,
     numbers: Numbers,
-    rules: Arc<MergeRules>,
+    means: SliceMeans,
     merged: Merged,
 }
 
@@ -53,7 +57,7 @@ impl Composer {
         let numbers = Numbers::new(&table.view, plan)?;
         let directory = SpillDirectory::new(&means.limits, table.view.attempt);
         Ok(Self {
-            rules: numbers.rules(&table.view)?,
+            means: SliceMeans::new(&table.view, &numbers, &means.limits)?,
             merged: Merged::new(&means.limits, &directory)?,
             table: table.clone(),
             plan: plan.clone(),
@@ -114,19 +118,33 @@ impl Composer {
         self.merged.take_manifest(&self.table, manifest)
     }
 
-    /// Meets the rows that only a truncate reaches, once the dead rows of all owners are here.
+    /// Meets the rows that only a truncate reaches or that a snapshot lacks, once the dead rows of all owners are here.
     ///
     /// # Errors
     /// Failures of storage.
     pub async fn sweep(&mut self) -> Result<()> {
-        let numbers = &self.numbers;
+        let (numbers, means) = (&self.numbers, &self.means);
+        let (table, output) = (&means.table, &mut self.merged.output);
+        if let Some(sequence) = &numbers.snapshot {
+            missing::check_rejects(table, &self.merged.rejects, self.plan.settled.counts.events)?;
+            missing::check_fraction(table, sequence, &output.seen).await?;
+            if table.resolved.spec.mode == TableMode::Snapshot {
+                return Box::pin(missing::delete(means, sequence, output)).await;
+            }
+        }
+        if let Some(rules) = means
+            .history
+            .as_ref()
+            .filter(|own| !own.new_truncates().is_empty())
+        {
+            return Box::pin(history::truncation::sweep(means, rules, output)).await;
+        }
         // With hard deletes a truncate below an earlier one has nothing left to do.
-        let rises = self.rules.mode() == MergeMode::Flagged
+        let rises = self.means.rules.mode() == MergeMode::Flagged
             || numbers.new_truncates.last() > numbers.truncates.iter().max();
         let sweeps = rises && !is_on(Mutant::TruncateOfNamedKeys);
         if let Some(greatest) = numbers.new_truncates.last().filter(|_| sweeps) {
-            let output = &mut self.merged.output;
-            truncation::sweep(&self.table.view, &self.rules, greatest, output).await?;
+            truncation::sweep(table, &numbers.sweep_rules(table)?, greatest, output).await?;
         }
         Ok(())
     }
@@ -135,7 +153,7 @@ impl Composer {
     /// whole.
     #[must_use]
     pub fn outline(&self) -> FeedOutline {
-        self.merged.outline(self.rules.feed())
+        self.merged.outline(self.means.rules.feed())
     }
 
     /// Writes what is left and says what the commit must say.
@@ -240,9 +258,10 @@ impl Composer {
         let has_sequence = table.layout.sequence_by != SequenceSource::None;
         let greatest = self.merged.max_sequence.clone().filter(|_| has_sequence);
         let watermark = before.max(greatest).max(numbers.max_truncate.clone());
+        let watermark = watermark.max(numbers.snapshot.clone());
         Ok(Progress {
             watermark: sequence_to_json(encoder, watermark.as_ref())?,
-            truncates: numbers.remembered(table, self.rules.mode())?,
+            truncates: numbers.remembered(table, self.means.rules.mode())?,
             horizon: sequence_to_json(encoder, numbers.horizon.as_ref())?,
             purged_before_ms: table.purged_before_ms,
         })

@@ -21,6 +21,7 @@ pub struct PartStage {
     places: KeptBatches,
     rejects: KeptBatches,
     floors: KeptBatches,
+    seen: KeptBatches,
 }
 
 impl PartStage {
@@ -36,6 +37,7 @@ impl PartStage {
             places: kept(&directory),
             rejects: kept(&directory),
             floors: kept(&directory),
+            seen: kept(&directory),
         }
     }
 
@@ -49,6 +51,7 @@ impl PartStage {
             PartKind::Places => &mut self.places,
             PartKind::Rejects => &mut self.rejects,
             PartKind::Floors => &mut self.floors,
+            PartKind::SeenRows => &mut self.seen,
         };
         own.push(batch.rows)
     }
@@ -60,6 +63,7 @@ impl PartStage {
             (PartKind::Places, &self.places),
             (PartKind::Rejects, &self.rejects),
             (PartKind::Floors, &self.floors),
+            (PartKind::SeenRows, &self.seen),
         ];
         kinds.into_iter().flat_map(|(kind, kept)| {
             let rows = kept.each();

@@ -36,7 +36,9 @@ pub(crate) async fn sweep(
         return Ok(());
     }
     let files: Vec<Arc<AddFile>> = table.snapshot.files.iter().cloned().collect();
-    for file in files {
+    // Rows that other engines added to an append table are not from the source.
+    let is_swept = |file: &Arc<AddFile>| table.layout.position.is_none() || file.is_own();
+    for file in files.into_iter().filter(is_swept) {
         let bounds = table.bounds(&file)?;
         let dies_whole = rules.mode() == MergeMode::Last
             && !rules.feed()

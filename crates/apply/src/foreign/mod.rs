@@ -103,6 +103,11 @@ pub async fn integrate(work: &ForeignWork) -> Result<Integration> {
             "rows of an append table were rewritten or deleted, which loses their places in the source",
         ));
     }
+    if work.resolved.spec.keeps_history() && !diff.is_empty() {
+        return Err(rewritten(
+            "another writer changed rows of an SCD 2 table, which breaks its history",
+        ));
+    }
     let layout = work.resolved.layout()?;
     if layout.sequence_type.is_none() {
         return Err(rewritten(

@@ -4,7 +4,7 @@
 //! changes that leave a column open, with all events of the keys that they come from, are taken out of the
 //! backlog, chain by chain; `merge` fills the values in, and the filled events go back. Memory holds the
 //! hashes of the keys that such changes lead from and to, and at a time chains that fit into a slice: one
-//! chain with the events of its keys bounds it.
+//! chain with the events of its keys bounds it. Stored rows are read a window at a time (`carry_windows`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,12 +17,14 @@ use tidegate_change::sequence::normalize_floats;
 use tidegate_change::{Error, IndexHash, Result};
 use tidegate_merge::{MergeRules, PayloadColumn, Stored, StoredRef, carry};
 
+use crate::allocated::allocated_bytes;
 use crate::events::backlog::{Backlog, EventReader};
 use crate::events::event_part::EventPart;
-use crate::events::partition::one_slice;
+use crate::events::partition::{Picked, Regrouped, one_slice};
 use crate::events::regrouping::Regrouping;
 use crate::lookup;
 use crate::lookup::need::Need;
+use crate::merging::carry_windows;
 use crate::spill::SpilledBatch;
 use crate::table::TableView;
 
@@ -54,9 +56,13 @@ pub(crate) async fn fill(
     let mut unresolved = 0;
     for group in groups.fitting(slice_bytes) {
         let parts = groups.load(&group)?;
-        let (filled, open) = fill_group(table, rules, &parts, backlog.carried()).await?;
-        unresolved += open;
-        backlog.take(filled)?;
+        let events = Regrouped {
+            parts: &parts,
+            layout: &table.layout,
+        }
+        .gather(&Picked::All)?;
+        drop(parts);
+        unresolved += carry_windows::fill(table, rules, &events, backlog, slice_bytes).await?;
     }
     Ok(unresolved)
 }
@@ -132,12 +138,12 @@ impl Chains {
     }
 }
 
-fn hashes(keys: &[ArrayRef]) -> Result<Vec<IndexHash>> {
+pub(super) fn hashes(keys: &[ArrayRef]) -> Result<Vec<IndexHash>> {
     Ok(CanonicalKeys::encode(keys)?.index_hashes(SEED))
 }
 
 /// The hashes of old keys; None for those that have a NULL, which no key has.
-fn old_hashes(changes: &EventPart) -> Result<Vec<Option<IndexHash>>> {
+pub(super) fn old_hashes(changes: &EventPart) -> Result<Vec<Option<IndexHash>>> {
     let Some(old) = &changes.old_keys else {
         return Ok(vec![None; changes.len()]);
     };
@@ -233,13 +239,21 @@ fn by_group(part: &EventPart, chains: &mut Chains) -> Result<Vec<(u32, u32)>> {
     Ok(grouped.collect())
 }
 
-/// Fills some chains; returns their key changes and how many values stay unresolved.
-async fn fill_group(
+/// Key changes with their carried values.
+pub(super) struct Filled {
+    pub(super) changes: EventPart,
+    pub(super) unresolved: u64,
+    /// Bytes of the stored rows that were read for them.
+    pub(super) stored_bytes: usize,
+}
+
+/// Fills the key changes among some events, which include all earlier events of their old keys.
+pub(super) async fn fill_group(
     table: &TableView,
     rules: &MergeRules,
     parts: &[EventPart],
     carried: &[bool],
-) -> Result<(EventPart, u64)> {
+) -> Result<Filled> {
     let lacking: Vec<u32> = {
         let mut start = 0u32;
         let mut all = Vec::new();
@@ -293,7 +307,11 @@ async fn fill_group(
         old_keys: None,
         places: slice.places,
     };
-    Ok((whole.take(&lacking)?, filled.unresolved))
+    Ok(Filled {
+        changes: whole.take(&lacking)?,
+        unresolved: filled.unresolved,
+        stored_bytes: allocated_bytes(found.rows.columns()),
+    })
 }
 
 /// The distinct old keys and which one each event has.

@@ -13,7 +13,7 @@ use tidegate_merge::{Events, MergeRules, Stored, condense, group, resolve};
 
 use crate::events::backlog::EventReader;
 use crate::events::event_part::EventPart;
-use crate::events::partition::one_slice;
+use crate::events::partition::{Slice, one_slice};
 use crate::events::regrouping::Regrouping;
 use crate::events::spilled_slices::Chunk;
 use crate::lookup;
@@ -22,6 +22,7 @@ use crate::merging::slice;
 use crate::merging::slice::{SliceMeans, SliceOutput};
 use crate::spill::SpilledBatch;
 use crate::table::TableView;
+use crate::{history, snapshot};
 
 /// Sequences that are looked at to cut the events into pieces.
 const SAMPLES: usize = 1 << 12;
@@ -39,29 +40,70 @@ pub(crate) async fn run(
     piece_bytes: usize,
 ) -> Result<SliceOutput> {
     let SliceMeans { table, rules, .. } = means;
-    let cutter = Cutter {
-        table,
-        reader: &reader,
-        piece_bytes,
+    let mut pieces = Pieces {
+        cutter: Cutter {
+            table,
+            reader: &reader,
+            piece_bytes,
+        },
+        uncut: vec![chunk.batches],
+        ready: Vec::new(),
     };
-    let mut pieces = vec![chunk.batches];
+    let pieces = std::iter::from_fn(move || pieces.next_slice().transpose());
+    if means.snapshot.is_some() {
+        let first: Vec<Slice> = pieces.take(2).collect::<Result<_>>()?;
+        let records = first
+            .iter()
+            .flat_map(|own| [0, 1].map(|event| own.places.get(event)));
+        return Err(snapshot::duplicate_key(table, records.flatten()));
+    }
+    if let Some(rules) = &means.history {
+        return Box::pin(history::merge_hot_key(means, rules, pieces)).await;
+    }
     let mut found = Condensing::default();
-    while let Some(piece) = pieces.pop() {
-        let bytes: usize = piece.iter().map(|batch| batch.bytes).sum();
-        let finer = match bytes > piece_bytes {
-            true => cutter.cut(&piece)?,
-            false => None,
-        };
-        match finer {
-            Some(finer) => pieces.extend(finer),
-            None => {
-                for few in few_at_once(piece, piece_bytes) {
-                    found.take(table, rules, &reader, &few).await?;
-                }
-            }
-        }
+    for piece in pieces {
+        found.take(table, rules, piece?).await?;
     }
     found.finish(means).await
+}
+
+/// The events of a key in pieces that fit into memory, by ascending sequence.
+struct Pieces<'a> {
+    cutter: Cutter<'a>,
+    /// Stacks: the next piece is the last.
+    uncut: Vec<Vec<SpilledBatch>>,
+    ready: Vec<Vec<SpilledBatch>>,
+}
+
+impl Pieces<'_> {
+    fn next_slice(&mut self) -> Result<Option<Slice>> {
+        let Cutter {
+            table,
+            reader,
+            piece_bytes,
+        } = self.cutter;
+        while self.ready.is_empty()
+            && let Some(piece) = self.uncut.pop()
+        {
+            let bytes: usize = piece.iter().map(|batch| batch.bytes).sum();
+            let finer = match bytes > piece_bytes {
+                true => self.cutter.cut(&piece)?,
+                false => None,
+            };
+            match finer {
+                Some(finer) => self.uncut.extend(finer.into_iter().rev()),
+                None => self
+                    .ready
+                    .extend(few_at_once(piece, piece_bytes).into_iter().rev()),
+            }
+        }
+        let Some(batches) = self.ready.pop() else {
+            return Ok(None);
+        };
+        let parts = batches.iter().map(|batch| reader.load(batch));
+        let parts: Vec<EventPart> = parts.collect::<Result<_>>()?;
+        one_slice(&parts, &table.layout, table.resolved.spec.buckets.count()).map(Some)
+    }
 }
 
 /// Batches in groups of about these bytes; a single batch is never cut.
@@ -96,16 +138,8 @@ impl Condensing {
         &mut self,
         table: &TableView,
         rules: &MergeRules,
-        reader: &EventReader,
-        batches: &[SpilledBatch],
+        mut slice: Slice,
     ) -> Result<()> {
-        let parts: Vec<EventPart> = batches
-            .iter()
-            .map(|batch| reader.load(batch))
-            .collect::<Result<_>>()?;
-        let buckets = table.resolved.spec.buckets.count();
-        let mut slice = one_slice(&parts, &table.layout, buckets)?;
-        drop(parts);
         let grouped = group(rules, slice.take_events()?)?;
         let found = lookup::find(table, grouped.key_columns(), Need::All).await?;
         let stored = Stored {
@@ -133,6 +167,7 @@ impl Condensing {
             table,
             rules,
             files,
+            ..
         } = means;
         let grouped = group(rules, Events::concat(&self.survivors)?)?;
         let found = lookup::find(table, grouped.key_columns(), Need::All).await?;

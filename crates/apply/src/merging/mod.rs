@@ -1,5 +1,6 @@
 //! The events of a batch, merged slice by slice.
 
+mod carry_windows;
 pub(crate) mod carrying;
 pub(crate) mod hot_keys;
 pub(crate) mod merged;
@@ -11,7 +12,6 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use tidegate_change::Result;
-use tidegate_merge::MergeRules;
 use tokio::task::JoinSet;
 
 use crate::events::backlog::{Backlog, Cursor, SpilledEvents, Waiting};
@@ -41,7 +41,7 @@ const FILE_EVENTS_MIN: u64 = 50_000;
 #[derive(Debug)]
 pub struct MergeIntake {
     table: BatchTable,
-    rules: Arc<MergeRules>,
+    means: SliceMeans,
     limits: Limits,
     directory: Arc<SpillDirectory>,
     progressing: Arc<Progressing>,
@@ -61,7 +61,7 @@ impl MergeIntake {
         let mut backlog = Backlog::new(&view.layout, &means.limits, &directory);
         backlog.settle(&plan.settled.carried)?;
         Ok(Self {
-            rules: Numbers::new(view, plan)?.rules(view)?,
+            means: SliceMeans::new(view, &Numbers::new(view, plan)?, &means.limits)?,
             limits: means.limits.clone(),
             progressing: Progressing::new(means.observer.clone(), None),
             table: table.clone(),
@@ -110,9 +110,8 @@ impl MergeIntake {
         self.progressing
             .begin_merging(self.events, self.table.view.resolved.spec.buckets.count());
         let means = |files| SliceMeans {
-            table: Arc::clone(&self.table.view),
-            rules: Arc::clone(&self.rules),
             files: Arc::new(files),
+            ..self.means.clone()
         };
         let merging = Merging {
             means: means(OpenFiles::within(&self.limits)),
@@ -121,7 +120,7 @@ impl MergeIntake {
             progressing: &self.progressing,
         };
         merging.run(self.backlog, self.carries, &mut merged).await?;
-        Ok(MergePart::new(self.table, merged, self.rules.feed()))
+        Ok(MergePart::new(self.table, merged, self.means.rules.feed()))
     }
 }
 
@@ -153,7 +152,8 @@ impl Merging<'_> {
         match backlog.finish()? {
             Waiting::Held(parts) => {
                 let slices = self.cut(parts, count, threads)?;
-                match count < FILE_EVENTS_MIN && slices.len() > 1 {
+                match count < FILE_EVENTS_MIN && slices.len() > 1 && self.means.writes_separately()
+                {
                     true => self.run_together(slices, merged).await?,
                     false => self.run_slices(slices, merged).await?,
                 }

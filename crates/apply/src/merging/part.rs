@@ -21,7 +21,7 @@ use crate::merging::merged::Merged;
 use crate::plan::BatchTable;
 use crate::table::progress::{sequence_from_json, sequence_to_json};
 use crate::writing::attempt_output::OwnerFiles;
-use crate::writing::dead_rows::Dead;
+use crate::writing::dead_rows::{Dead, DeadRows};
 use crate::writing::feed_decision::{FeedDecision, FeedOutline};
 use crate::writing::slice_output::Placed;
 
@@ -39,6 +39,8 @@ pub struct MergePart {
     pub(crate) wants_feed: bool,
     /// Files whose dead rows were not given yet; None before the first.
     dead_paths: Option<BTreeSet<Arc<str>>>,
+    /// The same for seen rows.
+    seen_paths: Option<BTreeSet<Arc<str>>>,
     /// Index changes that were not given yet; None before the first.
     changes: Option<Changes>,
 }
@@ -68,6 +70,8 @@ pub enum PartKind {
     Rejects,
     /// Floors that rose while their rows stay.
     Floors,
+    /// Positions that a sweep must skip, by file.
+    SeenRows,
 }
 
 /// A record batch of a part.
@@ -81,7 +85,13 @@ pub struct PartBatch {
 
 impl PartKind {
     /// All kinds, in the order in which parts are sent.
-    pub const ALL: [Self; 4] = [Self::DeadRows, Self::Places, Self::Rejects, Self::Floors];
+    pub const ALL: [Self; 5] = [
+        Self::DeadRows,
+        Self::Places,
+        Self::Rejects,
+        Self::Floors,
+        Self::SeenRows,
+    ];
 }
 
 impl MergePart {
@@ -91,6 +101,7 @@ impl MergePart {
             merged,
             wants_feed,
             dead_paths: None,
+            seen_paths: None,
             changes: None,
         }
     }
@@ -132,13 +143,8 @@ impl MergePart {
     /// What the disk says.
     pub async fn next_batch(&mut self, kind: PartKind) -> Result<Option<RecordBatch>> {
         match kind {
-            PartKind::DeadRows => {
-                let all = || self.merged.output.dead.paths();
-                let mut paths = self.dead_paths.take().unwrap_or_else(all);
-                let rows = self.dead_rows(&mut paths)?;
-                self.dead_paths = Some(paths);
-                Ok(rows)
-            }
+            PartKind::DeadRows => Self::positions(&self.merged.output.dead, &mut self.dead_paths),
+            PartKind::SeenRows => Self::positions(&self.merged.output.seen, &mut self.seen_paths),
             PartKind::Places => {
                 let mut changes = match self.changes.take() {
                     Some(changes) => changes,
@@ -172,12 +178,16 @@ impl MergePart {
     }
 
     /// Takes the vectors of some files off the list.
-    fn dead_rows(&self, paths: &mut BTreeSet<Arc<str>>) -> Result<Option<RecordBatch>> {
+    fn positions(
+        rows: &DeadRows,
+        paths: &mut Option<BTreeSet<Arc<str>>>,
+    ) -> Result<Option<RecordBatch>> {
+        let paths = paths.get_or_insert_with(|| rows.paths());
         let (mut names, mut vectors, mut named, mut bytes) = (vec![], vec![], vec![], 0);
         while bytes < VECTORS_BYTES
             && let Some(path) = paths.pop_first()
         {
-            let dead = self.merged.output.dead.of(&path)?;
+            let dead = rows.of(&path)?;
             let vector = dead.positions.to_bytes()?;
             bytes += vector.len();
             names.push(path);
@@ -231,14 +241,15 @@ impl Merged {
     /// `CORRUPT` when they have another schema; `STORAGE_FULL` or what else the disk says.
     pub(crate) async fn take_batch(&mut self, own: PartBatch) -> Result<()> {
         match own.kind {
-            PartKind::DeadRows => self.take_dead(&own.rows),
+            PartKind::DeadRows => Self::take_positions(&mut self.output.dead, &own.rows),
+            PartKind::SeenRows => Self::take_positions(&mut self.output.seen, &own.rows),
             PartKind::Places => self.output.take_places(placed(&own.rows)?).await,
             PartKind::Rejects => self.rejects.push(own.rows),
             PartKind::Floors => self.output.raised.take_batch(&own.rows),
         }
     }
 
-    fn take_dead(&mut self, rows: &RecordBatch) -> Result<()> {
+    fn take_positions(into: &mut DeadRows, rows: &RecordBatch) -> Result<()> {
         check(rows, &dead_schema())?;
         let (paths, vectors) = (rows.column(0), rows.column(1));
         let (paths, vectors) = (paths.as_string::<i32>(), vectors.as_binary::<i32>());
@@ -249,7 +260,7 @@ impl Merged {
                 positions: DeletionVector::from_bytes(path, vectors.value(row))?,
                 named: named.value(row),
             };
-            self.output.dead.add_dead(path.into(), &dead)?;
+            into.add_dead(path.into(), &dead)?;
         }
         Ok(())
     }

@@ -8,23 +8,28 @@ use arrow::compute::concat_batches;
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::source::{InvalidEvent, Place};
+use tidegate_change::spec::TableMode;
 use tidegate_change::{Code, Error, Result, json};
 use tidegate_delta::names;
 use tidegate_index::IndexHash;
+use tidegate_merge::history::HistoryRules;
 use tidegate_merge::{Grouped, MergeRules, Merged, Stored, group, resolve};
 use tokio::task::JoinSet;
 
 use crate::events::event_part::{Places, Sources};
 use crate::events::partition::Slice;
+use crate::limits::Limits;
 use crate::lookup;
 use crate::lookup::Found;
 use crate::lookup::need::Need;
+use crate::plan::Numbers;
 use crate::reject::rule_reject;
 use crate::table::TableView;
 use crate::table::state_files::write_file;
 use crate::tasks::{died, start};
 use crate::writing::open_files::OpenFiles;
 use crate::writing::slice_output::{Output, Placed};
+use crate::{history, snapshot};
 
 /// What the slices of an attempt have in common.
 #[derive(Clone, Debug)]
@@ -35,6 +40,38 @@ pub(crate) struct SliceMeans {
     pub rules: Arc<MergeRules>,
     /// Where their rows go.
     pub files: Arc<OpenFiles>,
+    /// Set for SCD 2 tables.
+    pub history: Option<Arc<HistoryRules>>,
+    /// Set if the batch is a snapshot: the sequence of its rows.
+    pub snapshot: Option<SequenceBytes>,
+    /// Memory and temporary space.
+    pub limits: Limits,
+}
+
+impl SliceMeans {
+    /// The means of a batch, with files that end with the rows they were opened for.
+    ///
+    /// # Errors
+    /// `CORRUPT` if the plan contradicts the table.
+    pub(crate) fn new(table: &Arc<TableView>, numbers: &Numbers, limits: &Limits) -> Result<Self> {
+        let rules = numbers.rules(table)?;
+        let history = table.layout.history.as_ref().map(|_| {
+            HistoryRules::new(&rules, &table.resolved.spec, &numbers.truncate_times).map(Arc::new)
+        });
+        Ok(Self {
+            table: Arc::clone(table),
+            rules,
+            files: Arc::default(),
+            history: history.transpose()?,
+            snapshot: numbers.snapshot.clone(),
+            limits: limits.clone(),
+        })
+    }
+
+    /// Whether slices can be merged first and written later, see [`merge_slice`].
+    pub(crate) fn writes_separately(&self) -> bool {
+        self.history.is_none() && self.snapshot.is_none()
+    }
 }
 
 /// What a slice did.
@@ -80,6 +117,13 @@ pub(crate) async fn run(
     slice: Slice,
     stored_bytes_max: usize,
 ) -> Result<Sliced> {
+    if !means.writes_separately() {
+        let output = match &means.snapshot {
+            Some(sequence) => Box::pin(snapshot::merge(means, sequence, slice)).await?,
+            None => run_whole(means, slice).await?,
+        };
+        return Ok(Sliced::Merged(Box::new(output)));
+    }
     Ok(match merge_slice(means, slice, stored_bytes_max).await? {
         Sliced::Merged(own) => {
             let output = write_together(means, vec![*own]).await?;
@@ -115,9 +159,16 @@ pub(crate) async fn merge_slice(
 /// # Errors
 /// As [`run`].
 pub(crate) async fn run_whole(means: &SliceMeans, mut slice: Slice) -> Result<SliceOutput> {
+    if let Some(rules) = &means.history {
+        return Box::pin(history::merge(means, rules, slice)).await;
+    }
     let SliceMeans { table, rules, .. } = means;
     let grouped = group(rules, slice.take_events()?)?;
-    let need = Need::Merge(rules, &grouped);
+    // A resync reads all rows, so that its counters show how far the table had drifted.
+    let need = match means.snapshot.is_some() && table.resolved.spec.mode == TableMode::Cdc {
+        true => Need::All,
+        false => Need::Merge(rules, &grouped),
+    };
     let found = lookup::find(table, grouped.key_columns(), need).await?;
     let resolved = merge(means, (&grouped, &slice.places), found)?;
     write_together(means, vec![resolved]).await
@@ -139,7 +190,7 @@ fn cut(grouped: &Grouped, places: &Places, ranges: &[Range<usize>]) -> Result<Ve
     ranges.iter().map(part).collect()
 }
 
-fn places_of(places: &Places, events: &[u32]) -> Result<Places> {
+pub(crate) fn places_of(places: &Places, events: &[u32]) -> Result<Places> {
     let own = events.iter().map(|event| places.get(*event as usize));
     let own: Option<Vec<(u32, u64)>> = own.collect();
     let own = own.ok_or_else(|| Error::internal("an event has no place"))?;

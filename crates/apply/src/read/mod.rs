@@ -7,6 +7,7 @@
 //! keeps no events.
 
 pub(crate) mod settle;
+pub(crate) mod snapshot;
 pub(crate) mod spec;
 pub(crate) mod summary;
 
@@ -66,7 +67,9 @@ pub fn read(
     means: &PhaseMeans,
 ) -> Result<ReadPart> {
     let directory = SpillDirectory::new(&means.limits, attempt);
-    let plan = DecodePlan::new(&spec.resolved)?;
+    let plan = snapshot::decode_plan(spec, sources.len(), |plan, at| {
+        Round::open_source(plan, sources[at].source, &directory)
+    })?;
     // The layout does not resolve while columns that it names are still to be inferred.
     let layout = spec.resolved.layout();
     let known = match spec.without_order {
@@ -77,6 +80,7 @@ pub fn read(
     let classifier = known
         .as_ref()
         .and_then(|layout| Classifier::new(&spec.resolved.spec, layout).ok());
+    let classifier = classifier.map(|own| own.for_batch(spec)).transpose()?;
     let kept = match (&known, &classifier) {
         (Some(layout), Some(classifier)) => Some(Kept::new(layout, classifier, means, &directory)?),
         _ => None,
@@ -238,15 +242,22 @@ impl<'a> Round<'a> {
         self.progressing.read(self.events, bytes);
     }
 
-    fn chunks_of(&self, source: &SourceFile) -> Result<Chunks> {
+    fn open_source(
+        plan: &DecodePlan,
+        source: &SourceFile,
+        directory: &SpillDirectory,
+    ) -> Result<Chunks> {
         let input = match &source.input {
             SourceInput::Bytes(bytes) => Input::Bytes(bytes.clone()),
             SourceInput::Path(path) | SourceInput::Shared(path) => {
                 Input::File(File::open(path).map_err(|e| Error::io(&source.name, e))?)
             }
         };
-        let scratch = self.directory.path();
-        let chunks = open(self.plan, source.format, &source.name, input, scratch)?;
+        open(plan, source.format, &source.name, input, directory.path())
+    }
+
+    fn chunks_of(&self, source: &SourceFile) -> Result<Chunks> {
+        let chunks = Self::open_source(self.plan, source, self.directory)?;
         let readers = rayon::current_num_threads();
         Ok(chunks.for_readers(readers, self.means.limits.chunk_bytes(readers)))
     }

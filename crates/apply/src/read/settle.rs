@@ -34,6 +34,9 @@ pub struct Settled {
     pub resolved: ResolvedSpec,
     /// Whether it added any.
     pub evolved: bool,
+    /// The sequence of the rows if the batch is a snapshot, as JSON; else null.
+    #[serde(default)]
+    pub snapshot: serde_json::Value,
     /// Which payload columns some source carries, in table order (R-N5).
     pub carried: Vec<bool>,
     /// Whether key changes leave columns open that their old keys may fill (R-K6): the halves of such a
@@ -75,7 +78,10 @@ pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settle
     }
     let resolved = &spec.resolved;
     let layout = resolved.layout();
-    if all.unread > 0 && layout.as_ref().is_ok_and(|own| own.sequence_type.is_none()) {
+    if all.unread > 0
+        && spec.snapshot.is_none()
+        && layout.as_ref().is_ok_and(|own| own.sequence_type.is_none())
+    {
         return read_again(ReadSpec {
             without_order: true,
             ..spec.clone()
@@ -95,7 +101,8 @@ pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settle
         return Err(refused(&resolved.spec.name, event));
     }
     all.carried.resize(layout.payload_columns().count(), false);
-    Ok(Settlement::Settled(Box::new(Settled {
+    let settled = Settled {
+        snapshot: serde_json::Value::Null,
         resolved: resolved.clone(),
         evolved: spec.evolved,
         carried: all.carried,
@@ -110,7 +117,8 @@ pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settle
             warnings: all.warnings,
             offsets: all.offsets,
         },
-    })))
+    };
+    Ok(Settlement::Settled(Box::new(settled.with_snapshot(spec)?)))
 }
 
 fn refused(table: &str, event: &RefusedEvent) -> Error {
@@ -138,7 +146,9 @@ pub(crate) fn known_or_empty(
             let mut bare = resolved.clone();
             bare.spec.keys.clear();
             bare.spec.sequence_by = None;
-            bare.spec.mode = TableMode::InsertOnly;
+            if bare.spec.mode != TableMode::Snapshot {
+                bare.spec.mode = TableMode::InsertOnly;
+            }
             bare.layout()
         }
         Ok(mut layout) if layout.sequence_type.is_none() => {

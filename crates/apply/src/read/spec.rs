@@ -16,6 +16,8 @@ pub struct ReadSpec {
     pub resolved: ResolvedSpec,
     /// Whether no batch has fixed the table's columns yet.
     pub first: bool,
+    /// Set if the sources are a complete snapshot.
+    pub snapshot: Option<super::snapshot::SnapshotRead>,
     /// How often they were read before.
     pub round: u32,
     /// Whether earlier rounds changed the spec.
@@ -37,6 +39,7 @@ impl ReadSpec {
         Self {
             resolved,
             first,
+            snapshot: None,
             round: 0,
             evolved: false,
             may_skip: true,

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, new_null_array};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, Fields, Int64Type, Schema, SchemaRef};
 use tidegate_change::spec::{FeedMode, TableLayout};
-use tidegate_change::{Error, Result, hidden, types};
+use tidegate_change::{Error, Result, hidden, history, types};
 use tidegate_delta::TableRoot;
 use tidegate_delta::data::{RowSelection, WriterOptions, look_up_rows, read_rows, write_rows};
+use tidegate_delta::schema::conform;
 
 use crate::table::TableView;
 use crate::table::progress::StateFile;
@@ -21,7 +22,7 @@ pub(crate) fn writer_options(table: &TableView, now_ms: i64) -> WriterOptions {
         ..WriterOptions::new(spec.keys.clone(), now_ms)
     };
     // Changes read the rows that they replace.
-    match spec.change_data_feed == FeedMode::True || spec.is_soft_delete() {
+    match spec.change_data_feed == FeedMode::True || spec.is_soft_delete() || spec.keeps_history() {
         true => options.for_single_rows(),
         false => options,
     }
@@ -39,7 +40,18 @@ pub(crate) fn state_schema(layout: &TableLayout) -> SchemaRef {
     if layout.soft_delete {
         fields.push(Field::new(hidden::DELETES, types::list_of(sequence), true));
     }
+    fields.extend(layout.history.as_ref().map(|_| history::slot_field()));
     fields.push(Field::new(hidden::ARRIVED, DataType::Int64, true));
+    Arc::new(Schema::new(fields))
+}
+
+/// All columns of a state file. Those of an SCD 2 table hold whole records.
+pub(crate) fn stored_schema(layout: &TableLayout) -> SchemaRef {
+    if layout.history.is_none() {
+        return state_schema(layout);
+    }
+    let mut fields = layout.file_schema().fields().to_vec();
+    fields.push(Arc::new(Field::new(hidden::ARRIVED, DataType::Int64, true)));
     Arc::new(Schema::new(fields))
 }
 
@@ -100,12 +112,18 @@ fn names(schema: &Schema) -> Vec<&str> {
 
 fn joined(path: &str, schema: &SchemaRef, batches: &[RecordBatch]) -> Result<RecordBatch> {
     let part = |batch: &RecordBatch| {
-        let columns = schema
-            .fields()
-            .iter()
-            .map(|field| batch.column_by_name(field.name()).cloned())
-            .collect::<Option<Vec<_>>>()
-            .ok_or_else(|| Error::corrupt(format!("state file {path}: lacks a column")))?;
+        // The payload of history records evolves with the table.
+        let column = |field: &Arc<Field>| match batch.column_by_name(field.name()) {
+            Some(column) => conform(column, field.data_type()),
+            None if batch.column_by_name(hidden::FLAGS).is_some() => {
+                Ok(new_null_array(field.data_type(), batch.num_rows()))
+            }
+            None => Err(Error::corrupt(format!(
+                "state file {path}: column {} is missing",
+                field.name()
+            ))),
+        };
+        let columns = schema.fields().iter().map(column).collect::<Result<_>>()?;
         RecordBatch::try_new(Arc::clone(schema), columns).map_err(|e| {
             Error::corrupt(format!("state file {path}: a column of another type")).with_source(e)
         })

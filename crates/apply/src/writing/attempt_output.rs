@@ -57,6 +57,8 @@ pub(crate) struct AttemptOutput {
     pub states: Vec<StateFile>,
     /// Dead positions.
     pub dead: DeadRows,
+    /// Positions that a sweep must skip, because a slice had their keys.
+    pub seen: DeadRows,
     /// Floors that rose while their rows stay.
     pub raised: RaisedFloors,
     /// Data files that die whole without their rows being named.
@@ -85,6 +87,7 @@ impl AttemptOutput {
             changes: Vec::new(),
             states: Vec::new(),
             dead: DeadRows::new(directory, bytes),
+            seen: DeadRows::new(directory, bytes),
             raised: RaisedFloors::default(),
             dropped: Vec::new(),
             run: match run_spill(directory, bytes)? {
@@ -124,6 +127,12 @@ impl AttemptOutput {
         self.new_files.extend(output.new_files);
         for changes in output.feed {
             self.feed.push(changes)?;
+        }
+        for changes in output.kept_feed.iter_mut().flat_map(KeptBatches::take_each) {
+            self.feed.push(changes?)?;
+        }
+        for (path, rows) in output.seen {
+            self.seen.add(path, rows)?;
         }
         for rows in output.placed_rows {
             self.place_rows(&rows)?;
@@ -265,7 +274,7 @@ impl AttemptOutput {
     /// Whether nothing was written and no row dies.
     pub(crate) fn is_empty(&self) -> bool {
         let has_rows = self.has_dead() || self.has_feed() || !self.raised.is_empty();
-        self.written.is_empty() && !has_rows && self.run.is_empty()
+        self.written.is_empty() && !has_rows && self.run.is_empty() && self.seen.is_empty()
     }
 
     /// Writes the collected change rows, files by partition, or forgets them.

@@ -12,6 +12,7 @@ use tidegate_delta::actions::AddFile;
 use tidegate_delta::{PartitionValues, names, split_by_partition};
 use tidegate_index::IndexHash;
 
+use crate::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
 use crate::table::progress::StateFile;
 use crate::table::state_files::{arrivals, write_file};
@@ -56,6 +57,10 @@ pub(crate) struct Output {
     pub placed: Vec<(IndexHash, Placed)>,
     /// Change rows.
     pub feed: Vec<RecordBatch>,
+    /// More change rows, which may be on disk.
+    pub kept_feed: Option<KeptBatches>,
+    /// Positions of the stored state of the slice's keys, by file, if the other keys will be swept.
+    pub seen: BTreeMap<Arc<str>, Vec<u32>>,
     /// Counts.
     pub counters: Counters,
     /// Paths of all files written.

@@ -6,6 +6,7 @@ use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use serde::{Deserialize, Serialize};
 
 use super::{ColumnSpec, OneOrMany, TableMode, TableSpec, TimestampEncoding};
+use crate::history::HistoryLayout;
 use crate::position::POSITION_TYPE;
 use crate::{Code, Error, Result, hidden, types};
 
@@ -150,6 +151,8 @@ pub struct TableLayout {
     pub sequence_type: Option<DataType>,
     /// Whether deletes flag rows.
     pub soft_delete: bool,
+    /// SCD 2 only: the columns that bound versions.
+    pub history: Option<HistoryLayout>,
     /// Number of the newest schema.
     pub schema_number: u32,
 }
@@ -199,7 +202,7 @@ impl ResolvedSpec {
             .collect::<Result<Vec<_>>>()?;
         let sequence_by = self.sequence_source();
         let sequence_type = self.resolve_sequence_type(&sequence_by, &source_types)?;
-        Ok(TableLayout {
+        let layout = TableLayout {
             source: self.columns.clone(),
             source_types,
             columns,
@@ -208,8 +211,11 @@ impl ResolvedSpec {
             sequence_by,
             sequence_type,
             soft_delete: self.spec.is_soft_delete(),
+            history: HistoryLayout::of(&self.spec),
             schema_number: self.schema_number,
-        })
+        };
+        self.check_history_layout(&layout)?;
+        Ok(layout)
     }
 
     fn stored_columns(&self, source_types: &[DataType]) -> Vec<TableColumn> {
@@ -279,6 +285,9 @@ impl ResolvedSpec {
                     .into();
                 Some(DataType::Struct(fields))
             }
+            SequenceSource::None if self.spec.mode == TableMode::Snapshot => {
+                Some(self.spec.version_type()?)
+            }
             SequenceSource::None if self.spec.mode != TableMode::Cdc => Some(DataType::Int64),
             SequenceSource::Position | SequenceSource::None => None,
         })
@@ -327,6 +336,10 @@ impl TableLayout {
             fields.push(Field::new("is_deleted", DataType::Boolean, true));
             fields.push(Field::new("deleted_at", deleted_at, true));
         }
+        // Bounds whose type comes with the first event are added then.
+        if let (Some(history), Some(sequence)) = (&self.history, &self.sequence_type) {
+            fields.extend(history.visible_fields(sequence));
+        }
         Arc::new(Schema::new(fields))
     }
 
@@ -340,6 +353,8 @@ impl TableLayout {
                 .into_iter()
                 .map(Arc::new),
         );
+        let history = self.history.iter().flat_map(HistoryLayout::hidden_fields);
+        fields.extend(history.map(Arc::new));
         let position = self.position.iter();
         fields.extend(position.map(|c| Arc::new(Field::new(&c.name, c.data_type.clone(), true))));
         Arc::new(Schema::new(fields))
@@ -360,10 +375,13 @@ impl TableLayout {
     }
 
     /// The columns that are no keys, in table order: the payload of ties (R-T2).
+    ///
+    /// An SCD 2 table with timestamp bounds has the hidden commit time as the last one.
     pub fn payload_columns(&self) -> impl Iterator<Item = &TableColumn> {
         self.columns
             .iter()
             .filter(|c| matches!(c.role, ColumnRole::Payload { .. }))
+            .chain(self.history.iter().flat_map(|own| &own.commit_time))
     }
 }
 

@@ -12,6 +12,7 @@ mod parse;
 mod source;
 mod source_format;
 mod validate;
+mod validate_history;
 
 use serde::{Deserialize, Serialize};
 
@@ -59,7 +60,7 @@ impl ColumnSpec {
 }
 
 /// Other names for the bounds of SCD 2 versions.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HistoryColumns {
     /// The start's name.
@@ -68,6 +69,12 @@ pub struct HistoryColumns {
     /// The end's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
+    /// Adds the start as a commit timestamp under this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_time: Option<String>,
+    /// Adds the end as a commit timestamp under this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end_time: Option<String>,
     /// A boolean that marks the current version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<String>,
@@ -151,6 +158,9 @@ pub struct TableSpec {
     /// Type of snapshot versions (R-P2).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_version_type: Option<String>,
+    /// The largest share of the current rows that one snapshot may delete, from 0 to 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_delete_fraction: Option<f64>,
     /// Other names for the bounds of SCD 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history_columns: Option<HistoryColumns>,
@@ -249,7 +259,8 @@ impl TableSpec {
         if self.mode == TableMode::Append {
             vec![hidden::POSITION.into()]
         } else {
-            self.keys.clone()
+            let start = crate::history::HistoryLayout::of(self).map(|own| own.start);
+            self.keys.iter().cloned().chain(start).collect()
         }
     }
 }

@@ -37,6 +37,8 @@ impl TableSpec {
         self.check_keys()?;
         self.check_columns()?;
         self.check_modes()?;
+        self.check_history()?;
+        self.check_snapshots()?;
         self.check_sequence()?;
         self.check_renames()?;
         self.check_update_list()?;
@@ -46,10 +48,10 @@ impl TableSpec {
     /// Whether the format derives a sequence from the source position (R-T6).
     #[must_use]
     pub fn has_derived_sequence(&self) -> bool {
-        self.source.format.has_envelope()
+        self.source.format.has_envelope() && self.mode != TableMode::Snapshot
     }
 
-    fn invalid(&self, message: &str) -> Error {
+    pub(super) fn invalid(&self, message: &str) -> Error {
         Error::new(Code::InvalidSpec, format!("table {}: {message}", self.name))
     }
 

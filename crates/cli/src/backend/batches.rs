@@ -15,6 +15,7 @@ pub(crate) struct ApplyRequest {
     /// Paths or URLs; `-` is stdin.
     pub(crate) sources: Vec<String>,
     pub(crate) options: SubmitOptions,
+    pub(crate) snapshot: Option<tidegate_change::Snapshot>,
     pub(crate) no_wait: bool,
     pub(crate) timeout: Option<Duration>,
 }

@@ -88,6 +88,7 @@ impl Backend for Local<'_> {
             .map(|text| SourceArgument::parse(text))
             .collect();
         let mut options = apply_options(request.options.clone())?;
+        options.snapshot.clone_from(&request.snapshot);
         let embedded = self.context.writer().await?;
         let version_before = embedded.newest_version(&request.table).await?;
         let bars = BatchBars::start(self.context, &request.table);
@@ -164,6 +165,7 @@ impl Backend for Local<'_> {
 
 fn apply_options(options: SubmitOptions) -> Result<ApplyOptions> {
     Ok(ApplyOptions {
+        snapshot: None,
         logical_time_ms: options.logical_time_ms,
         batch_id: options.batch_id,
         sequence: options.sequence.map(|sequence| ProducerSequence {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Result, Snapshot};
 use tidegate_client::{SubmitOptions, v1};
 use tidegate_server::config::Span;
 
@@ -45,30 +45,29 @@ pub(crate) struct Arguments {
     /// Stop waiting after this time, such as 30s or 5m; the batch continues.
     #[arg(long, value_name = "DURATION", conflicts_with = "no_wait", value_parser = span)]
     pub(crate) timeout: Option<Duration>,
-    /// The sources are a whole snapshot of the table (not in this build).
+    /// Treat the sources as a complete snapshot: keys that they lack are deleted.
     #[arg(long)]
     pub(crate) snapshot: bool,
-    /// Version of the snapshot (not in this build).
-    #[arg(long, value_name = "V", requires = "snapshot")]
+    /// Version of the snapshot, for `mode: snapshot`. Must increase. Implies --snapshot.
+    #[arg(long, value_name = "V", allow_negative_numbers = true)]
     pub(crate) snapshot_version: Option<String>,
-    /// Position of the snapshot in the stream (not in this build).
+    /// Sequence value at which the snapshot was taken, to resync a `mode: cdc` table. Implies --snapshot.
     #[arg(
         long,
         value_name = "P",
-        requires = "snapshot",
+        allow_negative_numbers = true,
         conflicts_with = "snapshot_version"
     )]
     pub(crate) snapshot_position: Option<String>,
 }
 
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
-    if arguments.snapshot {
-        return Err(Error::new(
-            Code::Unsupported,
-            "--snapshot: this build does not have it",
-        ));
-    }
+    let snapshot = Snapshot {
+        version: arguments.snapshot_version.clone(),
+        position: arguments.snapshot_position.clone(),
+    };
     let request = ApplyRequest {
+        snapshot: (arguments.snapshot || snapshot != Snapshot::default()).then_some(snapshot),
         options: SubmitOptions {
             logical_time_ms: arguments.logical_time_ms()?,
             batch_id: arguments.batch_id,

@@ -1,7 +1,7 @@
 //! `tidegate read`
 
 use clap::Args;
-use tidegate_change::{Code, Error, Result, TableVersion, text};
+use tidegate_change::{Code, Error, Result, TableVersion, history, text};
 use tidegate_client::flight::{ReadTicket, Ticket};
 
 use crate::commands;
@@ -30,19 +30,23 @@ pub(crate) struct Arguments {
     /// Maximum number of rows.
     #[arg(long, value_name = "N")]
     pub(crate) limit: Option<u64>,
-    /// SCD 2: the versions valid at that sequence value (not in this build).
-    #[arg(long, value_name = "VALUE")]
+    /// SCD 2: read the versions that were valid at this sequence value or commit time.
+    #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     pub(crate) as_of: Option<String>,
 }
 
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
-    if arguments.as_of.is_some() {
-        return Err(Error::new(
-            Code::Unsupported,
-            "--as-of: this build does not have it",
-        ));
+    let mut ticket = ticket_of(&arguments)?;
+    if let Some(value) = &arguments.as_of {
+        let table = context.backend().describe_table(&arguments.table).await?;
+        let valid = history::as_of_filter(&table.spec, value)?;
+        ticket.filter = Some(match ticket.filter {
+            // The line break ends a trailing comment.
+            Some(filter) => format!("({filter}\n) AND {valid}"),
+            None => valid,
+        });
     }
-    commands::print_ticket(context, Ticket::Read(ticket_of(&arguments)?)).await
+    commands::print_ticket(context, Ticket::Read(ticket)).await
 }
 
 fn ticket_of(arguments: &Arguments) -> Result<ReadTicket> {

@@ -39,6 +39,8 @@ pub struct BatchRequest {
     pub key: BatchKey,
     /// The sources.
     pub sources: Vec<SourceFile>,
+    /// Set if the sources are a complete snapshot.
+    pub snapshot: Option<tidegate_change::Snapshot>,
     /// Offsets that the submitter sends; they must begin where the table's end.
     pub offsets: BTreeMap<String, OffsetRange>,
     /// Execute and count, but commit nothing.
@@ -337,6 +339,7 @@ impl Coordinator {
         rebuild_index: bool,
     ) -> Result<Manifest> {
         let work = Work {
+            source_snapshot: request.snapshot.clone(),
             root: open.log.root().clone(),
             location: open.table.location.clone(),
             resolved: resolved_spec(&open.table.name, &snapshot)?,

@@ -42,7 +42,8 @@ impl Attempt<'_> {
             .zip(&self.work.sources)
             .map(|(number, _)| number)
             .collect();
-        let mut spec = ReadSpec::new(self.work.resolved.clone(), &self.work.snapshot);
+        let mut spec =
+            ReadSpec::new(self.work.resolved.clone(), &self.work.snapshot).for_batch(self.work)?;
         loop {
             let mut readings = self.read_round(&spec, &all).await?;
             let summaries = readings

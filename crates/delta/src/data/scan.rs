@@ -19,7 +19,7 @@ use super::reader::RowSelection;
 use crate::error;
 use crate::table::TableRoot;
 
-/// A selection of fewer rows than one of so many reads their pages alone, a larger one the whole file.
+/// A selection with fewer runs than one per so many rows reads only their pages; a denser one reads all that it spans.
 const DENSE_ONE_OF: usize = 32;
 
 /// An open Parquet file.
@@ -162,8 +162,9 @@ impl OpenFile {
             }
             RowSelection::Positions(positions) => {
                 check_positions(&name, &positions, total)?;
-                if positions.len().saturating_mul(DENSE_ONE_OF) < total && self.is_indexed {
-                    let ranges = positions.iter().map(|p| at(*p)..at(*p) + 1);
+                let runs = || positions.chunk_by(|a, b| a + 1 == *b);
+                if runs().count().saturating_mul(DENSE_ONE_OF) < total && self.is_indexed {
+                    let ranges = runs().map(|run| at(run[0])..at(run[0]) + run.len());
                     let selection = PageSelection::from_consecutive_ranges(ranges, total);
                     // A batch reserves memory for all the rows that it may have, column by column.
                     let batch_rows = batch_rows.min(positions.len()).max(1);
@@ -172,7 +173,9 @@ impl OpenFile {
                         .with_batch_size(batch_rows);
                     Wanted::Selected(positions.into_iter())
                 } else {
-                    Wanted::Filtered(0, positions.into_iter().peekable())
+                    let first = positions.first().copied().unwrap_or(0);
+                    builder = builder.with_offset(at(first));
+                    Wanted::Filtered(first, positions.into_iter().peekable())
                 }
             }
         };

@@ -10,7 +10,10 @@ use arrow::datatypes::{DataType, Field, Fields};
 use tidegate_change::{Error, Result};
 
 /// The array as a value of the target type, whose names are physical like the array's.
-pub(crate) fn conform(array: &ArrayRef, target: &DataType) -> Result<ArrayRef> {
+///
+/// # Errors
+/// `CORRUPT` if the values cannot be converted.
+pub fn conform(array: &ArrayRef, target: &DataType) -> Result<ArrayRef> {
     let failed = |e: arrow::error::ArrowError| {
         let message = format!("{} is no {target}", array.data_type());
         Error::corrupt(message).with_source(e)

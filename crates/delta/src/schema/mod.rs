@@ -19,7 +19,8 @@ use tidegate_change::{Error, Result};
 use crate::actions::Metadata;
 
 pub(crate) use column::Column;
-pub(crate) use conform::{conform, relabel};
+pub use conform::conform;
+pub(crate) use conform::relabel;
 pub(crate) use evolve::{
     Assigned, assign, forbidden_column, needs_mapping, uses_type, was_widened,
 };

@@ -377,6 +377,11 @@ impl Decider<'_> {
 
     /// A row that lives, with the suppliers of its leaves; leaves below `cut` are cleared (R-N4).
     fn live(&self, plan: &mut Plan, sides: Sides, delete: u32, cut: u32) -> Outcome {
+        // An unknown key may have had a purged delete. Its floor keeps older events out of unauthored leaves.
+        let delete = match sides.own == StoredRef::Absent {
+            true => self.state.pool.greater(delete, self.state.horizon),
+            false => delete,
+        };
         let mut outcome = self.supplied(plan, sides, delete, cut);
         let foreign = sides.row.filter(|row| self.state.rows.is_foreign(*row));
         outcome.is_foreign = foreign.is_some_and(|row| {

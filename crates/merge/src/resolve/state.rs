@@ -22,6 +22,8 @@ pub(crate) struct State {
     pub(crate) truncates: Vec<u32>,
     /// The greatest truncate of earlier batches.
     pub(crate) truncated_before: u32,
+    /// The purge horizon, if events below it are rejected (R-G4).
+    pub(crate) horizon: u32,
 }
 
 /// Stored rows.
@@ -84,6 +86,10 @@ impl State {
         let truncated_before = before
             .and_then(|at| truncates.get(at).copied())
             .unwrap_or(NONE);
+        let horizon = match rules.rejecting_horizon() {
+            Some(horizon) => parts.push(&rules.encoder.decode_bytes([Some(horizon)])?)?,
+            None => NONE,
+        };
         let pool = Pool::new(&rules.encoder, &parts.columns)?;
         Ok(Self {
             pool,
@@ -91,6 +97,7 @@ impl State {
             tombstones,
             truncates,
             truncated_before,
+            horizon,
         })
     }
 

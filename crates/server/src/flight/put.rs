@@ -285,6 +285,7 @@ fn options_of(request: &PutRequest) -> ApplyOptions {
         }),
         logical_time_ms: request.logical_time_ms,
         format: None,
+        snapshot: request.snapshot.clone(),
         force: request.force,
         dry_run: request.dry_run,
         observer: None,

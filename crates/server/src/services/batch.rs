@@ -87,6 +87,10 @@ impl BatchApi {
                 format: None,
                 sequence: asked.sequence.map(sequence_of),
                 logical_time_ms: asked.logical_time.as_ref().map(timestamp_ms),
+                snapshot: asked.snapshot.map(|own| tidegate_change::Snapshot {
+                    version: own.version,
+                    position: own.position,
+                }),
                 force: asked.force,
                 dry_run: asked.dry_run,
                 observer: None,

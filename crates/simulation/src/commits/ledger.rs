@@ -72,6 +72,7 @@ impl Raise {
         });
         let partition = format!("{source}/0");
         Ok(BatchRequest {
+            snapshot: None,
             table: TABLE.into(),
             table_id: None,
             key: BatchKey {

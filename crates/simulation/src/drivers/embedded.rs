@@ -10,7 +10,7 @@ use arrow::datatypes::DataType;
 use tempfile::TempDir;
 use tidegate_apply::compaction::{CompactionBounds, CompactionScope};
 use tidegate_change::clock::SystemClock;
-use tidegate_change::{BatchResult, Clock, Code, Error, Kind, TableVersion};
+use tidegate_change::{BatchResult, Clock, Code, Error, Kind, Snapshot, TableVersion};
 use tidegate_cluster::{CompactionJob, LocalWorkers, Workers};
 use tidegate_query::{FeedBounds, ReadOptions, Rows};
 use tidegate_server::{ApplyOptions, Embedded, OpenOptions, SourceArgument, VerifyOptions};
@@ -182,10 +182,20 @@ impl EmbeddedDriver {
             .ok_or_else(|| "the directory is not open".to_owned())
     }
 
-    fn submit(&self, id: &str, input: &Path) -> Result<Result<BatchResult, Error>, String> {
+    fn submit(&self, index: usize) -> Result<Result<BatchResult, Error>, String> {
+        let input = self.input(index);
+        let version = self
+            .history
+            .batches
+            .get(index)
+            .and_then(|own| own.version.as_ref());
         let sources = [SourceArgument::Path(input.to_string_lossy().into_owned())];
         let options = ApplyOptions {
-            batch_id: Some(id.into()),
+            batch_id: Some(format!("batch-{index}")),
+            snapshot: version.map(|version| Snapshot {
+                version: Some(version.to_string()),
+                position: None,
+            }),
             ..ApplyOptions::default()
         };
         let applied = self.embedded()?.apply(TABLE, &sources, &options);
@@ -203,7 +213,7 @@ impl EmbeddedDriver {
         self.head = result.version;
         self.watermark = self.read_watermark(&result.watermark)?;
         if self.dice.percent(10) {
-            let again = self.submit(&format!("batch-{index}"), &self.input(index))?;
+            let again = self.submit(index)?;
             let again = again.map_err(|e| format!("applied again: {}", sentence(&e)))?;
             if (again.version, again.counters) != (result.version, result.counters) {
                 return Err(format!("applied again: {again:?}, not {result:?}"));
@@ -428,7 +438,7 @@ impl Driver for EmbeddedDriver {
             self.embedded = Some(self.open()?);
         }
         self.begin_compaction()?;
-        let outcome = match self.submit(&format!("batch-{index}"), &input)? {
+        let outcome = match self.submit(index)? {
             Ok(result) => Ok(self.observe(index, &result)?),
             Err(error) if error.kind() == Kind::Invalid => Err(error.code()),
             Err(error) => return Err(sentence(&error)),

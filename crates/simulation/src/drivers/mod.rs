@@ -105,7 +105,8 @@ pub fn check(history: &Scenario, driver: &mut dyn Driver) -> Result<Agreement, S
         }
         let (data_type, expected) = oracle.watermark();
         let watermark = driver.watermark().map_err(|e| format!("watermark: {e}"))?;
-        if watermark != expected && history.spec.sequence_by.is_some() {
+        if watermark != expected && (history.spec.sequence_by.is_some() || batch.version.is_some())
+        {
             return Err(format!(
                 "watermark after batch {index} ({data_type}): {watermark:?}, not {expected:?}"
             ));

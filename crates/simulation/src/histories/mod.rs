@@ -6,8 +6,9 @@
 //! - `shrink`: the smallest history that still fails.
 //!
 //! What the rules leave open is not generated: conflicting ties of sparse events in row mode (R-T3b),
-//! events below the purge horizon for keys without state, truncates beside tombstone retention.
+//! and truncates beside tombstone retention.
 
+mod family;
 mod pools;
 mod shrink;
 mod tables;
@@ -16,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value as Json, json};
 
+pub use self::family::Family;
 pub use self::shrink::shrink;
 use self::tables::Table;
 use crate::dice::Dice;
@@ -32,7 +34,9 @@ pub fn random_history(seed: u64) -> Scenario {
     } else {
         dice.between(1, 7)
     };
-    let table = tables::random_table(&dice, batch_count);
+    let family = Family::of(seed);
+    let batch_count = batch_count + 2 * usize::from(family != Family::Current);
+    let table = family.table(&dice, batch_count);
     let mut events = EventMaker {
         dice: &dice,
         taken: BTreeSet::new(),
@@ -61,6 +65,9 @@ pub fn random_history(seed: u64) -> Scenario {
         let mut batch = events.batch(index);
         batch.at = table.spec.tombstone_retention_s.is_some().then_some(now);
         batches.push(batch);
+    }
+    if family == Family::Snapshots {
+        family::as_snapshots(&dice, &table.spec.keys, &mut batches);
     }
     scenario.batches = settle(&scenario, batches);
     scenario

@@ -41,6 +41,8 @@ pub(crate) struct Columns {
     pub(crate) keys: Vec<usize>,
     pub(crate) sequence: Vec<usize>,
     pub(crate) sequence_is_struct: bool,
+    /// Set for snapshot tables.
+    pub(crate) version_type: Option<DataType>,
     /// Stored columns in table order.
     pub(crate) stored: Vec<usize>,
     pub(crate) leaves: Vec<Leaf>,
@@ -71,7 +73,7 @@ impl Columns {
             return Err(Code::KeyNotInColumns);
         }
         let sequence_names = spec.sequence_by.as_ref().map_or(&[][..], OneOrMany::names);
-        if sequence_names.is_empty() && !spec.insert_only && !spec.append {
+        if sequence_names.is_empty() && spec.mode() == "cdc" {
             return Err(Code::MissingSequenceBy);
         }
         let sequence = sequence_names
@@ -99,6 +101,10 @@ impl Columns {
             keys,
             sequence,
             sequence_is_struct: matches!(spec.sequence_by, Some(OneOrMany::Many(_))),
+            version_type: spec
+                .types
+                .get("(version)")
+                .and_then(|name| types::parse_type(name).ok()),
             stored,
             leaves,
             delete_when: test(&spec.delete_when)?,
@@ -138,7 +144,9 @@ impl Columns {
                 .collect();
             return DataType::Struct(fields.into());
         }
-        self.sequence.first().map_or(DataType::Int64, member)
+        let own = self.sequence.first().map(member);
+        own.or_else(|| self.version_type.clone())
+            .unwrap_or(DataType::Int64)
     }
 }
 

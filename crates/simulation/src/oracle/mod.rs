@@ -6,11 +6,12 @@
 //! - `fold`: the state of one key.
 //!
 //! Written from the rules alone and kept slow and plain: it shares no merge code with the product.
-//! Covers SCD 0 and 1, soft delete, insert-only, append of flat files; not R-K6, snapshots and SCD 2.
+//! Covers SCD 0, 1 and 2, snapshots, soft delete, insert-only and append of flat files; not R-K6 and R-P7.
 
 mod columns;
 mod events;
 mod fold;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,6 +83,8 @@ struct KeyHistory {
     events: Vec<Event>,
     /// First arrival of each delete, by sequence, in seconds (R-G2).
     arrivals: BTreeMap<Value, i64>,
+    /// SCD 2: the purge horizon when the key appeared.
+    floor: Option<Value>,
 }
 
 /// The model of one table.
@@ -89,6 +92,8 @@ struct KeyHistory {
 pub struct Oracle {
     columns: Columns,
     folding: Folding,
+    /// SCD 2 only: the positions of the tracked columns in a row.
+    tracked: Option<Vec<usize>>,
     insert_only: bool,
     append: bool,
     quarantines: bool,
@@ -116,8 +121,12 @@ impl Oracle {
         let keep_absent = spec.keeps_absent_fields(&scenario.batches);
         let row_mode =
             spec.ignore_null_updates.is_off() && spec.columns_to_update.is_none() && !keep_absent;
+        let columns = Columns::new(spec)?;
+        let visible = columns.visible(false);
+        let tracked = (0..visible.len()).filter(|at| versions::is_tracked(spec, &visible[*at].0));
         Ok(Self {
-            columns: Columns::new(spec)?,
+            columns,
+            tracked: (spec.scd == 2).then(|| tracked.collect()),
             folding: Folding {
                 row_mode,
                 soft_delete: spec.soft_delete,
@@ -129,7 +138,7 @@ impl Oracle {
             keep_absent,
             retention_s: spec
                 .tombstone_retention_s
-                .filter(|_| spec.scd == 1 && !spec.insert_only),
+                .filter(|_| spec.scd > 0 && !spec.insert_only),
             late_applies: spec.late_after_gc.as_deref() == Some("apply"),
             keys: BTreeMap::new(),
             truncates: BTreeSet::new(),
@@ -151,7 +160,12 @@ impl Oracle {
             events: batch.events.len() as u64,
             ..Outcome::default()
         };
-        let valid = self.read_events(batch, &mut outcome)?;
+        let version = self.snapshot_version(batch)?;
+        let mut valid = self.read_events(batch, &mut outcome)?;
+        if let Some(version) = version {
+            valid = self.snapshot_events(valid, &version)?;
+            self.watermark = Some(version);
+        }
         // A clock that is set back does not make the table younger.
         let now = self.now.max(batch.at.unwrap_or(0));
         self.now = now;
@@ -222,7 +236,10 @@ impl Oracle {
         for (key, history) in &self.keys {
             let deciding = history.arrivals.last_key_value();
             if let Some((sequence, arrived)) = deciding
-                && !self.visible.contains_key(key)
+                && !self
+                    .visible
+                    .keys()
+                    .any(|identity| identity.starts_with(key))
                 && now - arrived > retention
             {
                 purged.push((key.clone(), sequence.clone()));
@@ -238,23 +255,18 @@ impl Oracle {
 
     /// Quarantines upserts at or below the horizon of keys without row and tombstone (R-G4); their deletes say
     /// nothing new.
-    fn refuse_late(&mut self, events: Vec<Event>, outcome: &mut Outcome) -> Vec<Event> {
+    fn refuse_late(&self, events: Vec<Event>, outcome: &mut Outcome) -> Vec<Event> {
         let Some(horizon) = self.horizon.clone() else {
             return events;
         };
         let mut accepted = Vec::new();
         for event in events {
-            let known = self.keys.contains_key(&event.key);
-            if event.sequence > horizon || event.kind == Kind::Truncate {
+            let history = self.keys.get(&event.key);
+            let floor = history.map_or(Some(&horizon), |own| own.floor.as_ref());
+            if Some(&event.sequence) > floor || event.kind == Kind::Truncate {
                 accepted.push(event);
-            } else if event.kind == Kind::Upsert && !known {
+            } else if event.kind == Kind::Upsert {
                 outcome.rejects.push(Code::LateBeyondRetention.as_str());
-            } else if known {
-                if !self.folding.row_mode {
-                    self.unsettled
-                        .push("an event below the horizon may reach unauthored leaves");
-                }
-                accepted.push(event);
             }
         }
         accepted
@@ -276,12 +288,13 @@ impl Oracle {
         for (key, event) in first {
             self.keys.entry(key).or_insert_with(|| KeyHistory {
                 events: vec![event],
-                arrivals: BTreeMap::new(),
+                ..KeyHistory::default()
             });
         }
     }
 
     fn remember(&mut self, events: Vec<Event>, now: i64) {
+        let known: BTreeSet<Row> = self.keys.keys().cloned().collect();
         for event in events {
             if event.kind == Kind::Truncate {
                 self.truncates.insert(event.sequence);
@@ -294,13 +307,47 @@ impl Oracle {
                     .entry(event.sequence.clone())
                     .or_insert(now);
             }
+            if self.folding.row_mode
+                && history
+                    .events
+                    .iter()
+                    .any(|other| is_sparse_tie(&event, other))
+            {
+                self.unsettled
+                    .push("upserts that author different columns tie in row mode (R-T3b)");
+            }
             if !history.events.contains(&event) {
                 history.events.push(event);
+            }
+        }
+        // A key that appears after a purge may have been deleted at the horizon.
+        for (key, history) in self
+            .keys
+            .iter_mut()
+            .filter(|(key, _)| !known.contains(*key))
+        {
+            if self.tracked.is_some() {
+                history.floor.clone_from(&self.horizon);
+            } else if let Some(sequence) = self.horizon.clone()
+                && history.events.iter().any(|own| own.kind == Kind::Upsert)
+            {
+                history.events.insert(
+                    0,
+                    Event {
+                        kind: Kind::Delete,
+                        key: key.clone(),
+                        sequence,
+                        leaves: Vec::new(),
+                    },
+                );
             }
         }
     }
 
     fn fold_all(&self) -> BTreeMap<Row, Row> {
+        if let Some(tracked) = &self.tracked {
+            return self.versions(tracked);
+        }
         let soft = self.folding.soft_delete;
         self.keys
             .iter()
@@ -320,7 +367,13 @@ impl Oracle {
     /// Names and types of the visible columns.
     #[must_use]
     pub fn visible_columns(&self) -> Vec<(String, DataType)> {
-        self.columns.visible(self.folding.soft_delete)
+        let mut columns = self.columns.visible(self.folding.soft_delete);
+        if self.tracked.is_some() {
+            columns.extend(
+                ["__START_AT", "__END_AT"].map(|name| (name.into(), self.columns.sequence_type())),
+            );
+        }
+        columns
     }
 
     /// The greatest sequence of any accepted event (R-W1) and its type.
@@ -357,6 +410,15 @@ impl Oracle {
             .map(|((name, data_type), value)| (name.clone(), value::to_json(data_type, value)))
             .collect()
     }
+}
+
+fn is_sparse_tie(a: &Event, b: &Event) -> bool {
+    (a.kind, b.kind) == (Kind::Upsert, Kind::Upsert)
+        && a.sequence == b.sequence
+        && a.leaves
+            .iter()
+            .zip(&b.leaves)
+            .any(|(a, b)| a.is_some() != b.is_some())
 }
 
 fn nulls(leaves: &[Option<Value>]) -> Row {

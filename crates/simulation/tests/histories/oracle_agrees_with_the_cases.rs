@@ -1,5 +1,5 @@
 //! The model itself is validated first: rows, feed, errors and rejects of every scenario case with
-//! SCD 0 or 1 must come out, and `order_free` cases also shuffled, split anew and duplicated.
+//! flat events must come out, and `order_free` cases also shuffled, split anew and duplicated.
 
 #![expect(
     clippy::unwrap_used,
@@ -26,9 +26,7 @@ fn cases() -> Vec<Scenario> {
             .unwrap_or_else(|e| panic!("{}: {e}", path.display()))
     };
     // The model reads flat events.
-    let covered = |case: &Scenario| {
-        case.spec.scd < 2 && case.spec.from_snapshot.is_none() && case.spec.source.is_none()
-    };
+    let covered = |case: &Scenario| case.spec.source.is_none();
     files.iter().map(read).filter(covered).collect()
 }
 

@@ -1,11 +1,16 @@
 //! The property, for the gate: random histories through merge alone and through the whole embedded path, and
 //! some with so little memory that events go to files. The example `histories` runs as many more as one likes.
 
+use tidegate_simulation::histories::Family;
 use tidegate_simulation::property::{Path, run_seeds};
 use tidegate_simulation::tier;
 
 fn agrees(path: Path, histories: u64) {
-    let survey = run_seeds(path, 0..histories, 3);
+    family_agrees(Family::Current, path, histories);
+}
+
+fn family_agrees(family: Family, path: Path, histories: u64) {
+    let survey = run_seeds(path, family.seeds(histories), 3);
     let reports: Vec<String> = survey
         .failures
         .iter()
@@ -47,4 +52,26 @@ fn the_embedded_path_agrees_with_the_model() {
 #[test]
 fn the_embedded_path_agrees_with_the_model_in_little_memory() {
     agrees(Path::Spilling, tier::by_tier(25, 100));
+}
+
+#[test]
+fn family_scd_2_agrees_with_the_model() {
+    family_agrees(Family::History, Path::Embedded, tier::by_tier(50, 400));
+    family_agrees(Family::History, Path::Spilling, tier::by_tier(8, 60));
+}
+
+#[test]
+fn family_snapshots_agrees_with_the_model() {
+    family_agrees(Family::Snapshots, Path::Embedded, tier::by_tier(24, 200));
+    family_agrees(Family::Snapshots, Path::Spilling, tier::by_tier(4, 40));
+}
+
+#[test]
+fn family_new_columns_agrees_with_the_model() {
+    family_agrees(Family::NewColumn, Path::Embedded, tier::by_tier(16, 150));
+}
+
+#[test]
+fn family_purges_agrees_with_the_model() {
+    family_agrees(Family::Purges, Path::Embedded, tier::by_tier(16, 150));
 }

@@ -92,7 +92,16 @@ impl Backend for Remote<'_> {
     }
 
     async fn apply(&self, request: &ApplyRequest) -> Result<Applied> {
-        let status = submit::run(self.context, self.client, request).await?;
+        let client = request
+            .snapshot
+            .clone()
+            .map(|own| self.client.with_snapshot(own));
+        let status = submit::run(
+            self.context,
+            client.as_ref().unwrap_or(self.client),
+            request,
+        )
+        .await?;
         Ok(Applied {
             status,
             version_before: None,

@@ -1,4 +1,4 @@
-# One row a customer: the newest by updated_at, whatever the order in which events arrive.
+# One row per customer: the latest by updated_at, regardless of arrival order.
 name: customers
 schema:
   - {name: customer_id, type: string}

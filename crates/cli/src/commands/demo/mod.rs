@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Serialize;
 use serde_json::Value;
+use tidegate_change::history::as_of_filter;
 use tidegate_change::{BatchResult, Code, Error, Result, TableSpec};
 use tidegate_query::output::{OutputFormat, row_writer};
 use tidegate_query::{FeedBounds, ReadOptions, Rows};
@@ -22,6 +23,10 @@ pub(crate) struct Arguments {}
 
 const TABLE: &str = "customers";
 const SPEC: &str = include_str!("customers.yaml");
+const HISTORY_TABLE: &str = "customers_history";
+const HISTORY_SPEC: &str = include_str!("customers_history.yaml");
+/// A time between the changes of day 2.
+const AS_OF: &str = "2026-05-02T10:00:00";
 const DAYS: [(&str, &str); 2] = [
     ("day-1.jsonl", include_str!("day-1.jsonl")),
     ("day-2.jsonl", include_str!("day-2.jsonl")),
@@ -34,6 +39,7 @@ struct Summary<'a> {
     location: String,
     days: &'a [BatchResult],
     watermark: &'a Value,
+    history_table: &'a str,
 }
 
 pub(crate) async fn run(context: &Context, _arguments: &Arguments) -> Result<()> {
@@ -41,15 +47,14 @@ pub(crate) async fn run(context: &Context, _arguments: &Arguments) -> Result<()>
     let directory = context.local.join("demo");
     let files = write_files(&directory)?;
     let embedded = context.writer().await?;
-    let is_new = create(&embedded).await?;
+    let is_new = create(&embedded, SPEC).await?;
+    create(&embedded, HISTORY_SPEC).await?;
     let mut days = Vec::with_capacity(files.len());
     for file in &files {
-        let source = SourceArgument::Path(file.display().to_string());
-        days.push(
-            embedded
-                .apply(TABLE, &[source], &ApplyOptions::default())
-                .await?,
-        );
+        let sources = [SourceArgument::Path(file.display().to_string())];
+        let options = ApplyOptions::default();
+        days.push(embedded.apply(TABLE, &sources, &options).await?);
+        embedded.apply(HISTORY_TABLE, &sources, &options).await?;
     }
     let reader = embedded.reader();
     let watermark = days.last().map_or(&Value::Null, |day| &day.watermark);
@@ -60,6 +65,7 @@ pub(crate) async fn run(context: &Context, _arguments: &Arguments) -> Result<()>
             location,
             days: &days,
             watermark,
+            history_table: HISTORY_TABLE,
         };
         return render::object(context, &summary);
     }
@@ -72,6 +78,7 @@ pub(crate) async fn run(context: &Context, _arguments: &Arguments) -> Result<()>
         tour.day(number + 1, day, file).await?;
     }
     tour.feed(&days).await?;
+    tour.history().await?;
     tour.end(&directory, watermark)
 }
 
@@ -84,20 +91,22 @@ fn write_files(directory: &Path) -> Result<Vec<PathBuf>> {
     };
     std::fs::create_dir_all(directory).map_err(|e| Error::io(directory.display(), e))?;
     write("customers.yaml", SPEC)?;
+    write("customers_history.yaml", HISTORY_SPEC)?;
     DAYS.iter().map(|(name, text)| write(name, text)).collect()
 }
 
 /// Creates the table, or makes sure that the one that is there is the example's.
-async fn create(embedded: &Embedded) -> Result<bool> {
-    let spec = TableSpec::from_yaml(SPEC)?;
+async fn create(embedded: &Embedded, yaml: &str) -> Result<bool> {
+    let spec = TableSpec::from_yaml(yaml)?;
     match embedded.create_table(spec.clone()).await {
         Ok(_) => Ok(true),
         Err(error) if error.code() == Code::TableExists => {
-            if embedded.reader().resolved(TABLE).await?.spec == spec {
+            if embedded.reader().resolved(&spec.name).await?.spec == spec {
                 return Ok(false);
             }
-            Err(error
-                .with_hint("it is not the demo's; run the demo with --local and another directory"))
+            Err(error.with_hint(
+                "the existing table has a different spec; pass --local with another directory",
+            ))
         }
         Err(error) => Err(error),
     }
@@ -113,8 +122,8 @@ impl Tour<'_> {
         let spec = directory.join("customers.yaml");
         let step = if is_new { "Created" } else { "Found" };
         self.print(&format!(
-            "{step} table {TABLE}, one row a customer.\n\
-             Its spec, {}, says: keys [customer_id], sequence_by updated_at,\n\
+            "{step} table {TABLE}, one row per customer.\n\
+             Its spec, {}, sets keys [customer_id], sequence_by updated_at,\n\
              and an event with _cdc_operation = 'D' is a delete.\n\n",
             spec.display()
         ))
@@ -151,7 +160,7 @@ impl Tour<'_> {
             end_version: version(days.last()),
             ..FeedBounds::default()
         };
-        self.print("What downstream reads, the changes of both days:\n\n")?;
+        self.print("The change feed for both days:\n\n")?;
         let rows = tidegate_query::changes(&self.reader.log(TABLE)?, &bounds).await?;
         let columns = [
             "_commit_version",
@@ -163,6 +172,27 @@ impl Tour<'_> {
             "updated_at",
         ];
         self.table(rows.select(&columns.map(str::to_owned))?).await
+    }
+
+    async fn history(&self) -> Result<()> {
+        let resolved = self.reader.resolved(HISTORY_TABLE).await?;
+        let snapshot = self.reader.snapshot(HISTORY_TABLE, None).await?;
+        let root = self.reader.root(HISTORY_TABLE)?;
+        let read = |filter| {
+            let options = ReadOptions {
+                filter,
+                order_by: Some(resolved.spec.order_columns()),
+                ..ReadOptions::default()
+            };
+            tidegate_query::read(&root, &snapshot, &options)
+        };
+        self.print(&format!(
+            "The same events as SCD type 2 history, in table {HISTORY_TABLE}:\n\n"
+        ))?;
+        self.table(read(None)?).await?;
+        self.print(&format!("The customers as of {AS_OF}:\n\n"))?;
+        self.table(read(Some(as_of_filter(&resolved, AS_OF)?))?)
+            .await
     }
 
     fn end(&self, directory: &Path, watermark: &Value) -> Result<()> {
@@ -177,10 +207,11 @@ impl Tour<'_> {
             };
         let again = directory.join("day-2.jsonl");
         self.print(&format!(
-            "Watermark: {watermark}, the greatest updated_at; an extraction goes on from there.\n\n\
+            "Watermark: {watermark}, the greatest updated_at; an incremental extract resumes from there.\n\n\
              The table is a plain Delta table in {}. Try next:\n\
              \x20 tidegate read {TABLE} --order --where \"tier = 'Gold'\"{local}\n\
              \x20 tidegate read {TABLE} --version 1 --order{local}\n\
+             \x20 tidegate read {HISTORY_TABLE} --as-of {AS_OF}{local}\n\
              \x20 tidegate changes {TABLE} --from 2{local}\n\
              \x20 tidegate apply {TABLE} {} --force{local}    # again: nothing changes\n\
              \x20 tidegate table describe {TABLE}{local}\n",

@@ -98,6 +98,7 @@ pub(super) fn spec() -> TableSpec {
 
 pub(super) fn request(id: &str, content: &str) -> BatchRequest {
     BatchRequest {
+        snapshot: None,
         table: TABLE.into(),
         table_id: None,
         key: BatchKey {

@@ -1,0 +1,135 @@
+//! Reads stored records from data files and state files.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use futures::{StreamExt, TryStreamExt, stream};
+use tidegate_change::{Error, Result};
+use tidegate_delta::data::{ReadOptions, read_file};
+use tidegate_index::{IndexHash, Location};
+use tidegate_merge::history::{HistoryRules, Record, RecordPlace};
+
+use crate::allocated::allocated_bytes;
+use crate::lookup::stored_rows::{READS_AT_ONCE, check_count};
+use crate::table::{TableView, state_files};
+
+/// Assumed bytes of a record until one has been read.
+const FIRST_RECORD_BYTES: usize = 32 << 10;
+
+/// Where the index has these records.
+pub(super) async fn locate(
+    table: &TableView,
+    hashes: &[IndexHash],
+) -> Result<Vec<Option<RecordPlace>>> {
+    let located = table.index.locate(hashes, &table.presence_of()).await?;
+    let place = |location: &Location| {
+        let (Location::Live { file, row } | Location::Tombstone { file, row }) = *location else {
+            return None;
+        };
+        Some(RecordPlace {
+            path: Arc::clone(&located.files[file as usize].path),
+            row,
+            is_visible: matches!(location, Location::Live { .. }),
+        })
+    };
+    Ok(located.locations.iter().map(place).collect())
+}
+
+/// Reads these columns of data files and of state files. Each batch comes with its rows' indices into `places`.
+pub(super) async fn read_places(
+    table: &TableView,
+    places: &[RecordPlace],
+    columns: (&SchemaRef, &SchemaRef),
+) -> Result<Vec<(RecordBatch, Vec<usize>)>> {
+    let mut by_file: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+    for (at, place) in places.iter().enumerate() {
+        by_file.entry(&place.path).or_default().push(at);
+    }
+    let reads = by_file
+        .into_values()
+        .map(|own| read_one_file(table, places, own, columns));
+    let reads: Vec<_> = reads.collect();
+    stream::iter(reads)
+        .buffered(READS_AT_ONCE)
+        .try_collect()
+        .await
+}
+
+async fn read_one_file(
+    table: &TableView,
+    places: &[RecordPlace],
+    mut indices: Vec<usize>,
+    (data, state): (&SchemaRef, &SchemaRef),
+) -> Result<(RecordBatch, Vec<usize>)> {
+    indices.sort_unstable_by_key(|at| places[*at].row);
+    let positions = indices.iter().map(|at| places[*at].row).collect();
+    let RecordPlace {
+        path, is_visible, ..
+    } = &places[indices[0]];
+    let rows = if *is_visible {
+        let options = ReadOptions::at(Arc::clone(data), positions);
+        let file = read_file(&table.root, &table.schema, table.file(path)?, &options).await?;
+        file.collect().await?.rows
+    } else {
+        state_files::read_state(&table.root, path, state, Some(positions)).await?
+    };
+    check_count(path, rows.num_rows(), indices.len())?;
+    Ok((rows, indices))
+}
+
+/// Records that will be needed in a known order, read ahead in pages of bounded size.
+pub(super) struct RecordQueue {
+    pub(super) waiting: VecDeque<RecordPlace>,
+    ready: VecDeque<Record>,
+    page_bytes: usize,
+    record_bytes: usize,
+    /// Bytes read since the caller last reset this.
+    pub(super) loaded_bytes: usize,
+}
+
+impl RecordQueue {
+    pub(super) fn new(page_bytes: usize) -> Self {
+        Self {
+            waiting: VecDeque::new(),
+            ready: VecDeque::new(),
+            page_bytes,
+            record_bytes: FIRST_RECORD_BYTES,
+            loaded_bytes: 0,
+        }
+    }
+
+    /// Whether the next record is in memory.
+    pub(super) fn is_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    pub(super) async fn pop(&mut self, table: &TableView, rules: &HistoryRules) -> Result<Record> {
+        if self.ready.is_empty() {
+            Box::pin(self.read_page(table, rules)).await?;
+        }
+        self.ready
+            .pop_front()
+            .ok_or_else(|| Error::internal("a history record was not queued"))
+    }
+
+    async fn read_page(&mut self, table: &TableView, rules: &HistoryRules) -> Result<()> {
+        let count = (self.page_bytes / self.record_bytes)
+            .max(1)
+            .min(self.waiting.len());
+        let places: Vec<RecordPlace> = self.waiting.drain(..count).collect();
+        let state = state_files::stored_schema(&table.layout);
+        let (mut records, mut bytes) = (vec![None; count], 0);
+        for (rows, indices) in read_places(table, &places, (&table.file_schema, &state)).await? {
+            bytes += allocated_bytes(rows.columns());
+            for (at, record) in indices.into_iter().zip(Record::decode(rules, &rows)?) {
+                records[at] = Some(record);
+            }
+        }
+        self.loaded_bytes += bytes;
+        self.record_bytes = size_of::<Record>() + bytes / count.max(1);
+        self.ready.extend(records.into_iter().flatten());
+        Ok(())
+    }
+}

@@ -1,0 +1,122 @@
+//! How the sources of a snapshot are read: every row gets the snapshot's sequence.
+
+use serde::{Deserialize, Serialize};
+use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
+use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableMode};
+use tidegate_change::{Code, Error, Result, Snapshot, json};
+use tidegate_decode::{Chunks, DecodePlan};
+
+use super::settle::{Settled, known_or_empty};
+use super::spec::ReadSpec;
+use crate::table::progress::{self, Progress, sequence_from_json};
+use crate::work::Work;
+
+/// A snapshot that is being read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotRead {
+    /// Its version or position.
+    pub given: Snapshot,
+    /// The batch's clock in milliseconds, which stands in for the commit time.
+    pub now_ms: i64,
+}
+
+impl ReadSpec {
+    /// The first round of a batch. Rejects a snapshot with a wrong version before anything is read.
+    ///
+    /// # Errors
+    /// `OUT_OF_ORDER_SNAPSHOT_VERSION`, and the errors of [`Snapshot::check`].
+    pub fn for_batch(mut self, work: &Work) -> Result<Self> {
+        let (spec, snapshot) = (&work.resolved.spec, work.source_snapshot.as_ref());
+        Snapshot::check(snapshot, spec)?;
+        if let Some(snapshot) = snapshot.filter(|_| spec.mode == TableMode::Snapshot) {
+            let progress: Progress = work.snapshot.domain(progress::PROGRESS)?;
+            let encoder = SequenceEncoder::new(&spec.version_type()?)?;
+            let version = snapshot.sequence(spec, encoder.data_type())?;
+            let bytes = SequenceBytes::from_row(encoder.encode(&version)?.row(0));
+            if Some(bytes) <= sequence_from_json(&encoder, &progress.watermark)? {
+                let (name, last, found) =
+                    (&spec.name, progress.watermark, json::value_at(&version, 0)?);
+                let message = format!(
+                    "table {name}: expected a snapshot version greater than {last}, found {found}"
+                );
+                return Err(
+                    Error::new(Code::OutOfOrderSnapshotVersion, message).with_hint(
+                        "apply snapshots in version order; a corrected export needs a new version",
+                    ),
+                );
+            }
+        }
+        self.snapshot = snapshot.map(|given| SnapshotRead {
+            given: given.clone(),
+            now_ms: work.now_ms,
+        });
+        Ok(self)
+    }
+}
+
+/// The plan that decodes the sources. A snapshot needs no sequence columns, and may be a plain dump even if the table's
+/// changes come in a CDC format; `open` opens the source with a number, to detect that.
+pub(super) fn decode_plan(
+    spec: &ReadSpec,
+    sources: usize,
+    open: impl Fn(&DecodePlan, usize) -> Result<Chunks>,
+) -> Result<DecodePlan> {
+    if spec.snapshot.is_none() {
+        return DecodePlan::new(&spec.resolved);
+    }
+    let mut resolved: ResolvedSpec = spec.resolved.clone();
+    resolved.spec.sequence_by = None;
+    let own = DecodePlan::new(&resolved)?;
+    // An error here only means that the format is another one. If it is not, reading reports the error again.
+    let has_events = |source| {
+        let chunk = open(&own, source)
+            .ok()
+            .and_then(|mut chunks| chunks.next()?.ok());
+        let decoded = chunk.and_then(|chunk| own.decode(&chunk).ok());
+        decoded.is_some_and(|decoded| {
+            let is_own = |batch: &tidegate_change::SourceBatch| {
+                !batch.is_empty() || batch.other.0.contains_key("other_table")
+            };
+            decoded.batches.iter().any(is_own)
+        })
+    };
+    if resolved.spec.source.format == SourceFormat::Flat || (0..sources).any(has_events) {
+        return Ok(own);
+    }
+    resolved.spec.source.format = SourceFormat::Flat;
+    resolved.spec.source.table = None;
+    resolved.spec.source.metadata_columns.clear();
+    for column in &mut resolved.columns {
+        // A dump has decimal text where the change stream has base64.
+        column.column.scale = None;
+    }
+    DecodePlan::new(&resolved)
+}
+
+impl Settled {
+    /// Adds the snapshot's sequence, and for a resync the truncate at that position.
+    pub(super) fn with_snapshot(mut self, spec: &ReadSpec) -> Result<Self> {
+        let Some(snapshot) = &spec.snapshot else {
+            return Ok(self);
+        };
+        let table = &self.resolved.spec;
+        let layout = match table.mode {
+            TableMode::Snapshot => known_or_empty(&self.resolved, self.resolved.layout())?,
+            _ => self.resolved.layout()?,
+        };
+        let data_type = layout.sequence_type.ok_or_else(|| {
+            let message = format!(
+                "table {}: the type of --snapshot-position is unknown until the first change event",
+                table.name
+            );
+            Error::new(Code::InvalidArgument, message)
+                .with_hint("apply some change events first; the result is the same in either order")
+        })?;
+        let sequence = json::value_at(&snapshot.given.sequence(table, &data_type)?, 0)?;
+        if table.mode == TableMode::Cdc {
+            self.truncates.insert(sequence.to_string());
+        }
+        self.snapshot = sequence;
+        Ok(self)
+    }
+}

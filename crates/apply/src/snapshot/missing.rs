@@ -1,0 +1,139 @@
+//! Deletes the keys that a snapshot lacks, unless the snapshot looks incomplete.
+
+use arrow::array::{AsArray, BooleanArray};
+use arrow::compute::filter_record_batch;
+use tidegate_change::sequence::SequenceBytes;
+use tidegate_change::{CanonicalKeys, Code, Error, Result, hidden};
+use tidegate_delta::data::{ReadOptions, read_file};
+use tidegate_merge::snapshot::{presence_column, present};
+use tidegate_merge::{EventKind, Events, PayloadColumn};
+
+use super::projection;
+use super::unseen::UnseenKeys;
+use crate::events::event_part::{Places, Sources};
+use crate::events::partition::Slice;
+use crate::merging::slice::{self, SliceMeans};
+use crate::spill::kept_batches::KeptBatches;
+use crate::table::TableView;
+use crate::writing::attempt_output::AttemptOutput;
+use crate::writing::dead_rows::DeadRows;
+
+/// Fails if quarantining rows would delete their keys. A row without a key is harmless, unless no row has one.
+///
+/// # Errors
+/// The code of the first such row.
+pub(crate) fn check_rejects(table: &TableView, rejects: &KeptBatches, events: u64) -> Result<()> {
+    for batch in rejects.each() {
+        let batch = batch?;
+        for row in 0..batch.num_rows() {
+            let text = |name| {
+                batch
+                    .column_by_name(name)
+                    .map_or("", |own| own.as_string::<i32>().value(row))
+            };
+            let code = Code::from_name(text("reason")).unwrap_or(Code::InvalidRecord);
+            if code == Code::LateBeyondRetention
+                || (code == Code::NullKey && rejects.rows() < events)
+            {
+                continue;
+            }
+            let message = format!(
+                "table {}: {} {}",
+                table.resolved.spec.name,
+                text("file"),
+                text("detail")
+            );
+            return Err(Error::new(code, message).with_hint(
+                "correct the snapshot: quarantining this row would delete its key from the table",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Enforces `max_delete_fraction`.
+///
+/// # Errors
+/// `TOO_MANY_DELETES`; storage failures.
+pub(crate) async fn check_fraction(
+    table: &TableView,
+    sequence: &SequenceBytes,
+    seen: &DeadRows,
+) -> Result<()> {
+    let spec = &table.resolved.spec;
+    let Some(limit) = spec.max_delete_fraction else {
+        return Ok(());
+    };
+    let columns = [hidden::SEQUENCE]
+        .into_iter()
+        .chain(presence_column(&table.layout));
+    let options = ReadOptions::live(projection(table, columns));
+    let (mut rows, mut missing) = (0u64, 0u64);
+    let files: Vec<_> = table.snapshot.files.iter().collect();
+    for file in files {
+        let seen = seen.of(&file.path)?.positions;
+        let mut stream = read_file(&table.root, &table.schema, file, &options).await?;
+        while let Some(batch) = stream.next_batch().await? {
+            let sequences = table.encoder.encode(batch.rows.column(0))?;
+            for row in present(&table.layout, &batch.rows)?.set_indices() {
+                let is_seen = seen.contains(u64::from(batch.positions[row]));
+                rows += 1;
+                missing += u64::from(!is_seen && *sequences.row(row).data() < *sequence.0);
+            }
+        }
+    }
+    if missing == 0 || missing as f64 / rows as f64 <= limit {
+        return Ok(());
+    }
+    let message = format!(
+        "table {}: the snapshot would delete {missing} of {rows} rows, more than max_delete_fraction {limit}",
+        spec.name
+    );
+    Err(Error::new(Code::TooManyDeletes, message)
+        .with_hint("check that the export is complete, or raise max_delete_fraction with `tidegate table alter`"))
+}
+
+/// Applies a delete at the snapshot's version to every unseen row (R-P1).
+///
+/// # Errors
+/// Storage failures.
+pub(crate) async fn delete(
+    means: &SliceMeans,
+    version: &SequenceBytes,
+    output: &mut AttemptOutput,
+) -> Result<()> {
+    let table = &means.table;
+    let mut unseen = UnseenKeys::new(means, presence_column(&table.layout));
+    while let Some(rows) = unseen.next(&output.seen).await? {
+        let rows = filter_record_batch(
+            &rows,
+            &BooleanArray::new(present(&table.layout, &rows)?, None),
+        )
+        .map_err(|e| Error::internal("failed to filter rows").with_source(e))?;
+        let (keys, count) = (table.keys_of(&rows)?, rows.num_rows());
+        let events = Events {
+            buckets: CanonicalKeys::encode(&keys)?.buckets(table.resolved.spec.buckets.count()),
+            keys,
+            sequence: table
+                .encoder
+                .decode_bytes(std::iter::repeat_n(Some(version), count))?,
+            kinds: vec![EventKind::Delete; count],
+            payload: vec![PayloadColumn::default(); table.layout.payload_columns().count()],
+            payload_rows: None,
+        };
+        // These events have no source record.
+        let places = Places {
+            sources: Sources::Each(Vec::new()),
+            rows: Vec::new(),
+        };
+        let deletes = Slice {
+            events: Some(events),
+            old_keys: None,
+            places,
+        };
+        output
+            .take(slice::run_whole(means, deletes).await?.output)
+            .await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! Batches that are a complete snapshot of the source (R-P1 to R-P7).
+//!
+//! The rows of a snapshot are read as upserts at one sequence and shuffled like any events.
+//!
+//! - `mode: snapshot`: each slice drops the rows that equal the stored ones (`compare`) and marks the stored rows that it
+//!   saw. The composer then deletes the unseen ones (`missing`).
+//! - `mode: cdc`: a resync at position P is those upserts plus a truncate at P (`resync`). That removes the missing
+//!   keys and also suppresses their late events, so the result does not depend on arrival order.
+
+mod compare;
+pub(crate) mod missing;
+mod resync;
+pub(crate) mod unseen;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::datatypes::{Fields, Schema, SchemaRef};
+use tidegate_change::sequence::SequenceBytes;
+use tidegate_change::spec::TableMode;
+use tidegate_change::{Code, Error, Result};
+use tidegate_merge::{Grouped, group};
+
+use crate::events::event_part::Places;
+use crate::events::partition::Slice;
+use crate::merging::slice::{self, SliceMeans, SliceOutput};
+use crate::table::TableView;
+
+/// Positions of the stored rows whose keys are in the snapshot, by file.
+type Seen = BTreeMap<Arc<str>, Vec<u32>>;
+
+/// Merges one slice of a snapshot.
+///
+/// # Errors
+/// `DUPLICATE_KEY`; storage failures.
+pub(crate) async fn merge(
+    means: &SliceMeans,
+    sequence: &SequenceBytes,
+    mut slice: Slice,
+) -> Result<SliceOutput> {
+    let grouped = group(&means.rules, slice.take_events()?)?;
+    require_unique(&means.table, &grouped, &slice.places)?;
+    let (events, kept, seen) = match means.table.resolved.spec.mode {
+        TableMode::Snapshot => {
+            let (kept, seen) = compare::changed(means, &grouped).await?;
+            (grouped.events().take(&kept)?, kept, seen)
+        }
+        _ => resync::upserts(means, sequence, grouped.events()).await?,
+    };
+    let unchanged = grouped.len() - kept.len();
+    drop(grouped);
+    let places = slice::places_of(&slice.places, &kept)?;
+    let changes = Slice {
+        events: Some(events),
+        old_keys: None,
+        places,
+    };
+    let mut result = slice::run_whole(means, changes).await?;
+    result.output.counters.unchanged += unchanged as u64;
+    for (path, rows) in seen {
+        result.output.seen.entry(path).or_default().extend(rows);
+    }
+    Ok(result)
+}
+
+fn require_unique(table: &TableView, grouped: &Grouped, places: &Places) -> Result<()> {
+    if grouped.len() == grouped.events().len() {
+        return Ok(());
+    }
+    let key = (0..grouped.len()).find(|key| grouped.event_rows(*key).nth(1).is_some());
+    let events = key.into_iter().flat_map(|key| grouped.event_rows(key));
+    Err(duplicate_key(
+        table,
+        events.filter_map(|event| places.get(event as usize)),
+    ))
+}
+
+/// The error for records with the same key (R-P3), given as source and record number.
+pub(crate) fn duplicate_key(table: &TableView, records: impl Iterator<Item = (u32, u64)>) -> Error {
+    let describe = |(source, row): (u32, u64)| {
+        Some(format!(
+            "{} record {}",
+            table.sources.get(source as usize)?,
+            row + 1
+        ))
+    };
+    let records: Vec<String> = records.take(2).filter_map(describe).collect();
+    let (name, records) = (&table.resolved.spec.name, records.join(" and "));
+    Error::new(
+        Code::DuplicateKey,
+        format!("table {name}: {records} have the same key"),
+    )
+    .with_hint("a snapshot must have one row per key; check `keys` and the export")
+}
+
+/// The columns of data files with these names.
+fn projection<'a>(table: &TableView, names: impl IntoIterator<Item = &'a str>) -> SchemaRef {
+    let fields = names
+        .into_iter()
+        .filter_map(|name| table.file_schema.fields().find(name));
+    Arc::new(Schema::new(
+        fields
+            .map(|(_, field)| Arc::clone(field))
+            .collect::<Fields>(),
+    ))
+}

@@ -1,0 +1,299 @@
+//! Folds the stored records and the events of one key into versions.
+
+use tidegate_change::history::NEVER_PURGED;
+use tidegate_change::sequence::SequenceBytes;
+
+use super::image::Image;
+use super::record::{Bound, KeyState, Slot, Span};
+use super::versions::VersionDiff;
+use super::{Event, HistoryRules, Record, Sink, Step};
+use crate::{Error, Result};
+
+/// Everything that is known about one sequence of the key.
+#[derive(Debug)]
+struct Instant {
+    at: Bound,
+    stored: Option<(Step, Record)>,
+    deletes: bool,
+    /// The join of the upserts that author all leaves; once the instant is complete, the state after it.
+    image: Option<Image>,
+    /// The join of the other upserts.
+    partial: Option<Image>,
+    /// Whether the instant has content that a different event would tie with.
+    is_taken: bool,
+}
+
+/// The history of one key, fed in ascending sequence order; a stored record comes before the events of its sequence.
+#[derive(Debug)]
+pub struct Timeline<'a> {
+    rules: &'a HistoryRules,
+    key: u32,
+    state: KeyState,
+    /// The sequence of the head before the batch.
+    head: Option<SequenceBytes>,
+    /// The instant that may still get events.
+    open: Option<Instant>,
+    /// The instant before it, which waits for its successor to determine whether its version ends.
+    previous: Option<Instant>,
+    /// The start of the version of `previous`.
+    start: Option<Bound>,
+    diff: VersionDiff,
+}
+
+impl<'a> Timeline<'a> {
+    /// Starts the timeline of the key with this number.
+    #[must_use]
+    pub fn new(rules: &'a HistoryRules, key: u32, head: Option<&Record>) -> Self {
+        let state = head.and_then(Record::key_state).cloned();
+        Self {
+            rules,
+            key,
+            state: state.unwrap_or_else(|| KeyState {
+                slots: 0,
+                floor: rules.merge.rejecting_horizon().cloned(),
+                arrived_ms: rules.merge.context.now_ms,
+            }),
+            head: head.map(|head| head.sequence().clone()),
+            open: None,
+            previous: None,
+            start: None,
+            diff: VersionDiff::new(key),
+        }
+    }
+
+    /// Adds a stored record.
+    ///
+    /// # Errors
+    /// `INTERNAL` if values cannot be compared.
+    pub fn push_stored(&mut self, step: Step, record: Record, sink: &mut Sink) -> Result<()> {
+        self.complete(sink)?;
+        self.open = Some(Instant {
+            at: record.at.clone(),
+            deletes: record.deletes,
+            stored: Some((step, record)),
+            image: None,
+            partial: None,
+            is_taken: true,
+        });
+        Ok(())
+    }
+
+    /// Adds an event. Returns false if it is rejected as late beyond retention (R-G4).
+    ///
+    /// # Errors
+    /// `INTERNAL` if values cannot be compared.
+    pub fn push_event(&mut self, event: Event, sink: &mut Sink) -> Result<bool> {
+        let rules = self.rules;
+        if rules.merge.rejecting_horizon().is_some()
+            && Some(event.sequence()) <= self.state.floor.as_ref()
+        {
+            return Ok(event.image.is_none());
+        }
+        if self
+            .open
+            .as_ref()
+            .is_some_and(|open| open.at.sequence != event.at.sequence)
+        {
+            self.complete(sink)?;
+        }
+        let order = Some(event.sequence()).cmp(&self.head.as_ref());
+        if event.image.is_some() {
+            self.state.arrived_ms = NEVER_PURGED;
+        } else if order.is_gt() {
+            self.state.arrived_ms = self.state.arrived_ms.max(rules.merge.context.now_ms);
+        }
+        let time = event.at.time;
+        let open = self.open.get_or_insert(Instant {
+            at: event.at,
+            stored: None,
+            deletes: false,
+            image: None,
+            partial: None,
+            is_taken: false,
+        });
+        open.at.time = open.at.time.into_iter().chain(time).min();
+        if event.is_copy || open.has_stored(rules, event.image.as_ref())? {
+            sink.counters.duplicates += 1;
+        } else {
+            sink.counters.late += u64::from(order.is_lt());
+            if std::mem::replace(&mut open.is_taken, true) {
+                sink.counters.ties += 1;
+                sink.tie_example.get_or_insert(self.key);
+            }
+        }
+        match event.image {
+            None => open.deletes = true,
+            Some(image) if image.inherited.is_empty() => join(rules, &mut open.image, Some(image))?,
+            partial => join(rules, &mut open.partial, partial)?,
+        }
+        Ok(true)
+    }
+
+    /// Ends the timeline, after the stored head and all events were added.
+    ///
+    /// # Errors
+    /// `INTERNAL` if values cannot be compared.
+    pub fn finish(mut self, sink: &mut Sink) -> Result<()> {
+        self.complete(sink)?;
+        if let Some(last) = self.previous.take() {
+            let end = self.rules.truncate_after(&last.at.sequence).cloned();
+            let span = self.start.take().map(|start| Span { start, end });
+            self.emit(last, span, Some(Slot::Head(self.state.clone())), sink)?;
+        }
+        self.diff.finish(sink);
+        Ok(())
+    }
+
+    /// Completes the open instant, which decides what becomes of the previous one.
+    fn complete(&mut self, sink: &mut Sink) -> Result<()> {
+        let Some(mut next) = self.open.take() else {
+            return Ok(());
+        };
+        let stored = next.stored.as_ref();
+        join(
+            self.rules,
+            &mut next.image,
+            stored.and_then(|(_, record)| record.image.clone()),
+        )?;
+        join(self.rules, &mut next.image, next.partial.take())?;
+        let previous = self.previous.take();
+        let (end, start) = match stored.filter(|(step, _)| step.follows_gap) {
+            Some((step, _)) => (
+                previous.as_ref().and_then(Instant::stored_end),
+                step.start.clone(),
+            ),
+            None => {
+                let end = self.link(previous.as_ref(), &mut next)?;
+                (end, next.image.is_some().then(|| next.at.clone()))
+            }
+        };
+        if let Some(previous) = previous {
+            let span = end.and_then(|end| {
+                Some(Span {
+                    start: self.start.take()?,
+                    end: Some(end),
+                })
+            });
+            let slot = self.slot_of(&previous, span.is_some())?;
+            self.emit(previous, span, slot, sink)?;
+        }
+        self.start = self.start.take().or(start);
+        self.previous = Some(next);
+        Ok(())
+    }
+
+    /// Lets an instant inherit from its predecessor (R-H11). Returns the end of the predecessor's version, if it ends.
+    fn link(&self, previous: Option<&Instant>, next: &mut Instant) -> Result<Option<Bound>> {
+        let rules = self.rules;
+        let truncate = previous.and_then(|own| rules.truncate_after(&own.at.sequence));
+        let truncate = truncate.filter(|truncate| truncate.sequence <= next.at.sequence);
+        let before = previous.and_then(|own| own.image.as_ref());
+        if let Some(image) = &mut next.image {
+            image.inherit(
+                rules,
+                before.filter(|_| !next.deletes && truncate.is_none()),
+            );
+        }
+        let Some(before) = before else {
+            return Ok(None);
+        };
+        if let Some(truncate) = truncate.filter(|own| own.sequence < next.at.sequence) {
+            return Ok(Some(truncate.clone()));
+        }
+        // A delete in the same instant leaves no observable gap (R-H9).
+        Ok(match &next.image {
+            Some(image)
+                if image
+                    .compare(before, rules.tracked.iter().copied())?
+                    .is_eq() =>
+            {
+                None
+            }
+            Some(_) | None => Some(next.at.clone()),
+        })
+    }
+
+    /// The slot of a record that is not the head; None if it need not be stored.
+    fn slot_of(&mut self, instant: &Instant, is_visible: bool) -> Result<Option<Slot>> {
+        if let Some((_, stored)) = &instant.stored
+            && stored.key_state().is_none()
+        {
+            return Ok(Some(stored.slot.clone()));
+        }
+        if !is_visible && !self.rules.takes_late_events {
+            return Ok(None);
+        }
+        let number = self.state.slots.checked_add(1);
+        let number =
+            number.ok_or_else(|| Error::internal("a key has more than 2^31 history records"))?;
+        self.state.slots = number;
+        let is_ordered = Some(&instant.at.sequence) >= self.head.as_ref();
+        Ok(Some(Slot::Older { number, is_ordered }))
+    }
+
+    fn emit(
+        &mut self,
+        instant: Instant,
+        span: Option<Span>,
+        slot: Option<Slot>,
+        sink: &mut Sink,
+    ) -> Result<()> {
+        let rules = self.rules;
+        let Instant {
+            at,
+            deletes,
+            image,
+            stored,
+            ..
+        } = instant;
+        let record = slot.map(|slot| Record {
+            at,
+            deletes,
+            image,
+            span,
+            slot,
+        });
+        let is_unchanged = match (&stored, &record) {
+            (Some((_, old)), Some(new)) => old.equals(rules, new)?,
+            _ => false,
+        };
+        if let Some((step, old)) = stored {
+            if step.place.is_visible && !is_unchanged {
+                sink.dead.push(step.place);
+            }
+            self.diff.push_old(old, step.start);
+        }
+        self.diff
+            .push_new(rules, record.as_ref(), self.start.as_ref(), sink)?;
+        if let Some(record) = record.filter(|_| !is_unchanged) {
+            sink.write(rules, self.key, record);
+        }
+        Ok(())
+    }
+}
+
+impl Instant {
+    fn stored_end(&self) -> Option<Bound> {
+        self.stored.as_ref()?.1.span.as_ref()?.end.clone()
+    }
+
+    /// Whether the stored record already contains an upsert, or a delete (R-H14).
+    fn has_stored(&self, rules: &HistoryRules, upsert: Option<&Image>) -> Result<bool> {
+        let Some((_, stored)) = &self.stored else {
+            return Ok(false);
+        };
+        match (upsert, &stored.image) {
+            (None, _) => Ok(stored.deletes),
+            (Some(upsert), Some(image)) => image.contains(rules, upsert),
+            (Some(_), None) => Ok(false),
+        }
+    }
+}
+
+fn join(rules: &HistoryRules, into: &mut Option<Image>, other: Option<Image>) -> Result<()> {
+    *into = match (into.take(), other) {
+        (Some(own), Some(other)) => Some(own.join(rules, other)?),
+        (own, other) => own.or(other),
+    };
+    Ok(())
+}
