@@ -24,7 +24,7 @@ use tidegate_change::{Code, Error, Result};
 
 use crate::catalog::{Catalog, GROWTH_MAX};
 use crate::parse::{self, Parsed, invalid, quoted};
-use crate::{expansion, names, overflow};
+use crate::{expansion, microseconds, names, overflow};
 
 /// Stack of the thread that plans a deep expression, bytes; only what is touched is used.
 const DEEP_STACK_BYTES: usize = 256 << 20;
@@ -273,6 +273,12 @@ fn plan(sql: &str, parsed: Parsed, input: SchemaRef) -> Result<Compiled> {
         .build();
     let simplifier = ExprSimplifier::new(context);
     let coerced = simplifier.coerce(logical, &schema).map_err(refused)?;
+    let narrowed = microseconds::narrow_casts(coerced).map_err(refused)?;
+    let coerced = if narrowed.transformed {
+        simplifier.coerce(narrowed.data, &schema).map_err(refused)?
+    } else {
+        narrowed.data
+    };
     let coerced = overflow::without_negation(coerced, &schema).map_err(refused)?;
     overflow::refuse_constants(sql, &coerced)?;
     let simplified = simplifier.simplify(coerced).map_err(refused)?;

@@ -16,6 +16,7 @@
 mod catalog;
 mod compiled;
 mod expansion;
+mod microseconds;
 mod names;
 mod overflow;
 mod parse;

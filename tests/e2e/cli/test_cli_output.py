@@ -71,3 +71,10 @@ def test_exponential_expressions_are_rejected(cli, function):
     condition = f"{function}(" * 30 + "id" + ", seq)" * 30 + " = 0"
     cli.create(SPEC)
     assert "nested too deeply" in cli.fails("read", "t", "--where", condition, code=2)
+
+
+@pytest.mark.parametrize("condition", ["v = '9999-12-31T00:00:00Z'", "v > TIMESTAMP '3000-01-01 00:00:00'"])
+def test_conditions_handle_far_future_timestamps(cli, condition):
+    cli.create({**SPEC, "schema": [*COLUMNS[:2], {"name": "v", "type": "timestamp"}]})
+    cli.apply("t", [{"id": year, "seq": 1, "v": f"{year}-12-31T00:00:00Z"} for year in (2026, 9999)])
+    assert [row["id"] for row in cli.rows("t", "--where", condition)] == [9999]
