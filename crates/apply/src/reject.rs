@@ -12,7 +12,7 @@ use tidegate_change::{Code, Error, Result};
 #[must_use]
 pub(crate) fn refusal(table: &str, code: Code, file: &str, detail: &str) -> Error {
     Error::new(code, format!("table {table}: {file} {detail}"))
-        .with_hint("correct the source, or set on_invalid: quarantine to keep such events apart")
+        .with_hint("correct the source, or set on_invalid: quarantine to send invalid events to the rejects table")
 }
 
 /// The columns of the rejects table.
@@ -88,11 +88,11 @@ pub(crate) fn rule_reject(code: Code, file: &Arc<str>, place: Place, raw: String
     let detail = match code {
         Code::NullKey => "a key column is NULL",
         Code::NullSequence => "the sequence is NULL",
-        Code::AppendOnly => "an update or delete, and the table only takes inserts",
-        Code::InvalidValue => "its partition has too long a name for a directory",
-        Code::InvalidExpression => "a condition of the spec has no result for the event",
+        Code::AppendOnly => "expected an insert for an append table, found an update or delete",
+        Code::InvalidValue => "the partition value is too long for a directory name",
+        Code::InvalidExpression => "failed to evaluate apply_as_deletes or apply_as_truncates",
         Code::LateBeyondRetention => "older than the purge horizon of deleted keys",
-        _ => "breaks a rule of the table",
+        _ => "violates a rule of the table",
     };
     InvalidEvent {
         code,

@@ -192,22 +192,21 @@ async fn check_files(work: &VerifyWork, check: &mut TableCheck) -> Result<BTreeS
     let mut faulty = BTreeSet::new();
     let root = &work.root;
     let mut objects = root.store().list(Some(root.path()));
-    let failed =
-        |e| Error::new(Code::Io, format!("{}: cannot be listed", root.path())).with_source(e);
+    let failed = |e| Error::new(Code::Io, format!("failed to list {}", root.path())).with_source(e);
     while let Some(object) = objects.try_next().await.map_err(failed)? {
         if let Some(bytes) = expected.remove(&object.location)
             && !bytes.agrees_with(object.size)
         {
             let (path, found, known) = (&object.location, object.size, bytes.number());
             check.differ(format!(
-                "file {path}: has {found} bytes, the log says {known}"
+                "file {path}: expected {known} bytes, found {found}"
             ));
             faulty.insert(object.location);
         }
     }
     let missing: BTreeSet<Path> = expected.into_keys().collect();
     for path in &missing {
-        check.differ(format!("file {path}: is not there"));
+        check.differ(format!("file {path}: missing"));
     }
     faulty.extend(missing);
     Ok(faulty)
@@ -240,7 +239,9 @@ async fn check_vectors(
                 let rows = file.num_records()?;
                 if vector.count_between(rows, u64::MAX) > 0 {
                     let path = &file.path;
-                    check.differ(format!("file {path}: a row behind its end is deleted"));
+                    check.differ(format!(
+                        "file {path}: its deletion vector has a row beyond the end of the file"
+                    ));
                 }
             }
             Err(error) if is_finding(&error) => check.differ(sentence(&error)),
@@ -311,5 +312,5 @@ fn said(difference: &Difference) -> String {
         None => "nowhere".to_owned(),
     };
     let (table, index) = (place(&difference.table), place(&difference.index));
-    format!("a key: the table has it in {table}, the index in {index}")
+    format!("index mismatch for a key: table: {table}; index: {index}")
 }

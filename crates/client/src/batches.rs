@@ -214,9 +214,9 @@ impl Client {
         let watch = self.watch((table, batch_id), broken_max, &mut told);
         let ended = within(limit, watch).await;
         let batch = ended.unwrap_or_else(|| {
-            let message = format!("table {table}: batch {batch_id} still runs");
+            let message = format!("table {table}: batch {batch_id} is still running");
             Err(Error::new(Code::TimedOut, message)
-                .with_hint("it goes on; `tidegate batch wait` waits for it"))
+                .with_hint("the batch continues; use `tidegate batch wait` to wait for it"))
         })?;
         outcome_of(batch)
     }
@@ -241,7 +241,11 @@ impl Client {
                         told(&batch.progress.unwrap_or_default());
                     }
                     // A stream that ends before the batch is as good as one that breaks.
-                    Ok(None) => break Status::unavailable("a watch ended before its batch"),
+                    Ok(None) => {
+                        break Status::unavailable(
+                            "the status stream ended before the batch finished",
+                        );
+                    }
                     Err(status) => break status,
                 }
             };

@@ -189,7 +189,7 @@ async fn try_put(
     files: Option<Vec<SentFile>>,
 ) -> std::result::Result<Result<PutOutcome>, Status> {
     let Some(files) = files else {
-        let message = "the connection broke, and a stream cannot be sent a second time";
+        let message = "the connection was lost, and streamed input cannot be retried";
         return Ok(Err(Error::new(Code::Unavailable, message)));
     };
     let (failure, failed) = oneshot::channel();

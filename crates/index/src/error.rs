@@ -18,8 +18,8 @@ struct RunDamage {
 impl fmt::Display for RunDamage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.source {
-            Some(_) => "the run is lost",
-            None => "the bytes of the run are not those that were written",
+            Some(_) => "the run is missing",
+            None => "the run is corrupt",
         })
     }
 }
@@ -59,11 +59,8 @@ pub(crate) fn storage(path: &Path, error: object_store::Error) -> Error {
         }
         object_store::Error::PermissionDenied { .. }
         | object_store::Error::Unauthenticated { .. } => {
-            return Error::new(
-                Code::PermissionDenied,
-                format!("{object}: storage refuses access"),
-            )
-            .with_source(error);
+            return Error::new(Code::PermissionDenied, format!("{object}: access denied"))
+                .with_source(error);
         }
         _ => {}
     }
@@ -71,7 +68,7 @@ pub(crate) fn storage(path: &Path, error: object_store::Error) -> Error {
     let what = if code == Code::StorageFull {
         "no space left"
     } else {
-        "cannot be read or written"
+        "failed to read or write"
     };
     Error::new(code, format!("{object}: {what}")).with_source(error)
 }
@@ -96,7 +93,7 @@ pub(crate) fn corrupt(path: &Path, what: &str) -> Error {
 
 /// An index that this build cannot read.
 pub(crate) fn unreadable() -> Error {
-    Error::corrupt("the key index is of another format, or its manifest is damaged")
+    Error::corrupt("the key index has an unsupported format or a corrupt manifest")
         .with_hint(REBUILD)
         .with_source(RunDamage { source: None })
 }
@@ -107,7 +104,7 @@ struct SaidTwice;
 
 impl fmt::Display for SaidTwice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("one key has two places")
+        f.write_str("a key has two index entries")
     }
 }
 

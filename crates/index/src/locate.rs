@@ -410,7 +410,7 @@ impl<'a> Answer<'a> {
             .and_then(|code| codes.get_mut(code));
         let (Some(slot), Some(file)) = (slot, file_of(files, hit.code)) else {
             return Err(Error::corrupt(
-                "index run: an entry names a file that the run lacks",
+                "index run: an entry refers to an unknown file",
             ));
         };
         let code = match *slot {

@@ -160,7 +160,7 @@ impl IndexManifest {
     /// `CORRUPT` when it is no manifest of this format.
     pub fn from_json(text: &str) -> Result<Self> {
         let manifest: Self = serde_json::from_str(text)
-            .map_err(|e| Error::corrupt("index manifest cannot be read").with_source(e))?;
+            .map_err(|e| Error::corrupt("failed to parse the index manifest").with_source(e))?;
         if manifest.format != FORMAT {
             return Err(Error::corrupt("index manifest has an unknown format"));
         }

@@ -133,7 +133,7 @@ fn check(
     let known = |e: &RawEntry| e.code == 0 || file_of(files, e.code).is_some();
     match entries.iter().all(known) {
         true => Ok(()),
-        false => Err("an entry names a file that the run lacks"),
+        false => Err("an entry refers to an unknown file"),
     }
 }
 

@@ -99,7 +99,7 @@ impl Run {
             .and_then(|chunk| Footer::open(chunk, bytes))
             .ok_or_else(|| error::corrupt(&path, "footer does not match its checksum"))?;
         if !descriptor.agrees_with(&footer) {
-            return Err(error::corrupt(&path, "footer contradicts the manifest"));
+            return Err(error::corrupt(&path, "footer does not match the manifest"));
         }
         if footer.directory_offset < start {
             start = footer.directory_offset;
@@ -258,7 +258,7 @@ impl Run {
             let start = self.directory.range(visit.slot).start;
             while pieces.next_if(|(range, _)| range.end <= start).is_some() {}
             let Some((range, bytes)) = pieces.peek() else {
-                return Err(error::corrupt(&self.path, "ends too early"));
+                return Err(error::corrupt(&self.path, "unexpected end of file"));
             };
             let Some(block) = self.block(bytes, range.start, visit.slot, checked)? else {
                 continue;
@@ -291,7 +291,7 @@ impl Run {
             |(range, bytes): (&Range<u64>, &Bytes)| wide(bytes.len()) == range.end - range.start;
         match pieces.len() == ranges.len() && ranges.iter().zip(&pieces).all(whole) {
             true => Ok(pieces),
-            false => Err(error::corrupt(&self.path, "ends too early")),
+            false => Err(error::corrupt(&self.path, "unexpected end of file")),
         }
     }
 
@@ -346,7 +346,7 @@ impl Checked {
 /// The object's path: the table's root and a path below it.
 pub(crate) fn path_below(root: &Path, relative: &str) -> Result<Path> {
     let below = Path::parse(relative).map_err(|e| {
-        Error::corrupt(format!("index manifest: {relative:?} is no path")).with_source(e)
+        Error::corrupt(format!("index manifest: invalid path {relative:?}")).with_source(e)
     })?;
     Ok(root.parts().chain(below.parts()).collect())
 }
@@ -385,7 +385,7 @@ async fn read_or_map(
                 Err(_) => Ok((read(store, path, tail).await?, None)),
             }
         }
-        GetResultPayload::File(..) => Err(error::corrupt(path, "ends too early")),
+        GetResultPayload::File(..) => Err(error::corrupt(path, "unexpected end of file")),
         GetResultPayload::Stream(_) => match answer.bytes().await {
             Ok(bytes) => Ok((exactly(path, &tail, bytes)?, None)),
             Err(e) => Err(not_read(store, path, &tail, e).await),
@@ -396,7 +396,7 @@ async fn read_or_map(
 fn exactly(path: &Path, range: &Range<u64>, bytes: Bytes) -> Result<Bytes> {
     match wide(bytes.len()) == range.end - range.start {
         true => Ok(bytes),
-        false => Err(error::corrupt(path, "ends too early")),
+        false => Err(error::corrupt(path, "unexpected end of file")),
     }
 }
 
@@ -408,7 +408,7 @@ async fn not_read(
     error: object_store::Error,
 ) -> Error {
     match store.head(path).await {
-        Ok(object) if object.size < range.end => error::corrupt(path, "ends too early"),
+        Ok(object) if object.size < range.end => error::corrupt(path, "unexpected end of file"),
         Ok(_) | Err(_) => error::storage(path, error),
     }
 }

@@ -268,7 +268,7 @@ pub(crate) fn entries_of(changes: &RunWriter) -> u64 {
 /// An entry of the index names a file that the table does not know.
 pub(crate) fn missing(file: &FileRef) -> Error {
     Error::corrupt(format!(
-        "key index names {}, which the table does not hold",
+        "the key index refers to {}, which is not in the table",
         file.path
     ))
     .with_hint("the index is derived from the table: rebuild it")

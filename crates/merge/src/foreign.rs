@@ -131,9 +131,11 @@ fn check_flags(layout: &TableLayout, foreign: ForeignRows<'_>, places: &UInt32Ar
             };
             match own {
                 Some(_) if !same.value(row) => {
-                    return refused("a row is flagged otherwise than its deletes say");
+                    return refused(
+                        "is_deleted or deleted_at of a row does not match its recorded deletes",
+                    );
                 }
-                None if is_flagged => return refused("a row comes anew and is flagged as deleted"),
+                None if is_flagged => return refused("a new row is flagged as deleted"),
                 Some(_) | None => {}
             }
         }

@@ -219,7 +219,7 @@ pub enum PutAnswer {
 /// `INVALID_ARGUMENT` that names what it is.
 pub fn from_json<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T> {
     serde_json::from_slice(bytes).map_err(|e| {
-        Error::new(Code::InvalidArgument, format!("{what} cannot be read")).with_source(e)
+        Error::new(Code::InvalidArgument, format!("failed to parse {what}")).with_source(e)
     })
 }
 

@@ -60,7 +60,7 @@ impl BucketSet {
     /// # Errors
     /// `CORRUPT` when the record batch holds no events.
     pub(crate) fn pick(&self, batch: RecordBatch) -> Result<Option<RecordBatch>> {
-        let wrong = || Error::corrupt("events without key hashes");
+        let wrong = || Error::corrupt("events are missing their key hashes");
         let hashes = batch.column_by_name("hash").ok_or_else(wrong)?;
         let hashes = hashes
             .as_primitive_opt::<UInt64Type>()

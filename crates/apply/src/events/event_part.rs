@@ -357,7 +357,7 @@ impl EventSchema {
 }
 
 fn wrong_schema() -> Error {
-    Error::corrupt("events have another schema than their table's layout")
+    Error::corrupt("events do not match the table schema")
 }
 
 fn other_layout() -> Error {

@@ -96,7 +96,7 @@ impl<'a> Holder<'a> {
 
     async fn later_floors(&self) -> Result<Option<Floors>> {
         let column = self.table.file_schema.field_with_name(hidden::FLOOR);
-        let column = column.map_err(|_| Error::corrupt("floors without their column"))?;
+        let column = column.map_err(|_| Error::corrupt("the floor column is missing"))?;
         later_floors(&self.table.root, self.file, column.data_type()).await
     }
 

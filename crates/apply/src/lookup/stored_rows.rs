@@ -89,6 +89,6 @@ pub(crate) fn check_count(path: &str, read: usize, wanted: usize) -> Result<()> 
         return Ok(());
     }
     Err(Error::corrupt(format!(
-        "file {path}: {wanted} rows named by the index, {read} read"
+        "file {path}: expected {wanted} indexed rows, found {read}"
     )))
 }

@@ -319,7 +319,7 @@ fn places_batch(changes: &[Change]) -> Result<RecordBatch> {
 
 fn placed(rows: &RecordBatch) -> Result<Vec<(IndexHash, Placed)>> {
     check(rows, &places_schema())?;
-    let wrong = || Error::corrupt("places of keys that contradict themselves");
+    let wrong = || Error::corrupt("a worker sent inconsistent index entries");
     let hashes = rows.column(0).as_fixed_size_binary();
     let states = rows.column(1).as_primitive::<UInt8Type>();
     let files = rows.column(2).as_dictionary::<UInt32Type>();
@@ -356,6 +356,8 @@ fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>) -> Result<RecordBatch> {
 fn check(rows: &RecordBatch, schema: &SchemaRef) -> Result<()> {
     match rows.schema_ref().fields() == schema.fields() {
         true => Ok(()),
-        false => Err(Error::corrupt("a part with rows of another schema")),
+        false => Err(Error::corrupt(
+            "a worker sent rows with an unexpected schema",
+        )),
     }
 }

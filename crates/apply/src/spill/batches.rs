@@ -68,6 +68,6 @@ pub(crate) fn encode(batch: &RecordBatch) -> Result<Vec<u8>> {
 fn decode(bytes: Vec<u8>) -> Result<RecordBatch> {
     StreamDecoder::new()
         .decode(&mut Buffer::from_vec(bytes))
-        .map_err(|e| Error::corrupt("events cannot be read from IPC").with_source(e))?
-        .ok_or_else(|| Error::corrupt("an IPC stream without events"))
+        .map_err(|e| Error::corrupt("failed to decode events from Arrow IPC").with_source(e))?
+        .ok_or_else(|| Error::corrupt("the Arrow IPC stream is empty"))
 }

@@ -70,7 +70,7 @@ impl SpillDirectory {
                 self.memory_bytes
             );
             return Err(Error::new(Code::ResourceExhausted, message)
-                .with_hint("give it a spill directory, or cut it into smaller batches"));
+                .with_hint("configure a spill directory, or split the batch"));
         };
         if self.made.get().is_none() {
             fs::create_dir_all(path).map_err(|e| failed(path, e))?;
@@ -107,7 +107,7 @@ impl Drop for SpillDirectory {
         if let Err(error) = fs::remove_dir_all(path)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(path = %path.display(), %error, "temporary files were not removed");
+            tracing::warn!(path = %path.display(), %error, "failed to remove temporary files");
         }
     }
 }

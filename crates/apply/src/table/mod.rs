@@ -186,7 +186,7 @@ impl TableView {
     /// `CORRUPT` when the version has none.
     pub(crate) fn state_file(&self, path: &str) -> Result<&StateFile> {
         let file = self.states.files.iter().find(|file| file.path == path);
-        file.ok_or_else(|| Error::corrupt(format!("state file {path}: is not live")))
+        file.ok_or_else(|| Error::corrupt(format!("state file {path} is not part of this version")))
     }
 
     /// Whether one more floor may go beside the data file of its row. They are held in memory until the commit, and
@@ -207,7 +207,8 @@ impl TableView {
         let sequence = |text: Option<&str>| match text {
             Some(text) => {
                 let value = serde_json::from_str(text).map_err(|e| {
-                    Error::corrupt(format!("file {}: bound of sequences", file.path)).with_source(e)
+                    Error::corrupt(format!("file {}: invalid sequence bounds", file.path))
+                        .with_source(e)
                 })?;
                 sequence_from_json(&self.encoder, &value)
             }

@@ -67,9 +67,12 @@ async fn purged_in(
     let wanted = Some(positions.clone());
     let rows = state_files::read_state(&table.root, &file.path, &schema, wanted).await?;
     let live = still_state(table, &file.path, &rows, &positions).await?;
-    let sequences = rows
-        .column_by_name(hidden::SEQUENCE)
-        .ok_or_else(|| Error::corrupt(format!("state file {}: lacks sequences", file.path)))?;
+    let sequences = rows.column_by_name(hidden::SEQUENCE).ok_or_else(|| {
+        Error::corrupt(format!(
+            "state file {}: the sequence column is missing",
+            file.path
+        ))
+    })?;
     let encoded = table.encoder.encode(sequences)?;
     let purged = encoded.iter().zip(live).filter(|(_, live)| *live);
     Ok(purged

@@ -125,7 +125,7 @@ fn joined(path: &str, schema: &SchemaRef, batches: &[RecordBatch]) -> Result<Rec
         };
         let columns = schema.fields().iter().map(column).collect::<Result<_>>()?;
         RecordBatch::try_new(Arc::clone(schema), columns).map_err(|e| {
-            Error::corrupt(format!("state file {path}: a column of another type")).with_source(e)
+            Error::corrupt(format!("state file {path}: unexpected column type")).with_source(e)
         })
     };
     let parts = batches.iter().map(part).collect::<Result<Vec<_>>>()?;
@@ -149,5 +149,5 @@ pub(crate) fn arrivals(tombstones: &RecordBatch) -> Result<ArrayRef> {
     let column = tombstones.column_by_name(hidden::ARRIVED).cloned();
     column
         .filter(|c| c.as_primitive_opt::<Int64Type>().is_some() && c.null_count() == 0)
-        .ok_or_else(|| Error::corrupt("a state file lacks the arrival of its tombstones"))
+        .ok_or_else(|| Error::corrupt("a state file is missing its arrival times"))
 }

@@ -334,7 +334,7 @@ impl AttemptOutput {
                     }
                     Remains::Nothing => {}
                     Remains::Some(..) | Remains::Unchanged => {
-                        let message = format!("file {}: a row dies twice", file.path);
+                        let message = format!("file {}: a row is deleted twice", file.path);
                         return Err(Error::corrupt(message));
                     }
                 }

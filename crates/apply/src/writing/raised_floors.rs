@@ -124,7 +124,9 @@ impl RaisedFloors {
     /// `CORRUPT` when it has another schema.
     pub(crate) fn take_batch(&mut self, batch: &RecordBatch) -> Result<()> {
         if batch.schema_ref().fields() != schema().fields() {
-            return Err(Error::corrupt("floors with rows of another schema"));
+            return Err(Error::corrupt(
+                "a worker sent floors with an unexpected schema",
+            ));
         }
         let paths = batch.column(0).as_string::<i32>();
         let rows = batch.column(1).as_primitive::<UInt32Type>().values();

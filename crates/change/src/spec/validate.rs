@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use arrow::datatypes::DataType;
 
 use super::{Buckets, DeleteMode, IgnoreNull, OnTruncate, ScdType, TableMode, TableSpec};
+use crate::history::HistoryLayout;
 use crate::{Code, Error, HIDDEN_PREFIX, Result, types};
 
 /// Names that the feed and history give to columns of their own (R-CL2).
@@ -62,7 +63,9 @@ impl TableSpec {
         if self.name.len() <= 255 && self.name.split('.').all(valid) {
             return Ok(());
         }
-        Err(self.invalid("a name has letters, digits and _, with dots for namespaces"))
+        Err(self.invalid(
+            "invalid name: expected up to 255 letters, digits and _, with dots for namespaces",
+        ))
     }
 
     fn check_keys(&self) -> Result<()> {
@@ -70,16 +73,16 @@ impl TableSpec {
             return if self.keys.is_empty() {
                 Ok(())
             } else {
-                Err(self.invalid("mode append has no keys"))
+                Err(self.invalid("keys cannot be used with mode: append"))
             };
         }
         if self.keys.is_empty() {
             let message = format!("table {}: keys are empty", self.name);
             return Err(Error::new(Code::EmptyKeys, message)
-                .with_hint("name the business key in keys, or say mode: append"));
+                .with_hint("list the key columns under keys, or set mode: append"));
         }
         if self.keys.iter().collect::<BTreeSet<_>>().len() < self.keys.len() {
-            return Err(self.invalid("a key column is named twice"));
+            return Err(self.invalid("keys contains a duplicate column"));
         }
         Ok(())
     }
@@ -87,7 +90,7 @@ impl TableSpec {
     fn check_columns(&self) -> Result<()> {
         if self.column_list.is_some() && self.except_column_list.is_some() {
             let message = format!(
-                "table {}: column_list and except_column_list are both given",
+                "table {}: column_list cannot be used with except_column_list",
                 self.name
             );
             return Err(Error::new(Code::ColumnsAndExcept, message));
@@ -103,7 +106,10 @@ impl TableSpec {
                 return Err(self.invalid(&format!("column {} is declared twice", column.name)));
             }
             if column.scale.is_some() && !matches!(data_type, DataType::Decimal128(..)) {
-                return Err(self.invalid(&format!("column {}: scale is for decimals", column.name)));
+                return Err(self.invalid(&format!(
+                    "column {}: scale requires a decimal type",
+                    column.name
+                )));
             }
         }
         self.check_selection_of_keys()?;
@@ -152,13 +158,14 @@ impl TableSpec {
             &self.track_history_column_list,
             &self.track_history_except_column_list,
         ];
+        let current = HistoryLayout::of(self).and_then(|history| history.current);
         let lists = named.into_iter().flatten().flatten();
         let single = self.columns_to_update.iter().chain(&self.event_time);
-        let all = lists
-            .chain(ignored)
-            .chain(&self.keys)
-            .chain(single)
-            .chain(&self.partition_by);
+        let all = lists.chain(ignored).chain(&self.keys).chain(single).chain(
+            self.partition_by
+                .iter()
+                .filter(|name| Some(*name) != current.as_ref()),
+        );
         for name in all {
             if !declared.contains(name.as_str()) && !self.is_declared_elsewhere(name) {
                 return Err(self.unknown_column(name, declared));
@@ -219,15 +226,13 @@ impl TableSpec {
             return Err(self.invalid("delete_mode: soft needs stored_as_scd_type: 1"));
         }
         if matches!(&self.ignore_null_updates, IgnoreNull::Columns(names) if names.is_empty()) {
-            return Err(self.invalid("ignore_null_updates names no column"));
+            return Err(self.invalid("ignore_null_updates must list at least one column"));
         }
         if self.mode == TableMode::Append {
             self.check_append()?;
         }
         if self.columns_to_update.is_some() && !self.ignore_null_updates.is_off() {
-            return Err(
-                self.invalid("columns_to_update and ignore_null_updates exclude each other")
-            );
+            return Err(self.invalid("columns_to_update cannot be used with ignore_null_updates"));
         }
         Ok(())
     }
@@ -254,9 +259,9 @@ impl TableSpec {
         ];
         match excluded.iter().find(|(_, is_set)| *is_set) {
             None => Ok(()),
-            Some((what, _)) => Err(self.invalid(&format!(
-                "mode append only adds rows, {what} has nothing to do there"
-            ))),
+            Some((what, _)) => {
+                Err(self.invalid(&format!("{what} cannot be used with mode: append")))
+            }
         }
     }
 
@@ -266,9 +271,11 @@ impl TableSpec {
             None if needed => {
                 let message = format!("table {}: sequence_by is missing", self.name);
                 Err(Error::new(Code::MissingSequenceBy, message)
-                    .with_hint("name the column that orders the changes of a key"))
+                    .with_hint("set sequence_by to the column that orders the changes of a key"))
             }
-            Some(by) if by.names().is_empty() => Err(self.invalid("sequence_by names no column")),
+            Some(by) if by.names().is_empty() => {
+                Err(self.invalid("sequence_by must list at least one column"))
+            }
             _ => Ok(()),
         }?;
         for column in self.schema.iter().flatten() {
@@ -280,7 +287,10 @@ impl TableSpec {
             if (named || self.keys.contains(&column.name))
                 && !types::is_orderable(&column.data_type()?)
             {
-                return Err(self.invalid(&format!("column {} has no order", column.name)));
+                return Err(self.invalid(&format!(
+                    "column {}: keys and sequence columns require an orderable type",
+                    column.name
+                )));
             }
         }
         Ok(())
@@ -290,16 +300,16 @@ impl TableSpec {
         if let Buckets::Count(count) = self.buckets
             && (!count.is_power_of_two() || count > BUCKETS_MAX)
         {
-            return Err(self.invalid("buckets is a power of two of at most 4096"));
+            return Err(self.invalid("buckets must be a power of two, at most 4096"));
         }
         let partitions: BTreeSet<_> = self.partition_by.iter().collect();
         if partitions.len() < self.partition_by.len() {
-            return Err(self.invalid("a partition column is named twice"));
+            return Err(self.invalid("partition_by contains a duplicate column"));
         }
         for column in self.schema.iter().flatten() {
             if partitions.contains(&column.name) && !can_partition(&column.data_type()?) {
                 let what = format!(
-                    "column {} cannot partition: its type has no text",
+                    "cannot partition by column {}: nested and binary types are not supported",
                     column.name
                 );
                 return Err(self.invalid(&what));
@@ -314,9 +324,9 @@ impl TableSpec {
         let mut targets = BTreeSet::new();
         match renames.values().find(|target| !targets.insert(*target)) {
             None => Ok(()),
-            Some(target) => Err(self.invalid(&format!(
-                "source.columns gives two columns the name {target}"
-            ))),
+            Some(target) => {
+                Err(self.invalid(&format!("source.columns renames two columns to {target}")))
+            }
         }
     }
 

@@ -180,9 +180,9 @@ impl<'a> Attempt<'a> {
         let lost = self.lost_seats();
         seats.retain(|seat| !lost.contains(seat));
         if seats.is_empty() {
-            let message = format!("attempt {}: all its workers are lost", self.work.attempt);
+            let message = format!("attempt {}: all workers are unreachable", self.work.attempt);
             return Err(Error::new(Code::Unavailable, message)
-                .with_hint("submit the batch again when workers are back"));
+                .with_hint("retry the batch when workers are available"));
         }
         Ok(seats)
     }
@@ -238,7 +238,7 @@ impl<'a> Attempt<'a> {
     /// When too many were lost, or this node itself does not do what it must.
     pub(super) fn lose(&self, seat: &Seat, error: Error) -> Result<()> {
         let attempt = self.work.attempt;
-        tracing::warn!(%attempt, node = %seat.node, %error, "a worker of a batch is lost");
+        tracing::warn!(%attempt, node = %seat.node, %error, "lost a worker during a batch");
         if self.is_here(seat) {
             return Err(error);
         }

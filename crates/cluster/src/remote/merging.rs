@@ -211,7 +211,7 @@ impl Attempt<'_> {
             loop {
                 let next = tokio::select! {
                     next = rows.next() => next,
-                    () = self.left(seat) => Some(Err(CallError::not_held("a worker that left"))),
+                    () = self.left(seat) => Some(Err(CallError::not_held("the worker left the cluster"))),
                 };
                 match next {
                     Some(rows) => stage.push(PartBatch {

@@ -83,7 +83,7 @@ impl RemoteWorkers {
         });
         found.await.ok_or_else(|| {
             Error::new(Code::Unavailable, "the cluster has no worker")
-                .with_hint("start a node with role worker, or end the drain of one")
+                .with_hint("start a node with the worker role, or restart a drained one")
         })
     }
 }

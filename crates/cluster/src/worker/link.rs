@@ -38,7 +38,7 @@ impl CallError {
     pub fn not_held(what: impl std::fmt::Display) -> Self {
         Self::Lost(Error::new(
             Code::Unavailable,
-            format!("{what}: is not held here any more"),
+            format!("{what}: no longer available on this worker"),
         ))
     }
 }

@@ -30,7 +30,7 @@ impl Worker {
             match events {
                 Ok(events) => intake.take(&events)?,
                 Err(CallError::Lost(error) | CallError::Stale(error)) => {
-                    tracing::info!(%attempt, part, %error, "a reader of a batch is lost");
+                    tracing::info!(%attempt, part, %error, "lost a reading worker during a batch");
                     return Ok(Err(MergeOutcome::ReaderLost { part }));
                 }
                 Err(failed) => return Err(failed),

@@ -154,7 +154,7 @@ impl Worker {
             return Ok(());
         }
         let message = format!(
-            "attempt {}: its work was given by placement {}, the worker knows {known}",
+            "attempt {}: stale placement epoch {}, the current epoch is {known}",
             token.attempt, token.epoch
         );
         Err(CallError::Stale(Error::new(Code::Fenced, message)))
@@ -188,7 +188,11 @@ impl Worker {
         let session = session.ok_or_else(busy)?;
         match session.secret == token.secret {
             true => Ok(session),
-            false => Err(Error::new(Code::PermissionDenied, "a token of somebody else").into()),
+            false => Err(Error::new(
+                Code::PermissionDenied,
+                "the work token belongs to another caller",
+            )
+            .into()),
         }
     }
 

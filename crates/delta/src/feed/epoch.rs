@@ -103,7 +103,7 @@ impl Epochs {
             .configuration
             .get(properties::CHANGE_DATA_FEED);
         if property.map(String::as_str) != Some("true") {
-            let message = format!("version {version}: the table kept no change feed then");
+            let message = format!("version {version}: the change feed was disabled");
             return Err(Error::new(Code::NotRecorded, message));
         }
         check_schema(version, &state.metadata, latest.schema())?;
@@ -143,7 +143,7 @@ fn identity(state: &State) -> Result<Arc<[String]>> {
         return Ok(Arc::default());
     };
     let resolved: ResolvedSpec = serde_json::from_str(json)
-        .map_err(|e| Error::corrupt("it cannot be read").with_source(e))?;
+        .map_err(|e| Error::corrupt("failed to parse it").with_source(e))?;
     let spec = resolved.spec;
     if spec.change_data_feed != FeedMode::Inferred {
         return Ok(Arc::default());
@@ -168,7 +168,7 @@ fn check_schema(version: TableVersion, metadata: &Metadata, latest: &TableSchema
         });
         if !holds {
             let message =
-                format!("version {version}: column {name} is not what it is in the latest version");
+                format!("version {version}: column {name} is incompatible with the latest schema");
             return Err(Error::new(Code::Unsupported, message)
                 .with_hint("read the versions before and after the change separately"));
         }

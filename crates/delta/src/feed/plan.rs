@@ -118,7 +118,7 @@ async fn vector_change(
         let positions = rows.iter().map(|row| {
             u32::try_from(row).map_err(|_| {
                 Error::corrupt(format!(
-                    "file {}: a deletion vector names row {row}",
+                    "file {}: invalid row {row} in its deletion vector",
                     add.path
                 ))
             })

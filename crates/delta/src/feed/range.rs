@@ -67,7 +67,7 @@ impl FeedBounds {
         let found = match (self.start_version, self.start_timestamp_ms) {
             (None, None) => {
                 return Err(Error::new(Code::NoStart, "feed range: no start")
-                    .with_hint("give a start version or a start time"));
+                    .with_hint("specify a start version or a start timestamp"));
             }
             (Some(_), Some(_)) => return Err(twice("start")),
             (Some(version), None) => Some(checked(version)?),
@@ -118,7 +118,7 @@ impl FeedBounds {
 }
 
 fn twice(bound: &str) -> Error {
-    let message = format!("feed range: its {bound} is given by version and by time");
+    let message = format!("feed range: the {bound} cannot be both a version and a timestamp");
     Error::new(Code::InvalidVersion, message)
 }
 

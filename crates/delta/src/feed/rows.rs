@@ -247,6 +247,6 @@ fn expired(version: TableVersion, error: Error) -> Error {
     if error.code() != Code::NotFound {
         return error.context(format!("version {version}"));
     }
-    let message = format!("version {version}: a file of its changes is gone");
+    let message = format!("version {version}: a file with its changes was deleted");
     Error::new(Code::Expired, message).with_source(error)
 }

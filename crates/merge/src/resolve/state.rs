@@ -301,7 +301,7 @@ impl Rows {
         let paths = maps
             .keys()
             .as_string_opt::<i32>()
-            .ok_or_else(|| Error::corrupt("leaf paths of a stored row are no text"))?;
+            .ok_or_else(|| Error::corrupt("the leaf paths of a stored row are not strings"))?;
         let bound = |at: usize| {
             maps.value_offsets()
                 .get(at)

@@ -122,10 +122,7 @@ impl BeatClient {
     pub async fn beat(&mut self, is_draining: bool) -> Result<u64> {
         let peer = self.peers.get(self.next % self.peers.len().max(1));
         let Some(endpoint) = self.leader.clone().or_else(|| peer.cloned()) else {
-            return Err(Error::new(
-                Code::InvalidArgument,
-                "cluster.peers names none",
-            ));
+            return Err(Error::new(Code::InvalidArgument, "cluster.peers is empty"));
         };
         let channel = self.links.channel(&endpoint);
         let channel = channel.map_err(super::CallError::into_error)?;

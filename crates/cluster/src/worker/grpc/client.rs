@@ -87,7 +87,7 @@ fn told(status: Status) -> CallError {
 fn cut_short() -> CallError {
     CallError::Lost(Error::new(
         Code::Unavailable,
-        "a worker ended a call without an answer",
+        "a worker ended a call without a response",
     ))
 }
 
@@ -138,7 +138,7 @@ impl WorkerLink for GrpcLink {
     async fn finish(&self, order: FinishOrder) -> Called<PartialManifest> {
         let answer = self.client().finish_merge(finish_to(&order)?).await;
         let manifest = answer.map_err(told)?.into_inner().manifest;
-        Ok(from_json("what was written", &manifest)?)
+        Ok(from_json("the output manifest", &manifest)?)
     }
 
     async fn keep(&self, token: WorkToken) -> Called<()> {

@@ -23,7 +23,7 @@ pub(super) fn to_json<T: Serialize>(what: &str, value: &T) -> Result<Vec<u8>> {
 
 pub(super) fn from_json<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T> {
     serde_json::from_slice(bytes)
-        .map_err(|e| invalid(&format!("{what} cannot be read")).with_source(e))
+        .map_err(|e| invalid(&format!("failed to parse {what}")).with_source(e))
 }
 
 fn invalid(message: &str) -> Error {
@@ -40,7 +40,7 @@ pub(super) fn token_to(token: WorkToken) -> internal::WorkToken {
 }
 
 pub(super) fn token_from(token: Option<internal::WorkToken>) -> Result<WorkToken> {
-    let token = token.ok_or_else(|| invalid("a call without a token"))?;
+    let token = token.ok_or_else(|| invalid("the request has no work token"))?;
     Ok(WorkToken {
         attempt: AttemptId {
             writer: WriterId(token.writer_id),
@@ -60,7 +60,7 @@ pub(super) fn seat_to(seat: &Seat) -> internal::Seat {
 }
 
 pub(super) fn seat_from(seat: Option<internal::Seat>) -> Result<Seat> {
-    let seat = seat.ok_or_else(|| invalid("a call that says not whom it means"))?;
+    let seat = seat.ok_or_else(|| invalid("the request has no target node"))?;
     Ok(Seat {
         node: NodeId(seat.node_id),
         incarnation: seat.incarnation,
@@ -96,11 +96,11 @@ pub(super) fn progress_from(progress: internal::WorkProgress) -> BatchProgress {
 pub(super) fn read_to(order: &ReadOrder, seat: &Seat) -> Result<internal::ReadSourcesRequest> {
     let source = |(number, source): &(u32, SourceFile)| {
         let SourceInput::Shared(path) = &source.input else {
-            let message = format!("source {}: other nodes do not reach it", source.name);
+            let message = format!("source {}: not accessible from other nodes", source.name);
             return Err(Error::internal(message));
         };
         let path = path.to_str().ok_or_else(|| {
-            let message = format!("source {}: its path is no UTF-8", source.name);
+            let message = format!("source {}: the path is not valid UTF-8", source.name);
             Error::new(Code::Unsupported, message)
         })?;
         let format = match source.format {
@@ -119,7 +119,7 @@ pub(super) fn read_to(order: &ReadOrder, seat: &Seat) -> Result<internal::ReadSo
     };
     Ok(internal::ReadSourcesRequest {
         token: Some(token_to(order.token)),
-        spec: to_json("how sources are read", &order.spec)?,
+        spec: to_json("the read specification", &order.spec)?,
         part: order.part,
         sources: order.sources.iter().map(source).collect::<Result<_>>()?,
         seat: Some(seat_to(seat)),
@@ -150,7 +150,7 @@ pub(super) fn read_from(
     Ok(ReadOrder {
         sources: sources.collect::<Result<_>>()?,
         token: token_from(request.token)?,
-        spec: from_json("how sources are read", &request.spec)?,
+        spec: from_json("the read specification", &request.spec)?,
         part: request.part,
     })
 }

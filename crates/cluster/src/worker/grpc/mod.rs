@@ -21,7 +21,7 @@ pub use service::{SourceGate, WorkEndpoint, fetched, work_service};
 #[must_use]
 pub fn lost_or_decided(status: &Status) -> CallError {
     if !is_decided(status) {
-        let message = format!("a worker does not answer: {}", status.message());
+        let message = format!("a worker is not responding: {}", status.message());
         return CallError::Lost(Error::new(Code::Unavailable, message));
     }
     let error = error_of(status);

@@ -103,7 +103,8 @@ pub fn fetched(worker: &Arc<Worker>, threads: &Handle, fetch: Fetch) -> Answers<
     // Rows that break off are not all rows: the stream must not end as if they were.
     let broken = async move {
         let died = sending.await.err()?;
-        let error = Error::new(Code::Unavailable, "rows broke off").with_source(died);
+        let error =
+            Error::new(Code::Unavailable, "the row stream was interrupted").with_source(died);
         Some(Err(status_of(&error)))
     };
     let broken = stream::once(broken).filter_map(future::ready);
@@ -223,7 +224,7 @@ impl WorkService for WorkEndpoint {
         let worker = Arc::clone(&self.worker);
         let finished = self.threads.spawn(async move {
             let manifest = worker.finish(order).await?;
-            Ok::<_, CallError>(to_json("what was written", &manifest)?)
+            Ok::<_, CallError>(to_json("the output manifest", &manifest)?)
         });
         let finished = finished
             .await
