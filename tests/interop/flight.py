@@ -57,7 +57,7 @@ def check_columns(client):
     try:
         put(client, "columns", [whole.slice(0, 1)], batch_id="c-1")
     except (flight.FlightError, pa.ArrowException) as error:
-        expect("the refusal", "other content" in str(error), True)
+        expect("the refusal", "different content" in str(error), True)
     else:
         raise SystemExit("other content was taken under the same id")
 

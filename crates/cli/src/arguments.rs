@@ -175,6 +175,10 @@ pub(crate) enum Command {
     Optimize(maintenance::OptimizeArguments),
     /// Delete files and log entries that are past their retention period.
     Vacuum(maintenance::VacuumArguments),
+    /// Return a table to an earlier version, undoing the batches after it.
+    Restore(crate::commands::recovery::RestoreArguments),
+    /// Register all tables of the lake after metadata was lost or restored from a backup.
+    Recover,
     /// Compare a table with its files and its key index.
     Verify(maintenance::VerifyArguments),
     /// List, show, wait for and cancel batches.

@@ -67,6 +67,8 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
             Command::Optimize(arguments) => {
                 commands::maintenance::optimize(context, arguments).await
             }
+            Command::Restore(arguments) => commands::recovery::restore(context, arguments).await,
+            Command::Recover => commands::recovery::recover(context).await,
             Command::Vacuum(arguments) => commands::maintenance::vacuum(context, arguments).await,
             Command::Verify(arguments) => commands::maintenance::verify(context, arguments).await,
             Command::Batch(noun) => commands::batch::run(context, noun).await,

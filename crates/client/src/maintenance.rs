@@ -1,6 +1,7 @@
 //! Upkeep of tables.
 
-use tidegate_change::Result;
+use tidegate_change::{Result, TableVersion};
+use tidegate_rpc::batch::version_message;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::maintenance_service_client::MaintenanceServiceClient;
 
@@ -23,6 +24,37 @@ impl Client {
             service.optimize(self.request(message)).await
         });
         Ok(answer.await?.into_inner())
+    }
+
+    /// Returns a table to an earlier version, including its tombstones, watermark, offsets and batch ids.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `INVALID_VERSION`, `EXPIRED` if the version was vacuumed, or a storage error.
+    pub async fn restore(&self, table: &str, version: TableVersion) -> Result<v1::RestoreResponse> {
+        // A second restore would undo batches that followed the first.
+        let response = self.call(Repeat::WhenNotDone, |channel| async move {
+            let message = v1::RestoreRequest {
+                table: table.to_owned(),
+                version: Some(version_message(version)),
+            };
+            MaintenanceServiceClient::new(channel)
+                .restore(self.request(message))
+                .await
+        });
+        Ok(response.await?.into_inner())
+    }
+
+    /// Adopts every unknown Tidegate table of the lake and brings the known ones up to date.
+    ///
+    /// # Errors
+    /// If the lake cannot be listed or holds no table. The failure of one table is reported in its entry.
+    pub async fn recover_lake(&self) -> Result<Vec<v1::RecoveredTable>> {
+        let response = self.call(Repeat::Always, |channel| async move {
+            MaintenanceServiceClient::new(channel)
+                .recover_lake(self.request(v1::RecoverLakeRequest {}))
+                .await
+        });
+        Ok(response.await?.into_inner().tables)
     }
 
     /// Deletes files and log entries that no version inside retention needs; a dry run only says which.

@@ -11,6 +11,7 @@ use tidegate_delta::store::{Step, StepHook, StepKind};
 
 use crate::metadata::{State, TableId, TableStatus};
 
+const FORMAT: u32 = 1;
 const CATALOG_FILE: &str = "catalog.json";
 const NEW_CATALOG_FILE: &str = "catalog.json.new";
 
@@ -51,7 +52,7 @@ impl Catalog {
             })
         });
         Self {
-            format: 1,
+            format: FORMAT,
             writer: state.writer,
             tables: tables.collect(),
         }
@@ -74,8 +75,9 @@ impl Catalog {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(Error::io(path.display(), e)),
         };
-        let catalog = serde_json::from_slice(&bytes)
+        let catalog: Self = serde_json::from_slice(&bytes)
             .map_err(|e| Error::corrupt(format!("catalog {}", path.display())).with_source(e))?;
+        crate::format::check_stored(path.display(), catalog.format, FORMAT)?;
         Ok(Some(catalog))
     }
 

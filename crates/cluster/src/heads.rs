@@ -63,7 +63,7 @@ impl Heads {
                 .map_err(|e| Error::corrupt(path.display().to_string()).with_source(e)),
         };
         read.unwrap_or_else(|error| {
-            tracing::warn!(%error, "the heads of the tables are not known");
+            tracing::warn!(%error, "failed to read the latest table versions");
             Self::default()
         })
     }
@@ -103,7 +103,7 @@ impl Head {
                 }
                 let shown = latest.map_or_else(|| "none".to_owned(), |latest| latest.to_string());
                 let message =
-                    format!("its log ends at version {shown}, version {head} was acknowledged");
+                    format!("its log ends at version {shown}, but version {head} was acknowledged");
                 Error::new(tidegate_change::Code::LogBehindRaft, message)
             }
         };

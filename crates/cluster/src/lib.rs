@@ -14,6 +14,7 @@ pub mod cancellation;
 pub mod catalog;
 pub mod consensus;
 pub mod coordinator;
+pub mod format;
 pub mod heads;
 pub mod metadata;
 pub mod placement;
@@ -26,7 +27,7 @@ pub use cancellation::Cancellation;
 pub use consensus::{Applied, Consensus};
 pub use coordinator::{
     BatchRequest, Compacted, CompactionJob, ConflictCounts, Coordinator, CoordinatorOptions,
-    CoordinatorParts, VacuumReport,
+    CoordinatorParts, Restored, VacuumReport,
 };
 pub use remote::RemoteWorkers;
 pub use workers::{LocalWorkers, Stores, Workers};

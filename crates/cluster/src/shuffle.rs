@@ -114,7 +114,7 @@ fn halve(piece: RecordBatch, cut: &mut Vec<Called<RecordBatch>>) {
     cut.push(match bytes < MESSAGE_BYTES_MAX - MESSAGE_BYTES {
         true => Ok(piece),
         false => {
-            let message = format!("an event takes {bytes} bytes: too many for a way between nodes");
+            let message = format!("an event of {bytes} bytes is too large to send between nodes");
             Err(Error::new(Code::ResourceExhausted, message).into())
         }
     });

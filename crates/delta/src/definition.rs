@@ -2,6 +2,8 @@
 //!
 //! Source: the table format's "Protocol" and "Table properties".
 
+mod other_writers;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::datatypes::{DataType, Schema, TimeUnit};
@@ -74,7 +76,7 @@ impl TableDefinition {
     /// As [`Self::create`]; `INVALID_ALTER` for a change of type that is no widening.
     pub fn evolve(spec: &ResolvedSpec, from: &TableSnapshot) -> Result<Self> {
         let metadata = &from.metadata;
-        Self::build(spec, &metadata.id, metadata.created_time, Some(from))
+        Self::build(spec, &metadata.id, metadata.created_time, Some(from))?.preserving(spec, from)
     }
 
     /// All actions, for version 0.
@@ -185,7 +187,7 @@ fn mapping_start(from: Option<&TableSnapshot>, arrow: &Schema) -> Result<Option<
         let max = max.and_then(|id| id.parse().ok());
         // A guess would give ids of columns a second time.
         let max = max.ok_or_else(|| {
-            let what = format!("{} is no number", properties::MAPPING_MAX_ID);
+            let what = format!("{} is not a number", properties::MAPPING_MAX_ID);
             Error::corrupt(what)
         })?;
         return Ok(Some(max));
@@ -206,7 +208,7 @@ fn refuse_mapped_partitions(
     let column = forbidden_column(&columns).unwrap_or_default();
     let table = &spec.spec.name;
     let message = format!(
-        "table {table}: column {column:?} has a character that no partitioned table may have in a name"
+        "table {table}: column {column:?} contains a character that a partitioned table does not allow"
     );
     Err(Error::new(Code::InvalidSpec, message).with_hint("rename it under source.columns"))
 }
@@ -320,19 +322,11 @@ fn configuration(
         .map(|from| from.metadata.configuration.clone())
         .unwrap_or_default();
     let mut put = |name: &str, value: String| set.insert(name.to_owned(), value);
-    let feed = spec.spec.change_data_feed != FeedMode::False;
     put(properties::DELETION_VECTORS, "true".into());
     put(properties::IN_COMMIT_TIMESTAMPS, "true".into());
-    put(properties::CHANGE_DATA_FEED, feed.to_string());
-    put(
-        properties::DELETED_FILE_RETENTION,
-        interval(spec.spec.deleted_file_retention),
-    );
-    put(properties::LOG_RETENTION, interval(spec.spec.log_retention));
-    put(
-        properties::CHECKPOINT_INTERVAL,
-        spec.spec.checkpoint.commits.max(1).to_string(),
-    );
+    for (name, value) in spec_properties(spec) {
+        put(name, value);
+    }
     if was_widened(&assigned.columns) {
         put(properties::TYPE_WIDENING, "true".into());
     }
@@ -349,6 +343,26 @@ fn configuration(
         }
     }
     set
+}
+
+/// The properties that mirror a field of the spec.
+fn spec_properties(resolved: &ResolvedSpec) -> [(&'static str, String); 4] {
+    let spec = &resolved.spec;
+    [
+        (
+            properties::CHANGE_DATA_FEED,
+            (spec.change_data_feed != FeedMode::False).to_string(),
+        ),
+        (
+            properties::DELETED_FILE_RETENTION,
+            interval(spec.deleted_file_retention),
+        ),
+        (properties::LOG_RETENTION, interval(spec.log_retention)),
+        (
+            properties::CHECKPOINT_INTERVAL,
+            spec.checkpoint.commits.max(1).to_string(),
+        ),
+    ]
 }
 
 /// The keys that files tell bounds of. Spark refuses each change of a table that names others there.

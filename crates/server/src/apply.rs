@@ -35,6 +35,22 @@ pub struct ApplyOptions {
     pub observer: Option<Arc<dyn BatchObserver>>,
 }
 
+impl ApplyOptions {
+    /// The batch id, unless it is derived from the content.
+    pub(crate) fn named_id(&self) -> Option<BatchId> {
+        let numbered = |sequence: &ProducerSequence| {
+            format!(
+                "{}:{}:{}",
+                sequence.source, sequence.producer_epoch, sequence.number
+            )
+        };
+        self.batch_id
+            .clone()
+            .or_else(|| self.sequence.as_ref().map(numbered))
+            .map(BatchId)
+    }
+}
+
 /// A batch whose files and content are known.
 #[derive(Debug)]
 pub(crate) struct Submission {
@@ -83,7 +99,14 @@ impl Embedded {
         // A table that is not there is told before its sources are read.
         self.coordinator.known_table_named(table).await?;
         let stores = &self.options.stores;
-        let set = SourceSet::collect(sources, options.format, &self.sources, stores).await?;
+        let set = match SourceSet::collect(sources, options.format, &self.sources, stores).await {
+            Ok(set) => set,
+            Err(error) => {
+                return self
+                    .without_sources(table, options.batch_id.as_deref(), error)
+                    .await;
+            }
+        };
         let submission = Submission::of_files(table, set, options.clone())?;
         let result = self.run(&self.identify(submission).await?).await?;
         if !options.dry_run {
@@ -111,10 +134,7 @@ impl Embedded {
         check_sequence(&submission.options)?;
         // What anybody was told before this call counts for the batch: from here on this member knows it.
         let (table_id, _) = self.coordinator.table_named(&submission.table).await?;
-        let input_digest = match &submission.options.snapshot {
-            Some(snapshot) => snapshot.digest(submission.input_digest),
-            None => submission.input_digest,
-        };
+        let input_digest = self.digest_of(&submission).await?;
         let request = BatchRequest {
             key: BatchKey {
                 id: self.batch_id(&table_id, input_digest, &submission.options)?,
@@ -154,19 +174,15 @@ impl Embedded {
     /// The given id, or one by which the same place in a sequence, or the same content on the same table, is
     /// the same batch.
     fn batch_id(&self, id: &TableId, input: Digest, options: &ApplyOptions) -> Result<BatchId> {
-        if let (None, Some(sequence)) = (&options.batch_id, &options.sequence) {
-            let (source, epoch) = (&sequence.source, sequence.producer_epoch);
-            return Ok(BatchId(format!("{source}:{epoch}:{}", sequence.number)));
-        }
-        match &options.batch_id {
+        match options.named_id() {
             Some(_) if options.force => Err(Error::new(
                 Code::InvalidArgument,
-                "a batch id and force exclude each other: force makes a new id",
+                "force cannot be used with a batch id, because it generates a new one",
             )),
-            Some(given) if given.is_empty() => {
+            Some(given) if given.0.is_empty() => {
                 Err(Error::new(Code::InvalidArgument, "the batch id is empty"))
             }
-            Some(given) => Ok(BatchId(given.clone())),
+            Some(given) => Ok(given),
             None => {
                 let nonce = options.force.then(|| self.options.random.next_u64());
                 let text = format!("{id}/{input}/{nonce:?}");
@@ -190,7 +206,7 @@ fn check_sequence(options: &ApplyOptions) -> Result<()> {
         length if length > SOURCE_BYTES_MAX => {
             format!("its source is longer than {SOURCE_BYTES_MAX} bytes")
         }
-        _ if options.force => "force excludes it: a place is taken once".to_owned(),
+        _ if options.force => "cannot be used with force".to_owned(),
         _ => return Ok(()),
     };
     Err(Error::new(
@@ -206,7 +222,7 @@ fn check_offsets(offsets: &BTreeMap<String, OffsetRange>) -> Result<()> {
         None => Ok(()),
         Some((partition, range)) => {
             let message = format!(
-                "offsets of {partition}: end at {}, before they begin",
+                "offsets of {partition}: the end, {}, is before the start",
                 range.to
             );
             Err(Error::new(Code::InvalidArgument, message))

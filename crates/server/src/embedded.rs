@@ -109,6 +109,9 @@ impl Embedded {
         };
         let lake = lake_of(directory, &options)?;
         let embedded = Self::start(directory, options, lake, &alone).await?;
+        if embedded.options.probe_lake {
+            embedded.require_own_lake().await?;
+        }
         embedded.coordinator.recover().await?;
         embedded.write_catalog()?;
         Ok(embedded)
@@ -307,7 +310,7 @@ impl Embedded {
         }
         let heads = Heads::of(&self.member.state());
         if let Err(error) = heads.write(&self.directory.join(RAFT_DIRECTORY)) {
-            tracing::warn!(%error, "the heads of the tables were not noted");
+            tracing::warn!(%error, "failed to record the latest table versions");
         }
     }
 
@@ -333,7 +336,7 @@ impl Embedded {
             && e.kind() != std::io::ErrorKind::NotFound
         {
             let error = Error::io(directory.display(), e);
-            tracing::warn!(%error, "temporary files were not removed");
+            tracing::warn!(%error, "failed to delete temporary files");
         }
     }
 }

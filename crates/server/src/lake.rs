@@ -1,9 +1,12 @@
 //! The lake of a directory: where tables may lie, and nowhere else.
 
+mod root;
+
 use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use object_store::ObjectStore;
 use object_store::path::Path as StorePath;
@@ -25,6 +28,7 @@ const ADDRESS_FILE: &str = "lake.address";
 pub struct Lake {
     place: Place,
     metadata: MetadataCache,
+    is_unconfirmed: Arc<AtomicBool>,
 }
 
 #[derive(Clone, Debug)]
@@ -49,6 +53,7 @@ impl Lake {
         Self {
             place,
             metadata: MetadataCache::default(),
+            is_unconfirmed: Arc::default(),
         }
     }
 
@@ -79,6 +84,7 @@ impl Lake {
     /// The same lake, into which other processes write too.
     #[must_use]
     pub fn shared(mut self) -> Self {
+        self.set_confirmed(false);
         if let Place::Local { is_shared, .. } = &mut self.place {
             *is_shared = true;
         }
@@ -302,6 +308,7 @@ fn check_part(name: &str) -> std::result::Result<&str, &'static str> {
 
 impl Stores for Lake {
     fn open(&self, location: &str) -> Result<TableRoot> {
+        self.require_confirmed()?;
         let confined = self.confine(location)?;
         let invalid = |e: object_store::path::Error| {
             let message = format!("location {location}: is no path");

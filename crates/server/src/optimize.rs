@@ -143,11 +143,11 @@ impl Embedded {
             Ok(None) => false,
             Ok(Some(done)) => {
                 self.note_heads();
-                tracing::info!(table, version = %done.version, rows = done.counts.rows, "files or runs of the index were merged");
+                tracing::info!(table, version = %done.version, rows = done.counts.rows, "compaction committed");
                 true
             }
             Err(error) => {
-                tracing::warn!(table, %error, "files could not be merged; a later batch tries again");
+                tracing::warn!(table, %error, "compaction failed; retrying after a later batch");
                 false
             }
         }
@@ -290,7 +290,7 @@ impl BackgroundUpkeep {
             Ok(())
         });
         if let Err(error) = kept.await {
-            tracing::warn!(table, %error, "upkeep broke off; a later batch tries again");
+            tracing::warn!(table, %error, "maintenance was interrupted; retrying after a later batch");
         }
     }
 

@@ -19,7 +19,7 @@ use tidegate_cluster::placement::{MetadataView, PlacementKeeper, Placements, Sea
 use tidegate_cluster::remote::RemoteParts;
 use tidegate_cluster::worker::grpc::{BeatClient, GrpcLinks, WorkEndpoint, work_service};
 use tidegate_cluster::worker::{KEEP_EVERY, Worker, WorkerLinks, WorkerParts};
-use tidegate_cluster::{Consensus, RemoteWorkers, Stores, Workers};
+use tidegate_cluster::{Consensus, RemoteWorkers, Workers};
 use tidegate_rpc::internal::work_service_server::WorkServiceServer;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
@@ -27,7 +27,8 @@ use tokio::task::JoinHandle;
 use crate::addresses::gate_of;
 use crate::config::{Config, NodeRole, Sources};
 use crate::embedded::OpenOptions;
-use crate::group::{Channels, pause, within};
+use crate::group::{Channels, LakeCheck, pause, within};
+use crate::lake::Lake;
 use crate::threads::WorkThreads;
 
 /// Directory of what the memory of work for others does not hold.
@@ -48,6 +49,7 @@ pub(crate) struct NodeWork {
     endpoint: String,
     random: Arc<dyn Random>,
     bytes_per_worker: u64,
+    lake_check: LakeCheck,
     /// Files that other nodes may name.
     sources: Sources,
 }
@@ -63,13 +65,19 @@ impl NodeWork {
     pub(crate) fn new(
         config: &Config,
         options: &OpenOptions,
-        (stores, channels): (Arc<dyn Stores>, &Channels),
+        (stores, channels): (Arc<Lake>, &Channels),
         (node, endpoint): (NodeId, String),
         threads: Arc<WorkThreads>,
     ) -> Self {
         let links = Arc::new(GrpcLinks::new(channels.transport_options()));
         let spill = config.data.join(SPILL_DIRECTORY);
         clear(&spill);
+        let lake_check = LakeCheck::new(
+            Lake::clone(&stores),
+            channels.clone(),
+            endpoint.clone(),
+            config.cluster.peers.clone(),
+        );
         let worker = Worker::new(WorkerParts {
             stores,
             links: Arc::clone(&links) as Arc<dyn WorkerLinks>,
@@ -90,6 +98,7 @@ impl NodeWork {
             endpoint,
             random: Arc::clone(&options.random),
             bytes_per_worker: config.cluster.bytes_per_worker.0,
+            lake_check,
             sources: config.sources.clone(),
         }
     }
@@ -128,7 +137,14 @@ impl NodeWork {
             worker: Arc::clone(&self.worker),
             pause: config.cluster.gone_after.duration() / BEATS,
         };
-        Some(tokio::spawn(beats.run()))
+        let (lake_check, random) = (self.lake_check.clone(), Arc::clone(&self.random));
+        let has_steward = config.has_role(NodeRole::Meta);
+        Some(tokio::spawn(async move {
+            match lake_check.wait(has_steward, random.as_ref()).await {
+                Ok(()) => beats.run().await,
+                Err(error) => error,
+            }
+        }))
     }
 
     fn beat_client(&self, config: &Config) -> BeatClient {

@@ -187,6 +187,18 @@ impl State {
     }
 
     fn put(&mut self, request: &Request, key: String) -> Answer {
+        if let Some(source) = request.header("x-amz-copy-source") {
+            let source = source
+                .trim_start_matches('/')
+                .split_once('/')
+                .unwrap_or_default()
+                .1;
+            let Some(bytes) = self.objects.get(source).cloned() else {
+                return Answer::error(404, "NoSuchKey");
+            };
+            self.objects.insert(key, bytes);
+            return Answer::xml("<CopyObjectResult><ETag>e</ETag></CopyObjectResult>");
+        }
         let is_create = request.header("if-none-match").is_some();
         if is_create && !self.ignores_conditions && self.objects.contains_key(&key) {
             return Answer::error(412, "PreconditionFailed");

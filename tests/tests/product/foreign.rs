@@ -220,10 +220,13 @@ fn what_cannot_be_told_ends_in_quarantine() -> Result<()> {
     for add in old {
         std::fs::remove_file(shared.path.join(add["path"].as_str().context("a path")?))?;
     }
-    shared.refuses("FOREIGN_REWRITE", "sequences of rows that others removed")?;
+    shared.refuses(
+        "FOREIGN_REWRITE",
+        "sequences of rows that another engine removed",
+    )?;
     // Metadata and protocol.
     for (kind, field, what) in [
-        ("metaData", "description", "changed the metadata"),
+        ("metaData", "id", "changed the metadata"),
         ("protocol", "minReaderVersion", "needs reader version"),
     ] {
         let shared = Shared::new(&json!({}))?;
@@ -252,7 +255,7 @@ fn what_cannot_be_told_ends_in_quarantine() -> Result<()> {
     let shared = Shared::new(&json!({"mode": "insert_only", "apply_as_deletes": null}))?;
     shared.apply(&[up(1, 10, 1), up(2, 10, 2)])?;
     BlindWriter::new(&shared.path).replace(&[row(1, 1)], true)?;
-    shared.refuses("FOREIGN_REWRITE", "cannot remember")
+    shared.refuses("FOREIGN_REWRITE", "cannot record")
 }
 
 #[test]

@@ -385,6 +385,13 @@ impl Rewritten {
         let Some(merged) = &self.tombstones else {
             return Ok(());
         };
+        if let Some(dead) = new.dead.as_mut().filter(|_| merged.is_overtaken(table)) {
+            // Its file repeats tombstones that another job has moved, so only the data files are committed.
+            merged.discard(dead);
+            new.unused
+                .extend(merged.written.iter().map(|file| file.path.clone()));
+            return Ok(());
+        }
         let standing = match &mut new.dead {
             Some(dead) => merged.find_dead(table, dead).await?,
             None => merged.written.as_ref().map_or(0, |file| file.rows),

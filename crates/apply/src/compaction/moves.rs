@@ -33,7 +33,7 @@ impl Input {
         let slot = self.moved.get_mut(live_row as usize);
         let slot = slot.ok_or_else(|| {
             Error::corrupt(format!(
-                "file {}: more live rows than its statistics tell",
+                "file {}: more live rows than its statistics record",
                 self.file.path
             ))
         })?;

@@ -242,11 +242,7 @@ fn choose<'a>(
 ) -> Vec<Size<'a>> {
     if let CompactionScope::All { since } = scope {
         let is_done = |size: &&Size<'_>| {
-            let attempt = path::decode(&size.file.path).ok();
-            let attempt = attempt.and_then(|path| names::attempt_of(&path));
-            attempt
-                .zip(since)
-                .is_some_and(|(own, since)| own.writer == since.writer && own.index >= since.index)
+            path::decode(&size.file.path).is_ok_and(|path| is_written_since(&path, since))
         };
         return sizes
             .iter()
@@ -335,6 +331,9 @@ fn crowded_states(
     scope: CompactionScope,
     files_due: usize,
 ) -> Vec<StateFile> {
+    if let CompactionScope::All { since } = scope {
+        return unwritten_states(states, since);
+    }
     let classes: Vec<u32> = states
         .files
         .iter()
@@ -352,6 +351,32 @@ fn crowded_states(
     all.filter(|(_, class)| *class >= crowded)
         .map(|(file, _)| file.clone())
         .collect()
+}
+
+/// The next state files of a full rewrite, which drops every tombstone that the index does not point to.
+fn unwritten_states(states: &StateManifest, since: Option<AttemptId>) -> Vec<StateFile> {
+    if states.files.len() < 2 {
+        return Vec::new();
+    }
+    let mut bytes = 0;
+    let fits = |file: &&StateFile| {
+        let is_first = bytes == 0;
+        bytes += file.bytes;
+        is_first || bytes <= STATE_BYTES
+    };
+    states
+        .files
+        .iter()
+        .filter(|file| !is_written_since(&file.path, since))
+        .take_while(fits)
+        .cloned()
+        .collect()
+}
+
+fn is_written_since(path: &str, since: Option<AttemptId>) -> bool {
+    names::attempt_of(path)
+        .zip(since)
+        .is_some_and(|(own, since)| own.writer == since.writer && own.index >= since.index)
 }
 
 /// What is left of what a job may take.

@@ -225,7 +225,7 @@ impl Rewriting<'_> {
         match self.inputs.iter().find(|input| !input.is_complete()) {
             None => Ok(()),
             Some(input) => Err(Error::corrupt(format!(
-                "file {}: fewer live rows than its statistics tell",
+                "file {}: fewer live rows than its statistics record",
                 input.file.path
             ))),
         }

@@ -78,6 +78,23 @@ pub(super) async fn merge(
 }
 
 impl MergedTombstones {
+    /// Whether another job has merged one of the inputs since they were read.
+    pub(super) fn is_overtaken(&self, table: &TableView) -> bool {
+        let purged_before = table.progress.purged_before_ms.unwrap_or(i64::MIN);
+        self.inputs.iter().any(|input| {
+            input.arrived_max_ms >= purged_before && !table.states.files.contains(input)
+        })
+    }
+
+    /// Keeps all written tombstones out of the index.
+    pub(super) fn discard(&self, dead: &mut DeadPlaces) {
+        let Some(written) = &self.written else { return };
+        let file = FileRef::state(written.path.as_str());
+        (0u32..)
+            .take(self.origins.len())
+            .for_each(|row| dead.add(&file, row));
+    }
+
     /// Notes the tombstones whose key got another state since; returns how many stand.
     ///
     /// # Errors

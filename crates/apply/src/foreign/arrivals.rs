@@ -73,7 +73,7 @@ impl Pass<'_> {
         held: &mut Held,
     ) -> Result<()> {
         let table = self.table;
-        let refused = |e| unreadable("a file that others wrote cannot be read", e);
+        let refused = |e| unreadable("another engine's file cannot be read", e);
         let opened = read_file(&table.root, &table.schema, file, &options).await;
         let mut stream = opened.map_err(refused)?;
         while let Some(batch) = stream.next_batch().await.map_err(refused)? {
@@ -117,7 +117,7 @@ impl Pass<'_> {
         for (column, key) in keys.iter().zip(self.table.layout.key_columns()) {
             if column.null_count() > 0 {
                 return Err(duplicate(format!(
-                    "a row that others wrote has no key: column {} is NULL",
+                    "another engine wrote a row without a key: column {} is NULL",
                     key.name
                 )));
             }
@@ -135,7 +135,7 @@ impl Pass<'_> {
                 Location::Absent => self.check_new_key()?,
                 Location::Tombstone { .. } => {
                     return Err(duplicate(
-                        "a row that others wrote has a key that events deleted: with the lowest sequence it would vanish",
+                        "another engine inserted a key that events deleted; the tombstone would override the row",
                     ));
                 }
                 Location::Live { file, row } => {
@@ -144,7 +144,7 @@ impl Pass<'_> {
                     let death = self.deaths.get(&file.path);
                     if !death.is_some_and(|death| death.dead.contains(u64::from(*row))) {
                         return Err(duplicate(
-                            "a row that others wrote has a key that is in the table already",
+                            "another engine inserted a key that is in the table already",
                         ));
                     }
                     let rows = wanted.entry(Arc::clone(&file.path)).or_default();
@@ -163,13 +163,13 @@ impl Pass<'_> {
         let progress = &self.table.progress;
         if !progress.truncates.is_empty() {
             return Err(rewritten(
-                "rows of new keys came into a table that was truncated: with the lowest sequence they would vanish",
+                "another engine inserted new keys into a truncated table; the truncate would override them",
             ));
         }
         let rejects = self.table.resolved.spec.late_after_retention == LatePolicy::Quarantine;
         if rejects && !progress.horizon.is_null() {
             return Err(rewritten(
-                "rows of new keys came into a table that forgot deletes, so that they may be rows that were deleted",
+                "another engine inserted new keys after tombstones were purged, so they may be deleted keys",
             ));
         }
         Ok(())
@@ -190,7 +190,7 @@ impl Pass<'_> {
             let named = DeletionVector::from_positions(at.iter().copied());
             let matched = self.matched.entry(Arc::clone(&path)).or_default();
             if usize::try_from(matched.merge(&named)).ok() != Some(at.len()) {
-                return Err(duplicate("two rows that others wrote have one key"));
+                return Err(duplicate("another engine wrote two rows with the same key"));
             }
             let file = table.file(&path)?;
             let options = ReadOptions::at(Arc::clone(&table.file_schema), at);
@@ -216,7 +216,7 @@ pub(super) async fn read_old(
 ) -> Result<RecordBatch> {
     let gone = |e| {
         unreadable(
-            "the sequences of rows that others removed cannot be read",
+            "the sequences of rows that another engine removed cannot be read",
             e,
         )
     };

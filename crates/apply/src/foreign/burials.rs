@@ -32,7 +32,7 @@ impl Pass<'_> {
         }
         if !dead.is_empty() && !self.takes_deletes() {
             return Err(rewritten(
-                "rows were deleted, which a table without deletes cannot remember",
+                "rows were deleted, which a table without tombstones cannot record",
             ));
         }
         let mut held: Vec<RecordBatch> = Vec::new();

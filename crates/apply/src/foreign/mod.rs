@@ -100,7 +100,7 @@ pub async fn integrate(work: &ForeignWork) -> Result<Integration> {
     let diff = FileDiff::of(&work.before, &work.after);
     if work.resolved.spec.mode == TableMode::Append && !diff.is_append() {
         return Err(rewritten(
-            "rows of an append table were rewritten or deleted, which loses their places in the source",
+            "rows of an append table were rewritten or deleted, which loses their source positions",
         ));
     }
     if work.resolved.spec.keeps_history() && !diff.is_empty() {
@@ -225,7 +225,7 @@ fn duplicate(why: impl Into<String>) -> Error {
 /// Two rows of others with one key, as the index finds them.
 fn doubled(error: Error) -> Error {
     match is_said_twice(&error) {
-        true => duplicate("two rows that others wrote have one key").with_source(error),
+        true => duplicate("another engine wrote two rows with the same key").with_source(error),
         false => error,
     }
 }

@@ -10,8 +10,9 @@ use tidegate_client::flight::Ticket;
 use tidegate_client::v1::BatchState;
 use tidegate_query::StreamedChanges;
 use tidegate_server::{
-    ApplyOptions, FileFormat, HistoryLine, Optimized, ProducerSequence, SourceArgument, TableCheck,
-    TableDescription, TableListing, VacuumReport, VerifyOptions, open_ticket,
+    ApplyOptions, FileFormat, HistoryLine, Optimized, ProducerSequence, RecoveredTable, Restored,
+    SourceArgument, TableCheck, TableDescription, TableListing, VacuumReport, VerifyOptions,
+    open_ticket,
 };
 
 use super::{Applied, ApplyRequest, Backend, BatchLine, BatchStatus};
@@ -146,6 +147,14 @@ impl Backend for Local<'_> {
 
     async fn optimize(&self, table: &str, full: bool) -> Result<Optimized> {
         Box::pin(self.context.writer().await?.optimize(table, full)).await
+    }
+
+    async fn restore(&self, table: &str, version: TableVersion) -> Result<Restored> {
+        self.context.writer().await?.restore(table, version).await
+    }
+
+    async fn recover_lake(&self) -> Result<Vec<RecoveredTable>> {
+        self.context.writer().await?.recover_lake().await
     }
 
     async fn vacuum(&self, table: &str, dry_run: bool) -> Result<VacuumReport> {

@@ -10,7 +10,8 @@ use tidegate_change::{BatchResult, Result, TableSpec, TableVersion};
 use tidegate_client::flight::Ticket;
 use tidegate_query::StreamedChanges;
 use tidegate_server::{
-    HistoryLine, Optimized, TableCheck, TableDescription, TableListing, VacuumReport,
+    HistoryLine, Optimized, RecoveredTable, Restored, TableCheck, TableDescription, TableListing,
+    VacuumReport,
 };
 
 pub(crate) use batches::{Applied, ApplyRequest, BatchLine, BatchStatus};
@@ -68,6 +69,12 @@ pub(crate) trait Backend {
 
     /// Compacts a table.
     async fn optimize(&self, table: &str, full: bool) -> Result<Optimized>;
+
+    /// Returns a table to an earlier version.
+    async fn restore(&self, table: &str, version: TableVersion) -> Result<Restored>;
+
+    /// Registers or updates all tables of the lake.
+    async fn recover_lake(&self) -> Result<Vec<RecoveredTable>>;
 
     /// Deletes expired files.
     async fn vacuum(&self, table: &str, dry_run: bool) -> Result<VacuumReport>;

@@ -55,5 +55,13 @@ pub(crate) async fn verify(context: &Context, arguments: VerifyArguments) -> Res
     let table = &arguments.table;
     let check = context.backend().verify(table, arguments.index).await?;
     render::object(context, &check)?;
-    check.require_agreement(table)
+    check
+        .require_agreement(table)
+        .map_err(|error| match check.rows {
+            // The index was compared, so all files are intact.
+            Some(_) => error.with_hint(format!(
+                "`tidegate optimize {table} --full` removes duplicate tombstones"
+            )),
+            None => error,
+        })
 }

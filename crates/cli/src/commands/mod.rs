@@ -10,6 +10,7 @@ pub(crate) mod demo;
 pub(crate) mod explain;
 pub(crate) mod maintenance;
 pub(crate) mod read;
+pub(crate) mod recovery;
 pub(crate) mod rejects;
 pub(crate) mod serve;
 pub(crate) mod table;

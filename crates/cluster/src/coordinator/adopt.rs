@@ -10,10 +10,13 @@ use tidegate_delta::{DeltaLog, TableSnapshot};
 use super::marks::{read_marks, read_producers};
 use super::submit::resolved_spec;
 use super::{Coordinator, foreign};
-use crate::metadata::{Adopt, Entry, TableId, Watermark};
+use crate::metadata::{Adopt, Entry, LogProgress, TableId, Watermark};
 
 /// Domain whose field `watermark` holds the table's.
 const PROGRESS_DOMAIN: &str = "tidegate.progress";
+
+/// Offset of a partition that a restore removed: a Delta `txn` can be replaced but not deleted.
+pub(super) const NO_OFFSET: i64 = -1;
 
 impl Coordinator {
     /// Takes a Tidegate table that this directory does not know, with its progress; returns its name.
@@ -38,36 +41,50 @@ impl Coordinator {
             .map_err(|e| e.context(format!("location {location}")))?;
         let stored = resolved_spec(location, &snapshot)?;
         let name = name.unwrap_or(&stored.spec.name).to_owned();
-        let mut entry = progress_of(&snapshot, &name, location)?;
-        let slot = log.read_slot(snapshot.version).await?;
-        entry.head_digest = slot.map(|slot| Digest::of(&slot));
+        let entry = self.read_table(&log, &snapshot, &name, location).await?;
         self.require(&name, Entry::Adopt(Box::new(entry))).await?;
         Ok(name)
     }
+
+    /// The metadata of a table, from its latest version and its file names.
+    pub(super) async fn read_table(
+        &self,
+        log: &DeltaLog,
+        snapshot: &TableSnapshot,
+        name: &str,
+        location: &str,
+    ) -> Result<Adopt> {
+        let head = snapshot.version;
+        let head_time_ms = snapshot.in_commit_timestamp_ms.ok_or_else(|| {
+            Error::corrupt(format!(
+                "location {location}: version {head} has no commit timestamp"
+            ))
+        })?;
+        Ok(Adopt {
+            table: TableId(snapshot.metadata.id.clone()),
+            name: name.to_owned(),
+            location: location.to_owned(),
+            head,
+            head_time_ms,
+            head_digest: log.read_slot(head).await?.map(|slot| Digest::of(&slot)),
+            progress: progress_of(snapshot)?,
+            attempt_max: self.highest_attempt(log, head).await?,
+        })
+    }
 }
 
-fn progress_of(snapshot: &TableSnapshot, name: &str, location: &str) -> Result<Adopt> {
-    let id = TableId(snapshot.metadata.id.clone());
+/// The progress that a version records.
+pub(super) fn progress_of(snapshot: &TableSnapshot) -> Result<LogProgress> {
+    let id = &snapshot.metadata.id;
     let (batches_count, marks) = read_marks(snapshot)?;
     let prefix = format!("{id}/");
     let offsets: BTreeMap<_, _> = snapshot
         .transactions
         .iter()
+        .filter(|(_, txn)| txn.version != NO_OFFSET)
         .filter_map(|(app, txn)| Some((app.strip_prefix(&prefix)?.to_owned(), txn.version)))
         .collect();
-    let head_time_ms = snapshot.in_commit_timestamp_ms.ok_or_else(|| {
-        Error::corrupt(format!(
-            "location {location}: version {} has no time",
-            snapshot.version
-        ))
-    })?;
-    Ok(Adopt {
-        table: id,
-        name: name.to_owned(),
-        location: location.to_owned(),
-        head: snapshot.version,
-        head_time_ms,
-        head_digest: None,
+    Ok(LogProgress {
         batches_count,
         marks,
         producers: read_producers(snapshot)?,
@@ -87,7 +104,6 @@ fn watermark_of(snapshot: &TableSnapshot) -> Result<Watermark> {
         None | Some(Value::Null) => Watermark::default(),
         Some(value) => Watermark {
             json: value.to_string(),
-            order: Vec::new(),
         },
     })
 }

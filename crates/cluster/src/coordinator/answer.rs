@@ -64,8 +64,11 @@ pub(super) async fn stored_answer(
     let commit = log.read_commit_if_there(version).await?;
     let stored = match &commit {
         Some(commit) => {
-            let lacks =
-                || Error::corrupt(format!("table {table}: version {version} lost its batch"));
+            let lacks = || {
+                Error::corrupt(format!(
+                    "table {table}: version {version} has no commitInfo"
+                ))
+            };
             commit.info().ok_or_else(lacks)?.batch_result()?
         }
         None => None,

@@ -17,6 +17,7 @@ impl Coordinator {
     ///
     /// Closed comes first: a closed attempt can never be prepared, so no version will ever name its files.
     /// Files of open and prepared attempts, whose outcome is unknown, and of finished ones are not touched.
+    /// Neither is a quarantined table, or anything that the Delta log references: the metadata may be stale.
     ///
     /// # Errors
     /// What the store says; what is left is tried again.
@@ -27,7 +28,7 @@ impl Coordinator {
             closed.extend(table.attempts.keys());
             closed.extend(table.pending.iter().map(|pending| pending.opened.index));
         }
-        if closed.is_empty() {
+        if closed.is_empty() || table.is_quarantined() {
             return Ok(0);
         }
         let log = self.log(&table)?;
@@ -35,6 +36,8 @@ impl Coordinator {
             table: id.clone(),
             attempts: closed.iter().copied().collect(),
         });
+        let referenced = Box::pin(self.referenced_attempts(id, &table, &log)).await?;
+        closed.retain(|attempt| !referenced.contains(&self.attempt_id(*attempt)));
         if is_on(Mutant::NotedBeforeDeleted) {
             self.propose(collected).await?;
             return self.delete_files(&log, &closed).await;
@@ -59,7 +62,7 @@ impl Coordinator {
                 Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
                 Err(e) => {
                     return Err(
-                        Error::new(Code::Io, format!("{key}: cannot be deleted")).with_source(e)
+                        Error::new(Code::Io, format!("failed to delete {key}")).with_source(e)
                     );
                 }
             }
@@ -89,9 +92,7 @@ impl Coordinator {
             })
             .try_collect()
             .await
-            .map_err(|e| {
-                Error::new(Code::Io, format!("{root}: cannot be listed")).with_source(e)
-            })?;
+            .map_err(|e| Error::new(Code::Io, format!("failed to list {root}")).with_source(e))?;
         Ok(listed)
     }
 }

@@ -18,6 +18,7 @@ use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 use tokio::sync::OwnedMutexGuard;
 
 use super::Coordinator;
+use super::restore::Restores;
 use super::submit::{OpenTry, resolved_spec};
 use crate::cancellation::Cancellation;
 use crate::metadata::{CommitKind, Refusal, TableId, TableState};
@@ -120,7 +121,7 @@ pub struct KeptPlace(#[expect(dead_code, reason = "held, not read")] OwnedMutexG
 
 /// An attempt that is known to be worked on, until this value goes.
 #[derive(Debug)]
-struct OpenAttempt {
+pub(super) struct OpenAttempt {
     attempts: Arc<Mutex<BTreeSet<u64>>>,
     index: u64,
 }
@@ -131,7 +132,7 @@ impl Background {
         locked(&self.attempts).contains(&attempt)
     }
 
-    fn open(&self, index: u64) -> OpenAttempt {
+    pub(super) fn open(&self, index: u64) -> OpenAttempt {
         locked(&self.attempts).insert(index);
         OpenAttempt {
             attempts: Arc::clone(&self.attempts),
@@ -185,6 +186,8 @@ pub struct CompactionJob {
     root: TableRoot,
     attempt: OpenAttempt,
     rewritten: Rewritten,
+    /// The version that was read.
+    base: TableVersion,
     turn: Turn,
 }
 
@@ -270,7 +273,7 @@ impl Coordinator {
         let Some((attempt, work)) = opened else {
             return Ok(None);
         };
-        let root = work.root.clone();
+        let (root, base) = (work.root.clone(), work.snapshot.version);
         let rewriting = Box::pin(compaction::rewrite(work));
         match turn.cancellation.guard(rewriting).await {
             Ok(rewritten) => Ok(Some(CompactionJob {
@@ -278,6 +281,7 @@ impl Coordinator {
                 root,
                 attempt,
                 rewritten,
+                base,
                 turn,
             })),
             Err(error) => {
@@ -366,7 +370,7 @@ impl Coordinator {
         }
         Err(Error::new(
             Code::CommitConflict,
-            "other commits were always before that of a compaction",
+            "failed to commit a compaction because of concurrent writes",
         ))
     }
 
@@ -381,6 +385,9 @@ impl Coordinator {
         let head = table.head.unwrap_or_default();
         let snapshot = self.snapshots.at(id, &log, (head, table.head_digest));
         let snapshot = snapshot.await?;
+        if Restores::of(&snapshot)?.after(job.base).next().is_some() {
+            return Ok(Committed::InVain);
+        }
         let resolved = resolved_spec(&table.name, &snapshot)?;
         let now_ms = self.parts.clock.now_ms();
         let finished = job.rewritten.finish(&snapshot, &resolved, now_ms).await?;
@@ -404,7 +411,7 @@ impl Coordinator {
         };
         for path in unused {
             if let Err(error) = log.root().delete(&path).await {
-                tracing::warn!(table = table.name, %error, "a file of no version was not removed");
+                tracing::warn!(table = table.name, %error, "failed to delete an unused file");
             }
         }
         Ok(Committed::Done(Compacted {
@@ -424,6 +431,10 @@ impl Coordinator {
                 // Another node dropped the table meanwhile, and saw only what was written by then.
                 let attempts = BTreeSet::from([attempt.index]);
                 let log = DeltaLog::new(root.clone());
+                // Its files may have been kept, with the commit of this job.
+                if log.latest_version().await?.is_some() {
+                    return Ok(());
+                }
                 return self.delete_files(&log, &attempts).await.map(drop);
             };
             let log = self.log(table)?;
@@ -436,7 +447,7 @@ impl Coordinator {
             self.give_up(&open).await
         };
         if let Err(error) = closed.await {
-            tracing::warn!(table = %id, %error, "the attempt of a compaction was not closed");
+            tracing::warn!(table = %id, %error, "failed to abort a compaction");
         }
     }
 }

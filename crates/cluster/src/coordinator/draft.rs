@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
+use tidegate_apply::SourceFile;
 use tidegate_apply::progress::edit_rejects;
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::{AttemptId, BatchResult, Digest, Result, TableVersion};
 use tidegate_delta::actions::{Action, CommitInfo, DomainMetadata, Txn, parse_commit, to_bytes};
 use tidegate_delta::names;
 
-use super::{answer, marks};
+use super::{answer, marks, replay, restore};
 use crate::metadata::{BatchKey, CommitKind, TableId, TableState};
 
 /// Who writes the commits.
@@ -25,6 +26,8 @@ pub(super) struct Draft<'a> {
     pub(super) attempt: AttemptId,
     pub(super) kind: CommitKind,
     pub(super) batches: &'a [BatchKey],
+    /// The batch's source files.
+    pub(super) sources: &'a [SourceFile],
     /// What history shows.
     pub(super) operation: &'static str,
     pub(super) result: Option<&'a BatchResult>,
@@ -71,7 +74,7 @@ impl Draft<'_> {
     /// Builds the commit for the version after the table's head.
     pub(super) fn build(self) -> Result<Arc<CommitDraft>> {
         let version = self.table.next_version();
-        let mut actions = vec![Action::CommitInfo(self.commit_info())];
+        let mut actions = vec![Action::CommitInfo(self.commit_info()?)];
         for (partition, next) in self.offsets {
             actions.push(Action::Txn(Txn {
                 app_id: format!("{}/{partition}", self.id),
@@ -98,7 +101,7 @@ impl Draft<'_> {
         CommitDraft::of(actions).map(Arc::new)
     }
 
-    fn commit_info(&self) -> CommitInfo {
+    fn commit_info(&self) -> Result<CommitInfo> {
         let added = self
             .actions
             .iter()
@@ -145,7 +148,12 @@ impl Draft<'_> {
             .insert("isBlindAppend".into(), Value::from(false));
         let own = answer::own_field(self.kind, self.batches, self.result, (added, removed));
         answer::put(&mut info, own);
-        info
+        replay::note_sources(&mut info, self.sources);
+        if let Some(version) = restore::target_of(&self.actions)? {
+            info.operation_parameters
+                .insert("version".into(), version.to_string());
+        }
+        Ok(info)
     }
 }
 

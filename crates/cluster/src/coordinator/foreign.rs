@@ -7,12 +7,16 @@ use object_store::ObjectStoreExt;
 use tidegate_change::{Code, Digest, Error, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::log::{CommitOrigin, TableCommit, classify};
-use tidegate_delta::{DeltaLog, TableSnapshot, names};
+use tidegate_delta::{DeltaLog, TableDefinition, TableSnapshot, names};
 
 use super::Coordinator;
 use super::draft::time_of;
+use super::references::OWN_DOMAINS;
+use super::remedy::Remedy;
 use crate::metadata::limits::REASON_BYTES_MAX;
-use crate::metadata::{Entry, Quarantine, SyncForeign, TableId, TableState};
+use crate::metadata::{
+    Entry, Outcome, Quarantine, REMEDY_SEPARATOR, Refusal, SyncForeign, TableId, TableState,
+};
 
 /// Integrations of one call: each is lost to a commit of others that came meanwhile.
 const INTEGRATIONS_MAX: u32 = 32;
@@ -38,7 +42,7 @@ impl Coordinator {
         }
         Err(Error::new(
             Code::CommitConflict,
-            "commits of others came faster than they were taken in",
+            "other engines commit faster than their changes can be reconciled",
         ))
     }
 
@@ -46,7 +50,7 @@ impl Coordinator {
     ///
     /// A log is cleaned from its old end. So where the head's commit is, all behind it are, and the first slot
     /// that is empty is the log's end: a look at two slots, however long the log is.
-    async fn sync_log(&self, id: &TableId) -> Result<()> {
+    pub(super) async fn sync_log(&self, id: &TableId) -> Result<()> {
         let mut table = self.known_table(id).await?;
         let log = self.log(&table)?;
         let is_head_there = match table.head {
@@ -62,18 +66,38 @@ impl Coordinator {
             false => self.listed(id, &table, &log).await?,
         };
         self.check_head(id, &table, &log).await?;
-        let mut next = table.next_version();
         loop {
-            let commit = match log.read_commit_if_there(next).await? {
-                Some(commit) => commit,
-                None if listed.is_some_and(|latest| next <= latest) => {
-                    log.read_commit(next).await?
+            let next = table.next_version();
+            let commit = log.read_commit_if_there(next).await?;
+            if commit.is_none() && listed.is_none_or(|latest| next > latest) {
+                return Ok(());
+            }
+            match commit {
+                Some(commit) if !matches!(classify(&commit), CommitOrigin::Own { .. }) => {
+                    self.follow_commit(id, &table, &commit).await?
                 }
-                None => return Ok(()),
-            };
-            self.follow_commit(id, &table, &commit).await?;
-            next = next.next();
+                unknown => Box::pin(self.follow_unknown(id, &table, unknown.is_some())).await?,
+            }
+            table = self.known_table(id).await?;
         }
+    }
+
+    /// Handles a version after the head that Tidegate wrote, or whose commit has expired.
+    async fn follow_unknown(&self, id: &TableId, table: &TableState, exists: bool) -> Result<()> {
+        self.require_current(id, table).await?;
+        if self.catch_up(id, table).await? {
+            return Ok(());
+        }
+        let version = table.next_version();
+        let why = match exists {
+            true => format!(
+                "version {version} or a later one was written by another directory or cluster"
+            ),
+            false => format!("version {version} expired from the Delta log before it was read"),
+        };
+        Err(self
+            .quarantine(id, table, (Code::ForeignRewrite, why), Remedy::Adopt)
+            .await)
     }
 
     /// The newest version of a log that lacks its head's commit; quarantines the table where the log ends
@@ -91,8 +115,10 @@ impl Coordinator {
         require_gone(table, log).await?;
         let shown = latest.map_or_else(|| "none".to_owned(), |latest| latest.to_string());
         let head = table.head.unwrap_or_default();
-        let why = format!("its log ends at version {shown}, version {head} was acknowledged");
-        Err(self.quarantine(id, table, Code::LogBehindRaft, why).await)
+        let why = format!("its log ends at version {shown}, but version {head} was acknowledged");
+        Err(self
+            .quarantine(id, table, (Code::LogBehindRaft, why), Remedy::RepairLog)
+            .await)
     }
 
     /// Quarantines a table whose newest commit is not the one that was acknowledged.
@@ -110,7 +136,9 @@ impl Coordinator {
                 read_again(log, head, &slot).await?;
                 let why =
                     format!("the commit of version {head} is not the one that was acknowledged");
-                Err(self.quarantine(id, table, Code::Corrupt, why).await)
+                Err(self
+                    .quarantine(id, table, (Code::Corrupt, why), Remedy::RepairLog)
+                    .await)
             }
             Some(_) | None => Ok(()),
         }
@@ -123,20 +151,18 @@ impl Coordinator {
         commit: &TableCommit,
     ) -> Result<()> {
         let version = commit.version;
-        if let CommitOrigin::Own { attempt } = classify(commit) {
-            let why =
-                format!("version {version} was written by another directory (attempt {attempt})");
-            return Err(self.quarantine(id, table, Code::ForeignRewrite, why).await);
-        }
         let entry = SyncForeign {
             table: id.clone(),
             version,
             digest: commit.digest(),
             time_ms: time_of(commit.info()).unwrap_or(table.head_time_ms),
         };
-        // A refusal means that somebody else was first with the same decision.
-        self.propose(Entry::SyncForeign(entry)).await?;
-        Ok(())
+        match self.propose(Entry::SyncForeign(entry)).await?.outcome {
+            // The prepared commit moves the head over this version, or is aborted.
+            Outcome::Refused(Refusal::PendingExists { .. }) => Box::pin(self.resolve(id)).await,
+            // Any other refusal means that somebody else was first with the same decision.
+            _ => Ok(()),
+        }
     }
 
     /// Puts a table into quarantine for what was found in `table`, and returns the error that says so; that
@@ -145,11 +171,14 @@ impl Coordinator {
         &self,
         id: &TableId,
         table: &TableState,
-        code: Code,
-        why: String,
+        (code, why): (Code, String),
+        remedy: Remedy,
     ) -> Error {
         // What others wrote is told, and may be long.
         let mut reason = format!("{code}: {why}");
+        let hint = remedy.hint(table);
+        reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX / 2));
+        reason.extend([REMEDY_SEPARATOR, &hint]);
         reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
         let entry = Quarantine {
             table: id.clone(),
@@ -158,9 +187,7 @@ impl Coordinator {
         };
         match self.require(&table.name, Entry::Quarantine(entry)).await {
             Err(error) => error,
-            Ok(_) => Error::new(code, format!("table {}: {why}", table.name)).with_hint(
-                "once the reason is gone, `tidegate table release` lets it take writes again",
-            ),
+            Ok(_) => Error::new(code, format!("table {}: {why}", table.name)).with_hint(hint),
         }
     }
 }
@@ -174,7 +201,7 @@ async fn require_gone(table: &TableState, log: &DeltaLog) -> Result<()> {
         None => Ok(()),
         Some(_) => {
             let message = format!(
-                "table {}: version {head} is there, and the listing of its log lacks it",
+                "table {}: version {head} exists but is missing from the log listing",
                 table.name
             );
             Err(Error::new(Code::Io, message))
@@ -187,7 +214,8 @@ pub(super) async fn read_again(log: &DeltaLog, version: TableVersion, seen: &[u8
     match log.read_slot(version).await? {
         Some(again) if again == seen => Ok(()),
         _ => {
-            let message = format!("version {version}: two looks at its commit differ");
+            let message =
+                format!("version {version}: two reads of its commit returned different bytes");
             Err(Error::new(Code::Io, message))
         }
     }
@@ -225,7 +253,7 @@ pub(super) async fn tail(log: &DeltaLog, head: TableVersion) -> Result<Tail> {
                     .iter()
                     .any(|a| matches!(a, Action::Unknown(_)))
                 {
-                    let why = format!("{what}, and an action that is not known");
+                    let why = format!("{what}, and an unknown action");
                     return Err(Error::new(Code::ForeignRewrite, why));
                 }
                 change = Some(what);
@@ -242,7 +270,7 @@ pub(super) async fn tail(log: &DeltaLog, head: TableVersion) -> Result<Tail> {
 async fn unknown_tail(log: &DeltaLog, head: TableVersion, change: Option<String>) -> Result<Tail> {
     let refused = |why| Err(Error::new(Code::ForeignRewrite, why));
     if let Some(change) = change {
-        return refused(format!("{change}, and the commits before are gone"));
+        return refused(format!("{change}, and the earlier commits have expired"));
     }
     let snapshot = log.snapshot(Some(head)).await?;
     match snapshot.files.iter().find(|file| !file.is_own()) {
@@ -264,18 +292,14 @@ pub(super) fn check_declared(
     after: &TableSnapshot,
 ) -> Result<()> {
     let refused = |what: String| {
-        let message = format!("others changed {what} up to version {}", after.version);
+        let message = format!("another writer changed {what} by version {}", after.version);
         Err(Error::new(Code::ForeignRewrite, message))
     };
-    if before.protocol != after.protocol {
-        return refused("the protocol".to_owned());
+    if let Some(what) = TableDefinition::conflict(before, after) {
+        return refused(what);
     }
-    if before.metadata != after.metadata {
-        return refused("the metadata".to_owned());
-    }
-    let is_kept = |name: &str| name.starts_with("tidegate.") || name.starts_with("delta.");
     let names = before.domains.keys().chain(after.domains.keys());
-    let mut kept = names.filter(|name| is_kept(name));
+    let mut kept = names.filter(|name| name.starts_with(OWN_DOMAINS));
     if let Some(name) = kept.find(|name| before.domains.get(*name) != after.domains.get(*name)) {
         return refused(format!("the domain {name}"));
     }
@@ -286,7 +310,7 @@ pub(super) fn check_declared(
         snapshot.transactions.get(name).map(|txn| txn.version)
     };
     match own.find(|name| version(before, name) != version(after, name)) {
-        Some(name) => refused(format!("the progress {name}")),
+        Some(name) => refused(format!("the offset {name}")),
         None => Ok(()),
     }
 }
@@ -311,7 +335,7 @@ fn foreign_change(commit: &TableCommit, what: &str, engine: Option<String>) -> S
         _ => None,
     });
     let file = file.map_or_else(String::new, |path| format!(" of file {path}"));
-    format!("version {version} by {engine} holds {what}{file}")
+    format!("version {version} by {engine} contains {what}{file}")
 }
 
 /// Whether a file of the table is there.
@@ -320,8 +344,6 @@ pub(super) async fn is_there(log: &DeltaLog, relative: &str) -> Result<bool> {
     match log.root().store().head(&location).await {
         Ok(_) => Ok(true),
         Err(object_store::Error::NotFound { .. }) => Ok(false),
-        Err(e) => {
-            Err(Error::new(Code::Io, format!("{location}: cannot be looked up")).with_source(e))
-        }
+        Err(e) => Err(Error::new(Code::Io, format!("failed to check {location}")).with_source(e)),
     }
 }

@@ -52,7 +52,7 @@ impl<'a> Hold<'a> {
         match self.drops_as {
             Some(epoch) if is_dropping && table.owner == Some(epoch) => Ok(()),
             Some(_) => {
-                let message = format!("table {}: another node goes on with its drop", table.name);
+                let message = format!("table {}: another node took over the drop", table.name);
                 Err(Error::new(Code::Fenced, message))
             }
             None => table

@@ -90,6 +90,15 @@ impl Coordinator {
             Ok(Some(found)) => found,
             Err(error) => return Err(self.refused(id, &table, error, None).await),
         };
+        let restored = self.foreign_restore(id, &table, &found.before, &found.after);
+        if let Some(version) = Box::pin(restored).await? {
+            Box::pin(self.commit_restore(id, &table, version)).await?;
+            let table = self.known_table(id).await?;
+            return Ok(table.head_attempt.is_some().then_some(table));
+        }
+        if let Err(error) = foreign::check_declared(id, &found.before, &found.after) {
+            return Err(self.refused(id, &table, error, None).await);
+        }
         let mut tried = self.try_integration(id, &table, &found, false).await;
         if let Err(error) = &tried
             && is_index_damage(error)
@@ -123,7 +132,7 @@ impl Coordinator {
             Code::Unsupported => Error::new(Code::ForeignRewrite, e.to_string()).with_source(e),
             _ => e,
         })?;
-        foreign::check_declared(id, &before, &after)?;
+
         Ok(Some(Found {
             before,
             after,
@@ -145,7 +154,13 @@ impl Coordinator {
                     Some(change) => format!("{change}: {error}"),
                     None => error.to_string(),
                 };
-                self.quarantine(id, table, error.code(), why).await
+                match Box::pin(self.foreign_remedy(id, table)).await {
+                    Ok(remedy) => {
+                        self.quarantine(id, table, (error.code(), why), remedy)
+                            .await
+                    }
+                    Err(failure) => failure,
+                }
             }
             _ => error,
         }
@@ -204,7 +219,7 @@ impl Coordinator {
             updated = counts.updated,
             deleted = counts.deleted,
             rewritten = counts.rewritten,
-            "commits of others were taken in"
+            "reconciled commits of other engines"
         );
         Ok(true)
     }

@@ -18,7 +18,7 @@ const DOMAINS: u64 = 16;
 /// Prefix of these domains' names.
 const BATCHES_PREFIX: &str = "tidegate.batches.";
 /// Domain of the sources with sequence numbers.
-const PRODUCERS_DOMAIN: &str = "tidegate.producers";
+pub(super) const PRODUCERS_DOMAIN: &str = "tidegate.producers";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct BatchesDomain {
@@ -72,11 +72,13 @@ pub(super) fn producers_action(table: &TableState, new: &[BatchMark]) -> Result<
     }
     match producers == table.producers {
         true => Ok(None),
-        false => {
-            let domain = DomainMetadata::of(PRODUCERS_DOMAIN, &ProducersDomain { producers })?;
-            Ok(Some(Action::Domain(domain)))
-        }
+        false => store_producers(producers).map(Some),
     }
+}
+
+/// The action that replaces the stored producers.
+pub(super) fn store_producers(producers: BTreeMap<String, ProducerMark>) -> Result<Action> {
+    DomainMetadata::of(PRODUCERS_DOMAIN, &ProducersDomain { producers }).map(Action::Domain)
 }
 
 /// Number of batches, and the newest marks, oldest first, as the log has them.

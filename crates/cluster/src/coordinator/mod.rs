@@ -10,13 +10,20 @@
 //! - `recover`, `take_over`, `clean_up`: what dead coordinators left; `removal`: the files of a dropped table;
 //!   `hold`: whether a place is still the table's.
 //! - `vacuum`: what no version inside retention needs.
-//! - `adopt`: the state of a table from its log alone.
+//! - `adopt`: the state of a table from its log alone; `catch_up`: the same for stale metadata.
+//! - `submit_all`: batches of several tables, decided together; `watermark`: a check of every batch.
+//! - `replay`, `batch_ids`: retries of committed batches.
+//! - `restore`: back to an earlier version; `remedy`: the ways out of quarantine.
+//! - `checkpoint`: checkpoints fenced against drops; `references`: files that the Delta log needs.
 //!
 //! A coordinator holds no state that a decision needs: another one on the same log can continue at any
 //! point. Its locks only keep its own tasks from working against each other on one table.
 
 mod adopt;
 pub mod answer;
+mod batch_ids;
+mod catch_up;
+mod checkpoint;
 mod clean_up;
 mod compaction;
 mod draft;
@@ -26,16 +33,22 @@ mod integration;
 mod marks;
 mod publish;
 mod recover;
+mod references;
 mod release;
+mod remedy;
 mod removal;
+mod replay;
+mod restore;
 mod right;
 mod schema;
 mod snapshots;
 mod submit;
+mod submit_all;
 mod take_over;
 #[cfg(test)]
 mod tests;
 mod vacuum;
+mod watermark;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -43,15 +56,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tidegate_apply::{Limits, OpenIndexes};
 use tidegate_change::clock::{Clock, Random};
 use tidegate_change::{AttemptId, Result};
-use tidegate_delta::DeltaLog;
+use tidegate_delta::{DeltaLog, TableSnapshot};
 
 use crate::consensus::{Applied, Consensus};
 use crate::metadata::limits::INLINE_COMMIT_BYTES_MAX;
-use crate::metadata::{Entry, NodeId, Outcome, Refusal, State, TableId, TableState};
+use crate::metadata::{
+    BatchKey, CommitKind, Entry, NodeId, OpenAttempt, Outcome, Refusal, State, TableId, TableState,
+};
 use crate::workers::{Stores, Workers};
 
 pub use compaction::{Compacted, CompactionJob};
 pub use integration::ConflictCounts;
+pub use replay::CommittedBatch;
+pub use restore::Restored;
 pub(crate) use snapshots::SnapshotCache;
 pub use submit::BatchRequest;
 pub use take_over::Watch;
@@ -99,6 +116,7 @@ pub struct Coordinator {
     options: CoordinatorOptions,
     right: right::Right,
     snapshots: SnapshotCache,
+    batch_ids: batch_ids::ArchiveCache,
     indexes: OpenIndexes,
     conflicts: integration::Conflicts,
     background: compaction::Background,
@@ -137,6 +155,7 @@ impl Coordinator {
             options,
             right: right::Right::default(),
             snapshots: SnapshotCache::default(),
+            batch_ids: batch_ids::ArchiveCache::default(),
             indexes: OpenIndexes::default(),
             conflicts: integration::Conflicts::default(),
             background: compaction::Background::default(),
@@ -188,6 +207,34 @@ impl Coordinator {
 
     fn log(&self, table: &TableState) -> Result<DeltaLog> {
         Ok(DeltaLog::new(self.parts.stores.open(&table.location)?))
+    }
+
+    /// The table at its head.
+    async fn head_snapshot(&self, id: &TableId, table: &TableState) -> Result<Arc<TableSnapshot>> {
+        let head = table
+            .head
+            .ok_or_else(|| Refusal::TableUnknown.into_error(&table.name))?;
+        let log = self.log(table)?;
+        Box::pin(self.snapshots.at(id, &log, (head, table.head_digest))).await
+    }
+
+    /// The entry that opens an attempt.
+    async fn opening(
+        &self,
+        id: &TableId,
+        kind: CommitKind,
+        batches: Vec<BatchKey>,
+    ) -> Result<Entry> {
+        let epoch = self.epoch().await?;
+        let proposed_ms = self.parts.clock.now_ms();
+        Ok(Entry::OpenAttempt(OpenAttempt {
+            table: id.clone(),
+            epoch,
+            kind,
+            batches,
+            proposed_ms,
+            number_min: u64::try_from(proposed_ms).unwrap_or_default(),
+        }))
     }
 
     fn attempt_id(&self, index: u64) -> AttemptId {

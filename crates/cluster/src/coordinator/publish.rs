@@ -12,14 +12,16 @@ use object_store::{ObjectStore, ObjectStoreExt};
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::spec::TableMode;
 use tidegate_change::{AttemptId, Code, Digest, Error, Result, TableVersion};
-use tidegate_delta::actions::{Action, parse_commit};
+use tidegate_delta::actions::parse_commit;
 use tidegate_delta::log::{CommitOrigin, TableCommit, classify};
 use tidegate_delta::{CreateOutcome, DeltaLog, names};
 
+use super::catch_up::is_obsolete;
 use super::draft::{CommitDraft, fence, rebased, time_of};
 use super::integration::Conflicts;
+use super::references::files_of_attempt;
 use super::submit::resolved_spec;
-use super::{Coordinator, foreign, removal};
+use super::{Coordinator, foreign};
 use crate::metadata::{
     Abort, CommitBytes, Entry, Finalize, Outcome, Pending, Rebase, SlotEvidence, TableId,
     TableState,
@@ -64,7 +66,7 @@ impl Coordinator {
         }
         Err(Error::new(
             Code::CommitConflict,
-            "a prepared commit does not come to rest",
+            "failed to publish a prepared commit because of concurrent writes",
         ))
     }
 
@@ -76,6 +78,13 @@ impl Coordinator {
         seen_ns: u64,
     ) -> Result<()> {
         let log = self.log(table)?;
+        let is_inherited = self
+            .snapshots
+            .draft(id, pending.version, pending.commit_digest)
+            .is_none();
+        if is_inherited && Box::pin(is_obsolete(id, table, pending, &log)).await? {
+            return self.abort_prepared(id, pending, Digest::of(&[])).await;
+        }
         let ours = self.prepared_commit(id, &log, pending).await?;
         let to_write = match &ours {
             Some(draft) => draft.bytes.clone(),
@@ -94,12 +103,13 @@ impl Coordinator {
             bytes: slot,
             actions,
         };
-        match ours {
+        // A restore records its own version, so it is planned again instead of rebased.
+        match ours.filter(|_| pending.rewind.is_none()) {
             Some(ours) if Box::pin(self.is_beside(id, table, &log, &commit)).await? => {
                 self.rebase(id, table, pending, (&log, &ours, &commit))
                     .await
             }
-            Some(_) | None => self.abort_prepared(id, pending, &commit).await,
+            Some(_) | None => self.abort_prepared(id, pending, commit.digest()).await,
         }
     }
 
@@ -144,7 +154,7 @@ impl Coordinator {
         };
         let named = match is_on(Mutant::FilesUnchecked) {
             true => BTreeSet::new(),
-            false => files_of(attempt, &draft.actions),
+            false => files_of_attempt(attempt, &draft.actions)?,
         };
         let looks: Vec<_> = named
             .iter()
@@ -202,7 +212,7 @@ impl Coordinator {
         Err(last.unwrap_or_else(|| {
             Error::new(
                 Code::Io,
-                format!("version {version}: the store creates no commit and shows none"),
+                format!("version {version}: the store rejected the commit, but no commit exists"),
             )
         }))
     }
@@ -235,7 +245,7 @@ impl Coordinator {
         if pending.bytes == CommitBytes::Staged
             && let Err(error) = remove_staged(log, self.attempt_id(attempt)).await
         {
-            tracing::warn!(table = table.name, %error, "a staged commit was not removed");
+            tracing::warn!(table = table.name, %error, "failed to delete a staged commit");
         }
         let entry = Finalize {
             table: id.clone(),
@@ -277,15 +287,10 @@ impl Coordinator {
         Ok(())
     }
 
-    async fn abort_prepared(
-        &self,
-        id: &TableId,
-        pending: &Pending,
-        seen: &TableCommit,
-    ) -> Result<()> {
+    async fn abort_prepared(&self, id: &TableId, pending: &Pending, seen: Digest) -> Result<()> {
         let evidence = SlotEvidence {
             version: pending.version,
-            digest: seen.digest(),
+            digest: seen,
         };
         let entry = Abort {
             table: id.clone(),
@@ -311,24 +316,21 @@ impl Coordinator {
         {
             return Ok(CommitBytes::Inline(text.to_owned()));
         }
+        self.stage_file(log, attempt, version, draft).await
+    }
+
+    /// Stages a commit in a file, whatever its size.
+    pub(super) async fn stage_file(
+        &self,
+        log: &DeltaLog,
+        attempt: u64,
+        version: TableVersion,
+        draft: &CommitDraft,
+    ) -> Result<CommitBytes> {
         let path = names::staged_commit(self.attempt_id(attempt), version);
         log.root().write(&path, draft.bytes.clone()).await?;
         Ok(CommitBytes::Staged)
     }
-}
-
-/// The files of an attempt that its commit names; older ones are other versions' too.
-fn files_of(attempt: AttemptId, actions: &[Action]) -> BTreeSet<String> {
-    let mut named = removal::files_named_by(actions);
-    let domains = actions.iter().filter_map(|action| match action {
-        Action::Domain(domain) => Some(domain.configuration.as_str()),
-        _ => None,
-    });
-    // Paths of hidden files stand in the JSON of domains as they are: nothing in them is escaped.
-    let texts = domains.flat_map(|domain| domain.split('"'));
-    named.extend(texts.filter(|text| text.contains('/')).map(str::to_owned));
-    named.retain(|path| names::attempt_of(path) == Some(attempt));
-    named
 }
 
 /// Removes the staged commits of an attempt, which a rebase may have made several.
@@ -340,7 +342,7 @@ async fn remove_staged(log: &DeltaLog, attempt: AttemptId) -> Result<()> {
         .map_or(staged.as_str(), |(directory, _)| directory);
     let directory = root.location(directory)?;
     let failed = |e: object_store::Error| {
-        Error::new(Code::Io, format!("{directory}: cannot be cleared")).with_source(e)
+        Error::new(Code::Io, format!("failed to clear {directory}")).with_source(e)
     };
     let listed: Vec<_> = root
         .store()

@@ -23,7 +23,7 @@ impl Coordinator {
                 false => self.recover_table(id, table).await,
             };
             if let Err(error) = recovered {
-                tracing::warn!(table = table.name, %error, "a table could not be recovered");
+                tracing::warn!(table = table.name, %error, "failed to recover a table");
             }
         }
         Ok(())
@@ -31,6 +31,9 @@ impl Coordinator {
 
     /// A checkpoint belongs to no attempt: what one left half written is found only here.
     fn sweep_log(&self, table: &TableState) -> Result<()> {
+        if table.is_quarantined() {
+            return Ok(());
+        }
         let log = format!("{}/{}", table.location, names::LOG_DIRECTORY);
         self.parts.stores.remove_temporaries(&log)?;
         Ok(())
@@ -62,8 +65,11 @@ impl Coordinator {
             self.propose(Entry::Finalize(entry)).await?;
         }
         self.resolve(id).await?;
-        self.parts.stores.remove_temporaries(&table.location)?;
         let now = self.table(id).await?;
+        if now.is_quarantined() {
+            return Ok(());
+        }
+        self.parts.stores.remove_temporaries(&table.location)?;
         let is_owned = now.owner.is_some_and(|owner| state.is_current(&owner));
         if let TableStatus::Dropping { keep_files } = now.status {
             if is_owned {
@@ -71,6 +77,9 @@ impl Coordinator {
             }
             self.begin_drop(id, &now.name, keep_files).await?;
             return self.finish_drop(id, &now, keep_files).await;
+        }
+        if now.pending.is_none() && Box::pin(self.catch_up(id, &now)).await? {
+            return Ok(());
         }
         if now.head.is_none() && now.attempts.is_empty() {
             return match is_owned {
@@ -94,7 +103,7 @@ impl Coordinator {
 pub(super) fn is_settled(table: &TableState) -> bool {
     table.pending.is_none()
         && table.attempts.is_empty()
-        && table.uncollected.is_empty()
+        && (table.uncollected.is_empty() || table.is_quarantined())
         && table.head.is_some()
         && !matches!(table.status, TableStatus::Dropping { .. })
 }

@@ -1,12 +1,10 @@
 //! A table out of quarantine, once its reason is gone (commit protocol 2.5, K21).
 
-use tidegate_change::{Code, Error, Kind, Result, TableVersion};
+use tidegate_change::{Kind, Result, TableVersion};
 
 use super::Coordinator;
+use super::submit::{TRIES_MAX, contended};
 use crate::metadata::{Entry, Refusal, Release, State, TableId, TableStatus};
-
-/// Tries of a release before the caller is told that it always loses.
-const TRIES_MAX: u32 = 32;
 
 impl Coordinator {
     /// Lets a table in quarantine take writes again and returns its newest version; a table that is not in
@@ -29,10 +27,7 @@ impl Coordinator {
                 Err(error) => return Err(error),
             }
         }
-        Err(Error::new(
-            Code::CommitConflict,
-            format!("table {name}: other commits were always first"),
-        ))
+        Err(contended(name))
     }
 
     async fn try_release(&self, id: &TableId, name: &str) -> Result<TableVersion> {

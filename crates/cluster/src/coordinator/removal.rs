@@ -30,8 +30,22 @@ enum Stage {
 pub(super) async fn delete_table(log: &DeltaLog, mut hold: Hold<'_>) -> Result<()> {
     let root = log.root();
     let failed = |e: object_store::Error| {
-        Error::new(Code::Io, format!("{}: cannot be deleted", root.path())).with_source(e)
+        Error::new(Code::Io, format!("failed to delete {}", root.path())).with_source(e)
     };
+    // ORDER: once the staged files are deleted, no checkpoint can be moved into the log (`checkpoint`).
+    let staging = root.location(names::STAGED_DIRECTORY)?;
+    let unpublished: Vec<_> = root
+        .store()
+        .list(Some(&staging))
+        .try_collect()
+        .await
+        .map_err(failed)?;
+    for object in unpublished {
+        hold.check().await?;
+        if let Some(path) = below(root.path(), &object.location) {
+            root.delete(path).await?;
+        }
+    }
     let named = named_files(log).await;
     let objects = root.store().list(Some(root.path()));
     let keys: Vec<_> = objects
@@ -93,10 +107,12 @@ async fn named_files(log: &DeltaLog) -> BTreeSet<String> {
             let removed = snapshot.tombstones.values();
             named.extend(removed.flat_map(|remove| remove.to_add().named_files()));
         }
-        Err(error) => tracing::warn!(%error, "the newest version of a dropped table is not read"),
+        Err(error) => {
+            tracing::warn!(%error, "failed to read the latest version of a dropped table")
+        }
     }
     let range = log.commit_range().await.unwrap_or_else(|error| {
-        tracing::warn!(%error, "the log of a dropped table is not listed");
+        tracing::warn!(%error, "failed to list the log of a dropped table");
         None
     });
     let Some((first, last)) = range else {
@@ -106,7 +122,7 @@ async fn named_files(log: &DeltaLog) -> BTreeSet<String> {
         match log.read_commit_if_there(version).await {
             Ok(None) => {}
             Ok(Some(commit)) => named.append(&mut files_named_by(&commit.actions)),
-            Err(error) => tracing::warn!(%error, "a commit of a dropped table is not read"),
+            Err(error) => tracing::warn!(%error, "failed to read a commit of a dropped table"),
         }
     }
     named

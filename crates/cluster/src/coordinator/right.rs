@@ -31,7 +31,7 @@ impl Coordinator {
         let Outcome::Granted(epoch) = applied.outcome else {
             return Err(Error::new(
                 Code::ResourceExhausted,
-                "the log grants no more nodes",
+                "the cluster has reached its node limit",
             ));
         };
         *held = Some(epoch);
@@ -45,7 +45,7 @@ impl Coordinator {
     pub(super) async fn may_go_on(&self, id: &TableId, error: &Error) -> bool {
         let readied = self.ready_again(id, error).await;
         readied.unwrap_or_else(|failure| {
-            tracing::debug!(%failure, "a table cannot be looked at after a lost answer");
+            tracing::debug!(%failure, "failed to read a table's state after a lost response");
             false
         })
     }

@@ -7,18 +7,16 @@ use tidegate_change::{Code, Error, Kind, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{DeltaLog, TableDefinition, names};
 
+use super::catch_up::is_replaced;
 use super::draft::Draft;
 use super::hold::Hold;
 use super::right::LOSSES_MAX;
-use super::submit::{OpenTry, Progress, resolved_spec};
+use super::submit::{OpenTry, Progress, TRIES_MAX, contended, resolved_spec};
 use super::{Coordinator, removal};
 use crate::metadata::{
-    CommitKind, CreateTable, DropStage, DropTable, Entry, OpenAttempt, Outcome, Refusal, State,
-    TableId, TableState, TableStatus,
+    CommitKind, CreateTable, DropStage, DropTable, Entry, Outcome, Refusal, State, TableId,
+    TableState, TableStatus,
 };
-
-/// Tries of an alteration before the caller is told that it always loses.
-const TRIES_MAX: u32 = 32;
 
 impl Coordinator {
     /// Creates a table at a location, which must be empty; its version 0 holds the declared columns.
@@ -36,7 +34,7 @@ impl Coordinator {
             let message =
                 format!("table {name}: its location {location} holds a table at version {version}");
             return Err(Error::new(Code::TableExists, message)
-                .with_hint("take it as it is with table adopt, or choose another location"));
+                .with_hint("register it with `tidegate table adopt`, or choose another location"));
         }
         require_empty(&name, location, &log).await?;
         let id = self.new_table_id();
@@ -63,7 +61,7 @@ impl Coordinator {
             self.forget_unborn(&id, &table).await?;
         }
         Err(committed.err().unwrap_or_else(|| {
-            let message = format!("table {name}: another writer made a table at {location}");
+            let message = format!("table {name}: another writer created a table at {location}");
             Error::new(Code::TableExists, message)
         }))
     }
@@ -92,7 +90,7 @@ impl Coordinator {
         }
         Err(Error::new(
             Code::OutcomeUnknown,
-            "the leader of the metadata group changed again and again",
+            "the leader of the metadata group changed repeatedly",
         ))
     }
 
@@ -114,10 +112,7 @@ impl Coordinator {
                 Err(error) => return Err(error),
             }
         }
-        Err(Error::new(
-            Code::CommitConflict,
-            format!("table {name}: other commits were always first"),
-        ))
+        Err(contended(name))
     }
 
     async fn try_alter(
@@ -183,9 +178,9 @@ impl Coordinator {
         let (name, version) = (&table.name, pending.version);
         error
             .context(format!(
-                "table {name}: is not dropped while version {version} is prepared, and its store does not say what became of it"
+                "table {name}: cannot be dropped while version {version} is prepared and its outcome is unknown"
             ))
-            .with_hint("drop it again when the store takes writes")
+            .with_hint("retry when the store accepts writes")
     }
 
     /// Makes a table one that is being dropped, by this coordinator and nobody else.
@@ -216,7 +211,8 @@ impl Coordinator {
         table: &TableState,
         keep_files: bool,
     ) -> Result<()> {
-        if !keep_files {
+        // Stale metadata may name a location that belongs to a newer table by now.
+        if !keep_files && !is_replaced(id, &self.log(table)?).await? {
             self.parts.stores.remove_temporaries(&table.location)?;
             let hold = Hold::new(self, id, Some(self.epoch().await?));
             removal::delete_table(&self.log(table)?, hold).await?;
@@ -272,14 +268,8 @@ impl Coordinator {
         table: &TableState,
         kind: CommitKind,
     ) -> Result<u64> {
-        let entry = OpenAttempt {
-            table: id.clone(),
-            epoch: self.epoch().await?,
-            kind,
-            batches: Vec::new(),
-            proposed_ms: self.parts.clock.now_ms(),
-        };
-        match self.require(&table.name, Entry::OpenAttempt(entry)).await? {
+        let entry = self.opening(id, kind, Vec::new()).await?;
+        match self.require(&table.name, entry).await? {
             Outcome::AttemptOpened(attempt) => Ok(attempt.index),
             _ => Err(Error::internal("an attempt was not opened")),
         }
@@ -290,8 +280,19 @@ impl Coordinator {
     pub(super) async fn try_plain(
         &self,
         open: &OpenTry<'_>,
+        what: (CommitKind, &'static str),
+        actions: Vec<Action>,
+    ) -> Result<Option<TableVersion>> {
+        Box::pin(self.try_with_progress(open, what, actions, Progress::default())).await
+    }
+
+    /// As [`Self::try_plain`], for a commit that changes the table's progress.
+    pub(super) async fn try_with_progress(
+        &self,
+        open: &OpenTry<'_>,
         (kind, operation): (CommitKind, &'static str),
         actions: Vec<Action>,
+        progress: Progress,
     ) -> Result<Option<TableVersion>> {
         let time_ms = self.commit_time(open.table);
         let draft = Draft {
@@ -300,6 +301,7 @@ impl Coordinator {
             attempt: self.attempt_id(open.attempt),
             kind,
             batches: &[],
+            sources: &[],
             operation,
             result: None,
             offsets: &Default::default(),
@@ -307,10 +309,8 @@ impl Coordinator {
             time_ms,
         }
         .build()?;
-        if !self
-            .prepare(open, &draft, time_ms, Progress::default())
-            .await?
-        {
+        let part = self.part_of(open, &draft, time_ms, progress).await?;
+        if !self.prepare(open, &draft, part).await? {
             return Ok(None);
         }
         let resolved = self.resolve(open.id).await;
@@ -356,11 +356,11 @@ async fn require_empty(table: &str, location: &str, log: &DeltaLog) -> Result<()
     });
     let first = std::pin::pin!(others).try_next().await;
     let first = first.map_err(|e| {
-        Error::new(Code::Io, format!("{}: cannot be listed", root.path())).with_source(e)
+        Error::new(Code::Io, format!("failed to list {}", root.path())).with_source(e)
     })?;
     let Some(object) = first else { return Ok(()) };
     let message = format!(
-        "table {table}: its location {location} holds files that are no table, such as {}",
+        "table {table}: its location {location} is not empty; it contains {}",
         object.location
     );
     Err(Error::new(Code::InvalidLocation, message)

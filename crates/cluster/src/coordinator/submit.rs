@@ -8,7 +8,7 @@ use tidegate_apply::work::SourceFile;
 use tidegate_apply::{BatchObserver, BatchPhase, BatchProgress, Manifest, Work, is_index_damage};
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{BatchId, BatchResult, Code, Error, Kind, Result, TableVersion};
+use tidegate_change::{BatchResult, Code, Error, Kind, Result};
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
@@ -18,15 +18,12 @@ use super::draft::{CommitDraft, Draft};
 use super::right::LOSSES_MAX;
 use crate::cancellation::Cancellation;
 use crate::metadata::{
-    Abort, BatchKey, CommitKind, Entry, OffsetRange, OpenAttempt, Outcome, Prepare, PreparePart,
+    Abort, BatchKey, CommitKind, Entry, LogProgress, OffsetRange, Outcome, Prepare, PreparePart,
     Refusal, Standing, TableId, TableState, Watermark,
 };
 
 /// Executions of one batch before the caller is told that it always loses.
-const TRIES_MAX: u32 = 32;
-
-/// Commits that are read at one time where an old batch is looked for.
-const HISTORY_PAGE: usize = 256;
+pub(super) const TRIES_MAX: u32 = 32;
 
 /// A batch as it is submitted.
 #[derive(Clone, Debug)]
@@ -52,11 +49,50 @@ pub struct BatchRequest {
 }
 
 /// What one try came to.
-enum Try {
+pub(super) enum Try {
     /// The batch is in the table.
     Answered(Box<BatchResult>),
     /// Another commit was first.
     Lost,
+}
+
+/// One batch over all its tries.
+pub(super) struct Submitted<'a> {
+    pub(super) id: TableId,
+    pub(super) request: &'a BatchRequest,
+    /// Memory that an execution may use.
+    pub(super) memory_bytes: u64,
+    rebuild_index: bool,
+    tries_count: u32,
+    losses_count: u32,
+}
+
+/// The first half of a try.
+pub(super) enum Executed {
+    /// Its files are written, and it waits for `Prepare`.
+    Ready(Box<ReadyBatch>),
+    /// There is nothing to commit.
+    Ended(Try),
+}
+
+/// An open attempt with its commit.
+pub(super) struct ReadyBatch {
+    table: Arc<TableState>,
+    log: DeltaLog,
+    pub(super) draft: Arc<CommitDraft>,
+    pub(super) part: PreparePart,
+    result: BatchResult,
+}
+
+impl ReadyBatch {
+    pub(super) fn open(&self) -> OpenTry<'_> {
+        OpenTry {
+            id: &self.part.table,
+            table: &self.table,
+            log: &self.log,
+            attempt: self.part.attempt,
+        }
+    }
 }
 
 /// An open attempt on a version of a table.
@@ -72,28 +108,28 @@ impl OpenTry<'_> {
     /// A failure behind `Prepare`, after which only the slot decides.
     pub(super) fn undecided(&self, error: Error) -> Error {
         self.open_outcome(error).with_hint(
-            "it is prepared: the next command that writes publishes it, once storage takes it; the same batch again gets its answer",
+            "the commit is prepared, and the next write publishes it once storage is available; retry the same batch to get its result",
         )
     }
 
     /// A failure of `Prepare` itself, which may or may not be durable.
-    fn unknown(&self, error: Error) -> Error {
+    pub(super) fn unknown(&self, error: Error) -> Error {
         self.open_outcome(error).with_hint(
-            "the next command that writes finds out whether it was prepared, and publishes it then; submit the same batch again",
+            "the next write publishes the commit if it was prepared; retry the same batch",
         )
     }
 
     fn open_outcome(&self, error: Error) -> Error {
         let (table, version) = (&self.table.name, self.table.next_version());
         error.context(format!(
-            "table {table}: the outcome of version {version} is open"
+            "table {table}: the outcome of version {version} is unknown"
         ))
     }
 
     /// The end of a try whose attempt was closed: the failure that ended the try is the one to report.
     pub(super) fn ended<T>(&self, tried: Result<T>, closed: Result<()>) -> Result<T> {
         if let (Err(_), Err(error)) = (&tried, &closed) {
-            tracing::warn!(table = self.table.name, %error, "an attempt was not closed");
+            tracing::warn!(table = self.table.name, %error, "failed to abort an attempt");
             return tried;
         }
         closed.and(tried)
@@ -107,144 +143,109 @@ impl Coordinator {
     /// `BATCH_CONTENT_MISMATCH` for an id that was used with other content, what refuses the batch, or what
     /// keeps its outcome from being known; then the same batch may be submitted again.
     pub async fn submit(&self, request: &BatchRequest) -> Result<BatchResult> {
+        let mut batch = self.accept(request).await?;
+        let lock = self.locks.of(&batch.id);
+        let waiting = async { Ok(lock.lock().await) };
+        let _working = request.cancellation.guard(waiting).await?;
+        loop {
+            let tried = self.try_batch(&batch).await;
+            if let Some(result) = self.conclude(&mut batch, tried).await {
+                return result;
+            }
+        }
+    }
+
+    pub(super) async fn accept<'a>(&self, request: &'a BatchRequest) -> Result<Submitted<'a>> {
         let (id, _) = self.known_table_named(&request.table).await?;
         if request.table_id.as_ref().is_some_and(|meant| *meant != id) {
             // Its offsets and ids are those of the one that was dropped.
-            return Err(Refusal::TableUnknown.into_error(&request.table).with_hint(
-                "it was dropped while the batch waited; the name is another table's now",
-            ));
+            return Err(Refusal::TableUnknown
+                .into_error(&request.table)
+                .with_hint("the table was dropped and recreated while the batch was queued"));
         }
-        let lock = self.locks.of(&id);
-        let waiting = async { Ok(lock.lock().await) };
-        let _working = request.cancellation.guard(waiting).await?;
-        let mut rebuild_index = self.background.take_damaged(&id);
-        let mut losses_count = 0;
-        for n in 0..TRIES_MAX {
-            let asks = n == 0 || !is_on(Mutant::NoDedup);
-            match self.try_batch(&id, request, (rebuild_index, asks)).await {
-                Ok(Try::Answered(result)) => return Ok(*result),
-                Ok(Try::Lost) => {}
-                Err(error) if error.kind() == Kind::Conflict => {
-                    tracing::debug!(table = request.table, %error, "a batch starts over");
-                }
-                // A new attempt, so that what this one wrote is collected as any other's.
-                Err(error) if !rebuild_index && is_index_damage(&error) => {
-                    let table = &request.table;
-                    tracing::warn!(table, %error, "the key index is rebuilt from the table");
-                    if let Some(observer) = &request.observer {
-                        observer.warn(&format!(
-                            "table {table}: the key index is rebuilt from the table: {error}"
-                        ));
-                    }
-                    rebuild_index = true;
-                }
-                Err(error) => {
-                    losses_count += 1;
-                    if losses_count > LOSSES_MAX || !self.may_go_on(&id, &error).await {
-                        return Err(error);
-                    }
-                    tracing::debug!(table = request.table, %error, "a batch is taken up again");
-                }
-            }
-        }
-        let message = format!("table {}: other commits were always first", request.table);
-        Err(Error::new(Code::CommitConflict, message))
+        Ok(Submitted {
+            rebuild_index: self.background.take_damaged(&id),
+            id,
+            request,
+            memory_bytes: self.options.limits.memory_bytes,
+            tries_count: 0,
+            losses_count: 0,
+        })
     }
 
-    /// The answer to a batch that is in the table already; none to one that is not.
-    ///
-    /// # Errors
-    /// As [`Self::submit`], for a batch that cannot be taken any more.
-    pub async fn answer_to(&self, table: &str, key: &BatchKey) -> Result<Option<BatchResult>> {
-        self.looked_up(table, key).await.map(|(answer, _)| answer)
-    }
-
-    /// The same, with the state of the table that it comes from, as this member knows it.
-    ///
-    /// # Errors
-    /// As [`Self::answer_to`].
-    pub async fn looked_up(
+    /// The final result of a batch after a try; None if it is to be tried again.
+    pub(super) async fn conclude(
         &self,
-        table: &str,
-        key: &BatchKey,
-    ) -> Result<(Option<BatchResult>, Arc<TableState>)> {
-        let (_, table) = self.known_table_named(table).await?;
-        match table.standing(key) {
-            Standing::New => Ok((None, table)),
-            Standing::Final { version } => {
-                let log = self.log(&table)?;
-                let answer = stored_answer(&log, &table.name, &key.id, version).await?;
-                Ok((Some(answer), table))
+        batch: &mut Submitted<'_>,
+        tried: Result<Try>,
+    ) -> Option<Result<BatchResult>> {
+        let table = &batch.request.table;
+        match tried {
+            Ok(Try::Answered(result)) => return Some(Ok(*result)),
+            Ok(Try::Lost) => {}
+            Err(error) if error.kind() == Kind::Conflict => {
+                tracing::debug!(table, %error, "retrying a batch after a conflict");
             }
-            standing => Err(refused(standing, &table.name)),
-        }
-    }
-
-    /// The result of a batch that is in the table, by its id alone; none where it is not known there.
-    ///
-    /// # Errors
-    /// `TABLE_NOT_FOUND`, or what the log says.
-    pub async fn result_of(&self, table: &str, id: &BatchId) -> Result<Option<BatchResult>> {
-        let (_, table) = self.table_named(table).await?;
-        let log = self.log(&table)?;
-        if let Some(mark) = table.marks.iter().rev().find(|mark| mark.id == *id) {
-            let answer = stored_answer(&log, &table.name, id, mark.version).await?;
-            return Ok(Some(answer));
-        }
-        // Older batches are found in their commits as long as these are there.
-        let mut below = table.marks.front().map(|mark| mark.version);
-        while below.is_some() {
-            let entries = log.history_below(below, Some(HISTORY_PAGE)).await?;
-            below = entries.last().map(|entry| entry.version);
-            for entry in entries {
-                let version = entry.version;
-                let result = entry.info.batch_result();
-                let result = result.map_err(|e| e.context(format!("version {version}")))?;
-                if let Some(result) = result.filter(|result| result.batch_id == *id) {
-                    return Ok(Some(BatchResult { version, ..result }));
+            // A new attempt, so that what this one wrote is collected as any other's.
+            Err(error) if !batch.rebuild_index && is_index_damage(&error) => {
+                tracing::warn!(table, %error, "the key index is rebuilt from the table");
+                if let Some(observer) = &batch.request.observer {
+                    observer.warn(&format!(
+                        "table {table}: the key index is rebuilt from the table: {error}"
+                    ));
                 }
+                batch.rebuild_index = true;
+            }
+            Err(error) => {
+                batch.losses_count += 1;
+                if batch.losses_count > LOSSES_MAX || !self.may_go_on(&batch.id, &error).await {
+                    return Some(Err(error));
+                }
+                tracing::debug!(table, %error, "retrying a batch");
             }
         }
-        Ok(None)
+        batch.tries_count += 1;
+        (batch.tries_count >= TRIES_MAX).then(|| Err(contended(table)))
     }
 
-    /// One try; `asks` is off only under a deliberate bug, which looks a batch up once.
-    async fn try_batch(
-        &self,
-        id: &TableId,
-        request: &BatchRequest,
-        (rebuild_index, asks): (bool, bool),
-    ) -> Result<Try> {
+    async fn try_batch(&self, batch: &Submitted<'_>) -> Result<Try> {
+        let ready = match Box::pin(self.begin_try(batch)).await? {
+            Executed::Ready(ready) => ready,
+            Executed::Ended(tried) => return Ok(tried),
+        };
+        let seen_ns = self.parts.clock.monotonic_ns();
+        let prepared = self
+            .prepare(&ready.open(), &ready.draft, ready.part.clone())
+            .await;
+        Box::pin(self.end_try(batch, &ready, prepared, seen_ns)).await
+    }
+
+    /// Opens an attempt and executes the batch, unless it is already committed.
+    pub(super) async fn begin_try(&self, batch: &Submitted<'_>) -> Result<Executed> {
+        let (id, key) = (&batch.id, &batch.request.key);
         self.resolve(id).await?;
-        let table = self.known_table(id).await?;
-        let log = self.log(&table)?;
-        match table.standing(&request.key) {
-            Standing::New => {}
-            Standing::Final { .. } if !asks => {}
-            Standing::Final { version } => {
-                let answer = stored_answer(&log, &table.name, &request.key.id, version).await?;
-                return Ok(Try::Answered(Box::new(answer)));
-            }
-            standing => return Err(refused(standing, &table.name)),
+        let mut table = self.known_table(id).await?;
+        let is_new = table.standing(key) == Standing::New;
+        if (is_new && table.require_active().is_ok()) || self.is_behind(&table).await? {
+            self.close_leftovers(id, &table).await?;
+            table = self.follow_log(id).await?;
+        }
+        // `Prepare` expects the head of this lookup, so no commit can come between the two.
+        if (batch.tries_count == 0 || !is_on(Mutant::NoDedup))
+            && let Some(result) = self.replayed(id, &table, key).await?
+        {
+            return Ok(Executed::Ended(Try::Answered(Box::new(result))));
         }
         table
             .require_active()
             .map_err(|refusal| refusal.into_error(&table.name))?;
-        self.close_leftovers(id, &table).await?;
-        let table = self.follow_log(id).await?;
-        let Some(head) = table.head else {
-            return Err(Refusal::TableUnknown.into_error(&table.name));
-        };
-        let entry = OpenAttempt {
-            table: id.clone(),
-            epoch: self.epoch().await?,
-            kind: CommitKind::Batch,
-            batches: vec![request.key.clone()],
-            proposed_ms: self.parts.clock.now_ms(),
-        };
-        let attempt = match self.propose(Entry::OpenAttempt(entry)).await?.outcome {
+        let log = self.log(&table)?;
+        let entry = self
+            .opening(id, CommitKind::Batch, vec![key.clone()])
+            .await?;
+        let attempt = match self.propose(entry).await?.outcome {
             Outcome::AttemptOpened(attempt) => attempt.index,
-            Outcome::Refused(Refusal::BatchFinal { .. }) => return Ok(Try::Lost),
+            Outcome::Refused(Refusal::BatchFinal { .. }) => return Ok(Executed::Ended(Try::Lost)),
             Outcome::Refused(refusal) => return Err(refusal.into_error(&table.name)),
             _ => return Err(Error::internal("an attempt was not opened")),
         };
@@ -254,26 +255,23 @@ impl Coordinator {
             log: &log,
             attempt,
         };
-        let run = self.run_attempt(&open, head, request, rebuild_index);
-        let tried = run.await;
-        if matches!(&tried, Ok(Try::Answered(_)) if !request.dry_run) {
-            return tried;
+        match self.run_attempt(&open, &table, batch).await {
+            Ok(Executed::Ready(ready)) => Ok(Executed::Ready(ready)),
+            ended => open.ended(ended, self.give_up(&open).await),
         }
-        let closed = self.give_up(&open).await;
-        open.ended(tried, closed)
     }
 
     async fn run_attempt(
         &self,
         open: &OpenTry<'_>,
-        head: TableVersion,
-        request: &BatchRequest,
-        rebuild_index: bool,
-    ) -> Result<Try> {
+        table: &Arc<TableState>,
+        batch: &Submitted<'_>,
+    ) -> Result<Executed> {
+        let request = batch.request;
         let started = self.parts.clock.monotonic_ns();
-        let head = (head, open.table.head_digest);
-        let snapshot = self.snapshots.at(open.id, open.log, head).await?;
-        let manifest = self.execute(open, snapshot, request, rebuild_index).await?;
+        let snapshot = self.head_snapshot(open.id, table).await?;
+        let mut manifest = self.execute(open, Arc::clone(&snapshot), batch).await?;
+        super::watermark::check(&table.name, &snapshot, &manifest.actions)?;
         let version = open.table.next_version();
         let result = BatchResult {
             table: open.table.name.clone(),
@@ -287,9 +285,12 @@ impl Coordinator {
             seconds: seconds(self.parts.clock.monotonic_ns().saturating_sub(started)),
         };
         if request.dry_run {
-            return Ok(Try::Answered(Box::new(result)));
+            return Ok(Executed::Ended(Try::Answered(Box::new(result))));
         }
         tell_committing(request, &manifest);
+        manifest
+            .actions
+            .extend(Box::pin(self.archive_ids(open)).await?);
         let time_ms = self.commit_time(open.table);
         let offsets = risen(open.table, &result.offsets);
         let draft = Draft {
@@ -298,6 +299,7 @@ impl Coordinator {
             attempt: self.attempt_id(open.attempt),
             kind: CommitKind::Batch,
             batches: std::slice::from_ref(&request.key),
+            sources: &request.sources,
             operation: "MERGE",
             result: Some(&result),
             offsets: &offsets,
@@ -308,12 +310,49 @@ impl Coordinator {
         let progress = Progress {
             offsets: ranges(&offsets, &request.offsets),
             watermark: watermark(&manifest.watermark),
+            rewind: None,
         };
         request.cancellation.check()?;
-        let seen_ns = self.parts.clock.monotonic_ns();
-        if !self.prepare(open, &draft, time_ms, progress).await? {
-            return Ok(Try::Lost);
+        let part = self.part_of(open, &draft, time_ms, progress).await?;
+        Ok(Executed::Ready(Box::new(ReadyBatch {
+            table: Arc::clone(table),
+            log: open.log.clone(),
+            draft,
+            part,
+            result,
+        })))
+    }
+
+    /// Publishes a batch if it was prepared after `seen_ns`, and closes its attempt otherwise.
+    pub(super) async fn end_try(
+        &self,
+        batch: &Submitted<'_>,
+        ready: &ReadyBatch,
+        prepared: Result<bool>,
+        seen_ns: u64,
+    ) -> Result<Try> {
+        let open = ready.open();
+        let tried = match prepared {
+            Ok(true) => {
+                self.publish_batch(&open, batch.request, ready.result.clone(), seen_ns)
+                    .await
+            }
+            other => other.map(|_| Try::Lost),
+        };
+        match tried {
+            Ok(Try::Answered(_)) => tried,
+            _ => open.ended(tried, self.give_up(&open).await),
         }
+    }
+
+    async fn publish_batch(
+        &self,
+        open: &OpenTry<'_>,
+        request: &BatchRequest,
+        result: BatchResult,
+        seen_ns: u64,
+    ) -> Result<Try> {
+        let version = result.version;
         if is_on(Mutant::AnswersEarly) {
             return Ok(Try::Answered(Box::new(result)));
         }
@@ -335,9 +374,11 @@ impl Coordinator {
         &self,
         open: &OpenTry<'_>,
         snapshot: Arc<TableSnapshot>,
-        request: &BatchRequest,
-        rebuild_index: bool,
+        batch: &Submitted<'_>,
     ) -> Result<Manifest> {
+        let request = batch.request;
+        let mut limits = self.options.limits.clone();
+        limits.memory_bytes = batch.memory_bytes;
         let work = Work {
             source_snapshot: request.snapshot.clone(),
             root: open.log.root().clone(),
@@ -347,8 +388,8 @@ impl Coordinator {
             attempt: self.attempt_id(open.attempt),
             now_ms: self.parts.clock.now_ms(),
             sources: request.sources.clone(),
-            rebuild_index,
-            limits: self.options.limits.clone(),
+            rebuild_index: batch.rebuild_index,
+            limits,
             indexes: self.indexes.clone(),
             observer: request.observer.clone(),
         };
@@ -356,17 +397,17 @@ impl Coordinator {
         request.cancellation.guard(manifest).await
     }
 
-    /// Proposes `Prepare`; false when another commit was first.
-    pub(super) async fn prepare(
+    /// Stages a commit and describes it for `Prepare`.
+    pub(super) async fn part_of(
         &self,
         open: &OpenTry<'_>,
         draft: &Arc<CommitDraft>,
         time_ms: i64,
         progress: Progress,
-    ) -> Result<bool> {
+    ) -> Result<PreparePart> {
         let version = open.table.next_version();
         let bytes = self.stage(open.log, open.attempt, version, draft).await?;
-        let part = PreparePart {
+        Ok(PreparePart {
             table: open.id.clone(),
             attempt: open.attempt,
             expected: open.table.head,
@@ -374,8 +415,19 @@ impl Coordinator {
             bytes,
             offsets: progress.offsets,
             watermark: progress.watermark,
+            rewind: progress.rewind,
             time_ms,
-        };
+        })
+    }
+
+    /// Proposes `Prepare`; false when another commit was first.
+    pub(super) async fn prepare(
+        &self,
+        open: &OpenTry<'_>,
+        draft: &Arc<CommitDraft>,
+        part: PreparePart,
+    ) -> Result<bool> {
+        let version = open.table.next_version();
         let entry = Prepare {
             parts: vec![part],
             proposed_ms: self.parts.clock.now_ms(),
@@ -411,7 +463,7 @@ impl Coordinator {
         self.propose(Entry::Abort(entry)).await?;
         // Files that stay are found again at the next opening.
         if let Err(error) = self.clean_up(open.id).await {
-            tracing::warn!(table = open.table.name, %error, "files of an attempt were not removed");
+            tracing::warn!(table = open.table.name, %error, "failed to delete the files of an aborted attempt");
         }
         Ok(())
     }
@@ -442,25 +494,29 @@ fn tell_committing(request: &BatchRequest, manifest: &Manifest) {
 pub(super) struct Progress {
     pub(super) offsets: BTreeMap<String, OffsetRange>,
     pub(super) watermark: Option<Watermark>,
+    pub(super) rewind: Option<Box<LogProgress>>,
 }
 
 /// The spec that a version of a table stores.
 pub(super) fn resolved_spec(table: &str, snapshot: &TableSnapshot) -> Result<ResolvedSpec> {
+    crate::format::check_table(table, snapshot)?;
     let text = snapshot.domains.get(SPEC_DOMAIN).ok_or_else(|| {
         Error::corrupt(format!(
             "table {table}: version {} holds no spec",
             snapshot.version
         ))
     })?;
-    serde_json::from_str(text)
-        .map_err(|e| Error::corrupt(format!("table {table}: the stored spec")).with_source(e))
+    serde_json::from_str(text).map_err(|e| {
+        Error::corrupt(format!("table {table}: failed to parse the stored spec")).with_source(e)
+    })
 }
 
-fn refused(standing: Standing, table: &str) -> Error {
-    match standing.require_new() {
-        Err(refusal) => refusal.into_error(table),
-        Ok(()) => Error::internal("a new batch was refused"),
-    }
+/// The error of a commit that lost every race.
+pub(super) fn contended(table: &str) -> Error {
+    let message = format!(
+        "table {table}: commit failed after {TRIES_MAX} attempts because of concurrent writes"
+    );
+    Error::new(Code::CommitConflict, message)
 }
 
 fn seconds(nanoseconds: u64) -> f64 {
@@ -470,7 +526,6 @@ fn seconds(nanoseconds: u64) -> f64 {
 fn watermark(value: &Value) -> Option<Watermark> {
     (!value.is_null()).then(|| Watermark {
         json: value.to_string(),
-        order: Vec::new(),
     })
 }
 

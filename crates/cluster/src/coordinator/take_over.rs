@@ -131,7 +131,7 @@ impl Coordinator {
             watch.duties(&state, &|node| node != self.parts.node && gone(node))
         };
         for node in duties.revoked {
-            tracing::warn!(%node, "the work of a coordinator that is gone is taken over");
+            tracing::warn!(%node, "taking over the work of an unreachable coordinator");
             let role = Role::Coordinator;
             self.propose(Entry::Grant(Grant { node, role })).await?;
         }
@@ -140,7 +140,7 @@ impl Coordinator {
                 continue;
             };
             if let Err(error) = self.recover_table(&id, &table).await {
-                tracing::warn!(table = table.name, %error, "a table could not be recovered");
+                tracing::warn!(table = table.name, %error, "failed to recover a table");
             }
         }
         Ok(())

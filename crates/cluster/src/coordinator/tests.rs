@@ -1,10 +1,15 @@
 //! The coordinator against stores that lie and processes that end.
 
 mod adoption;
+mod batch_ids;
+mod checkpoints;
 mod crashes;
 mod drops;
 mod lost_answers;
 mod lost_files;
+mod overlapping_jobs;
+mod progress;
 mod races;
+mod several_tables;
 mod support;
 mod take_over;

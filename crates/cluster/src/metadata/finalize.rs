@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::TableVersion;
 
 use super::limits::BATCH_MARKS_MAX;
-use super::{BatchMark, Outcome, Pending, ProducerMark, Refusal, State, TableId, TableState};
+use super::{
+    BatchMark, Outcome, Pending, ProducerMark, Refusal, State, TableId, TableState, TableStatus,
+};
 
 /// Makes the prepared attempt the head; proposed by whoever saw its bytes in the slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +41,10 @@ fn finish(table: &mut TableState, pending: Pending) {
     table.head_time_ms = pending.time_ms;
     table.head_attempt = Some(pending.opened.index);
     table.head_digest = Some(pending.commit_digest);
+    if let Some(rewind) = &pending.rewind {
+        rewind.replace_in(table);
+        table.status = TableStatus::Active;
+    }
     for batch in pending.opened.attempt.batches {
         table.batches_count += 1;
         let mark = batch.mark(pending.version, pending.time_ms);

@@ -40,7 +40,8 @@ impl GcFloor {
     pub(super) fn apply(&self, state: &mut State, index: u64) -> Result<Outcome, Refusal> {
         let alive = state.table(&self.table)?.oldest_alive();
         // No attempt may be opened later below the floor, so it cannot lie beyond this entry.
-        if alive.is_some_and(|alive| alive < self.floor) || self.floor > index {
+        if alive.is_some_and(|alive| alive < self.floor) || self.floor > state.attempt_number(index)
+        {
             return Err(Refusal::Busy);
         }
         let table = state.table_mut(&self.table)?;

@@ -10,14 +10,17 @@
 
 mod abort;
 mod adopt;
+mod catch_up;
 mod collected;
 mod create_table;
 mod drop_table;
+mod expire;
 mod finalize;
 mod found;
 mod gc_floor;
 mod grant;
 pub mod limits;
+mod log_progress;
 mod open_attempt;
 mod place;
 mod prepare;
@@ -37,19 +40,23 @@ use tidegate_change::{AttemptId, TableVersion};
 
 pub use abort::{Abort, SlotEvidence};
 pub use adopt::Adopt;
+pub use catch_up::CatchUp;
 pub use collected::Collected;
 pub use create_table::CreateTable;
 pub use drop_table::{DropStage, DropTable};
+pub use expire::Expire;
 pub use finalize::Finalize;
 pub(crate) use finalize::remember;
 pub use found::Found;
 pub use gc_floor::{GcFloor, Vacuumed};
 pub use grant::Grant;
+pub use log_progress::LogProgress;
 pub use open_attempt::OpenAttempt;
 pub use place::{Drain, Place};
 pub use prepare::{OffsetRange, Prepare, PreparePart};
 pub use quarantine::{Quarantine, Release};
 pub use rebase::Rebase;
+pub(crate) use refusal::REMEDY_SEPARATOR;
 pub use refusal::Refusal;
 pub use standing::Standing;
 pub use state::{
@@ -79,8 +86,12 @@ pub enum Entry {
     Abort(Abort),
     /// The head moves over a foreign commit.
     SyncForeign(SyncForeign),
+    /// Stale metadata catches up with the Delta log.
+    CatchUp(Box<CatchUp>),
     /// Attempts below a floor are closed.
     GcFloor(GcFloor),
+    /// Versions below one can no longer be restored.
+    Expire(Expire),
     /// The files of aborted attempts are gone.
     Collected(Collected),
     /// A table refuses writes.
@@ -113,7 +124,9 @@ impl fmt::Display for Entry {
             Self::Rebase(command) => ("rebase", Some(&command.table)),
             Self::Abort(command) => ("abort", Some(&command.table)),
             Self::SyncForeign(command) => ("sync_foreign", Some(&command.table)),
+            Self::CatchUp(command) => ("catch_up", Some(&command.found.table)),
             Self::GcFloor(command) => ("gc_floor", Some(&command.table)),
+            Self::Expire(command) => ("expire", Some(&command.table)),
             Self::Collected(command) => ("collected", Some(&command.table)),
             Self::Quarantine(command) => ("quarantine", Some(&command.table)),
             Self::Release(command) => ("release", Some(&command.table)),
@@ -163,7 +176,9 @@ pub fn apply(state: &mut State, index: u64, entry: &Entry) -> Outcome {
         Entry::Rebase(command) => command.apply(state),
         Entry::Abort(command) => command.apply(state),
         Entry::SyncForeign(command) => command.apply(state),
+        Entry::CatchUp(command) => command.apply(state, index),
         Entry::GcFloor(command) => command.apply(state, index),
+        Entry::Expire(command) => command.apply(state),
         Entry::Collected(command) => command.apply(state),
         Entry::Quarantine(command) => command.apply(state),
         Entry::Release(command) => command.apply(state),

@@ -7,7 +7,7 @@ use super::limits::{BATCHES_PER_COMMIT_MAX, NAME_BYTES_MAX, OPEN_ATTEMPTS_MAX};
 use super::weight::of_batches;
 use super::{Attempt, BatchKey, CommitKind, Epoch, Outcome, Refusal, State, TableId};
 
-/// Opens an attempt, whose id is the log index of this entry.
+/// Opens an attempt, whose number rises with the log index of this entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenAttempt {
     /// The table.
@@ -20,6 +20,10 @@ pub struct OpenAttempt {
     pub batches: Vec<BatchKey>,
     /// The proposer's time, milliseconds; only ever used to refuse an attempt that grew old.
     pub proposed_ms: i64,
+    /// Lower bound of the attempt's number. Coordinators derive it from the clock, because metadata restored
+    /// from a backup repeats log indexes.
+    #[serde(default)]
+    pub number_min: u64,
 }
 
 impl OpenAttempt {
@@ -28,7 +32,7 @@ impl OpenAttempt {
             return Err(Refusal::EpochDead);
         }
         let table = state.table(&self.table)?;
-        table.require_active()?;
+        table.require_writable(self.kind)?;
         if table.attempts.len() >= OPEN_ATTEMPTS_MAX {
             return Err(Refusal::Limit {
                 what: "open attempts".into(),
@@ -45,11 +49,13 @@ impl OpenAttempt {
             batches: self.batches.clone(),
             opened_ms: self.proposed_ms,
         };
+        state.skip_attempts(index, self.number_min);
+        let number = state.attempt_number(index);
         state
             .table_mut(&self.table)?
             .attempts
-            .insert(index, attempt);
-        Ok(Outcome::AttemptOpened(state.attempt_id(index)))
+            .insert(number, attempt);
+        Ok(Outcome::AttemptOpened(state.attempt_id(number)))
     }
 
     fn check_batches(&self) -> Result<(), Refusal> {

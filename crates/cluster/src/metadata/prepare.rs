@@ -11,8 +11,8 @@ use super::limits::{
     WATERMARK_BYTES_MAX,
 };
 use super::{
-    Attempt, CommitBytes, OpenedAttempt, Outcome, Pending, Refusal, State, TableId, TableState,
-    Watermark,
+    Attempt, CommitBytes, CommitKind, LogProgress, OpenedAttempt, Outcome, Pending, Refusal, State,
+    TableId, TableState, Watermark,
 };
 
 /// Offsets of one partition of a source.
@@ -43,6 +43,9 @@ pub struct PreparePart {
     pub offsets: BTreeMap<String, OffsetRange>,
     /// The table's watermark after the commit; none leaves it as it is.
     pub watermark: Option<Watermark>,
+    /// Progress that replaces the table's, for a restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewind: Option<Box<LogProgress>>,
     /// In-commit timestamp, milliseconds.
     pub time_ms: i64,
 }
@@ -77,13 +80,11 @@ impl Prepare {
 }
 
 impl PreparePart {
-    fn check(&self, state: &State, proposed_ms: i64) -> Result<(), Refusal> {
+    pub(crate) fn check(&self, state: &State, proposed_ms: i64) -> Result<(), Refusal> {
         let table = state.table(&self.table)?;
-        table.require_active()?;
-        let attempt = table
-            .attempts
-            .get(&self.attempt)
-            .ok_or(Refusal::AttemptNotOpen)?;
+        let attempt = table.attempts.get(&self.attempt);
+        table.require_writable(attempt.map_or(CommitKind::Batch, |attempt| attempt.kind))?;
+        let attempt = attempt.ok_or(Refusal::AttemptNotOpen)?;
         if !state.is_current(&attempt.epoch) && !is_on(Mutant::NoAttemptFence) {
             return Err(Refusal::EpochDead);
         }
@@ -120,12 +121,8 @@ impl PreparePart {
                 _ => {}
             }
         }
-        if self
-            .watermark
-            .as_ref()
-            .is_some_and(|w| w.is_lower_than(&table.watermark))
-        {
-            return Err(Refusal::WatermarkLower);
+        if let Some(rewind) = &self.rewind {
+            rewind.check()?;
         }
         let added = |names: usize, known: usize, max: usize| names > 0 && known + names > max;
         let new_offsets = self
@@ -160,7 +157,7 @@ impl PreparePart {
         if self
             .watermark
             .as_ref()
-            .is_some_and(|w| w.json.len() + w.order.len() > WATERMARK_BYTES_MAX)
+            .is_some_and(|w| w.json.len() > WATERMARK_BYTES_MAX)
         {
             return Err(Refusal::Limit {
                 what: "bytes in a watermark".into(),
@@ -198,6 +195,7 @@ impl PreparePart {
                 .map(|(name, range)| (name.clone(), range.to))
                 .collect(),
             watermark: self.watermark.clone(),
+            rewind: self.rewind.clone(),
         }));
         Ok(version)
     }

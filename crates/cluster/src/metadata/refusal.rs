@@ -5,6 +5,9 @@ use std::borrow::Cow;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Digest, Error, TableVersion};
 
+/// Separates the cause of a quarantine from its remedy in the stored reason.
+pub(crate) const REMEDY_SEPARATOR: &str = "; to recover, ";
+
 /// The check that failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -94,7 +97,15 @@ impl Refusal {
     /// The error that a caller sees.
     #[must_use]
     pub fn into_error(self, table: &str) -> Error {
-        Error::new(self.code(), format!("table {table}: {}", self.sentence()))
+        let message = format!("table {table}: {}", self.sentence());
+        if !matches!(self, Self::Quarantined { .. }) {
+            return Error::new(self.code(), message);
+        }
+        let release = format!("run `tidegate table release {table}` to check the table again");
+        let (cause, remedy) = message
+            .rsplit_once(REMEDY_SEPARATOR)
+            .unwrap_or((&message, &release));
+        Error::new(self.code(), cause).with_hint(remedy)
     }
 
     fn code(&self) -> Code {
@@ -125,26 +136,26 @@ impl Refusal {
 
     fn sentence(&self) -> String {
         match self {
-            Self::AlreadyFounded => "the group was founded before".into(),
+            Self::AlreadyFounded => "the cluster is already initialized".into(),
             Self::TableUnknown => "does not exist".into(),
-            Self::TableExists => "exists already".into(),
+            Self::TableExists => "already exists".into(),
             Self::LocationTaken { other } => format!("its location overlaps that of table {other}"),
             Self::EpochDead => "the coordinator was replaced".into(),
             Self::BatchFinal { version } => format!("the batch is in version {version}"),
             Self::BatchMismatch { known, version } => {
                 format!(
-                    "the batch id was used with other content (digest {known}) in version {version}"
+                    "the batch id was used with different content (digest {known}) in version {version}"
                 )
             }
-            Self::AlreadyApplied => {
-                "this number of its source was applied, in a version that is not remembered".into()
+            Self::AlreadyApplied => "this sequence number of the source was already applied".into(),
+            Self::BatchExpired => {
+                "the batch's logical time is older than the retained batch ids".into()
             }
-            Self::BatchExpired => "the batch id is older than the remembered ids".into(),
             Self::ProducerDead => "a newer producer took the source over".into(),
             Self::AttemptNotOpen => "the attempt was aborted".into(),
             Self::AttemptTooOld => "the attempt was opened too long ago".into(),
             Self::HeadMoved { head: Some(head) } => {
-                format!("another commit was first, the head is version {head}")
+                format!("a concurrent commit created version {head}")
             }
             Self::HeadMoved { head: None } => "it has no version".into(),
             Self::PendingExists { version } => format!("version {version} is being published"),
@@ -156,12 +167,12 @@ impl Refusal {
             } => {
                 format!("the offsets of {partition} must begin at {expected}")
             }
-            Self::WatermarkLower => "the watermark would fall".into(),
-            Self::TimeNotRising => "the commit time would not rise".into(),
-            Self::Quarantined { reason } => format!("refuses writes: {reason}"),
-            Self::Busy => "work on the table is not finished".into(),
+            Self::WatermarkLower => "the batch would lower the watermark".into(),
+            Self::TimeNotRising => "the commit time would not increase".into(),
+            Self::Quarantined { reason } => format!("is quarantined: {reason}"),
+            Self::Busy => "another operation is in progress".into(),
             Self::PlacementMoved { epoch } => format!("the placement has epoch {epoch}"),
-            Self::WorkerUnknown => "the node is no worker".into(),
+            Self::WorkerUnknown => "the node is not a worker".into(),
             Self::Limit { what } => format!("too many {what}"),
         }
     }

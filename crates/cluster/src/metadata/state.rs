@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{AttemptId, BatchId, Code, Digest, Error, TableVersion, WriterId};
 
 use super::gc_floor::Vacuumed;
+use super::log_progress::LogProgress;
 use super::refusal::Refusal;
 use crate::placement::Placement;
 
@@ -32,7 +33,7 @@ pub struct NodeId(pub u64);
 
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
+        self.0.fmt(f)
     }
 }
 
@@ -61,7 +62,7 @@ impl FromStr for ClusterId {
             Ok(id) if text.len() == 16 => Ok(Self(id)),
             _ => Err(Error::new(
                 Code::InvalidArgument,
-                format!("{text:?} is no cluster id, which has 16 hexadecimal digits"),
+                format!("invalid cluster id {text:?}: expected 16 hexadecimal digits"),
             )),
         }
     }
@@ -98,6 +99,8 @@ pub enum CommitKind {
     Maintenance,
     /// It creates or alters the table.
     Schema,
+    /// It returns the table to an earlier version. Allowed in quarantine, which it ends.
+    Restore,
 }
 
 /// Place of a batch in the sequence of its source.
@@ -166,22 +169,11 @@ pub struct ProducerMark {
     pub forgotten: Option<u64>,
 }
 
-/// A watermark: JSON of the sequence, and the bytes that order it where the worker gives them.
+/// A watermark: JSON of the sequence. The coordinator, which knows its type, checks that it never falls.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Watermark {
     /// JSON text of the value; empty before the first.
     pub json: String,
-    /// Order-preserving bytes; empty when they are not known.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub order: Vec<u8>,
-}
-
-impl Watermark {
-    /// Whether this one is known to be lower.
-    #[must_use]
-    pub fn is_lower_than(&self, other: &Self) -> bool {
-        !self.order.is_empty() && !other.order.is_empty() && self.order < other.order
-    }
 }
 
 /// What was said when an attempt was opened.
@@ -200,7 +192,7 @@ pub struct Attempt {
 /// An attempt with its log index.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct OpenedAttempt {
-    /// Log index of its `OpenAttempt`.
+    /// Its number.
     pub index: u64,
     /// What was said.
     pub attempt: Attempt,
@@ -233,6 +225,9 @@ pub struct Pending {
     pub offsets: BTreeMap<String, i64>,
     /// Watermark after the commit.
     pub watermark: Option<Watermark>,
+    /// Progress that replaces the table's, for a restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewind: Option<Box<LogProgress>>,
 }
 
 /// Whether a table takes writes.
@@ -273,7 +268,7 @@ pub struct TableState {
     pub head_digest: Option<Digest>,
     /// The prepared attempt.
     pub pending: Option<Box<Pending>>,
-    /// Open attempts by log index.
+    /// Open attempts by number.
     pub attempts: BTreeMap<u64, Attempt>,
     /// Aborted attempts whose files may still lie about.
     pub uncollected: BTreeSet<u64>,
@@ -282,6 +277,9 @@ pub struct TableState {
     /// When it was vacuumed last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vacuumed: Option<Vacuumed>,
+    /// Vacuum may have deleted the files of versions below this one.
+    #[serde(default)]
+    pub oldest_kept: TableVersion,
     /// Batches since the table came to be; number of the next mark.
     pub batches_count: u64,
     /// The newest batches, oldest first.
@@ -317,6 +315,7 @@ impl TableState {
             uncollected: BTreeSet::new(),
             gc_floor: 0,
             vacuumed: None,
+            oldest_kept: TableVersion(0),
             batches_count: 0,
             marks: VecDeque::new(),
             producers: BTreeMap::new(),
@@ -349,6 +348,18 @@ impl TableState {
         }
     }
 
+    /// Rejects a commit that the table's status does not allow.
+    pub(super) fn require_writable(&self, kind: CommitKind) -> Result<(), Refusal> {
+        if kind == CommitKind::Restore && self.is_quarantined() {
+            return Ok(());
+        }
+        self.require_active()
+    }
+
+    pub(crate) fn is_quarantined(&self) -> bool {
+        matches!(self.status, TableStatus::Quarantined { .. })
+    }
+
     pub(super) fn require_pending(
         &self,
         version: TableVersion,
@@ -370,6 +381,9 @@ pub struct State {
     pub writer: WriterId,
     /// Index of the newest entry in this state.
     pub last_applied: u64,
+    /// Added to a log index to give an attempt number. It only rises.
+    #[serde(default)]
+    pub attempt_offset: u64,
     /// Metadata nodes of the group, voters and learners.
     pub members: BTreeSet<NodeId>,
     /// Nodes that once were members: their ids are never taken again.
@@ -393,6 +407,7 @@ impl State {
             cluster: None,
             writer,
             last_applied: 0,
+            attempt_offset: 0,
             members: BTreeSet::new(),
             removed: BTreeSet::new(),
             epochs: BTreeMap::new(),
@@ -420,6 +435,17 @@ impl State {
             self.epochs.remove(gone);
         }
         self.members = members;
+    }
+
+    /// The number of an attempt opened at a log index.
+    #[must_use]
+    pub fn attempt_number(&self, index: u64) -> u64 {
+        index.saturating_add(self.attempt_offset)
+    }
+
+    /// Raises the attempt number at a log index to at least `number`.
+    pub(super) fn skip_attempts(&mut self, index: u64, number: u64) {
+        self.attempt_offset = self.attempt_offset.max(number.saturating_sub(index));
     }
 
     /// The id of an attempt of this state's log.

@@ -77,6 +77,7 @@ impl Machine {
 
     fn open(&mut self, kind: CommitKind, batches: Vec<BatchKey>) -> Result<u64, Refusal> {
         let entry = OpenAttempt {
+            number_min: 0,
             table: table(),
             epoch: self.epoch,
             kind,
@@ -98,6 +99,7 @@ impl Machine {
             commit_digest: digest(1000 + attempt),
             bytes: CommitBytes::Staged,
             offsets: BTreeMap::new(),
+            rewind: None,
             watermark: None,
             time_ms,
         }
@@ -366,6 +368,7 @@ fn a_decision_over_tables_is_all_or_none() {
     }));
     let a = m.open(CommitKind::Batch, vec![batch(1, 1)]).unwrap();
     let entry = OpenAttempt {
+        number_min: 0,
         table: other.clone(),
         epoch: m.epoch,
         kind: CommitKind::Batch,

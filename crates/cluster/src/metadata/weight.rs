@@ -93,6 +93,5 @@ fn of_pending(pending: &Pending) -> usize {
 }
 
 fn of_watermark(watermark: Option<&Watermark>) -> usize {
-    // The order stands as a list of numbers.
-    watermark.map_or(0, |w| w.json.len() + 4 * w.order.len())
+    watermark.map_or(0, |w| w.json.len())
 }

@@ -135,7 +135,7 @@ async fn drain(consensus: &dyn Consensus, node: NodeId) -> Result<()> {
         Outcome::Done => Ok(()),
         Outcome::Refused(_) => Err(Error::new(
             Code::NotFound,
-            format!("node {node}: is no worker of the cluster"),
+            format!("node {node}: is not a worker of the cluster"),
         )),
         _ => Err(Error::internal("a drain was not decided")),
     }

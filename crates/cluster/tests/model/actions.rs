@@ -102,6 +102,7 @@ impl World {
             let mut parts = Vec::new();
             for table in tables {
                 let entry = OpenAttempt {
+                    number_min: 0,
                     table: table_id(table),
                     epoch: world.coordinators[c].epoch,
                     kind: if key.is_some() {
@@ -186,6 +187,7 @@ impl World {
             commit_digest: digest(Content::Ours(part.attempt), slot),
             bytes: CommitBytes::Staged,
             offsets: BTreeMap::new(),
+            rewind: None,
             watermark: None,
             time_ms: time_of(slot),
         }

@@ -23,6 +23,13 @@ pub(super) struct Epoch {
     pub(super) identity: Arc<[String]>,
 }
 
+impl Epoch {
+    /// Pairs the images of a version whose table writes change files.
+    pub(super) fn paired(snapshot: &TableSnapshot) -> Result<Self> {
+        identity(&State::of(snapshot), FeedMode::True).map(|identity| Self { identity })
+    }
+}
+
 /// The epochs of a range.
 #[derive(Debug, Default)]
 pub(super) struct Epochs {
@@ -110,7 +117,7 @@ impl Epochs {
         self.by_version.insert(
             version,
             Epoch {
-                identity: identity(state)
+                identity: identity(state, FeedMode::Inferred)
                     .map_err(|e| e.context(format!("version {version}: the stored spec")))?,
             },
         );
@@ -138,14 +145,14 @@ fn apply(state: Option<State>, actions: Vec<Action>) -> Option<State> {
 /// The columns that tell rows apart, for tables whose images this reader pairs (R-C3, R-C9).
 ///
 /// Without them, an update would read as a delete and an insert.
-fn identity(state: &State) -> Result<Arc<[String]>> {
+fn identity(state: &State, mode: FeedMode) -> Result<Arc<[String]>> {
     let Some(json) = state.spec.as_deref() else {
         return Ok(Arc::default());
     };
     let resolved: ResolvedSpec = serde_json::from_str(json)
         .map_err(|e| Error::corrupt("failed to parse it").with_source(e))?;
     let spec = resolved.spec;
-    if spec.change_data_feed != FeedMode::Inferred {
+    if spec.change_data_feed != mode {
         return Ok(Arc::default());
     }
     let mut columns = spec.keys.clone();

@@ -11,6 +11,7 @@ mod epoch;
 mod pair;
 mod plan;
 mod range;
+mod record;
 mod rows;
 
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use futures::Stream;
 use tidegate_change::{Error, Result, TableVersion, types};
 
 pub use range::{FeedBounds, VersionRange};
+pub use record::record_changes;
 
 use crate::cdc::CHANGE_TYPE;
 use crate::log::{DeltaLog, TableSnapshot};

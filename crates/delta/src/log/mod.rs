@@ -22,6 +22,7 @@ use bytes::Bytes;
 use object_store::{ObjectStore, PutMode, PutPayload};
 use tidegate_change::{Code, Error, Result, TableVersion};
 
+pub use checkpoint::StagedCheckpoint;
 pub use commit::TableCommit;
 pub use file_map::FileMap;
 pub use origin::{CommitOrigin, classify};
@@ -197,7 +198,13 @@ impl DeltaLog {
     /// # Errors
     /// What the store says; a checkpoint that was not written harms nothing.
     pub async fn write_checkpoint(&self, snapshot: &TableSnapshot, now_ms: i64) -> Result<()> {
-        checkpoint::write(&self.root, snapshot, now_ms).await
+        checkpoint::write(
+            &self.root,
+            snapshot,
+            now_ms,
+            checkpoint::published_paths(snapshot.version),
+        )
+        .await
     }
 
     /// What a commit was for; None when its file is gone.

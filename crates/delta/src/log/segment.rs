@@ -152,7 +152,7 @@ impl Segment {
         };
         let wanted = version.unwrap_or(latest);
         if wanted > latest {
-            let message = format!("version {wanted}: not there, the newest is {latest}");
+            let message = format!("version {wanted}: does not exist; the latest is {latest}");
             return Err(Error::new(Code::InvalidVersion, message));
         }
         let checkpoint = listing

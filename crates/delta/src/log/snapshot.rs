@@ -58,6 +58,35 @@ impl TableSnapshot {
         self.metadata.configuration.get(name).map(String::as_str)
     }
 
+    /// A property such as `interval 7 days` or `1 week 2 hours`, in milliseconds; None if unset or invalid.
+    #[must_use]
+    pub fn interval_ms(&self, name: &str) -> Option<i64> {
+        let text = self.property(name)?.to_lowercase();
+        let mut words = text
+            .split_whitespace()
+            .skip_while(|word| *word == "interval");
+        let mut total = None;
+        while let Some(number) = words.next() {
+            let unit_ms = match words.next()?.trim_end_matches('s') {
+                "millisecond" => 1,
+                "second" => 1_000,
+                "minute" => 60_000,
+                "hour" => 3_600_000,
+                "day" => 86_400_000,
+                "week" => 604_800_000,
+                _ => return None,
+            };
+            total = Some(
+                number
+                    .parse::<i64>()
+                    .ok()?
+                    .checked_mul(unit_ms)?
+                    .checked_add(total.unwrap_or(0))?,
+            );
+        }
+        total
+    }
+
     /// The value that a domain holds as JSON; the default where the table has no such domain.
     ///
     /// # Errors

@@ -32,8 +32,8 @@ impl DeltaLog {
             return Ok(version);
         }
         let (code, what) = match oldest.0 {
-            0 => (Code::InvalidVersion, "the table was made later"),
-            _ => (Code::Expired, "the log of that time is gone"),
+            0 => (Code::InvalidVersion, "the table was created later"),
+            _ => (Code::Expired, "the log of that time has expired"),
         };
         Err(Error::new(
             code,
@@ -102,7 +102,9 @@ impl DeltaLog {
         let commit = self.read_commit(version).await?;
         let info = commit.into_info().unwrap_or_default();
         let time = info.in_commit_timestamp.or(info.timestamp);
-        time.ok_or_else(|| Error::corrupt(format!("version {version}: its commit has no time")))
+        time.ok_or_else(|| {
+            Error::corrupt(format!("version {version}: its commit has no timestamp"))
+        })
     }
 
     async fn range(&self) -> Result<(TableVersion, TableVersion)> {

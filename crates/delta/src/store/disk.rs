@@ -76,6 +76,15 @@ impl Disk {
         })
     }
 
+    /// Renames a file atomically and durably, replacing the target.
+    pub(super) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let directory = to.parent().unwrap_or_else(|| Path::new("."));
+        fs::metadata(from)?;
+        self.create_directories(directory)?;
+        self.step(StepKind::Rename, to, 0, || fs::rename(from, to))?;
+        self.sync_directory(directory)
+    }
+
     pub(super) fn delete(&self, path: &Path) -> io::Result<()> {
         self.step(StepKind::Delete, path, 0, || fs::remove_file(path))
     }

@@ -384,12 +384,14 @@ impl ObjectStore for LocalStore {
     }
 
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> Result<()> {
-        self.copy_file(
-            from,
-            to,
-            matches!(options.target_mode, RenameTargetMode::Overwrite),
-        )?;
         let source = self.file_path(from);
+        if matches!(options.target_mode, RenameTargetMode::Overwrite) {
+            return self
+                .disk
+                .rename(&source, &self.file_path(to))
+                .map_err(|e| failed(&source, e));
+        }
+        self.copy_file(from, to, false)?;
         self.disk.delete(&source).map_err(|e| failed(&source, e))
     }
 }

@@ -65,7 +65,7 @@ impl Runner {
             return Ok(());
         }
         let message = format!(
-            "table {table}: batch {} runs with other content (digest {})",
+            "table {table}: batch {} is running with different content (digest {})",
             key.id, self.input_digest
         );
         Err(Error::new(Code::BatchContentMismatch, message))

@@ -9,10 +9,13 @@
 //! and gets the answer that its table holds.
 
 mod joined;
+mod peers;
 mod record;
 mod records;
+mod retry;
 mod run;
 
 pub(crate) use joined::Runner;
+pub(crate) use peers::status_on_peers;
 pub(crate) use record::{BatchRecord, BatchStatus};
 pub(crate) use run::Batches;

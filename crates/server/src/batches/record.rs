@@ -94,7 +94,7 @@ impl BatchRecord {
             return Ok(());
         }
         let message = format!(
-            "table {}: batch {} runs with other content (digest {})",
+            "table {}: batch {} is running with different content (digest {})",
             self.table, self.batch_id, self.input_digest
         );
         Err(Error::new(Code::BatchContentMismatch, message))

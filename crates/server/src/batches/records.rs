@@ -46,7 +46,7 @@ impl Records {
             return Ok(Taken::Running(Arc::clone(record)));
         }
         if known.running_count >= running_max {
-            let message = format!("{} batches wait already", known.running_count);
+            let message = format!("the queue is full ({} batches)", known.running_count);
             return Err(Error::new(Code::ResourceExhausted, message));
         }
         let record = Arc::new(new);

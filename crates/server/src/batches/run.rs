@@ -267,15 +267,13 @@ fn is_before_commit(error: &Error) -> bool {
 /// The error of a batch that is in the table, or may be soon: nobody may take it for one that left nothing.
 fn unknown(error: Error) -> Error {
     Error::new(Code::OutcomeUnknown, error.to_string())
-        .with_hint(
-            "it may be in the table, or come into it; submit the same batch again for its answer",
-        )
+        .with_hint("the batch may have committed or may still commit; retry it to get its result")
         .with_source(error)
 }
 
 fn stopping() -> Error {
     Error::new(
         Code::Unavailable,
-        "the node stops and takes no more batches",
+        "the node is shutting down and accepts no more batches",
     )
 }

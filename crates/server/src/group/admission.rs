@@ -7,6 +7,11 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::replicated::{Member, Peer};
 use tidegate_cluster::metadata::{ClusterId, NodeId};
 
+use super::pause::pause;
+
+/// How long a removal waits for the remaining voters to respond, and how often it checks.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
+const HEARTBEAT_POLL: Duration = Duration::from_millis(50);
 /// How long a new node may take to catch up with the log, before it is asked to come again.
 const CATCH_UP: Duration = Duration::from_secs(15);
 
@@ -71,12 +76,12 @@ impl Admission {
         self.require_leader()?;
         match status.member(node) {
             Some(known) if known.peer != peer => {
-                tracing::info!(%node, endpoint, "a node moves");
+                tracing::info!(%node, endpoint, "updating a node's endpoint");
                 self.member.move_member(node, peer).await?;
             }
             Some(_) => {}
             None => {
-                tracing::info!(%node, endpoint, "a node joins");
+                tracing::info!(%node, endpoint, "adding a node");
                 self.member.add_learner(node, peer).await?;
             }
         }
@@ -93,12 +98,51 @@ impl Admission {
     /// Removes a node for ever.
     ///
     /// # Errors
-    /// `NOT_LEADER`, `NOT_FOUND`, `INVALID_ARGUMENT` for the last voter, what the log says.
+    /// `NOT_LEADER`, `NOT_FOUND`, `INVALID_ARGUMENT` for the last voter or a loss of quorum, what the log says.
     pub(crate) async fn remove(&self, node: NodeId) -> Result<()> {
         let _turn = self.turn.lock().await;
         self.require_leader()?;
-        tracing::info!(%node, "a node is removed");
+        self.require_quorum_without(node).await?;
+        tracing::info!(%node, "removing a node");
         self.member.remove(node).await
+    }
+
+    /// Rejects a removal unless a majority of the remaining voters responds to a heartbeat from now on.
+    async fn require_quorum_without(&self, node: NodeId) -> Result<()> {
+        let mut waited = Duration::ZERO;
+        loop {
+            self.require_leader()?;
+            let status = self.member.status();
+            let remaining = status
+                .members
+                .iter()
+                .filter(|member| member.is_voter && member.node != node);
+            let (live, silent): (Vec<_>, Vec<_>) = remaining.partition(|member| {
+                member.node == status.node || member.silence.is_some_and(|silence| silence < waited)
+            });
+            if silent.is_empty() || live.len() > silent.len() {
+                return Ok(());
+            }
+            if waited >= HEARTBEAT_TIMEOUT {
+                let ids: Vec<_> = silent
+                    .iter()
+                    .map(|member| member.node.to_string())
+                    .collect();
+                let message = format!(
+                    "removing node {node} would lose quorum: only {} of the {} remaining voters responded",
+                    live.len(),
+                    live.len() + silent.len()
+                );
+                return Err(
+                    Error::new(Code::InvalidArgument, message).with_hint(format!(
+                        "first restart or remove the unreachable nodes: {}",
+                        ids.join(", ")
+                    )),
+                );
+            }
+            pause(HEARTBEAT_POLL).await;
+            waited += HEARTBEAT_POLL;
+        }
     }
 
     fn require_leader(&self) -> Result<()> {

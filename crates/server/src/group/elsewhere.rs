@@ -58,7 +58,7 @@ impl Elsewhere {
         if answer.node == node {
             return Ok(());
         }
-        let message = format!("endpoint {endpoint}: node {} answers there", answer.node);
+        let message = format!("endpoint {endpoint}: belongs to node {}", answer.node);
         Err(Error::new(Code::InvalidArgument, message))
     }
 

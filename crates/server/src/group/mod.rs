@@ -5,6 +5,7 @@
 //!   where it does not reach the store (`reach`).
 //! - `admission`: the leader's side of joining and leaving; `service`: both sides' messages.
 //! - `channels`: connections to other nodes; `elsewhere`: calls that another node answers.
+//! - `lake_check`: whether a node has the same lake and protocol as its peers.
 //! - `outside`: what a node without the log says to callers.
 //!
 //! A cluster is founded once: by the peer whose address comes first, when all peers have answered that they
@@ -14,6 +15,7 @@
 mod admission;
 mod channels;
 mod elsewhere;
+mod lake_check;
 mod outside;
 mod pause;
 mod reach;
@@ -24,6 +26,7 @@ mod steward;
 pub(crate) use self::admission::Admission;
 pub(crate) use self::channels::Channels;
 pub(crate) use self::elsewhere::{Elsewhere, is_forwarded};
+pub(crate) use self::lake_check::LakeCheck;
 pub(crate) use self::outside::Outside;
 pub(crate) use self::pause::{pause, within};
 pub(crate) use self::service::group_service;

@@ -1,6 +1,7 @@
 //! The messages of joining: `tidegate.internal.v1.GroupService`.
 
 use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::format::{PROTOCOL, check_peer};
 use tidegate_cluster::metadata::{ClusterId, NodeId};
 use tidegate_rpc::internal::group_service_client::GroupServiceClient;
 use tidegate_rpc::internal::group_service_server::{GroupService, GroupServiceServer};
@@ -11,33 +12,50 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::admission::{Admission, Candidate};
+use super::lake_check::sees_probe;
 use super::step::Answer;
+use crate::lake::Lake;
 
 /// Answers for this node.
 #[derive(Debug)]
 pub(crate) struct GroupEndpoint {
     admission: Admission,
+    lake: Lake,
     peers: Peers,
 }
 
 /// The service of a node, for a server to add.
 pub(crate) fn group_service(
     admission: Admission,
+    lake: Lake,
     peers: Peers,
 ) -> GroupServiceServer<GroupEndpoint> {
-    GroupServiceServer::new(GroupEndpoint { admission, peers })
+    GroupServiceServer::new(GroupEndpoint {
+        admission,
+        lake,
+        peers,
+    })
 }
 
 #[tonic::async_trait]
 impl GroupService for GroupEndpoint {
     async fn identify(
         &self,
-        _request: Request<IdentifyRequest>,
+        request: Request<IdentifyRequest>,
     ) -> Result<Response<IdentifyResponse>, Status> {
+        let sees_probe = match request.get_ref().lake_probe {
+            0 => false,
+            probe => sees_probe(&self.lake, probe)
+                .await
+                .map_err(|e| status_of(&e))?,
+        };
         let member = self.admission.member();
         let status = member.status();
         let cluster = member.cluster().map(|cluster| cluster.to_string());
         Ok(Response::new(IdentifyResponse {
+            protocol: PROTOCOL,
+            sees_probe,
+            is_lake_confirmed: self.lake.is_confirmed(),
             node_id: member.node().0,
             cluster_id: cluster.unwrap_or_default(),
             leader_endpoint: status.leader_endpoint().unwrap_or_default().to_owned(),
@@ -69,9 +87,10 @@ fn candidate_of(request: JoinRequest) -> Result<Candidate> {
         text => Some(text.parse()?),
     };
     if request.node_id == 0 || request.endpoint.is_empty() {
-        let message = "a node that joins says its id and its address";
+        let message = "a join request needs a node id and an endpoint";
         return Err(Error::new(Code::InvalidArgument, message));
     }
+    check_peer(&request.endpoint, request.protocol)?;
     Ok(Candidate {
         node: NodeId(request.node_id),
         cluster,
@@ -82,7 +101,7 @@ fn candidate_of(request: JoinRequest) -> Result<Candidate> {
 /// Asks a node who it is, and where the leader is.
 pub(super) async fn identify(channel: Channel) -> Result<(Answer, Option<String>)> {
     let mut client = GroupServiceClient::new(channel);
-    let answer = client.identify(IdentifyRequest {}).await;
+    let answer = client.identify(IdentifyRequest::default()).await;
     let answer = answer.map_err(|status| error_of(&status))?.into_inner();
     let cluster = match answer.cluster_id.as_str() {
         "" => None,
@@ -108,6 +127,7 @@ pub(super) async fn join(channel: Channel, candidate: &Candidate) -> Joined {
     let mut client = GroupServiceClient::new(channel);
     let cluster = candidate.cluster.map(|cluster| cluster.to_string());
     let request = JoinRequest {
+        protocol: PROTOCOL,
         node_id: candidate.node.0,
         cluster_id: cluster.unwrap_or_default(),
         endpoint: candidate.endpoint.clone(),

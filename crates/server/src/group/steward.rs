@@ -10,6 +10,7 @@ use tidegate_cluster::metadata::replicated::{GroupStatus, Member, Peer as Member
 
 use super::admission::Candidate;
 use super::channels::Channels;
+use super::lake_check::LakeCheck;
 use super::pause::{pause, within};
 use super::reach::Reach;
 use super::service::{Joined, identify, join};
@@ -76,7 +77,7 @@ impl Steward {
         }
         settled().await;
         if let Err(error) = self.parts.embedded.coordinator.replace_earlier().await {
-            tracing::warn!(%error, "what an earlier process of this node left is still open");
+            tracing::warn!(%error, "failed to fence this node's previous process");
         }
         let (mut looks, mut leading_looks) = (0_u32, 0);
         loop {
@@ -113,10 +114,21 @@ impl Steward {
 
     /// Founds or joins the cluster; returns when this node is a voter and has caught up.
     async fn settle(&self) -> Result<()> {
+        let parts = &self.parts;
+        let mut lake = LakeCheck::new(
+            parts.embedded.lake().clone(),
+            parts.channels.clone(),
+            parts.endpoint.clone(),
+            parts.peers.clone(),
+        );
         loop {
+            let has_lake = lake
+                .run(Some(&self.member().status()), parts.random.as_ref())
+                .await?;
             let own = self.own();
             let peers = self.ask_peers().await;
             match next(&own, &peers) {
+                Step::Stay | Step::Found | Step::Ask(_) if !has_lake => {}
                 Step::Stay => {
                     let has_leader = self.member().status().leader.is_some();
                     if has_leader && self.member().ready(SETTLE_PAUSE).await.is_ok() {
@@ -130,14 +142,14 @@ impl Steward {
                     };
                     let random = self.parts.random.as_ref();
                     if let Err(error) = self.member().found(&peer, random).await {
-                        tracing::warn!(%error, "the cluster was not founded");
+                        tracing::warn!(%error, "failed to initialize the cluster");
                     }
                 }
                 Step::Ask(members) => self.ask_to_join(&own, members).await?,
                 Step::Wait => {}
                 Step::Refuse(why) => {
                     return Err(Error::new(Code::InvalidArgument, why)
-                        .with_hint("cluster.peers names the nodes of one cluster"));
+                        .with_hint("cluster.peers must list the nodes of one cluster"));
                 }
             }
             pause(SETTLE_PAUSE).await;
@@ -203,9 +215,9 @@ impl Steward {
                 Some(Joined::No(error)) => match error.code() {
                     // It will never be otherwise.
                     Code::Fenced | Code::InvalidArgument => return Err(error),
-                    _ => tracing::debug!(endpoint, %error, "the node was not taken in"),
+                    _ => tracing::debug!(endpoint, %error, "failed to join the cluster"),
                 },
-                None => tracing::warn!(endpoint, "no answer to the wish to join"),
+                None => tracing::warn!(endpoint, "the join request timed out"),
             }
         }
         Ok(())
@@ -245,9 +257,9 @@ impl Steward {
 /// Ends a change of the members that its leader left half done: it would need all of the old majority for ever.
 async fn finish_change(member: &Member) {
     match within(FINISH_CHANGE, member.finish_change()).await {
-        Some(Ok(())) => tracing::info!("a change of the members was ended"),
-        Some(Err(error)) => tracing::warn!(%error, "a change of the members is half done"),
-        None => tracing::warn!("a change of the members is half done, and does not end"),
+        Some(Ok(())) => tracing::info!("completed a membership change"),
+        Some(Err(error)) => tracing::warn!(%error, "failed to complete a membership change"),
+        None => tracing::warn!("timed out completing a membership change"),
     }
 }
 
@@ -275,9 +287,9 @@ async fn look_at_store(parts: &StewardParts, reach: &mut Reach) -> bool {
     };
     let gives_up = reach.note(is_reached, parts.embedded.options.clock.monotonic_ns());
     if gives_up {
-        tracing::warn!("the store is not reached from here: another node should lead");
+        tracing::warn!("the store is unreachable; transferring leadership");
         if let Err(error) = parts.embedded.member().step_aside().await {
-            tracing::warn!(%error, "leadership was not handed over");
+            tracing::warn!(%error, "failed to transfer leadership");
         }
     }
     gives_up
@@ -298,7 +310,7 @@ async fn take_over(
     };
     let coordinator = &parts.embedded.coordinator;
     if let Err(error) = coordinator.take_over(watch, &gone).await {
-        tracing::debug!(%error, "unfinished work was not looked after");
+        tracing::debug!(%error, "failed to take over unfinished work");
     }
 }
 

@@ -76,7 +76,7 @@ pub(super) fn router(
     let peers = &serving.peers;
     let admission = serving.elsewhere.admission.clone();
     let log = peer_service(serving.embedded.member().inbox());
-    let group = group_service(admission, peers.clone());
+    let group = group_service(admission, serving.embedded.lake().clone(), peers.clone());
     let mut router = router
         .add_service(InterceptedService::new(log, peers.clone()))
         .add_service(InterceptedService::new(group, peers.clone()));

@@ -23,7 +23,7 @@ use super::batch_list::list_batches;
 use super::{Answers, deadline};
 use crate::addresses::Places;
 use crate::apply::{ApplyOptions, Submission};
-use crate::batches::{BatchRecord, BatchStatus, Runner};
+use crate::batches::{BatchRecord, BatchStatus, Runner, status_on_peers};
 use crate::group::{Elsewhere, is_forwarded};
 use crate::node::Serving;
 use crate::source::SourceSet;
@@ -49,6 +49,8 @@ enum Found {
     Record(Arc<BatchRecord>),
     /// Its table holds it.
     Result(Box<BatchResult>),
+    /// It ended on another node.
+    Ended(Box<v1::Batch>),
     /// The replicated state knows that it is under way; with the way to the node that runs it, if there is
     /// one.
     Open(OpenBatch, Option<Channel>),
@@ -109,14 +111,8 @@ impl BatchApi {
         let (id, state) = embedded.coordinator.table_named(table).await?;
         let batch = BatchId(batch_id.to_owned());
         let record = self.serving.batches.get(&id, &batch);
-        let is_lost = |record: &Arc<BatchRecord>| {
-            matches!(
-                record.status(),
-                BatchStatus::Failed(..) | BatchStatus::Cancelled(_)
-            )
-        };
-        // What failed here may have been applied elsewhere.
-        if let Some(record) = record.as_ref().filter(|record| !is_lost(record)) {
+        // What failed here may have been applied elsewhere, and a restore may have undone what succeeded.
+        if let Some(record) = record.as_ref().filter(|record| !record.status().is_final()) {
             return Ok(Found::Record(Arc::clone(record)));
         }
         let is_final = state.marks.iter().any(|mark| mark.id == batch);
@@ -137,8 +133,25 @@ impl BatchApi {
         if let Some(result) = embedded.coordinator.result_of(table, &batch).await? {
             return Ok(Found::Result(Box::new(result)));
         }
-        match record {
-            Some(record) => Ok(Found::Record(record)),
+        if let Some(record) =
+            record.filter(|record| !matches!(record.status(), BatchStatus::Succeeded(_)))
+        {
+            return Ok(Found::Record(record));
+        }
+        let asked = v1::GetBatchRequest {
+            table: table.to_owned(),
+            batch_id: batch_id.to_owned(),
+        };
+        match Box::pin(status_on_peers(&self.serving.elsewhere, asked, metadata)).await? {
+            Some((batch, channel)) if batch.state() == v1::BatchState::Running => Ok(Found::Open(
+                OpenBatch {
+                    table: batch.table,
+                    batch_id: batch.batch_id,
+                    is_prepared: false,
+                },
+                Some(channel),
+            )),
+            Some((batch, _)) => Ok(Found::Ended(Box::new(batch))),
             None => {
                 let message = format!("table {table}: batch {batch_id} is not known");
                 Err(Error::new(Code::NotFound, message))
@@ -160,7 +173,18 @@ impl BatchApi {
         // A table that is not there is told before its sources are read.
         let coordinator = &self.serving.embedded.coordinator;
         coordinator.known_table_named(&asked.table).await?;
-        let submission = self.take(asked).await?;
+        let (table, id) = (asked.table.clone(), asked.batch_id.clone());
+        let submission = match self.take(asked).await {
+            Ok(submission) => submission,
+            Err(error) => {
+                let stored = self
+                    .serving
+                    .embedded
+                    .without_sources(&table, Some(&id), error)
+                    .await?;
+                return Ok(Found::Result(Box::new(stored)));
+            }
+        };
         if submission.options.dry_run {
             let result = self.serving.batches.dry_run(submission).await?;
             return Ok(Found::Result(Box::new(result)));
@@ -244,6 +268,7 @@ impl Found {
                 error: None,
                 progress: None,
             },
+            Self::Ended(batch) => batch.as_ref().clone(),
             Self::Open(open, _) => open.message(),
         }
     }

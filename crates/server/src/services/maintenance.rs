@@ -1,7 +1,7 @@
 //! `MaintenanceService`.
 
 use tidegate_apply::TableCheck;
-use tidegate_change::{Code, Error};
+use tidegate_change::{Code, Error, TableVersion};
 use tidegate_cluster::VacuumReport;
 use tidegate_rpc::batch::{result_message, version_message};
 use tidegate_rpc::v1;
@@ -67,6 +67,49 @@ impl MaintenanceService for MaintenanceApi {
             batch_id: result.batch_id.0,
         });
         Ok(Response::new(response.unwrap_or_default()))
+    }
+
+    async fn restore(
+        &self,
+        request: Request<v1::RestoreRequest>,
+    ) -> Result<Response<v1::RestoreResponse>, Status> {
+        let asked = request.get_ref().clone();
+        let restored = change(&self.serving, request.metadata(), |embedded| async move {
+            let version = asked
+                .version
+                .and_then(|version| u64::try_from(version).ok());
+            let version = version.ok_or_else(|| {
+                Error::new(Code::InvalidVersion, "expected a version of 0 or more")
+            })?;
+            embedded.restore(&asked.table, TableVersion(version)).await
+        })
+        .await?;
+        Ok(Response::new(v1::RestoreResponse {
+            version: version_message(restored.version),
+            restored_version: version_message(restored.restored_version),
+            files_added_count: restored.files_added,
+            files_removed_count: restored.files_removed,
+            spec_changed: restored.spec_changed,
+        }))
+    }
+
+    async fn recover_lake(
+        &self,
+        request: Request<v1::RecoverLakeRequest>,
+    ) -> Result<Response<v1::RecoverLakeResponse>, Status> {
+        let report = change(&self.serving, request.metadata(), |embedded| async move {
+            embedded.recover_lake().await
+        });
+        let tables = report.await?.into_iter().map(|entry| v1::RecoveredTable {
+            location: entry.location,
+            status: entry.status,
+            table: entry.table,
+            version: entry.version.map(version_message),
+            error: entry.error,
+        });
+        Ok(Response::new(v1::RecoverLakeResponse {
+            tables: tables.collect(),
+        }))
     }
 
     async fn vacuum(

@@ -495,13 +495,28 @@ async fn an_id_that_may_be_forgotten_is_refused_by_its_time() {
     for n in 0..=remembered {
         bench.submit(named(n, None)).await.unwrap();
     }
-    let refused = bench.submit(named(0, long_ago)).await.unwrap_err();
+    let refused = bench
+        .submit(named(remembered + 1, long_ago))
+        .await
+        .unwrap_err();
     assert_eq!(error_of(&refused).code(), Code::BatchIdExpired);
     assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
     // One that is remembered gets its answer whatever its time, and one without a time is a new one.
     let known = bench.submit(named(remembered, long_ago)).await.unwrap();
     let version = i64::try_from(remembered).unwrap() + 1;
     assert_eq!(known.result.unwrap().version, version);
-    let new = bench.submit(named(0, None)).await.unwrap();
+    for time in [None, long_ago] {
+        assert_eq!(
+            bench
+                .submit(named(0, time))
+                .await
+                .unwrap()
+                .result
+                .unwrap()
+                .version,
+            1
+        );
+    }
+    let new = bench.submit(named(remembered + 1, None)).await.unwrap();
     assert_eq!(new.result.unwrap().version, version + 1);
 }

@@ -71,7 +71,7 @@ impl Embedded {
             match done {
                 // It was dropped meanwhile.
                 Err(error) if error.code() == Code::TableNotFound => {}
-                Err(error) => tracing::warn!(table, %error, "upkeep failed: {what}"),
+                Err(error) => tracing::warn!(table, %error, "maintenance failed: {what}"),
                 Ok(()) => {}
             }
         }
@@ -86,13 +86,8 @@ impl Embedded {
         if !backlogs.is_due(&log, &snapshot, &spec).await? {
             return Ok(());
         }
-        // Another table at the same place would take the checkpoint for its own.
-        let _place = self.coordinator.keep_place(table).await?;
-        let (_, state) = self.coordinator.table_named(table).await?;
-        let log = DeltaLog::new(self.lake().open(&state.location)?);
         let now_ms = self.options.clock.now_ms();
-        let snapshot = self.coordinator.snapshot(table).await?;
-        log.write_checkpoint(&snapshot, now_ms).await?;
+        let snapshot = Box::pin(self.coordinator.checkpoint(table)).await?;
         backlogs.begin_again(&snapshot);
         self.coordinator.forget_expired(table, now_ms).await
     }

@@ -17,6 +17,7 @@ use std::task::{Context, Poll, Waker};
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
+use tidegate_change::clock::FixedClock;
 use tidegate_change::{Result as Told, TableVersion};
 use tidegate_cluster::metadata::{State, TableState, TableStatus};
 use tidegate_cluster::{Consensus, Coordinator, CoordinatorOptions};
@@ -404,7 +405,19 @@ pub(crate) fn adopt(world: &mut World, before: &Checked) -> Result<(), String> {
     let points = Arc::new(Points::default());
     let log = SimulatedLog::new(2, before.versions, points).map_err(told)?;
     let consensus: Arc<dyn Consensus> = Arc::new(log.clone());
-    let parts = parts_of(world, consensus, 0);
+    let mut parts = parts_of(world, consensus, 0);
+    // Attempt numbers follow the clock: this makes the new group repeat a number of the old one.
+    let attempts = walked(world)?
+        .referred
+        .into_iter()
+        .filter_map(|path| names::attempt_of(&path));
+    let number = attempts
+        .map(|attempt| attempt.index)
+        .max()
+        .unwrap_or_default();
+    parts.clock = Arc::new(FixedClock {
+        now_ms: i64::try_from(number).unwrap_or_default(),
+    });
     let start = Coordinator::start(parts, CoordinatorOptions::default());
     let coordinator = drive(start)?.map_err(told)?;
     drive(coordinator.adopt(TABLE, None))?.map_err(|e| format!("not adopted: {}", told(e)))?;

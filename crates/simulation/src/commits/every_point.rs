@@ -203,7 +203,7 @@ pub fn run_all(inline_bytes_max: usize) -> Result<Counts, String> {
     }
 }
 
-fn world(inline_bytes_max: usize) -> Result<World, String> {
+pub(super) fn world(inline_bytes_max: usize) -> Result<World, String> {
     let plan = Plan {
         nodes: 2,
         clients: 1,
@@ -223,7 +223,7 @@ fn world(inline_bytes_max: usize) -> Result<World, String> {
 }
 
 /// The points of a run in which nothing comes.
-fn points(inline_bytes_max: usize) -> Result<Vec<String>, String> {
+pub(super) fn points(inline_bytes_max: usize) -> Result<Vec<String>, String> {
     let world = world(inline_bytes_max)?;
     world.points.arm(None, None);
     drive(work(world.coordinator(NODE)?))?.map_err(told)?;
@@ -231,7 +231,7 @@ fn points(inline_bytes_max: usize) -> Result<Vec<String>, String> {
 }
 
 /// The way: a table and two batches; each step may have been taken before.
-async fn work(coordinator: Arc<Coordinator>) -> Result<(), Error> {
+pub(super) async fn work(coordinator: Arc<Coordinator>) -> Result<(), Error> {
     match coordinator.create(ledger::spec(0)?, TABLE).await {
         Ok(_) => {}
         Err(error) if error.code() == Code::TableExists => {}

@@ -69,6 +69,8 @@ struct Inner {
     index: u64,
     operations: u64,
     late: Vec<(u64, Entry)>,
+    /// Decided entries by index.
+    entries: BTreeMap<u64, Entry>,
     faults: LogFaults,
     hits: BTreeMap<&'static str, u64>,
 }
@@ -94,6 +96,7 @@ impl SimulatedLog {
             index: 0,
             operations: 0,
             late: Vec::new(),
+            entries: BTreeMap::new(),
             faults: LogFaults::default(),
             hits: BTreeMap::new(),
         };
@@ -198,6 +201,32 @@ impl SimulatedLog {
         Ok(())
     }
 
+    /// Restores every member from a backup: later entries are lost, and their indexes are used again.
+    pub fn roll_back_all(&self, backup: &State) {
+        let mut inner = self.inner();
+        inner.state = Arc::new(backup.clone());
+        inner.replica = backup.clone();
+        inner.index = backup.last_applied;
+        inner
+            .entries
+            .retain(|index, _| *index <= backup.last_applied);
+    }
+
+    /// Restores one member from a backup. It is sent the later entries again, and serves stale reads until then.
+    #[must_use]
+    pub fn roll_back_one(&self, backup: &State) -> Self {
+        let mut inner = self.inner();
+        let mut replica = backup.clone();
+        for (index, entry) in inner.entries.range(backup.last_applied + 1..) {
+            metadata::apply(&mut replica, *index, entry);
+        }
+        inner.replica = replica;
+        Self {
+            shared: Arc::clone(&self.shared),
+            known: Arc::new(Mutex::new(Some(Arc::new(backup.clone())))),
+        }
+    }
+
     /// Whether both members hold the same state.
     ///
     /// # Errors
@@ -259,6 +288,7 @@ impl SimulatedLog {
 impl Inner {
     fn apply(&mut self, entry: &Entry) -> Result<Applied> {
         self.index += 1;
+        self.entries.insert(self.index, entry.clone());
         let outcome = metadata::apply(Arc::make_mut(&mut self.state), self.index, entry);
         let replayed: Outcome = metadata::apply(&mut self.replica, self.index, &stored(entry)?);
         if replayed != outcome {

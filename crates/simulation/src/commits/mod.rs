@@ -6,6 +6,7 @@
 //! - [`plan`]: what a seed makes happen; [`world`]: nodes, clients, and the events between their steps.
 //! - [`check`]: what must hold whatever happened.
 //! - [`every_point`]: each point of a batch's way with each event, one after the other.
+//! - [`rollback`]: metadata restored from a backup taken at each of those points.
 //!
 //! Nothing runs by itself: a task is polled when the dice choose it, and gives way before and after each
 //! operation of store and log ([`crate::toxic::Points`]). A crash drops a node's tasks where they stand. The
@@ -19,6 +20,7 @@ pub mod every_point;
 pub mod ledger;
 pub mod log;
 pub mod plan;
+pub mod rollback;
 pub mod world;
 
 use std::collections::BTreeMap;

@@ -60,11 +60,11 @@ fn fails_clearly_from_every_step(kind: io::ErrorKind, code: Code) {
 fn tells_the_outcome(directory: &Path, error: &Error, what: &str) -> bool {
     let embedded = open(directory, None).unwrap();
     let is_published = newest(&embedded) == FAULTED as u64 + 1;
-    let is_open = error.to_string().contains("is open");
+    let is_open = error.to_string().contains("the outcome of version");
     let hint = error.hint().unwrap_or_default();
     if is_published {
         assert!(
-            is_open && hint.contains("publishes it"),
+            is_open && hint.contains("next write publishes"),
             "{what}: {error:?}"
         );
     } else {

@@ -1,6 +1,16 @@
 //! Every event at every point of a batch's way, K0 to K22 of the commit protocol.
 
 use tidegate_simulation::commits::every_point::{Event, run_all};
+use tidegate_simulation::commits::rollback::{self, Rollback};
+
+#[test]
+fn metadata_restored_from_any_point_loses_nothing() {
+    for inline_bytes_max in [0, 32 << 10] {
+        for scope in [Rollback::One, Rollback::All, Rollback::AllAfterExpiry] {
+            assert!(rollback::run_all(inline_bytes_max, scope).unwrap() > 50);
+        }
+    }
+}
 
 #[test]
 fn every_event_at_every_point_is_survived() {

@@ -5,12 +5,13 @@ mod submit;
 
 use async_trait::async_trait;
 use serde_json::Value;
-use tidegate_change::{BatchResult, Result, TableSpec, TableVersion};
+use tidegate_change::{BatchResult, Code, Result, TableSpec, TableVersion};
 use tidegate_client::flight::Ticket;
 use tidegate_client::{Client, json_from, version_from};
 use tidegate_query::{Rows, StreamedChanges};
 use tidegate_server::{
-    HistoryLine, Optimized, TableCheck, TableDescription, TableListing, VacuumReport,
+    HistoryLine, Optimized, RecoveredTable, Restored, TableCheck, TableDescription, TableListing,
+    VacuumReport,
 };
 
 use super::{Applied, ApplyRequest, Backend, BatchLine, BatchStatus};
@@ -96,12 +97,22 @@ impl Backend for Remote<'_> {
             .snapshot
             .clone()
             .map(|own| self.client.with_snapshot(own));
-        let status = submit::run(
+        let submitted = submit::run(
             self.context,
             client.as_ref().unwrap_or(self.client),
             request,
         )
-        .await?;
+        .await;
+        let status = match (submitted, &request.options.batch_id) {
+            // The files of a committed batch may have been archived since.
+            (Err(error), Some(id)) if error.code() == Code::NotFound => {
+                match self.batch(&request.table, id).await {
+                    Ok(done @ BatchStatus::Done(_)) => done,
+                    _ => return Err(error),
+                }
+            }
+            (submitted, _) => submitted?,
+        };
         Ok(Applied {
             status,
             version_before: None,
@@ -152,6 +163,33 @@ impl Backend for Remote<'_> {
 
     async fn optimize(&self, table: &str, full: bool) -> Result<Optimized> {
         responses::optimized_of(self.client.optimize(table, full).await?, table.to_owned())
+    }
+
+    async fn restore(&self, table: &str, version: TableVersion) -> Result<Restored> {
+        let response = self.client.restore(table, version).await?;
+        Ok(Restored {
+            table: table.to_owned(),
+            version: version_from(response.version)?,
+            restored_version: version,
+            files_added: response.files_added_count,
+            files_removed: response.files_removed_count,
+            spec_changed: response.spec_changed,
+        })
+    }
+
+    async fn recover_lake(&self) -> Result<Vec<RecoveredTable>> {
+        let tables = self.client.recover_lake().await?.into_iter();
+        tables
+            .map(|entry| {
+                Ok(RecoveredTable {
+                    version: entry.version.map(version_from).transpose()?,
+                    location: entry.location,
+                    status: entry.status,
+                    table: entry.table,
+                    error: entry.error,
+                })
+            })
+            .collect()
     }
 
     async fn vacuum(&self, table: &str, dry_run: bool) -> Result<VacuumReport> {

@@ -75,7 +75,7 @@ async fn a_drop_says_that_a_prepared_commit_keeps_the_table() {
     assert_eq!(error.code(), Code::Unavailable);
     let text = error.to_string();
     assert!(
-        text.contains("not dropped while version 1 is prepared"),
+        text.contains("cannot be dropped while version 1 is prepared"),
         "{text}"
     );
     assert!(error.hint().is_some());

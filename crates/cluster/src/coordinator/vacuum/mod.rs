@@ -23,13 +23,14 @@ use object_store::{ObjectMeta, ObjectStore};
 use serde::Serialize;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_delta::log::{CommitOrigin, classify};
-use tidegate_delta::{DeltaLog, TableSnapshot, names};
+use tidegate_delta::{DeltaLog, TableSnapshot, names, properties};
 
 use super::Coordinator;
 use super::foreign::{self, Tail};
 use super::hold::Hold;
+use super::restore::Restores;
 use super::submit::resolved_spec;
-use crate::metadata::{Entry, GcFloor, Refusal, TableId, TableState};
+use crate::metadata::{Entry, Expire, GcFloor, TableId, TableState};
 
 use rules::Rules;
 
@@ -80,11 +81,16 @@ impl Coordinator {
             .map_err(|refusal| refusal.into_error(name))?;
         if !dry_run {
             self.close_old_attempts(&id, name).await?;
+        } else if let Err(error) = Box::pin(self.catch_up(&id, &table)).await
+            && error.code() != Code::CommitConflict
+        {
+            return Err(error);
         }
-        // ORDER: the head is read after the floor was set.
+        let base = self.choose_base(&id, dry_run).await?;
+        // ORDER: the head is read after the floor and the base were set.
         let table = self.table(&id).await?;
         let log = self.log(&table)?;
-        let expired = self.expired(&id, &table, &log, dry_run).await?;
+        let expired = self.expired(&id, &table, &log, base, dry_run).await?;
         let mut report = report_of(name, &expired);
         if dry_run {
             let root = log.root().path();
@@ -93,6 +99,7 @@ impl Coordinator {
             report.paths = paths.map(str::to_owned).collect();
             return Ok(report);
         }
+        Hold::new(self, &id, None).check().await?;
         delete(&log, expired.files).await?;
         let _place = self.keep_place(name).await?;
         // Another table may come to the place, and its commits have the same names.
@@ -123,7 +130,10 @@ impl Coordinator {
         self.close_leftovers(id, &*self.table(id).await?).await?;
         self.follow_log(id).await?;
         self.clean_up(id).await?;
-        let floor = self.state().await?.last_applied + 1;
+        let floor = self
+            .state()
+            .await
+            .map(|state| state.attempt_number(state.last_applied + 1))?;
         let floor = self
             .table(id)
             .await?
@@ -138,24 +148,39 @@ impl Coordinator {
         Ok(())
     }
 
+    /// The oldest version to keep. Unless this is a dry run, older ones can no longer be restored.
+    async fn choose_base(&self, id: &TableId, dry_run: bool) -> Result<TableVersion> {
+        let table = self.table(id).await?;
+        let newest = self.head_snapshot(id, &table).await?;
+        let (files_ms, _) = retentions_ms(&table.name, &newest)?;
+        let base = version_kept(&self.log(&table)?, files_ms, self.parts.clock.now_ms())
+            .await?
+            .min(newest.version);
+        if !dry_run && base > table.oldest_kept {
+            self.require(
+                &table.name,
+                Entry::Expire(Expire {
+                    table: id.clone(),
+                    oldest_kept: base,
+                }),
+            )
+            .await?;
+        }
+        Ok(base)
+    }
+
     async fn expired(
         &self,
         id: &TableId,
         table: &TableState,
         log: &DeltaLog,
+        base: TableVersion,
         dry_run: bool,
     ) -> Result<Expired> {
-        let head = table
-            .head
-            .ok_or_else(|| Refusal::TableUnknown.into_error(&table.name))?;
-        let newest = self
-            .snapshots
-            .at(id, log, (head, table.head_digest))
-            .await?;
-        let spec = resolved_spec(&table.name, &newest)?.spec;
-        let files_ms = spec.deleted_file_retention.ms();
+        let newest = self.head_snapshot(id, table).await?;
+        let head = newest.version;
+        let (files_ms, log_ms) = retentions_ms(&table.name, &newest)?;
         let now_ms = self.parts.clock.now_ms();
-        let base = version_kept(log, files_ms, now_ms).await?.min(head);
         let oldest = match base == head {
             true => Arc::clone(&newest),
             false => Arc::new(log.snapshot(Some(base)).await?),
@@ -167,7 +192,12 @@ impl Coordinator {
         };
         let first = self.first_attempt(log, (base, head)).await?;
         let below = first.map_or(floor, |first| first.min(floor));
-        let rules = Rules::new(self.parts.consensus.writer(), below, &oldest, &newest)?;
+        let mut rules = Rules::new(self.parts.consensus.writer(), below, &oldest, &newest)?;
+        // A restore references files of attempts that may be older than the base.
+        let restores: Vec<_> = Restores::of(&newest)?.after(base).collect();
+        for version in restores {
+            rules.keep(&log.snapshot(Some(version)).await?)?;
+        }
         let mut expired = list(log, rules, &oldest).await?;
         expired.oldest = base;
         if expired.has_more {
@@ -175,7 +205,7 @@ impl Coordinator {
         }
         // Who keeps the log for longer than the files sees what was done, but not the rows; who keeps it for
         // less keeps what the versions need.
-        let log_ms = spec.log_retention.ms();
+
         let kept_ms = files_ms.zip(log_ms).map(|(files, log)| files.max(log));
         let mut kept = version_kept(log, kept_ms, now_ms).await?.min(base);
         // What others append to a table without keys is told by the newest own commit below it.
@@ -213,6 +243,19 @@ impl Coordinator {
     }
 }
 
+/// Retention of removed files and of the log: the spec's, or a longer one that another writer set.
+fn retentions_ms(name: &str, snapshot: &TableSnapshot) -> Result<(Option<i64>, Option<i64>)> {
+    let spec = resolved_spec(name, snapshot)?.spec;
+    let longer = |own: Option<i64>, property| own.and(own.max(snapshot.interval_ms(property)));
+    Ok((
+        longer(
+            spec.deleted_file_retention.ms(),
+            properties::DELETED_FILE_RETENTION,
+        ),
+        longer(spec.log_retention.ms(), properties::LOG_RETENTION),
+    ))
+}
+
 /// The oldest version to keep: the one that was the newest when the retention began.
 async fn version_kept(
     log: &DeltaLog,
@@ -231,8 +274,7 @@ async fn version_kept(
 /// The files below the table's root that go.
 async fn list(log: &DeltaLog, mut rules: Rules, oldest: &TableSnapshot) -> Result<Expired> {
     let root = log.root();
-    let failed =
-        |e| Error::new(Code::Io, format!("{}: cannot be listed", root.path())).with_source(e);
+    let failed = |e| Error::new(Code::Io, format!("failed to list {}", root.path())).with_source(e);
     let mut expired = Expired::default();
     let mut strangers = Vec::new();
     let mut objects = root.store().list(Some(root.path()));
@@ -284,7 +326,7 @@ async fn delete(log: &DeltaLog, objects: Vec<ObjectMeta>) -> Result<()> {
         match result {
             Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
             Err(e) => {
-                let message = format!("{}: a file cannot be deleted", log.root().path());
+                let message = format!("failed to delete a file in {}", log.root().path());
                 return Err(Error::new(Code::Io, message).with_source(e));
             }
         }

@@ -17,6 +17,8 @@ use tidegate_change::{Result, WriterId};
 use tidegate_delta::actions::{Action, RemoveFile};
 use tidegate_delta::{TableSnapshot, names, path};
 
+use crate::coordinator::references::files_of_version;
+
 /// What is known of a table's files.
 #[derive(Debug)]
 pub(super) struct Rules {
@@ -37,9 +39,7 @@ impl Rules {
     ) -> Result<Self> {
         let mut named = HashSet::new();
         for snapshot in [oldest, newest] {
-            for file in snapshot.files.iter() {
-                named.extend(file.named_files());
-            }
+            named.extend(files_of_version(snapshot)?);
             let hidden = hidden_files(snapshot)?.into_iter();
             named.extend(hidden.map(|(path, _)| path));
         }
@@ -63,6 +63,12 @@ impl Rules {
             named,
             removed,
         })
+    }
+
+    /// Keeps the files of one more version.
+    pub(super) fn keep(&mut self, snapshot: &TableSnapshot) -> Result<()> {
+        self.named.extend(files_of_version(snapshot)?);
+        Ok(())
     }
 
     /// Adds what was removed before the oldest version.

@@ -87,7 +87,7 @@ impl Leadership {
     async fn write(&self, entry: Entry) -> Result<Result<Applied, Fatal<Types>>, Refused> {
         let write = self.raft.client_write(entry);
         let Ok(written) = Types::timeout(self.timeout, write).await else {
-            return Err(unknown("no quorum answered in time").into());
+            return Err(unknown("timed out waiting for a quorum").into());
         };
         match written {
             Ok(response) => Ok(Ok(Applied {
@@ -133,7 +133,7 @@ impl Leadership {
             Ok(_) => Ok(()),
             Err(openraft::metrics::WaitError::Timeout(..)) => Err(Error::new(
                 Code::TimedOut,
-                format!("entry {index} of the metadata log did not come in time"),
+                format!("timed out waiting for entry {index} of the metadata log"),
             )),
             Err(openraft::metrics::WaitError::ShuttingDown) => Err(self.stopped(&"it was closed")),
         }
@@ -149,7 +149,7 @@ impl Leadership {
 fn unknown(why: &str) -> Error {
     Error::new(
         Code::OutcomeUnknown,
-        format!("it is not known whether the change was decided: {why}"),
+        format!("the outcome of the change is unknown: {why}"),
     )
 }
 
@@ -175,7 +175,7 @@ fn not_leader(forward: ForwardToLeader<Types>) -> Refused {
     let leader = forward.leader_id.zip(forward.leader_node);
     let message = match &leader {
         Some((id, peer)) => format!("node {id} at {:?} leads the metadata group", peer.endpoint),
-        None => "nobody leads the metadata group at the moment".into(),
+        None => "the cluster currently has no leader".into(),
     };
     Refused {
         error: Error::new(Code::NotLeader, message),

@@ -282,7 +282,7 @@ impl Member {
     /// Stops this member in order: it answers no more, and its file is closed.
     pub async fn stop(&self) {
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "the metadata member did not stop in order");
+            tracing::warn!(%error, "the metadata member did not shut down cleanly");
         }
         self.store.close();
     }
@@ -332,14 +332,14 @@ impl Member {
         let request = Request::Propose(to_bytes("an entry", entry)?);
         let call = self.links.call(leader.0, &leader.1, request);
         let Some(answer) = self.while_led_by(leader.0, call).await else {
-            return Err(no_answer("the leader changed, or did not answer in time"));
+            return Err(no_answer("the leader changed, or did not respond in time"));
         };
         match answer {
             Ok(Response::Applied { index, outcome }) => Ok(Some(Applied {
                 index,
                 outcome: from_bytes("an outcome", &outcome)?,
             })),
-            Ok(_) => Err(no_answer("the leader's answer makes no sense")),
+            Ok(_) => Err(no_answer("unexpected response from the leader")),
             Err(CallError::NotSent(_)) => Ok(None),
             Err(CallError::NoAnswer(why)) => Err(no_answer(&why)),
             Err(CallError::Refused(Refused { error, .. })) => match is_no_leader(&error) {
@@ -470,7 +470,7 @@ impl Drop for Member {
         // Tasks that are left find a closed store; they end as soon as the runtime gets to it.
         self.runtime.spawn(async move {
             if let Err(error) = raft.shutdown().await {
-                tracing::warn!(%error, "the metadata member did not stop in order");
+                tracing::warn!(%error, "the metadata member did not shut down cleanly");
             }
         });
         self.store.close();

@@ -152,7 +152,7 @@ impl Member {
                 .await
         });
         let Ok(Ok(changed)) = Types::timeout(self.timeout, change).await else {
-            return Err(no_answer("the members did not change in time"));
+            return Err(no_answer("the membership change timed out"));
         };
         match changed {
             Ok(_) => Ok(()),
@@ -191,7 +191,7 @@ fn require_member(basis: &AppliedState, node: NodeId) -> Result<()> {
     if basis.state.members.contains(&node) {
         return Ok(());
     }
-    let message = format!("node {node} is no member of the metadata group");
+    let message = format!("node {node} is not a member of the metadata group");
     Err(Error::new(Code::NotFound, message))
 }
 
@@ -207,11 +207,8 @@ fn lag_of(metrics: &RaftMetrics, node: NodeId) -> Result<Option<u64>> {
 }
 
 fn members_change() -> Error {
-    Error::new(
-        Code::CommitConflict,
-        "the members of the metadata group are being changed",
-    )
-    .with_hint("try again when that change is done")
+    Error::new(Code::CommitConflict, "a membership change is in progress")
+        .with_hint("try again when that change is done")
 }
 
 fn refused_change<E, N>(error: ChangeMembershipError<E, N>) -> Error
@@ -225,7 +222,7 @@ where
         }
         ChangeMembershipError::LearnerNotFound(_) => Error::new(
             Code::NotFound,
-            "the node is no learner of the metadata group",
+            "the node is not a learner of the metadata group",
         )
         .with_source(error),
         other => Error::new(

@@ -128,7 +128,8 @@ impl MemberOptions {
             // A leader without a quorum is silent that long, and then tries again.
             quorum_loss_probe_interval: Some(6 * election),
             enable_pre_vote: Some(true),
-            allow_log_reversion: Some(false),
+            // A follower restored from a backup is sent the entries that it lost.
+            allow_log_reversion: Some(true),
             enable_leader_restore: Some(is_only_voter),
             ..Config::default()
         };

@@ -34,6 +34,7 @@ fn entry(dice: &mut Dice, state: &State) -> Entry {
             epoch: None,
         }),
         2..5 => Entry::OpenAttempt(OpenAttempt {
+            number_min: 0,
             table: id,
             epoch: current_epoch(state),
             kind: CommitKind::Batch,
@@ -108,9 +109,9 @@ fn entry_of_attempt(dice: &mut Dice, state: &State, id: TableId) -> Entry {
                         to: time_ms,
                     },
                 )]),
+                rewind: None,
                 watermark: Some(Watermark {
                     json: time_ms.to_string(),
-                    order: vec![1],
                 }),
                 time_ms,
             };

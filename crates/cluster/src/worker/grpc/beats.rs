@@ -66,6 +66,7 @@ impl PlacementService for PlacementEndpoint {
             LeaderAt::Nowhere => return Err(not_leader(None)),
         }
         let seat = seat_from(request.seat).map_err(|e| status_of(&e))?;
+        crate::format::check_peer(&seat.endpoint, request.protocol).map_err(|e| status_of(&e))?;
         let beat = Beat {
             node: seat.node,
             incarnation: seat.incarnation,
@@ -127,6 +128,7 @@ impl BeatClient {
         let channel = self.links.channel(&endpoint);
         let channel = channel.map_err(super::CallError::into_error)?;
         let request = HeartbeatRequest {
+            protocol: crate::format::PROTOCOL,
             cluster_id: self.cluster.clone(),
             seat: Some(seat_to(&self.seat)),
             is_draining,

@@ -7,6 +7,7 @@
 
 mod read;
 mod schema;
+mod staged;
 
 use std::sync::Arc;
 
@@ -18,10 +19,11 @@ use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
 use serde::{Deserialize, Serialize};
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, TableVersion};
 
 pub(in crate::log) use read::read_part;
 use schema::checkpoint_schema;
+pub use staged::StagedCheckpoint;
 
 use super::TableSnapshot;
 use crate::actions::{ActionLine, DomainMetadata, RemoveFile};
@@ -56,13 +58,21 @@ pub(in crate::log) async fn read_hint(root: &TableRoot) -> Result<Option<Hint>> 
     Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }
 
+/// Paths of a version's checkpoint and of the hint.
+pub(in crate::log) fn published_paths(version: TableVersion) -> [String; 2] {
+    [
+        names::checkpoint(version),
+        names::LAST_CHECKPOINT.to_owned(),
+    ]
+}
+
 /// Writes the checkpoint of a snapshot and the hint that points to it.
 pub(in crate::log) async fn write(
     root: &TableRoot,
     snapshot: &TableSnapshot,
     now_ms: i64,
+    [path, hint_path]: [String; 2],
 ) -> Result<()> {
-    let path = names::checkpoint(snapshot.version);
     let failed = |e| error::parquet(&path, e);
     let schema = checkpoint_schema();
     let properties = WriterProperties::builder()
@@ -99,7 +109,7 @@ pub(in crate::log) async fn write(
     };
     let hint = serde_json::to_vec(&hint)
         .map_err(|e| Error::internal("_last_checkpoint has no JSON form").with_source(e))?;
-    root.write(names::LAST_CHECKPOINT, hint).await
+    root.write(&hint_path, hint).await
 }
 
 fn encode(path: &str, schema: &SchemaRef, rows: &[ActionLine]) -> Result<RecordBatch> {
@@ -179,23 +189,7 @@ pub(in crate::log) fn is_remembered(
 
 /// How long removed files stay, from the table's property.
 fn retention_ms(snapshot: &TableSnapshot) -> i64 {
-    let text = snapshot.property(properties::DELETED_FILE_RETENTION);
-    let parsed = text.and_then(|text| {
-        let (number, unit) = text
-            .trim()
-            .strip_prefix("interval")?
-            .trim()
-            .split_once(' ')?;
-        let unit_ms = match unit.trim().trim_end_matches('s') {
-            "millisecond" => 1,
-            "second" => 1_000,
-            "minute" => 60_000,
-            "hour" => 3_600_000,
-            "day" => 86_400_000,
-            "week" => 604_800_000,
-            _ => return None,
-        };
-        number.parse::<i64>().ok()?.checked_mul(unit_ms)
-    });
-    parsed.unwrap_or(RETENTION_DEFAULT_MS)
+    snapshot
+        .interval_ms(properties::DELETED_FILE_RETENTION)
+        .unwrap_or(RETENTION_DEFAULT_MS)
 }

@@ -236,8 +236,9 @@ fn actions_of_json(path: &str, batch: &RecordBatch) -> Result<Vec<Action>> {
         .split(|byte| *byte == b'\n')
         .filter(|line| !line.is_empty())
     {
-        let line: ActionLine = serde_json::from_slice(line)
-            .map_err(|e| Error::corrupt(format!("{path}: a row is no action")).with_source(e))?;
+        let line: ActionLine = serde_json::from_slice(line).map_err(|e| {
+            Error::corrupt(format!("{path}: a row is not a valid action")).with_source(e)
+        })?;
         actions.extend(line.into_action());
     }
     Ok(actions)

@@ -45,7 +45,7 @@ async fn refusals(channel: &Channel) -> [Option<Code>; 4] {
     [
         refusal(
             GroupServiceClient::new(channel.clone())
-                .identify(IdentifyRequest {})
+                .identify(IdentifyRequest::default())
                 .await,
         ),
         refusal(
@@ -116,6 +116,7 @@ async fn a_node_takes_no_place_at_the_address_of_another() {
     let elsewhere = connect(&node, "peer-elsewhere");
     let join = async |endpoint: &str| {
         let request = JoinRequest {
+            protocol: tidegate_cluster::format::PROTOCOL,
             node_id: 7,
             // Of another cluster, so that it is not taken in where its certificate is right.
             cluster_id: "00000000000000aa".into(),

@@ -122,7 +122,7 @@ fn guarded<T>(path: &Path, run: impl FnOnce() -> std::result::Result<T, redb::Er
     match catch_unwind(AssertUnwindSafe(run)) {
         Ok(result) => result.map_err(|e| failed(path, e)),
         Err(_) => Err(Error::corrupt(format!(
-            "metadata log {}: contradicts itself",
+            "metadata log {}: is corrupt",
             path.display()
         ))),
     }

@@ -25,7 +25,7 @@ impl FailureCell {
             why: error.to_string(),
         };
         if self.first.set(failure).is_ok() {
-            tracing::error!(%error, "the metadata log failed and takes nothing more");
+            tracing::error!(%error, "the metadata log failed and accepts no more writes");
         }
     }
 
@@ -33,7 +33,7 @@ impl FailureCell {
     pub(crate) fn error(&self) -> Option<Error> {
         let failure = self.first.get()?;
         let error = Error::new(failure.code, format!("a write failed: {}", failure.why));
-        Some(error.with_hint("start again, which reads what the disk really holds"))
+        Some(error.with_hint("check the disk and restart the node"))
     }
 
     /// The failure in the form that openraft passes on.

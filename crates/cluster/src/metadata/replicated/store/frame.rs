@@ -4,7 +4,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidegate_change::{Error, Result};
 
-const FORMAT: u8 = 1;
+/// Format 2 only adds fields and entries, so values of format 1 are read as they are.
+const FORMAT: u8 = 2;
 const HEADER_BYTES: usize = 5;
 
 /// The stored form of a value.
@@ -25,17 +26,32 @@ pub(crate) fn encode<T: Serialize>(what: &str, value: &T) -> Result<Vec<u8>> {
 pub(crate) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T> {
     let corrupt = |why: &str| Error::corrupt(format!("{what} of the metadata log {why}"));
     let Some((header, payload)) = bytes.split_at_checked(HEADER_BYTES) else {
-        return Err(corrupt("is cut short"));
+        return Err(corrupt("is truncated"));
     };
     let (format, sum) = match header {
         [format, a, b, c, d] => (*format, [*a, *b, *c, *d]),
-        _ => return Err(corrupt("is cut short")),
+        _ => return Err(corrupt("is truncated")),
     };
-    if format != FORMAT {
-        return Err(corrupt("has a format that this build does not read"));
-    }
-    if crc32fast::hash(payload) != u32::from_le_bytes(sum) {
-        return Err(corrupt("contradicts its checksum"));
+    crate::format::check_stored("the metadata log", format.into(), FORMAT.into())?;
+    if format == 0 || crc32fast::hash(payload) != u32::from_le_bytes(sum) {
+        return Err(corrupt("has a checksum mismatch"));
     }
     serde_json::from_slice(payload).map_err(|e| corrupt("cannot be read").with_source(e))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_formats_are_read_and_later_ones_rejected() {
+        let mut bytes = encode("a number", &7).unwrap();
+        bytes[0] = 1;
+        assert_eq!(decode::<u8>("a number", &bytes).unwrap(), 7);
+        bytes[0] = FORMAT + 1;
+        assert_eq!(
+            decode::<u8>("a number", &bytes).unwrap_err().code(),
+            tidegate_change::Code::Unsupported
+        );
+    }
 }

@@ -46,9 +46,9 @@ impl Loaded {
         let Some(identity) = &raw.identity else {
             return Err(Error::new(
                 Code::Unsupported,
-                "the metadata log has a form that this build does not read",
+                "the metadata log has an unsupported format",
             )
-            .with_hint("move the directory away and adopt its tables in a new one"));
+            .with_hint("move the raft directory away and run `tidegate recover`"));
         };
         let identity = frame::decode("the identity", identity)?;
         let missing = |what: &str| Error::corrupt(format!("the metadata log has lost {what}"));
@@ -109,7 +109,7 @@ fn decode_entries(marks: &LogMarks, raw: Vec<(u64, Vec<u8>)>) -> Result<Vec<(Raf
         let entry = decode_entry(index, &bytes)?;
         if index != next {
             return Err(Error::corrupt(format!(
-                "the metadata log has entry {index} where {next} belongs"
+                "metadata log: expected entry {next}, found {index}"
             )));
         }
         next += 1;
@@ -118,7 +118,7 @@ fn decode_entries(marks: &LogMarks, raw: Vec<(u64, Vec<u8>)>) -> Result<Vec<(Raf
     let last = entries.last().map(|(entry, _)| entry.log_id);
     if last.or(marks.purged) != marks.last {
         return Err(Error::corrupt(format!(
-            "the metadata log ends before entry {next} and says that it does not"
+            "the metadata log is truncated before entry {next}"
         )));
     }
     Ok(entries)
@@ -129,7 +129,7 @@ pub(super) fn decode_entry(index: u64, bytes: &[u8]) -> Result<RaftEntry> {
     let entry: RaftEntry = frame::decode("an entry", bytes)?;
     if entry.log_id.index != index {
         return Err(Error::corrupt(format!(
-            "entry {index} of the metadata log is another one"
+            "entry {index} of the metadata log has the wrong index"
         )));
     }
     Ok(entry)

@@ -186,7 +186,7 @@ impl RaftStateMachine<Types> for StateMachine {
         if snapshot.applied != meta.last_log_id {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "a snapshot of the metadata is of another position than it says",
+                "a snapshot of the metadata does not match its log position",
             ));
         }
         self.writer

@@ -89,6 +89,8 @@ pub(crate) struct StateHead {
     cluster: Option<ClusterId>,
     writer: WriterId,
     last_applied: u64,
+    #[serde(default)]
+    attempt_offset: u64,
     members: BTreeSet<NodeId>,
     removed: BTreeSet<NodeId>,
     epochs: BTreeMap<NodeId, BTreeMap<Role, u64>>,
@@ -110,6 +112,7 @@ impl StateHead {
             cluster: state.cluster,
             writer: state.writer,
             last_applied: state.last_applied,
+            attempt_offset: state.attempt_offset,
             members: state.members.clone(),
             removed: state.removed.clone(),
             epochs: state.epochs.clone(),
@@ -132,7 +135,7 @@ impl StateHead {
     ) -> Result<AppliedState> {
         if self.tables_count != tables.len() as u64 || self.tables_sum != tables_sum {
             return Err(Error::corrupt(format!(
-                "the metadata state has {} tables, and other ones than its {} by the checksums",
+                "the metadata state has a checksum mismatch (found {} tables, expected {})",
                 tables.len(),
                 self.tables_count
             )));
@@ -145,6 +148,7 @@ impl StateHead {
             cluster: self.cluster,
             writer: self.writer,
             last_applied: self.last_applied,
+            attempt_offset: self.attempt_offset,
             members: self.members,
             removed: self.removed,
             epochs: self.epochs,

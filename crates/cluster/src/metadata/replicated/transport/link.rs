@@ -106,7 +106,7 @@ impl Link {
         let answer = match Types::timeout(limit, call).await {
             Ok(answer) => answer.map_err(rpc_error)?,
             Err(_) => {
-                let message = format!("node {} did not answer in time", self.target);
+                let message = format!("node {} did not respond in time", self.target);
                 return Err(RPCError::Network(NetworkError::from_string(message)));
             }
         };
@@ -221,7 +221,7 @@ impl RaftNetworkV2<Types> for Link {
             Either::Left((closed, _)) => Err(StreamingError::Closed(closed)),
             Either::Right((Ok(answer), _)) => answer,
             Either::Right((Err(_), _)) => {
-                let message = format!("node {} took no snapshot in time", self.target);
+                let message = format!("timed out sending a snapshot to node {}", self.target);
                 Err(StreamingError::Network(NetworkError::from_string(message)))
             }
         }

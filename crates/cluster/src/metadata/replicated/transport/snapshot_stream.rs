@@ -134,15 +134,15 @@ impl SnapshotReceiver {
 
     fn take_item(&mut self, item: &[u8]) -> Result<()> {
         if self.head.is_some() {
-            return Err(malformed("goes on after its end"));
+            return Err(malformed("has trailing data"));
         }
         let (length, rest) = item
             .split_first_chunk::<LENGTH_BYTES>()
-            .ok_or_else(|| malformed("is cut short"))?;
+            .ok_or_else(|| malformed("is truncated"))?;
         let length = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
         let (id, frame) = rest
             .split_at_checked(length)
-            .ok_or_else(|| malformed("is cut short"))?;
+            .ok_or_else(|| malformed("is truncated"))?;
         if id.is_empty() {
             self.head = Some(decode("the state", frame)?);
             return Ok(());
@@ -162,9 +162,9 @@ impl SnapshotReceiver {
     /// # Errors
     /// As [`Self::push`].
     pub(super) fn finish(self) -> Result<AppliedState> {
-        let head = self.head.ok_or_else(|| malformed("is cut short"))?;
+        let head = self.head.ok_or_else(|| malformed("is truncated"))?;
         if !self.rest.is_empty() {
-            return Err(malformed("goes on after its end"));
+            return Err(malformed("has trailing data"));
         }
         head.assemble(self.tables, self.sum)
     }

@@ -125,7 +125,7 @@ impl GrpcOptions {
         if self.tls.is_some() && !endpoint.starts_with("https://") {
             let message = format!("endpoint {endpoint}: is not encrypted");
             return Err(Error::new(Code::InvalidArgument, message)
-                .with_hint("nodes with certificates call nodes with certificates"));
+                .with_hint("with TLS enabled, all peer endpoints must use https"));
         }
         self.channel_to(endpoint).map_err(|e| {
             let message = format!("endpoint {endpoint}: cannot be used");

@@ -15,7 +15,8 @@ pub use self::service::{PeerService, peer_service};
 
 fn to_proto(address: Address) -> internal::Address {
     internal::Address {
-        cluster_id: address.cluster.to_string(),
+        // Nodes of protocol 1 would ignore a new field, but they reject this suffix.
+        cluster_id: format!("{}/{}", address.cluster, crate::format::PROTOCOL),
         from_node_id: address.from.0,
         to_node_id: address.to.0,
     }
@@ -23,11 +24,16 @@ fn to_proto(address: Address) -> internal::Address {
 
 fn from_proto(address: Option<internal::Address>) -> Result<Address> {
     let Some(address) = address else {
-        let message = "a message says neither from whom nor to whom it is";
+        let message = "a peer message has no address";
         return Err(Error::new(Code::InvalidArgument, message));
     };
+    let (cluster, protocol) = address
+        .cluster_id
+        .split_once('/')
+        .unwrap_or((&address.cluster_id, "1"));
+    crate::format::check_peer(address.from_node_id, protocol.parse().unwrap_or_default())?;
     Ok(Address {
-        cluster: address.cluster_id.parse()?,
+        cluster: cluster.parse()?,
         from: NodeId(address.from_node_id),
         to: NodeId(address.to_node_id),
     })

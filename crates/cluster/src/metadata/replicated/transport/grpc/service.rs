@@ -57,14 +57,14 @@ impl PeerService {
 }
 
 fn mixed_up(answer: &Response) -> Status {
-    let message = format!("an answer of another kind: {answer:?}");
+    let message = format!("unexpected response: {answer:?}");
     to_status(&Refused::from(Error::internal(message)))
 }
 
 fn cut_short(status: &Status) -> Error {
     Error::new(
         Code::InvalidArgument,
-        format!("a snapshot of the metadata is cut short: {status}"),
+        format!("a snapshot of the metadata is truncated: {status}"),
     )
 }
 

@@ -1,0 +1,54 @@
+//! Checkpoints that cannot end up in the log of another table at the same location.
+//!
+//! A checkpoint is staged, the table is confirmed to exist, and the staged files are moved into the log. A
+//! drop decided after the confirmation deletes the staged files first, so the move fails however long this
+//! node was paused.
+
+use std::sync::Arc;
+
+use tidegate_change::Result;
+use tidegate_delta::TableSnapshot;
+
+use super::Coordinator;
+use crate::metadata::{Abort, Collected, CommitKind, Entry};
+
+impl Coordinator {
+    /// Writes a checkpoint of a table's latest version and returns that version.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
+    pub async fn checkpoint(&self, name: &str) -> Result<Arc<TableSnapshot>> {
+        let _place = self.keep_place(name).await?;
+        let (id, table) = self.table_named(name).await?;
+        let log = self.log(&table)?;
+        let snapshot = self.head_snapshot(&id, &table).await?;
+        // The attempt never commits. It lets recovery delete the staged files after a crash.
+        let attempt = self
+            .open_plain(&id, &table, CommitKind::Maintenance)
+            .await?;
+        let _open = self.background.open(attempt);
+        let staged = log.staged_checkpoint(self.attempt_id(attempt));
+        let written = async {
+            staged.write(&snapshot, self.parts.clock.now_ms()).await?;
+            let confirmed = self.table(&id).await?.require_active();
+            confirmed.map_err(|refusal| refusal.into_error(name))?;
+            staged.publish(snapshot.version).await
+        }
+        .await;
+        self.propose(Entry::Abort(Abort {
+            table: id.clone(),
+            attempt,
+            evidence: None,
+        }))
+        .await?;
+        if written.is_err() {
+            staged.discard().await?;
+        }
+        self.propose(Entry::Collected(Collected {
+            table: id,
+            attempts: vec![attempt],
+        }))
+        .await?;
+        written.map(|()| snapshot)
+    }
+}

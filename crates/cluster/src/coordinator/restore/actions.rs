@@ -1,0 +1,101 @@
+//! The commit that turns the current version into an earlier one.
+
+use std::collections::BTreeMap;
+
+use tidegate_change::Result;
+use tidegate_delta::actions::{Action, AddFile, CLUSTERING_DOMAIN, DomainMetadata, Txn};
+use tidegate_delta::{TableDefinition, TableSnapshot};
+
+use super::history::{self, Restores};
+use crate::coordinator::adopt::{NO_OFFSET, progress_of};
+use crate::coordinator::marks::{PRODUCERS_DOMAIN, store_producers};
+use crate::coordinator::references::OWN_DOMAINS;
+use crate::metadata::{LogProgress, ProducerMark};
+
+/// The actions of a restore, and the table's progress after it.
+pub(super) fn plan(
+    current: &TableSnapshot,
+    target: &TableSnapshot,
+    producers: &BTreeMap<String, ProducerMark>,
+    now_ms: i64,
+) -> Result<(Vec<Action>, LogProgress)> {
+    let mut progress = progress_of(target)?;
+    // A producer that was fenced stays fenced.
+    for (source, producer) in producers {
+        progress
+            .producers
+            .entry(source.clone())
+            .or_default()
+            .producer_epoch = producer.producer_epoch;
+    }
+    let mut actions = TableDefinition::rewind(current, target);
+    actions.extend(offsets(current, target, now_ms));
+    actions.extend(domains(current, target));
+    actions.push(store_producers(progress.producers.clone())?);
+    actions.push(Restores::of(current)?.record(current.version.next(), target.version)?);
+    actions
+        .extend(only_in(current, target).map(|file| Action::Remove(file.to_remove(now_ms, true))));
+    actions.extend(only_in(target, current).map(|file| {
+        Action::Add(AddFile {
+            data_change: true,
+            ..file.clone()
+        })
+    }));
+    Ok((actions, progress))
+}
+
+/// The files of one version that another lacks, or has with another deletion vector.
+pub(super) fn only_in<'a>(
+    one: &'a TableSnapshot,
+    other: &'a TableSnapshot,
+) -> impl Iterator<Item = &'a AddFile> {
+    one.files.iter().map(|file| &**file).filter(|file| {
+        other
+            .files
+            .get(&file.path)
+            .is_none_or(|same| same.deletion_vector != file.deletion_vector)
+    })
+}
+
+fn domains(current: &TableSnapshot, target: &TableSnapshot) -> Vec<Action> {
+    let removed = current
+        .domains
+        .keys()
+        .filter(|name| !target.domains.contains_key(*name));
+    let changed = target
+        .domains
+        .iter()
+        .filter(|(name, value)| current.domains.get(*name) != Some(*value));
+    let is_rewound = |name: &str| {
+        (name.starts_with(OWN_DOMAINS) || name == CLUSTERING_DOMAIN)
+            && ![history::DOMAIN, PRODUCERS_DOMAIN].contains(&name)
+    };
+    removed
+        .map(DomainMetadata::unset)
+        .chain(changed.map(|(name, value)| DomainMetadata::set(name, value)))
+        .filter(|domain| is_rewound(&domain.domain))
+        .map(Action::Domain)
+        .collect()
+}
+
+fn offsets(current: &TableSnapshot, target: &TableSnapshot, now_ms: i64) -> Vec<Action> {
+    let prefix = format!("{}/", target.metadata.id);
+    let own = current
+        .transactions
+        .values()
+        .filter(|txn| txn.app_id.starts_with(&prefix));
+    own.filter_map(|txn| {
+        let version = target
+            .transactions
+            .get(&txn.app_id)
+            .map_or(NO_OFFSET, |earlier| earlier.version);
+        (version != txn.version).then(|| {
+            Action::Txn(Txn {
+                app_id: txn.app_id.clone(),
+                version,
+                last_updated: Some(now_ms),
+            })
+        })
+    })
+    .collect()
+}

@@ -1,0 +1,136 @@
+//! Restore: a new version with the rows, hidden state and progress of an earlier one.
+//!
+//! No data file is copied. `actions` builds the commit, `history` records which versions it undoes, and
+//! `target` decides whether a version can be restored and recognises the `RESTORE` of another engine.
+
+mod actions;
+mod history;
+mod target;
+
+use serde::Serialize;
+use tidegate_change::spec::FeedMode;
+use tidegate_change::{Code, Error, Kind, Result, TableVersion};
+use tidegate_delta::actions::Action;
+use tidegate_delta::feed::record_changes;
+
+use super::Coordinator;
+use super::submit::{OpenTry, Progress, TRIES_MAX, contended, resolved_spec};
+use crate::metadata::{CommitKind, TableId, TableState};
+pub(super) use history::{Restores, target_of};
+
+/// The operation in the table's history; other engines use the same name.
+const OPERATION: &str = "RESTORE";
+
+/// The result of a restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Restored {
+    /// The table.
+    pub table: String,
+    /// The new version.
+    pub version: TableVersion,
+    /// The version whose contents it has.
+    pub restored_version: TableVersion,
+    /// Data files added back, or given their earlier deletion vector.
+    pub files_added: u64,
+    /// Data files removed, or given their earlier deletion vector.
+    pub files_removed: u64,
+    /// Whether a `table alter` was undone too.
+    pub spec_changed: bool,
+}
+
+impl Coordinator {
+    /// Returns a table to an earlier version, including its tombstones, watermark, offsets and batch ids. This
+    /// also ends a quarantine that another engine's commits caused.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `INVALID_VERSION`, `EXPIRED` if the version was vacuumed, or a storage error.
+    pub async fn restore(&self, name: &str, version: TableVersion) -> Result<Restored> {
+        let (id, _) = self.table_named(name).await?;
+        let lock = self.locks.of(&id);
+        let _working = lock.lock().await;
+        for _ in 0..TRIES_MAX {
+            match Box::pin(self.try_restore(&id, version)).await {
+                Ok(Some(restored)) => return Ok(restored),
+                Ok(None) => {}
+                Err(error) if error.kind() == Kind::Conflict => {}
+                // An unknown outcome is not retried: a second restore would undo batches that followed the first.
+                Err(error) if error.code() == Code::Fenced && self.may_go_on(&id, &error).await => {
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Err(contended(name))
+    }
+
+    async fn try_restore(&self, id: &TableId, version: TableVersion) -> Result<Option<Restored>> {
+        self.resolve(id).await?;
+        self.close_leftovers(id, &*self.table(id).await?).await?;
+        self.sync_log(id).await?;
+        self.commit_restore(id, &*self.table(id).await?, version)
+            .await
+    }
+
+    /// Commits a restore on the head of `table`; None if another commit was first.
+    pub(super) async fn commit_restore(
+        &self,
+        id: &TableId,
+        table: &TableState,
+        version: TableVersion,
+    ) -> Result<Option<Restored>> {
+        let log = self.log(table)?;
+        let attempt = self.open_plain(id, table, CommitKind::Restore).await?;
+        let open = OpenTry {
+            id,
+            table,
+            log: &log,
+            attempt,
+        };
+        match Box::pin(self.publish_restore(&open, version)).await {
+            Ok(Some(restored)) => Ok(Some(restored)),
+            tried => open.ended(tried, self.give_up(&open).await),
+        }
+    }
+
+    async fn publish_restore(
+        &self,
+        open: &OpenTry<'_>,
+        version: TableVersion,
+    ) -> Result<Option<Restored>> {
+        let name = &open.table.name;
+        // ORDER: the target is checked after the attempt is open. No version expires until it is closed.
+        let target = self.restore_target(open.id, open.table, version).await;
+        let target = target.map_err(|e: Error| e.context(format!("table {name}")))?;
+        let current = self.head_snapshot(open.id, open.table).await?;
+        let now_ms = self.parts.clock.now_ms();
+        let (mut actions, rewind) =
+            actions::plan(&current, &target, &open.table.producers, now_ms)?;
+        let spec = resolved_spec(name, &target)?.spec;
+        if spec.change_data_feed == FeedMode::True {
+            let attempt = self.attempt_id(open.attempt);
+            record_changes(open.log, (&current, &target), attempt, &mut actions).await?;
+        }
+        let count =
+            |is: fn(&Action) -> bool| actions.iter().filter(|action| is(action)).count() as u64;
+        let files_added = count(|action| matches!(action, Action::Add(_)));
+        let files_removed = count(|action| matches!(action, Action::Remove(_)));
+        let progress = Progress {
+            rewind: Some(Box::new(rewind)),
+            ..Progress::default()
+        };
+        let committed = self
+            .try_with_progress(open, (CommitKind::Restore, OPERATION), actions, progress)
+            .await?;
+        let Some(committed) = committed else {
+            return Ok(None);
+        };
+        tracing::info!(table = name, version = %committed, restored_version = %version, "table restored");
+        Ok(Some(Restored {
+            table: name.clone(),
+            version: committed,
+            restored_version: version,
+            files_added,
+            files_removed,
+            spec_changed: !resolved_spec(name, &current).is_ok_and(|current| current.spec == spec),
+        }))
+    }
+}

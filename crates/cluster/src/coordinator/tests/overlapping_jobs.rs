@@ -1,0 +1,116 @@
+//! Compactions that overlap each other or a restore, with real workers.
+
+use std::sync::Arc;
+
+use tidegate_apply::compaction::{CompactionBounds, CompactionScope};
+use tidegate_apply::progress::{STATE, StateManifest};
+use tidegate_apply::{Limits, VerifyWork, verify};
+use tidegate_change::TableVersion;
+use tidegate_delta::actions::{Action, DomainMetadata};
+use tidegate_delta::names;
+
+use super::races::lake;
+use super::support::{Lake, TABLE, parts, request, spec};
+use crate::coordinator::submit::{OpenTry, resolved_spec};
+use crate::metadata::CommitKind;
+use crate::{CompactionJob, Coordinator, CoordinatorOptions, LocalWorkers};
+
+/// Two coordinators of a table with two data files and two state files.
+async fn nodes() -> (Lake, [Coordinator; 2]) {
+    let lake = lake().await;
+    let nodes = [1, 2].map(|node| {
+        let mut parts = parts(&lake.member, &lake.store, &lake.workers, node);
+        parts.workers = Arc::new(LocalWorkers);
+        Coordinator::new(parts, CoordinatorOptions::default())
+    });
+    let mut spec = spec();
+    spec.apply_as_deletes = Some("id < 0".into());
+    nodes[0].drop_table(TABLE, false).await.unwrap();
+    nodes[0].create(spec, TABLE).await.unwrap();
+    for key in [1, 2] {
+        insert_and_delete(&nodes[0], key).await;
+    }
+    (lake, nodes)
+}
+
+async fn insert_and_delete(node: &Coordinator, key: i64) {
+    let events = format!("{{\"id\":{key},\"seq\":1}}\n{{\"id\":-{key},\"seq\":1}}\n");
+    node.submit(&request(&key.to_string(), &events))
+        .await
+        .unwrap();
+}
+
+async fn begin(node: &Coordinator, scope: CompactionScope) -> CompactionJob {
+    let job = node.begin_compaction(TABLE, scope, CompactionBounds::of_memory(1 << 28));
+    Box::pin(job).await.unwrap().unwrap()
+}
+
+/// Rows, stored tombstones, and differences between files and index.
+async fn counts(lake: &Lake) -> (u64, u64, u64) {
+    let snapshot = Arc::new(lake.log().snapshot(None).await.unwrap());
+    let states: StateManifest = snapshot.domain(STATE).unwrap();
+    let work = VerifyWork {
+        root: lake.log().root().clone(),
+        resolved: resolved_spec(TABLE, &snapshot).unwrap(),
+        snapshot,
+        with_index: true,
+        limits: Limits::default(),
+    };
+    let check = verify(&work).await.unwrap();
+    (
+        check.rows.unwrap(),
+        states.files.iter().map(|file| file.rows).sum(),
+        check.differences_count,
+    )
+}
+
+#[tokio::test]
+async fn overlapping_compactions_store_each_tombstone_once() {
+    let (lake, [a, b]) = nodes().await;
+    let first = begin(&a, CompactionScope::Asked).await;
+    insert_and_delete(&b, 3).await;
+    let second = begin(&b, CompactionScope::Asked).await;
+    a.finish_compaction(first).await.unwrap().unwrap();
+    b.finish_compaction(second).await.unwrap().unwrap();
+    assert_eq!(counts(&lake).await, (3, 3, 0));
+}
+
+#[tokio::test]
+async fn a_compaction_does_not_commit_across_a_restore() {
+    let (lake, [a, b]) = nodes().await;
+    let job = begin(&a, CompactionScope::Asked).await;
+    b.restore(TABLE, TableVersion(1)).await.unwrap();
+    assert_eq!(a.finish_compaction(job).await.unwrap(), None);
+    assert_eq!(counts(&lake).await, (1, 1, 0));
+}
+
+#[tokio::test]
+async fn a_full_compaction_removes_duplicate_tombstones() {
+    let (lake, [node, _]) = nodes().await;
+    let ((id, table), log) = (node.table_named(TABLE).await.unwrap(), lake.log());
+    let attempt = node
+        .open_plain(&id, &table, CommitKind::Maintenance)
+        .await
+        .unwrap();
+    let mut states: StateManifest = node.snapshot(TABLE).await.unwrap().domain(STATE).unwrap();
+    let mut copy = states.files[0].clone();
+    let bytes = log.root().read(&copy.path).await.unwrap();
+    copy.path = names::state_file(node.attempt_id(attempt), 0);
+    log.root().write(&copy.path, bytes).await.unwrap();
+    states.files.push(copy);
+    let actions = vec![Action::Domain(DomainMetadata::of(STATE, &states).unwrap())];
+    let open = OpenTry {
+        id: &id,
+        table: &table,
+        log: &log,
+        attempt,
+    };
+    node.try_plain(&open, (CommitKind::Maintenance, "OPTIMIZE"), actions)
+        .await
+        .unwrap();
+    assert_eq!(counts(&lake).await, (2, 3, 1));
+
+    let job = begin(&node, CompactionScope::All { since: None }).await;
+    node.finish_compaction(job).await.unwrap();
+    assert_eq!(counts(&lake).await, (2, 2, 0));
+}
