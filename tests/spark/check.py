@@ -241,6 +241,43 @@ class Reference:
         # Not by deltalake, which takes Spark's own file for one of the year 1816.
         self.check_versions(table)
 
+    def check_definitions(self, table):
+        """Comments and properties survive, and restores by either engine rewind the hidden state."""
+        columns = {"id": "long", "seq": "long", "owner": "string"}
+        spec = {"name": table, "keys": ["id"], "sequence_by": "seq", "change_data_feed": True,
+                "apply_as_deletes": "owner = 'gone'",
+                "schema": [{"name": name, "type": type} for name, type in columns.items()]}
+        with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
+            json.dump(spec, file)
+            file.flush()
+            self.tidegate.run("table", "create", "-f", file.name)
+
+        def apply(seq, owners):
+            return self.apply(table, [{"id": id, "seq": seq, "owner": owner} for id, owner in owners.items()])["version"]
+
+        apply(1, {1: "a", 2: "a", 3: "a"})
+        self.sql("COMMENT ON TABLE {} IS 'people'", table)
+        self.sql("ALTER TABLE {} SET TBLPROPERTIES ('team' = 'crm', 'delta.logRetentionDuration' = '90 days')", table)
+        self.sql("ALTER TABLE {} ALTER COLUMN owner COMMENT 'full name'", table)
+        good = apply(2, {1: "b"})
+        time = self.sql(f"SELECT string(timestamp) FROM (DESCRIBE HISTORY {{}}) WHERE version = {good}", table)[0][0]
+        for restore in [
+            lambda: self.sql(f"RESTORE TABLE {{}} TO VERSION AS OF {good}", table),
+            lambda: self.sql(f"RESTORE TABLE {{}} TO TIMESTAMP AS OF '{time}'", table),
+            lambda: self.tidegate.run("restore", table, "--version", str(good)),
+        ]:
+            apply(900, {1: "bad", 2: "gone"})
+            restore()
+            apply(3, {1: "c", 2: "c"})
+            self.compared += 1
+            if self.owners(table) != {1: "c", 2: "c", 3: "a"}:
+                self.problems.append(f"{table}: {self.owners(table)} after a restore")
+        self.tidegate.run("verify", table, "--index")
+        described = str(self.sql("DESCRIBE DETAIL {}", table) + self.sql("DESCRIBE TABLE {}", table))
+        self.problems.extend(f"{table}: lost {text!r}" for text in ("people", "crm", "90 days", "full name") if text not in described)
+        self.compare(f"{table} after restores", Bag(self.tidegate.table("read", table)), lambda: self.read(table))
+        self.check_feed(table)
+
     def check_refused(self, table, reason):
         """A batch is refused with a code and words of the reason, and again because of the quarantine."""
         event = {"id": 1, "op": "U", "seq": 3000, "owner": "x", "balance": "1.00"}
@@ -273,6 +310,7 @@ def main(binary, directory):
     reference.check_shared(SHARED)
     reference.check_reorg(PARTITIONED)
     reference.check_far_times("far_times")
+    reference.check_definitions("commented")
     reference.check_refusals()
     for problem in reference.problems:
         print(problem, file=sys.stderr)

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import signal
 
 import deltalake
 import pyarrow
@@ -46,6 +47,26 @@ def test_a_restored_backup_catches_up(cli, log_expires):
 
     roll_back(cli)
     assert statuses(cli.json("recover")) == {"later": "adopted", "t": "updated"}
+
+
+def test_a_disk_snapshot_taken_during_a_batch_loses_no_file(cli, serve):
+    node = serve(data="data")
+    node.create(spec())
+    events = cli.write("load.jsonl", [up(n, 1, "a") for n in range(50_000)])
+    node.apply("t", events, "--batch-id", "load", "--no-wait")
+    while not any((cli.cwd / "lake/t").glob("*.parquet")):
+        assert node.process.poll() is None
+    node.process.send_signal(signal.SIGSTOP)
+    back_up(cli)
+    node.process.send_signal(signal.SIGCONT)
+    node.apply("t", events, "--batch-id", "load")
+    stop(node)
+    roll_back(cli)
+    for key in (-1, -2):
+        node = serve(data="data")
+        node.apply("t", [up(key, 1, "a")])
+        stop(node)
+    assert cli.json("verify", "t", "--index")["rows"] == 50_002
 
 
 def test_stale_metadata_does_not_drop_a_recreated_table(cli):
