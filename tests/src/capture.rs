@@ -201,7 +201,13 @@ impl Capture {
     pub fn records_for<'a>(&self, table: &CapturedTable, lines: &'a [String]) -> Vec<&'a str> {
         let topic = format!(
             ".{}",
-            table.spec.source.table.as_deref().unwrap_or_default()
+            table
+                .spec
+                .source
+                .table
+                .as_ref()
+                .map(|name| name.names().concat())
+                .unwrap_or_default()
         );
         let mut records: Vec<&str> = lines.iter().map(String::as_str).collect();
         if self.by_topic {
@@ -315,7 +321,8 @@ impl Capture {
             .spec
             .source
             .table
-            .as_deref()
+            .as_ref()
+            .and_then(|name| name.names().first())
             .context("source.table is missing")?;
         let name = source.replace(' ', "_");
         let folder = Path::new(self.truth).join(stage.name);

@@ -41,7 +41,7 @@ impl SequenceEncoder {
         let refused = || {
             Error::new(
                 Code::InvalidSpec,
-                format!("sequence type {data_type} has no order"),
+                format!("sequence type {data_type} is not orderable"),
             )
         };
         if !types::is_orderable(data_type) {
@@ -114,7 +114,7 @@ impl SequenceEncoder {
             })
             .collect();
         arrow::compute::take(&dense, &positions, None)
-            .map_err(|e| Error::internal("sequences cannot be gathered").with_source(e))
+            .map_err(|e| Error::internal("failed to gather sequences").with_source(e))
     }
 }
 
@@ -162,7 +162,7 @@ pub fn lowest(data_type: &DataType) -> Result<ArrayRef> {
 }
 
 fn no_least(data_type: &DataType) -> Error {
-    let message = format!("sequence type {data_type} has no least value");
+    let message = format!("sequence type {data_type} has no minimum value");
     Error::new(Code::Unsupported, message)
 }
 

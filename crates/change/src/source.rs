@@ -160,9 +160,11 @@ pub struct SourceBatch {
     pub authored: Vec<Option<BooleanBuffer>>,
     /// What the envelope says.
     pub operations: Vec<SourceOperation>,
-    /// Sequence derived from the source position (R-T6): a struct whose last member is `rank`.
+    /// Sequence derived from the source position (R-T6): a struct.
     /// A row without any position is NULL.
     pub position: Option<ArrayRef>,
+    /// When each event was committed in the source, as UTC timestamps, where the format reports it.
+    pub commit_times: Option<ArrayRef>,
     /// The old key of a key change, as a struct of key columns in key order; NULL for other events (R-K5, R-K6).
     pub old_keys: Option<StructArray>,
     /// Where the events came from.

@@ -126,7 +126,7 @@ pub fn open(
                     Cutter::Csv {
                         text,
                         header: None,
-                        needs: plan.needs.clone(),
+                        needs: plan.of_rows().needs.clone(),
                         is_guessed: opened.is_guessed,
                     }
                 }

@@ -133,7 +133,10 @@ fn fix_sequence(next: &mut ResolvedSpec, findings: &Findings) -> Result<()> {
     };
     let found = types::type_name(position)?;
     match &next.sequence_type {
-        Some(fixed) if *fixed != found => {
+        Some(fixed)
+            if *fixed != found
+                && !crate::order::is_upgrade(&types::parse_type(fixed)?, position) =>
+        {
             let place = findings.position_at.as_ref().map(|at| format!("{at}, "));
             let message = format!(
                 "table {}: {}field source: positions are {found}, the table's sequence is {fixed}",

@@ -60,9 +60,11 @@ pub struct Findings {
     pub position: Option<DataType>,
     /// Where the first position was, if there is one.
     pub position_at: Option<FoundAt>,
-    /// Names of the tables that row events came from, after the filter of `source.table`; without one they
-    /// tell database and schema too.
+    /// Names of the tables that row events came from, if there is no `source.table`.
     pub tables: BTreeSet<String>,
+    /// What the events show about their source's log.
+    #[serde(default)]
+    pub order: crate::Observed,
 }
 
 impl Findings {
@@ -83,6 +85,7 @@ impl Findings {
             }
             _ => {}
         }
+        self.order.merge(other.order);
         self.tables.extend(other.tables);
         self.check_tables()
     }
@@ -146,7 +149,6 @@ pub(crate) struct FieldOrder<'p> {
     misfits: Vec<Seen>,
     position: Option<DataType>,
     position_at: Option<FoundAt>,
-    pub(crate) tables: BTreeSet<String>,
     file: Arc<str>,
     line: u64,
 }
@@ -175,7 +177,6 @@ impl<'p> FieldOrder<'p> {
             misfits: vec![Seen::Nothing; plan.columns.len()],
             position: None,
             position_at: None,
-            tables: BTreeSet::new(),
             file: Arc::clone(file),
             line: 0,
         }
@@ -327,7 +328,7 @@ impl<'p> FieldOrder<'p> {
             fields: self.fields,
             position: self.position,
             position_at: self.position_at,
-            tables: self.tables,
+            ..Findings::default()
         }
     }
 }

@@ -34,19 +34,21 @@ pub enum FileFormat {
     /// One record of a broker a line: a JSON object with `value` as text, and `key`, `topic`, `partition`,
     /// `offset` and `headers` where there are any. Never told from content or name.
     Records,
+    /// An Avro object container file.
+    Avro,
 }
 
 impl FileFormat {
     /// The format that `--format` names.
     ///
     /// # Errors
-    /// `UNSUPPORTED` for `avro`, `INVALID_ARGUMENT` for an unknown word.
+    /// `INVALID_ARGUMENT` for an unknown word.
     pub fn from_word(word: &str) -> Result<Self> {
         match word.to_ascii_lowercase().as_str() {
             "jsonl" | "json" | "ndjson" => Ok(Self::JsonLines),
             "csv" => Ok(Self::Csv),
             "parquet" => Ok(Self::Parquet),
-            "avro" => Err(avro()),
+            "avro" => Ok(Self::Avro),
             _ => Err(Error::new(
                 Code::InvalidArgument,
                 format!("file format {word:?} is unknown"),
@@ -65,11 +67,6 @@ impl FileFormat {
             _ => None,
         }
     }
-}
-
-fn avro() -> Error {
-    Error::new(Code::Unsupported, "Avro files are not read by this build")
-        .with_hint("use JSON lines, CSV or Parquet")
 }
 
 /// Where the bytes come from.
@@ -139,8 +136,13 @@ pub(crate) fn identify(
     } else {
         (start, reader)
     };
-    if start.starts_with(b"Obj\x01") && format.is_none() {
-        return Err(avro().context(name));
+    if start.starts_with(b"Obj\x01") || format == Some(FileFormat::Avro) {
+        return Ok(Opened::Text(OpenedText {
+            format: FileFormat::JsonLines,
+            is_guessed: false,
+            reader: crate::avro_lines(reader),
+            taken,
+        }));
     }
     if start.starts_with(b"PAR1") {
         return unpack(name, reader, scratch).map(Opened::Parquet);
@@ -160,6 +162,10 @@ pub(crate) fn identify(
 
 /// Why text cannot be read on: what unpacks it finds it damaged, or storage fails.
 pub(crate) fn unreadable(error: io::Error) -> Error {
+    let error = match error.downcast::<Error>() {
+        Ok(own) => return own,
+        Err(error) => error,
+    };
     // Only failures of the system have its number; the others are those of the decompressors.
     if error.raw_os_error().is_some() {
         return Error::io("the file", error);

@@ -6,10 +6,13 @@
 //! - [`Findings`] say what the plan did not know (new fields, wider types, the type of positions);
 //!   [`evolve`] makes the next spec of them (R-E1, R-E2).
 //! - `flat` reads JSON lines and CSV, `parquet_file` Parquet, `debezium` the envelope of Debezium.
+//! - `cdc` reads the other change formats and `avro` Avro; `order` derives sequences from source positions.
 //!
 //! Formats: event-formats document. Rules: R-K8, R-K9, R-N5, R-T6, R-X6.
 #![deny(clippy::indexing_slicing)]
 
+mod avro;
+mod cdc;
 mod chunk;
 mod column;
 mod debezium;
@@ -18,6 +21,7 @@ mod findings;
 mod flat;
 mod input;
 mod metadata;
+mod order;
 mod parquet_file;
 mod plan;
 mod records;
@@ -27,11 +31,16 @@ mod scan;
 mod seen;
 mod type_text;
 
+pub use avro::{AvroSchema, avro_lines};
+pub use cdc::{Detection, Sample, TableFilter, detect_format, detect_input};
 pub use chunk::{Chunk, Chunks, open};
 pub use evolve::evolve;
 pub use findings::{Findings, FoundAt, SeenField};
 pub use input::{FileFormat, Input};
 pub use metadata::metadata_columns;
+pub use order::{
+    Advance, Observed, OrderRules, SourceState, append_identity, without_unused_members,
+};
 pub use plan::{DecodePlan, Decoded};
 pub use sample::sample;
 pub use tidegate_change::{Error, Result};

@@ -35,13 +35,14 @@ pub(crate) enum MetadataField {
 
 use MetadataField as Field;
 
-const FIELDS: [(&str, MetadataField); 26] = [
+const FIELDS: [(&str, MetadataField); 27] = [
     ("op", Field::Op),
     ("lsn", Field::Lsn),
     ("commit_time", Field::CommitTime),
     ("ts_ms", Field::TsMs),
     ("source_ts_ms", Field::SourceTsMs),
     ("txid", Field::TxId),
+    ("commit_version", Field::TxId),
     ("tx_id", Field::TxId),
     ("transaction_id", Field::TransactionId),
     ("connector", Field::Connector),
@@ -75,9 +76,9 @@ impl MetadataField {
                 let names: Vec<_> = FIELDS.iter().map(|(name, _)| *name).collect();
                 Error::new(
                     Code::InvalidSpec,
-                    format!("metadata column {name:?} is unknown"),
+                    format!("unknown metadata column {name:?}"),
                 )
-                .with_hint(format!("known are {}", names.join(", ")))
+                .with_hint(format!("expected one of {}", names.join(", ")))
             })
     }
 

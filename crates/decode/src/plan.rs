@@ -8,13 +8,15 @@ use tidegate_change::spec::{
 };
 use tidegate_change::{Code, Error, Result, SourceBatch};
 
+use crate::cdc::{ChangeFormat, Tabular};
 use crate::chunk::{Chunk, Content};
 use crate::column::{Column, TextRules};
 use crate::debezium::Placeholder;
 use crate::flat::Needs;
 use crate::input::FileFormat;
 use crate::metadata::MetadataField;
-use crate::{Findings, debezium, flat, parquet_file};
+use crate::order::OrderRules;
+use crate::{Findings, avro, debezium, flat, parquet_file};
 
 /// How the events of a table are decoded.
 #[derive(Debug)]
@@ -29,7 +31,8 @@ pub struct DecodePlan {
     pub(crate) envelope: Envelope,
     pub(crate) absent: AbsentFields,
     pub(crate) unrepresentable: OnUnrepresentable,
-    pub(crate) source_table: Option<String>,
+    pub(crate) change: ChangeFormat,
+    tabular: Option<Box<Tabular>>,
     pub(crate) placeholder: Placeholder,
     pub(crate) null_value: Option<String>,
     /// Columns that a header must name.
@@ -40,6 +43,7 @@ pub struct DecodePlan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Envelope {
     Flat,
+    /// JSON messages of any format.
     Debezium,
 }
 
@@ -70,12 +74,11 @@ impl DecodePlan {
     /// The plan for a spec.
     ///
     /// # Errors
-    /// `UNSUPPORTED` for a source format that this build does not read; `INVALID_SPEC` for columns
-    /// that contradict themselves.
+    /// `INVALID_SPEC` for columns that contradict themselves.
     pub fn new(spec: &ResolvedSpec) -> Result<Self> {
         let table = &spec.spec;
         let source = &table.source;
-        let envelope = envelope_of(source.format)?;
+        let envelope = envelope_of(source.format);
         let source_names: HashMap<&str, &str> = source
             .columns
             .iter()
@@ -126,13 +129,32 @@ impl DecodePlan {
             envelope,
             absent: table.absent_fields,
             unrepresentable: table.on_unrepresentable,
-            source_table: source.table.clone(),
+            change: ChangeFormat::new(spec),
+            tabular: Tabular::new(spec)?,
             placeholder: Placeholder::new(source.unavailable_value.as_deref()),
             null_value: source.null_value.clone(),
             needs: Needs::of(spec, |name| {
                 source_names.get(name).copied().unwrap_or(name).to_owned()
             }),
         })
+    }
+
+    /// Sets the rules by which source positions become sequences.
+    #[must_use]
+    pub fn with_order(mut self, rules: OrderRules) -> Self {
+        self.change.rules = rules;
+        self
+    }
+
+    /// The plan whose columns a CSV header is checked against.
+    pub(crate) fn of_rows(&self) -> &Self {
+        self.tabular.as_ref().map_or(self, |tabular| &tabular.flat)
+    }
+
+    /// Whether a file's path shows that it belongs to another table than `source.table`.
+    #[must_use]
+    pub fn skips_file(&self, name: &str) -> bool {
+        self.change.skips_file(name)
     }
 
     /// Decodes a chunk.
@@ -142,7 +164,17 @@ impl DecodePlan {
     /// `source.table`. Records that are at fault alone are in [`SourceBatch::invalid`].
     pub fn decode(&self, chunk: &Chunk) -> Result<Decoded> {
         let named = |e: Error| e.context(&chunk.name);
+        if let Some(tabular) = &self.tabular
+            && (self.envelope == Envelope::Flat || !matches!(chunk.content, Content::Lines(_)))
+        {
+            return tabular.decode(self, chunk);
+        }
         match (&chunk.content, self.envelope) {
+            (Content::Lines(bytes) | Content::Records(bytes), Envelope::Flat)
+                if avro::is_transcoded(bytes, matches!(chunk.content, Content::Records(_))) =>
+            {
+                debezium::decode_lines(self, chunk, bytes)
+            }
             (Content::Lines(bytes), Envelope::Flat) => {
                 flat::decode_lines(self, chunk, bytes).map_err(named)
             }
@@ -158,7 +190,7 @@ impl DecodePlan {
                 parquet_file::decode(self, chunk, file, *rows).map_err(named)
             }
             (Content::Csv { .. } | Content::Parquet { .. }, Envelope::Debezium) => {
-                Err(Error::internal("a chunk of another format than its plan's")
+                Err(Error::internal("a chunk does not match its plan's format")
                     .context(&chunk.name))
             }
         }
@@ -169,14 +201,16 @@ impl DecodePlan {
     /// # Errors
     /// `UNSUPPORTED` where it is not.
     pub(crate) fn check_kind(&self, kind: FileFormat) -> Result<()> {
-        match (self.envelope, kind) {
-            (Envelope::Flat, _)
-            | (Envelope::Debezium, FileFormat::JsonLines | FileFormat::Records) => Ok(()),
-            (Envelope::Debezium, FileFormat::Csv | FileFormat::Parquet) => {
-                let message = "source format debezium is read from JSON lines";
-                Err(Error::new(Code::Unsupported, message))
-            }
+        if self.of_rows().envelope == Envelope::Flat
+            || !matches!(kind, FileFormat::Csv | FileFormat::Parquet)
+        {
+            return Ok(());
         }
+        let message = format!(
+            "source format {} is read from JSON lines or Avro",
+            self.change.source.format
+        );
+        Err(Error::new(Code::Unsupported, message))
     }
 
     /// The table's name of a source field.
@@ -207,19 +241,26 @@ impl PlanColumn {
         self.builder()?
             .append_json(crate::scan::Raw(default))
             .map_err(|_| {
-                let message = format!("column {}: default is no value of its type", self.name);
+                let message = format!(
+                    "column {}: the default is not a value of its type",
+                    self.name
+                );
                 Error::new(Code::InvalidSpec, message)
             })
     }
 }
 
-fn envelope_of(format: SourceFormat) -> Result<Envelope> {
+fn envelope_of(format: SourceFormat) -> Envelope {
     match format {
-        SourceFormat::Flat => Ok(Envelope::Flat),
-        SourceFormat::Debezium => Ok(Envelope::Debezium),
-        _ => {
-            let message = format!("source format {format} is not supported");
-            Err(Error::new(Code::Unsupported, message).with_hint("use flat or debezium"))
-        }
+        SourceFormat::Flat
+        | SourceFormat::Dms
+        | SourceFormat::SqlServerCdc
+        | SourceFormat::Delta => Envelope::Flat,
+        SourceFormat::Debezium
+        | SourceFormat::DebeziumFlat
+        | SourceFormat::Envelope
+        | SourceFormat::Maxwell
+        | SourceFormat::Canal
+        | SourceFormat::GoldenGate => Envelope::Debezium,
     }
 }

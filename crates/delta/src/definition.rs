@@ -135,7 +135,8 @@ impl TableDefinition {
         let previous = from.map_or(&[][..], |from| from.schema().columns());
         let mapping = mapping_start(from, &arrow)?;
         refuse_mapped_partitions(spec, &arrow, mapping)?;
-        let assigned = assign(previous, &arrow, table_id, mapping)
+        let previous = typed_columns(previous, spec, from)?;
+        let assigned = assign(&previous, &arrow, table_id, mapping)
             .map_err(|e| e.context(format!("table {name}")))?;
         let partition_columns = partition_columns(spec, &assigned.columns)?;
         let clustering = clustering(spec, &assigned.columns, &partition_columns);
@@ -165,6 +166,26 @@ impl TableDefinition {
             spec: DomainMetadata::set(SPEC_DOMAIN, json),
         })
     }
+}
+
+/// The previous columns whose types are final. Until the first event shows the type of a derived sequence, columns that
+/// hold sequences, such as `deleted_at`, have a placeholder type.
+fn typed_columns(
+    previous: &[Column],
+    spec: &ResolvedSpec,
+    from: Option<&TableSnapshot>,
+) -> Result<Vec<Column>> {
+    let mut columns = previous.to_vec();
+    if spec.sequence_type.is_some() && from.is_some_and(|from| from.files.iter().next().is_none()) {
+        let schema = visible_schema(spec)?;
+        columns.retain(|column| {
+            let is_nested = schema
+                .field_with_name(&column.name)
+                .is_ok_and(|field| field.data_type().is_nested());
+            !(is_nested && column.data_type.arrow(false) == DataType::Int64)
+        });
+    }
+    Ok(columns)
 }
 
 /// The visible columns that are known: none of a table whose columns come with its first batch.

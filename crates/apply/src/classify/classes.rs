@@ -73,6 +73,7 @@ impl Classifier {
             };
             classes.push(self.checked(class, part, row, rejects));
         }
+        self.ignore_replaced(batch, &mut classes)?;
         Ok(classes)
     }
 
@@ -83,7 +84,7 @@ impl Classifier {
             OnTruncate::Fail => {
                 let (file, place) = (&batch.origin.file, batch.origin.place(row));
                 let message = format!(
-                    "table {}: {file} {place}: a truncate of the source",
+                    "table {}: {file} {place}: the source table was truncated",
                     self.spec.name
                 );
                 let policies = match self.spec.mode {

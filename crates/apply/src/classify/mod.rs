@@ -5,6 +5,7 @@
 //!
 //! `classes` says what each event is; `sequence` what orders them; `payload` what they say of the columns.
 
+mod appended;
 mod batch_values;
 mod classes;
 mod payload;
@@ -18,7 +19,6 @@ use arrow::array::{
 };
 use arrow::compute::take;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
-use tidegate_change::position::position_keys;
 use tidegate_change::sequence::normalize_floats;
 use tidegate_change::source::{InvalidEvent, SourceBatch};
 use tidegate_change::spec::layout::{SequenceSource, pseudo_column_type};
@@ -68,6 +68,7 @@ pub(crate) struct Classifier {
     batch: batch_values::BatchValues,
     deletes: Option<Compiled>,
     truncates: Option<Compiled>,
+    resyncs: appended::Resyncs,
 }
 
 impl Classifier {
@@ -112,6 +113,7 @@ impl Classifier {
             spec: spec.clone(),
             layout: layout.clone(),
             source_schema,
+            resyncs: appended::Resyncs::default(),
         })
     }
 
@@ -254,9 +256,7 @@ impl Classifier {
     /// Key columns; a declared default stands in for rows that lack the column.
     fn keys(&self, batch: &SourceBatch, source: &RecordBatch) -> Result<Vec<ArrayRef>> {
         if self.layout.position.is_some() {
-            let enveloped = &self.spec.source.metadata_columns;
-            let is_content = |name: &str| !enveloped.values().any(|own| own == name);
-            return Ok(vec![position_keys(batch, is_content)?]);
+            return Ok(vec![self.append_keys(batch)?]);
         }
         self.layout
             .key_columns()
@@ -332,7 +332,7 @@ fn places(batch: &SourceBatch, events: &UInt32Array) -> Vec<u64> {
 }
 
 fn taken(array: &ArrayRef, rows: &UInt32Array) -> Result<ArrayRef> {
-    take(array, rows, None).map_err(|e| Error::internal("events cannot be gathered").with_source(e))
+    take(array, rows, None).map_err(|e| Error::internal("failed to gather events").with_source(e))
 }
 
 /// One value, repeated.

@@ -6,6 +6,8 @@
 //! so that all its events are read by one schema (R-E1). A round that turns out to be such a first look
 //! keeps no events.
 
+mod mismatch;
+pub(crate) mod order;
 pub(crate) mod settle;
 pub(crate) mod snapshot;
 pub(crate) mod spec;
@@ -20,7 +22,7 @@ use rayon::iter::{IntoParallelIterator, ParallelIterator};
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::source::InvalidEvent;
 use tidegate_change::spec::TableLayout;
-use tidegate_change::{AttemptId, Error, Result};
+use tidegate_change::{AttemptId, Error, Result, Warning};
 use tidegate_decode::{Chunk, Chunks, DecodePlan, Findings, Input, evolve, open};
 
 use crate::classify::Classifier;
@@ -70,6 +72,7 @@ pub fn read(
     let plan = snapshot::decode_plan(spec, sources.len(), |plan, at| {
         Round::open_source(plan, sources[at].source, &directory)
     })?;
+    let plan = plan.with_order(spec.order.rules.clone());
     // The layout does not resolve while columns that it names are still to be inferred.
     let layout = spec.resolved.layout();
     let known = match spec.without_order {
@@ -81,6 +84,7 @@ pub fn read(
         .as_ref()
         .and_then(|layout| Classifier::new(&spec.resolved.spec, layout).ok());
     let classifier = classifier.map(|own| own.for_batch(spec)).transpose()?;
+    let classifier = classifier.map(|own| own.with_order(&spec.order.rules));
     let kept = match (&known, &classifier) {
         (Some(layout), Some(classifier)) => Some(Kept::new(layout, classifier, means, &directory)?),
         _ => None,
@@ -100,6 +104,7 @@ pub fn read(
         events: 0,
     };
     round.read(sources)?;
+    round.explain_invalid(sources);
     Ok(ReadPart {
         summaries: round.summaries,
         backlog: round.kept.map(|kept| kept.backlog),
@@ -216,14 +221,24 @@ impl<'a> Round<'a> {
         let at_once = limits.chunks_at_once(rayon::current_num_threads());
         let mut pending = Vec::with_capacity(at_once);
         let mut bytes_before = 0;
+        let (spec, scratch) = (&self.spec.resolved.spec, self.directory.path());
         for own in sources {
             self.summaries.push(ReadSummary::new(own.number));
+            if self.plan.skips_file(&own.source.name) {
+                if let Some(summary) = self.summaries.last_mut() {
+                    summary.other.insert("other_table".to_owned(), 1);
+                }
+                continue;
+            }
             own.source.require_unchanged()?;
-            let mut chunks = self.chunks_of(own.source)?;
+            let explained = |error| {
+                mismatch::explained(error, || mismatch::format_hint(spec, own.source, scratch))
+            };
+            let mut chunks = self.chunks_of(own.source).map_err(explained)?;
             while let Some(chunk) = chunks.next() {
                 pending.push(SourceChunk {
                     source: own.number,
-                    chunk: chunk?,
+                    chunk: chunk.map_err(explained)?,
                 });
                 if pending.len() >= at_once {
                     self.decode(std::mem::take(&mut pending))?;
@@ -236,6 +251,29 @@ impl<'a> Round<'a> {
         self.decode(pending)?;
         self.tell(bytes_before);
         Ok(())
+    }
+
+    /// Checks the format of the first source that has events, none of them valid.
+    fn explain_invalid(&mut self, sources: &[NumberedSource<'_>]) {
+        let resolved = &self.spec.resolved;
+        // Unclassified events are read again, unless the columns that the spec names never appear.
+        let lacks_columns = self.spec.round > 0 && resolved.layout().is_err();
+        let is_invalid = |own: &ReadSummary| {
+            own.events > 0 && own.valid == 0 && (own.unread == 0 || lacks_columns)
+        };
+        if let Some((summary, own)) = self
+            .summaries
+            .iter_mut()
+            .zip(sources)
+            .find(|(summary, _)| is_invalid(summary))
+            && let Some(hint) =
+                mismatch::format_hint(&resolved.spec, own.source, self.directory.path())
+        {
+            summary
+                .warnings
+                .push(Warning::new("WRONG_FORMAT", &hint).at(&own.source.name));
+            summary.format_hint = Some(hint);
+        }
     }
 
     fn tell(&self, bytes: u64) {
@@ -311,6 +349,11 @@ fn decode_chunk(
     spec: &ReadSpec,
 ) -> Result<Decoded> {
     let decoded = plan.decode(&chunk.chunk)?;
+    // Positions of another type than the table's are not classified: settling upgrades the type, or rejects them.
+    let is_derived =
+        spec.resolved.spec.sequence_by.is_none() && spec.resolved.sequence_type.is_some();
+    let found = decoded.findings.position.as_ref().filter(|_| is_derived);
+    let kept = kept.filter(|kept| found.is_none_or(|found| found == kept.encoder.data_type()));
     let mut own = Decoded {
         summary: ReadSummary {
             findings: decoded.findings,

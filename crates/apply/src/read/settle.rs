@@ -8,15 +8,16 @@ use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::{ResolvedSpec, TableLayout, TableMode};
 use tidegate_change::{Error, Result};
-use tidegate_decode::{Findings, evolve};
+use tidegate_decode::{Findings, Observed, SourceState, evolve};
 
+use super::mismatch::explained;
 use crate::classify::Classifier;
 use crate::read::spec::{ReadCounts, ReadSpec};
 use crate::read::summary::{ReadSummary, RefusedEvent};
 use crate::reject::refusal;
 
 /// Rounds of reading after which the columns must be known.
-const ROUNDS_MAX: u32 = 4;
+const ROUNDS_MAX: u32 = 8;
 
 /// What the summaries of a round say.
 #[derive(Clone, Debug, PartialEq)]
@@ -46,6 +47,9 @@ pub struct Settled {
     pub truncates: BTreeSet<String>,
     /// Counts.
     pub counts: ReadCounts,
+    /// What is known about the source's log after the batch.
+    #[serde(default)]
+    pub source: SourceState,
 }
 
 /// Settles a round of reading; the order of the summaries does not matter.
@@ -62,13 +66,32 @@ pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settle
         findings.merge(std::mem::take(&mut summary.findings))?;
         all.merge(summary)?;
     }
-    if let Some(resolved) = evolve(&spec.resolved, &findings, spec.first)? {
+    let hint = all.format_hint.take();
+    let evolved =
+        evolve(&spec.resolved, &findings, spec.first).map_err(|e| explained(e, || hint.clone()))?;
+    if spec.snapshot.is_some() {
+        // Its rows take the given position instead of their own.
+        findings.order = Observed::default();
+    }
+    let (order, advance) = spec.order.settle(&spec.resolved.spec, &findings.order)?;
+    if evolved.is_some() || order != spec.order {
         return read_again(ReadSpec {
-            resolved,
-            evolved: true,
+            evolved: spec.evolved || evolved.is_some(),
+            resolved: evolved.unwrap_or_else(|| spec.resolved.clone()),
+            order,
             ..spec.clone()
         });
     }
+    all.truncates
+        .extend(advance.sweep.map(|sequence| sequence.to_string()));
+    for warning in advance.warnings {
+        all.warnings.push(warning);
+    }
+    conclude(spec, all, advance.state).map_err(|e| explained(e, || hint))
+}
+
+/// Settles a round that changed neither the columns nor the order.
+fn conclude(spec: &ReadSpec, mut all: ReadSummary, source: SourceState) -> Result<Settlement> {
     if all.is_in_vain {
         // What was found later took back what was found before; the next round keeps its events.
         return read_again(ReadSpec {
@@ -108,6 +131,7 @@ pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settle
         carried: all.carried,
         carries: all.has_open_changes,
         truncates: all.truncates,
+        source,
         counts: ReadCounts {
             events: all.events,
             ignored: all.ignored,
@@ -129,7 +153,7 @@ fn read_again(spec: ReadSpec) -> Result<Settlement> {
     let round = spec.round + 1;
     if round >= ROUNDS_MAX {
         return Err(Error::internal(format!(
-            "table {}: the columns of the batch do not settle",
+            "table {}: failed to determine the columns and the order of the batch",
             spec.resolved.spec.name
         )));
     }

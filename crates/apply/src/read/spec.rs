@@ -7,6 +7,7 @@ use tidegate_change::Warnings;
 use tidegate_change::spec::{ResolvedSpec, TableLayout};
 use tidegate_delta::TableSnapshot;
 
+use super::order::ReadOrder;
 use crate::table::progress;
 
 /// How the sources of a batch are read; the same for all of them.
@@ -26,6 +27,9 @@ pub struct ReadSpec {
     pub may_skip: bool,
     /// Whether events are read although none of them tells what orders them: each is then told as invalid.
     pub without_order: bool,
+    /// How source positions become sequences.
+    #[serde(default)]
+    pub order: ReadOrder,
 }
 
 impl ReadSpec {
@@ -37,6 +41,7 @@ impl ReadSpec {
         let first = !resolved.layout().is_ok_and(known)
             || !snapshot.domains.contains_key(progress::PROGRESS);
         Self {
+            order: ReadOrder::new(&resolved.spec, snapshot),
             resolved,
             first,
             snapshot: None,

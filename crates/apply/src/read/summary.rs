@@ -47,6 +47,12 @@ pub struct ReadSummary {
     pub carried: Vec<bool>,
     /// Whether a key change leaves a column open that its old key may fill (R-K6).
     pub has_open_changes: bool,
+    /// Events that were accepted.
+    #[serde(default)]
+    pub valid: u64,
+    /// The format that a source without valid events looks like.
+    #[serde(default)]
+    pub format_hint: Option<String>,
 }
 
 /// An event that refuses its batch.
@@ -128,6 +134,9 @@ impl ReadSummary {
     ) -> Result<()> {
         self.events += classified.events;
         self.ignored += classified.ignored;
+        self.valid += classified
+            .events
+            .saturating_sub(classified.rejects.len() as u64);
         self.truncates
             .append(&mut texts(encoder, &classified.truncates)?);
         for event in &classified.rejects {
@@ -172,6 +181,8 @@ impl ReadSummary {
         }
         self.events += other.events;
         self.unread += other.unread;
+        self.valid += other.valid;
+        self.format_hint = self.format_hint.take().or(other.format_hint);
         self.ignored += other.ignored;
         self.absent += other.absent;
         self.warnings.add(&other.warnings);

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 use tidegate_change::{Error, Result, TableVersion, json};
+use tidegate_decode::SourceState;
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_index::IndexManifest;
@@ -36,6 +37,9 @@ pub struct Progress {
     pub horizon: Value,
     /// Tombstones that arrived before this moment, ms, are purged (R-G2).
     pub purged_before_ms: Option<i64>,
+    /// What is known about the source's log (R-T6).
+    #[serde(skip_serializing_if = "SourceState::is_empty")]
+    pub source: SourceState,
 }
 
 /// The hidden state files of a version.
@@ -223,8 +227,9 @@ pub fn sequence_from_json(
     if value.is_null() {
         return Ok(None);
     }
-    let array = json::scalar(encoder.data_type(), value)
-        .map_err(|e| Error::corrupt("a stored sequence is of another type").with_source(e))?;
+    let array = json::scalar(encoder.data_type(), value).map_err(|e| {
+        Error::corrupt("a stored sequence does not match the table's sequence type").with_source(e)
+    })?;
     let rows = encoder.encode(&array)?;
     Ok(Some(SequenceBytes::from_row(rows.row(0))))
 }

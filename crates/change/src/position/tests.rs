@@ -27,6 +27,7 @@ fn batch(columns: Vec<(&str, ArrayRef)>, file: &str, row: u64) -> SourceBatch {
         columns: RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays).unwrap(),
         operations: vec![SourceOperation::Upsert],
         position: None,
+        commit_times: None,
         old_keys: None,
         origin: Origin {
             file: file.into(),

@@ -12,7 +12,8 @@ use crate::{Code, Error, Result, types};
 ///
 /// # Errors
 /// `INVALID_ALTER` that names the field which may not change, or what is wrong with the new spec.
-pub fn alter(stored: &ResolvedSpec, new: TableSpec) -> Result<ResolvedSpec> {
+pub fn alter(stored: &ResolvedSpec, mut new: TableSpec) -> Result<ResolvedSpec> {
+    new.source.epoch = new.source.epoch.max(stored.spec.source.epoch);
     new.validate()?;
     check_fixed(&stored.spec, &new)?;
     check_buckets(&stored.spec, &new)?;

@@ -23,7 +23,7 @@ pub use options::{
     OnInvalid, OnTruncate, OnUnrepresentable, OneOrMany, ScdType, SchemaEvolution, TableMode,
     TimestampEncoding,
 };
-pub use source::SourceSpec;
+pub use source::{OnReset, OnResnapshot, SourceSpec};
 pub use source_format::SourceFormat;
 pub use validate::{PSEUDO_COLUMNS, RESERVED};
 

@@ -4,7 +4,97 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::SourceFormat;
+use super::{OneOrMany, ScdType, SourceFormat, TableMode, TableSpec};
+use crate::text::binary::parse_hex;
+use crate::{Code, Error, Result};
+
+/// What a second initial snapshot does with the rows that it lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OnResnapshot {
+    /// Deletes them once the snapshot is complete (R-P7).
+    Sync,
+    /// Keeps them, for filtered snapshots.
+    Upsert,
+}
+
+/// What happens when the source's log appears to have restarted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OnReset {
+    /// The batch fails with `SOURCE_RESET`.
+    Fail,
+    /// Positions are trusted, for a table that merges the logs of several servers.
+    Ignore,
+}
+
+impl TableSpec {
+    /// Rejects source options that would have no effect.
+    pub(super) fn check_change_options(&self) -> Result<()> {
+        let source = &self.source;
+        let any_set = |options: &[&Option<String>]| options.iter().any(|option| option.is_some());
+        let is_debezium = matches!(
+            source.format,
+            SourceFormat::Debezium | SourceFormat::DebeziumFlat
+        );
+        let has_log = is_debezium
+            || matches!(
+                source.format,
+                SourceFormat::Maxwell | SourceFormat::GoldenGate | SourceFormat::SqlServerCdc
+            );
+        let keeps_rows =
+            self.mode == TableMode::InsertOnly || self.stored_as_scd_type == ScdType::Zero;
+        let hex = source
+            .unavailable_value
+            .as_deref()
+            .and_then(|value| value.strip_prefix("hex:"));
+        let problem = if source
+            .table
+            .as_ref()
+            .is_some_and(|tables| tables.names().is_empty())
+        {
+            "source.table is an empty list"
+        } else if source.format != SourceFormat::Dms
+            && any_set(&[
+                &source.op_column,
+                &source.commit_time_column,
+                &source.change_seq_column,
+            ])
+        {
+            "op_column, commit_time_column and change_seq_column require source.format dms"
+        } else if source.format != SourceFormat::Envelope
+            && any_set(&[
+                &source.operation_field,
+                &source.timestamp_field,
+                &source.before_field,
+                &source.after_field,
+            ])
+        {
+            "operation_field, timestamp_field, before_field and after_field require source.format envelope"
+        } else if source.on_resnapshot.is_some() && !is_debezium {
+            "source.on_resnapshot requires source.format debezium or debezium-flat"
+        } else if source.on_resnapshot == Some(OnResnapshot::Sync)
+            && (self.sequence_by.is_some() || keeps_rows)
+        {
+            "`source.on_resnapshot: sync` cannot be used with sequence_by, insert_only or SCD type 0"
+        } else if source.epoch.is_some() && (self.sequence_by.is_some() || !has_log) {
+            "source epochs apply only to tables that are sequenced by a log position"
+        } else if source
+            .epoch
+            .is_some_and(|epoch| i32::try_from(epoch).is_err())
+        {
+            "source.epoch is too large"
+        } else if hex.is_some_and(|hex| parse_hex(hex).is_err()) {
+            "source.unavailable_value: expected pairs of hex digits after `hex:`"
+        } else {
+            return Ok(());
+        };
+        Err(Error::new(
+            Code::InvalidSpec,
+            format!("table {}: {problem}", self.name),
+        ))
+    }
+}
 
 /// Where the events come from.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -13,9 +103,45 @@ pub struct SourceSpec {
     /// The layout of a change event.
     #[serde(default)]
     pub format: SourceFormat,
-    /// Picks one table of a mixed source: `schema.table` (or `db.table`).
+    /// Selects tables of a mixed source: `schema.table` or `db.table`, a pattern, or a list of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub table: Option<String>,
+    pub table: Option<OneOrMany>,
+    /// What a second initial snapshot does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_resnapshot: Option<OnResnapshot>,
+    /// What happens when positions fall while commit times rise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_reset: Option<OnReset>,
+    /// How often the source's log has restarted. Set by `table new-epoch`; never decreases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<u32>,
+    /// True if changes are known to share positions; detected otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_positions: Option<bool>,
+    /// False to accept PostgreSQL deletes whose key looks like a filler.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check_delete_keys: Option<bool>,
+    /// DMS: the operation column, `Op` by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub op_column: Option<String>,
+    /// DMS: the endpoint's `TimestampColumnName`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit_time_column: Option<String>,
+    /// DMS: the column that holds `AR_H_CHANGE_SEQ`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change_seq_column: Option<String>,
+    /// Envelope: another name for `operation`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation_field: Option<String>,
+    /// Envelope: another name for `timestamp`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timestamp_field: Option<String>,
+    /// Envelope: another name for `before`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before_field: Option<String>,
+    /// Envelope: another name for `after`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after_field: Option<String>,
     /// Text that stands for an unavailable value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unavailable_value: Option<String>,

@@ -20,6 +20,9 @@ pub enum SourceFormat {
     /// AWS DMS full-load and change files.
     #[serde(rename = "dms")]
     Dms,
+    /// JSON objects with an operation, a timestamp, and the row before and after.
+    #[serde(rename = "envelope")]
+    Envelope,
     /// Maxwell's JSON.
     #[serde(rename = "maxwell")]
     Maxwell,
@@ -46,6 +49,7 @@ impl SourceFormat {
             Self::Debezium
             | Self::DebeziumFlat
             | Self::Dms
+            | Self::Envelope
             | Self::Maxwell
             | Self::Canal
             | Self::GoldenGate

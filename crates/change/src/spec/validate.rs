@@ -42,6 +42,7 @@ impl TableSpec {
         self.check_snapshots()?;
         self.check_sequence()?;
         self.check_renames()?;
+        self.check_change_options()?;
         self.check_update_list()?;
         self.check_physical()
     }

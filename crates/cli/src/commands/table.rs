@@ -24,6 +24,8 @@ pub(crate) enum Noun {
     Describe(NameArguments),
     /// Replace a table's spec.
     Alter(AlterArguments),
+    /// Continue after the source's log restarted: its new events rank above all earlier ones.
+    NewEpoch(NameArguments),
     /// Drop a table and its files.
     Drop(DropArguments),
     /// Allow writes to a quarantined table after fixing the cause.
@@ -154,6 +156,15 @@ const HISTORY_COLUMNS: [&str; 11] = [
     "bytes_written",
 ];
 
+async fn new_epoch(context: &Context, table: &str) -> Result<TableVersion> {
+    let backend = context.backend();
+    let mut spec = backend.describe_table(table).await?.spec.spec;
+    spec.source.epoch = Some(spec.source.epoch.unwrap_or(0).saturating_add(1));
+    let text = serde_json::to_string(&spec)
+        .map_err(|e| Error::internal("failed to serialize the spec").with_source(e))?;
+    backend.alter_table(table, spec, &text).await
+}
+
 pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
     let backend = context.backend();
     let (table, version) = match noun {
@@ -164,6 +175,10 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         Noun::Alter(AlterArguments { table, file }) => {
             let (spec, text) = read_spec_text(&file)?;
             let version = backend.alter_table(&table, spec, &text).await?;
+            (table, version)
+        }
+        Noun::NewEpoch(NameArguments { table }) => {
+            let version = new_epoch(context, &table).await?;
             (table, version)
         }
         Noun::Release(NameArguments { table }) => {

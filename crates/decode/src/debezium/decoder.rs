@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use arrow::datatypes::DataType;
 use bytes::Bytes;
-use tidegate_change::Result;
 use tidegate_change::source::{Place, SourceOperation};
+use tidegate_change::spec::SourceFormat;
+use tidegate_change::{Code, Error, Result, Warning};
 
 use super::envelope::envelope_value;
 use super::image::{Image, is_document, unwrapped};
@@ -15,8 +16,10 @@ use super::record::{Known, Record, RowFields};
 use super::schema::{Binding, Described, RowSchema, Schemas};
 use super::shape::Shapes;
 use super::source_block::{SourceBlock, plain, whole};
+use super::tables::{Selection, Tables};
 use crate::chunk::Chunk;
 use crate::findings::FieldOrder;
+use crate::order::{LogEntry, Position, StreamFile, Tracker};
 use crate::plan::{DecodePlan, Decoded};
 use crate::records::LineRecords;
 use crate::rows::{BATCH_EVENTS, Cell, Event, Rows};
@@ -41,18 +44,26 @@ fn lines_of(bytes: &[u8]) -> Box<dyn Iterator<Item = Option<&str>> + '_> {
 /// Decodes lines that each hold one record.
 pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> Result<Decoded> {
     let source = LineRecords::of(chunk, bytes, true);
+    let format = plan.change.source.format;
+    let file = StreamFile::new(&chunk.name);
     let mut decoder = Decoder {
         plan,
         rows: Rows::new(plan, &source)?,
         fields: FieldOrder::new(plan, &chunk.name),
         key_fields: FieldOrder::new(plan, &chunk.name),
-        values: Schemas::new(Described::Envelope),
+        values: Schemas::new(match format {
+            SourceFormat::Flat | SourceFormat::DebeziumFlat => Described::Row,
+            _ => Described::Envelope,
+        }),
         keys: Schemas::new(Described::Key),
         shapes: Shapes::default(),
         first_half: None,
         offsets: Vec::new(),
         has_metadata: plan.columns.iter().any(|column| column.metadata.is_some()),
-        table: String::new(),
+        tables: Tables::new(&plan.change),
+        tracker: Tracker::new(&plan.change.rules, &file),
+        rewrites_deletes: false,
+        has_checked_key: false,
     };
     let mut batches = Vec::new();
     for (place, line) in lines_of(bytes.strip_suffix(b"\n").unwrap_or(bytes)).enumerate() {
@@ -65,7 +76,8 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
         };
         decoder.fields.at(line_number);
         match line {
-            Some(line) => decoder.add_line(line, place)?,
+            Some(line) if format == SourceFormat::Debezium => decoder.add_line(line, place)?,
+            Some(line) => decoder.add_message(line, place)?,
             None => decoder.rows.refuse(place, "no UTF-8"),
         }
         if decoder.rows.len() >= BATCH_EVENTS && decoder.first_half.is_none() {
@@ -73,28 +85,33 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
         }
     }
     batches.push(decoder.take_batch()?);
-    let findings = decoder.fields.findings();
-    findings
-        .check_tables()
+    let mut findings = decoder.fields.findings();
+    findings.order = decoder.tracker.finish();
+    decoder
+        .tables
+        .finish(&mut findings)
         .map_err(|e| e.context(&chunk.name))?;
     Ok(Decoded { batches, findings })
 }
 
-pub(super) struct Decoder<'p> {
-    pub(super) plan: &'p DecodePlan,
-    rows: Rows<'p>,
-    pub(super) fields: FieldOrder<'p>,
+pub(crate) struct Decoder<'p> {
+    pub(crate) plan: &'p DecodePlan,
+    pub(crate) rows: Rows<'p>,
+    pub(crate) fields: FieldOrder<'p>,
     /// Keys have other fields than rows, in an order of their own; what they lack is no finding.
     pub(super) key_fields: FieldOrder<'p>,
-    values: Schemas,
+    pub(crate) values: Schemas,
     pub(super) keys: Schemas,
     shapes: Shapes,
     first_half: Option<FirstHalf>,
     /// Topic, partition and next offset.
     offsets: Vec<(String, i64, i64)>,
     has_metadata: bool,
-    /// Name of the last event's table; kept for its memory.
-    table: String,
+    tables: Tables<'p>,
+    tracker: Tracker<'p>,
+    /// Whether flattened rows have `__deleted`, so that tombstones are redundant.
+    pub(crate) rewrites_deletes: bool,
+    pub(super) has_checked_key: bool,
 }
 
 /// What is common to the events of a record.
@@ -102,6 +119,8 @@ struct Context<'r, 'a> {
     record: &'r Record<'a>,
     source: &'r SourceBlock<'a>,
     place: Place,
+    position: Option<Position<'r>>,
+    commit_micros: Option<i64>,
     binding: Option<Arc<Binding>>,
 }
 
@@ -146,35 +165,108 @@ impl<'p> Decoder<'p> {
         let Some(operation) = operation_of(op) else {
             match other_class(&record, op) {
                 Some(class) => self.rows.other.count(class),
-                None => self.rows.refuse(place, "no Debezium change event"),
+                None => self.rows.refuse(place, "expected a Debezium change event"),
             }
             return Ok(());
         };
-        let (before, after) = (record.before.take(), record.after.take());
         let Some(source) = &record.source else {
-            let detail = "a change event without source";
-            self.rows.refuse_field(place, Some("source"), detail);
+            self.rows.refuse_field(
+                place,
+                Some("source"),
+                "the change event has no source object",
+            );
             return Ok(());
         };
-        if self
-            .plan
-            .source_table
-            .as_deref()
-            .is_some_and(|wanted| !source.is_table(wanted))
-        {
-            self.rows.other.count("other_table");
+        let entry = record.entry(operation);
+        if entry.is_none() && self.tables.select(source).is_taken() {
+            self.check_connector(source, place)?;
+        }
+        if source.table.is_none() && self.plan.change.filter.is_some() {
+            self.rows.refuse_field(
+                place,
+                Some("source"),
+                "the connector names no table to compare with source.table",
+            );
             return Ok(());
         }
-        self.note_table(source);
-        let Ok(binding) = self.binding(&record) else {
-            let detail = "what it says of the row cannot be read";
-            self.rows.refuse_field(place, Some("schema"), detail);
+        self.add_change(&mut record, operation, entry, place)
+    }
+
+    /// Fails the batch, whatever `on_invalid` is, for a connector none of whose events could be applied.
+    fn check_connector(&self, source: &SourceBlock<'_>, place: Place) -> Result<()> {
+        let (connector, hint) = match plain(source.connector) {
+            Some(name @ "mongodb") => (
+                name,
+                "flatten its events with ExtractNewDocumentState, and use format debezium-flat with sequence_by",
+            ),
+            Some(name) if self.plan.change.sequence_by.is_empty() => (
+                name,
+                "positions are known for postgresql, mysql, mariadb, sqlserver, db2 and oracle; for other connectors \
+                 set sequence_by, for example to _source_offset",
+            ),
+            _ => return Ok(()),
+        };
+        let message = format!(
+            "{} {place}: unsupported Debezium connector {connector:?}",
+            self.rows.source().file
+        );
+        Err(Error::new(Code::InvalidRecord, message).with_hint(hint))
+    }
+
+    pub(crate) fn warn(&mut self, code: &str, message: &str, place: Place) {
+        let at = format!("{} {place}", self.rows.source().file);
+        self.rows.warnings.push(Warning::new(code, message).at(at));
+    }
+
+    /// Whether `source.table` selects an event; counts it if not.
+    pub(crate) fn takes_table(&mut self, source: &SourceBlock<'_>, place: Place) -> bool {
+        let selection = self.tables.select(source);
+        if selection == Selection::OtherCase {
+            let message = "skipped a second table whose name differs from source.table only in case; list both to merge them";
+            self.warn("TABLE_CASE", message, place);
+        }
+        if !selection.is_taken() {
+            self.rows.other.count("other_table");
+        }
+        selection.is_taken()
+    }
+
+    /// Adds the events of a change in any format.
+    pub(crate) fn add_change(
+        &mut self,
+        record: &mut Record<'_>,
+        operation: SourceOperation,
+        entry: Option<LogEntry<'_>>,
+        place: Place,
+    ) -> Result<()> {
+        if !self.takes_table(record.source.get_or_insert_default(), place) {
+            return Ok(());
+        }
+        let Ok(binding) = self.binding(record) else {
+            self.rows
+                .refuse_field(place, Some("schema"), "failed to parse the row's schema");
             return Ok(());
         };
+        let digests = || record.digests(operation, &self.plan.keys);
+        let position =
+            entry.map(|entry| self.tracker.position(&entry.of(operation), &place, digests));
+        let Ok(position) = position.transpose() else {
+            self.rows.other.count("superseded");
+            return Ok(());
+        };
+        if operation == SourceOperation::Update && record.before.is_none() {
+            self.check_update_key(record, place);
+        }
+        let (before, after) = (record.before.take(), record.after.take());
         let context = Context {
-            record: &record,
-            source,
+            record,
+            source: record
+                .source
+                .as_ref()
+                .ok_or_else(|| Error::internal("a change has no source"))?,
             place,
+            position,
+            commit_micros: entry.and_then(|entry| entry.commit_micros),
             binding,
         };
         let (field, added) = match operation {
@@ -189,7 +281,13 @@ impl<'p> Decoder<'p> {
             ),
         };
         if added.is_err() {
-            let detail = "a change event without its row";
+            let (before, after) = self.plan.change.image_fields();
+            let field = match (self.plan.change.source.format, field) {
+                (SourceFormat::Maxwell | SourceFormat::Canal, _) => "data",
+                (_, "before") => before,
+                _ => after,
+            };
+            let detail = "the change event has no row";
             self.rows.refuse_field(place, Some(field), detail);
         }
         Ok(())
@@ -199,7 +297,7 @@ impl<'p> Decoder<'p> {
     fn add_wrapped(&mut self, record: &Record<'_>, wrapped: Raw<'_>, place: Place) -> Result<()> {
         let value = wrapped.string().filter(|text| is_document(text));
         let Some(value) = value else {
-            self.rows.refuse(place, "no Debezium change event");
+            self.rows.refuse(place, "expected a Debezium change event");
             return Ok(());
         };
         let value = if value.trim().is_empty() {
@@ -232,13 +330,13 @@ impl<'p> Decoder<'p> {
             // A value that is text again would go on for ever.
             Ok(()) if inner.wrapped.is_none() => self.add_line(&line, place),
             _ => {
-                self.rows.refuse(place, "no Debezium change event");
+                self.rows.refuse(place, "expected a Debezium change event");
                 Ok(())
             }
         }
     }
 
-    fn note_offset(&mut self, record: &Record<'_>) {
+    pub(crate) fn note_offset(&mut self, record: &Record<'_>) {
         let (Some(topic), Some(offset)) = (plain(record.topic), whole(record.offset)) else {
             return;
         };
@@ -248,26 +346,6 @@ impl<'p> Decoder<'p> {
         match self.offsets.iter_mut().find(same) {
             Some(known) => known.2 = known.2.max(next),
             None => self.offsets.push((topic.to_owned(), partition, next)),
-        }
-    }
-
-    fn note_table(&mut self, source: &SourceBlock<'_>) {
-        let Some(table) = plain(source.table) else {
-            return;
-        };
-        // Tables of one name in two databases or schemas are two, unless a filter says that they are meant.
-        let place = match self.plan.source_table {
-            None => [plain(source.db), plain(source.schema)],
-            Some(_) => [None, None],
-        };
-        self.table.clear();
-        for part in place.into_iter().flatten() {
-            self.table.push_str(part);
-            self.table.push('.');
-        }
-        self.table.push_str(table);
-        if !self.fields.tables.contains(&self.table) {
-            self.fields.tables.insert(self.table.clone());
         }
     }
 
@@ -369,6 +447,16 @@ impl<'p> Decoder<'p> {
             return Ok(Err(Malformed));
         };
         let columns = &self.plan.columns;
+        if let Some(column) = self.filler_key(record, key.as_ref(), &row, before_text) {
+            let detail = "the delete has a filler in this key column, which is not in the source's replica identity; use \
+                the primary key as `keys`, or set REPLICA IDENTITY FULL and `source.check_delete_keys: false`";
+            self.rows.refuse_field(
+                context.place,
+                columns.get(column).map(|column| column.name.as_str()),
+                detail,
+            );
+            return Ok(Ok(()));
+        }
         let is_key = |column: usize| self.plan.keys.contains(&column);
         let from_key = |column: usize| {
             is_key(column) && key.as_ref().is_some_and(|key| key.raw(column).is_some())
@@ -417,17 +505,31 @@ impl<'p> Decoder<'p> {
         let event = Event {
             place: context.place,
             operation,
-            position: context.source.position(operation),
+            position: context.position,
             topic: plain(record.topic),
         };
         let has_metadata = self.has_metadata;
+        let format = plan.change.source.format;
         let cell = |index: usize| {
             let planned = plan.columns.get(index);
             if has_metadata && let Some(field) = planned.and_then(|column| column.metadata) {
-                return Cell::Envelope(envelope_value(field, record, context.source));
+                return Cell::Envelope(envelope_value(
+                    field,
+                    record,
+                    context.source,
+                    context.commit_micros,
+                ));
             }
             let cell = cells(index);
             match cell {
+                _ if format == SourceFormat::Flat => cell,
+                // GoldenGate logs only the key and the changed columns by default.
+                Cell::Absent
+                    if format == SourceFormat::GoldenGate
+                        && operation == SourceOperation::Update =>
+                {
+                    Cell::Unavailable
+                }
                 Cell::Typed(raw, source) => {
                     let bytes = matches!(source, super::SourceType::Bytes);
                     if plan.placeholder.matches(raw, bytes) {
@@ -461,7 +563,8 @@ fn old_cells<'c>(
     let cell = |key: &usize| {
         let column = plan.columns.get(*key)?;
         if let Some(field) = column.metadata {
-            let value = envelope_value(field, context.record, context.source);
+            let value =
+                envelope_value(field, context.record, context.source, context.commit_micros);
             return Some(Cell::Envelope(value));
         }
         let cell = old.cell(*key);

@@ -4,13 +4,13 @@ use super::record::Record;
 use super::source_block::{SourceBlock, plain, whole};
 use crate::column::Scalar;
 use crate::metadata::MetadataField;
-use crate::scan::Raw;
 
 /// The value of a field of the envelope; None where the event has none.
-pub(super) fn envelope_value<'a>(
+pub(crate) fn envelope_value<'a>(
     field: MetadataField,
     record: &Record<'a>,
     source: &SourceBlock<'a>,
+    commit_micros: Option<i64>,
 ) -> Option<Scalar<'a>> {
     let long = |raw| whole(raw).map(Scalar::Integer);
     let word = |raw| plain(raw).map(Scalar::Text);
@@ -18,8 +18,7 @@ pub(super) fn envelope_value<'a>(
         MetadataField::Op => word(record.op),
         MetadataField::Lsn => source.lsn().map(Scalar::Integer),
         MetadataField::CommitTime => {
-            let micros = whole(source.ts_us);
-            let micros = micros.or_else(|| whole(source.ts_ms).and_then(|ms| ms.checked_mul(1000)));
+            let micros = commit_micros.or_else(|| source.commit_micros());
             micros.map(|micros| Scalar::Timestamp {
                 micros,
                 zoned: true,
@@ -28,7 +27,7 @@ pub(super) fn envelope_value<'a>(
         MetadataField::TsMs => long(record.ts_ms),
         MetadataField::SourceTsMs => long(source.ts_ms),
         MetadataField::TxId => long(source.tx_id),
-        MetadataField::TransactionId => transaction_id(record.transaction?).map(Scalar::Text),
+        MetadataField::TransactionId => word(record.of_transaction("id")),
         MetadataField::Connector => word(source.connector),
         MetadataField::Database => word(source.db),
         MetadataField::Schema => word(source.schema),
@@ -47,17 +46,4 @@ pub(super) fn envelope_value<'a>(
         MetadataField::Partition => long(record.partition),
         MetadataField::Offset => long(record.offset),
     }
-}
-
-fn transaction_id(transaction: Raw<'_>) -> Option<&str> {
-    let mut id = None;
-    transaction
-        .members(|name, value| {
-            if name.plain() == Some("id") {
-                id = plain(Some(value));
-            }
-            Ok(())
-        })
-        .ok()?;
-    id
 }

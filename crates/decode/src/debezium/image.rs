@@ -139,7 +139,7 @@ fn append_cell(column: &mut Column, cell: Cell<'_>) -> Parsed<()> {
 }
 
 /// The JSON of a key, which some dumps hold as text.
-pub(super) fn unwrapped(raw: Raw<'_>) -> Cow<'_, str> {
+pub(crate) fn unwrapped(raw: Raw<'_>) -> Cow<'_, str> {
     match raw.string() {
         Some(text) if text.starts_with('{') && is_document(&text) => text,
         _ => Cow::Borrowed(raw.0),

@@ -5,23 +5,29 @@
 //! - `decoder`: what a record is, and the events that it makes; `key_change`: which two belong together;
 //!   `image`: rows and keys by column.
 //! - `envelope`: metadata columns.
-//! - `position`: sequences from source positions (R-T6); `placeholder`: unavailable values (R-K6).
+//! - `tables`: `source.table`; `identity`: keys that deletes lack; `placeholder`: unavailable values (R-K6).
 
 mod decoder;
 mod envelope;
+mod identity;
 mod image;
 mod key_change;
 mod placeholder;
-mod position;
 mod record;
 mod schema;
 mod shape;
 mod source_block;
+mod tables;
 mod typed;
 mod types;
 
-pub(crate) use decoder::decode_lines;
+pub(crate) use decoder::{Decoder, decode_lines};
+pub(crate) use envelope::envelope_value;
+pub(crate) use image::unwrapped;
 pub(crate) use placeholder::Placeholder;
-pub(crate) use position::{OtherKind, Position, Positions};
+pub(crate) use record::{Record, RowFields};
+pub(crate) use shape::OF_DUMPS;
+pub(crate) use source_block::{SourceBlock, plain, text, whole};
+pub(crate) use tables::Tables;
 pub(crate) use typed::append_typed;
 pub(crate) use types::SourceType;

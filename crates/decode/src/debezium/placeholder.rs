@@ -1,5 +1,6 @@
 //! The value that stands for one that the source could not tell, such as an unchanged TOAST column.
 
+use md5::{Digest as _, Md5};
 use tidegate_change::text::binary;
 
 use crate::scan::{Kind, Raw};
@@ -7,87 +8,120 @@ use crate::scan::{Kind, Raw};
 /// Debezium's default.
 const DEFAULT: &str = "__debezium_unavailable_value";
 
-/// The placeholder in the forms that it takes by column type (event-formats document, 2.1).
+/// The placeholder in every form that Debezium's PostgreSQL and Oracle converters give it.
 #[derive(Debug)]
 pub(crate) struct Placeholder {
-    /// As a JSON string.
-    plain: String,
-    /// As a JSON string, of bytes.
-    base64: String,
-    hex: String,
-    /// In an array of numbers: one element a byte.
     bytes: Vec<u8>,
-    /// hstore as JSON text.
-    hstore: String,
+    text: String,
+    /// Under each `binary.handling.mode`: base64, URL-safe base64 and hex.
+    encoded: [String; 3],
+    /// The element of a `uuid[]`.
+    uuid: String,
+    /// How the JSON of a string can start if it is one of the forms.
+    first_bytes: [bool; 256],
 }
 
 impl Placeholder {
-    /// The forms of a text.
-    pub(crate) fn new(text: Option<&str>) -> Self {
-        let text = text.unwrap_or(DEFAULT);
+    /// The forms of a connector's `unavailable.value.placeholder`: text, or `hex:` and bytes.
+    pub(crate) fn new(setting: Option<&str>) -> Self {
+        let setting = setting.unwrap_or(DEFAULT);
+        let bytes = setting
+            .strip_prefix("hex:")
+            .and_then(|hex| binary::parse_hex(hex).ok());
+        let bytes = bytes.unwrap_or_else(|| setting.into());
+        let text = String::from_utf8_lossy(&bytes).into_owned();
         let mut base64 = Vec::new();
-        binary::write_base64(text.as_bytes(), &mut base64);
-        let hex: String = text.bytes().map(|byte| format!("{byte:02x}")).collect();
-        let plain = serde_json::Value::from(text).to_string();
+        binary::write_base64(&bytes, &mut base64);
+        let base64 = String::from_utf8_lossy(&base64).into_owned();
+        let hex = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let encoded = [base64.replace('+', "-").replace('/', "_"), base64, hex];
+        let starts = encoded
+            .iter()
+            .chain([&text])
+            .filter_map(|form| form.bytes().next());
+        let starts: Vec<u8> = starts
+            .flat_map(|byte| [byte, byte.to_ascii_uppercase()])
+            .chain(*b"\\{\"")
+            .collect();
         Self {
-            base64: format!("\"{}\"", String::from_utf8_lossy(&base64)),
-            hex: format!("\"{hex}\""),
-            bytes: text.bytes().collect(),
-            hstore: serde_json::Value::from(format!("{{{plain}:{plain}}}")).to_string(),
-            plain,
+            first_bytes: std::array::from_fn(|byte| {
+                starts.iter().any(|own| usize::from(*own) == byte)
+            }),
+            uuid: uuid::Builder::from_md5_bytes(Md5::digest(&bytes).into())
+                .into_uuid()
+                .to_string(),
+            bytes,
+            text,
+            encoded,
         }
     }
 
-    /// Whether a value is the placeholder; `bytes` says whether it stands for bytes.
+    /// Whether a value is the placeholder; `bytes` is true if the value is known to be binary.
     pub(crate) fn matches(&self, raw: Raw<'_>, bytes: bool) -> bool {
+        if raw.0.len() > self.bytes.len().saturating_mul(16) + 64 {
+            return false;
+        }
         match raw.kind() {
             Kind::String => {
-                raw.0 == self.plain
-                    || raw.0 == self.hstore
-                    || bytes && (raw.0 == self.base64 || raw.0.eq_ignore_ascii_case(&self.hex))
+                let first = raw
+                    .0
+                    .as_bytes()
+                    .get(1)
+                    .and_then(|byte| self.first_bytes.get(usize::from(*byte)));
+                first == Some(&true)
+                    && raw
+                        .string()
+                        .is_some_and(|text| self.is_string(&text, bytes) || self.is_map(Raw(&text)))
             }
-            Kind::Array => self.fills(raw),
+            Kind::Array => self.is_array(raw),
             Kind::Object => self.is_map(raw),
             Kind::Null | Kind::Boolean | Kind::Number => false,
         }
     }
 
-    fn fills(&self, raw: Raw<'_>) -> bool {
-        // One string, or as many numbers as the placeholder has bytes.
-        if raw.0.len() > self.plain.len().saturating_mul(8) + 64 {
-            return false;
-        }
-        let (mut strings, mut numbers, mut other) = (0, Vec::new(), false);
-        let scanned = raw.elements(|item| {
-            match item.kind() {
-                Kind::String if item.0 == self.plain || item.0 == self.base64 => strings += 1,
-                Kind::Number => numbers.push(item.0),
-                _ => other = true,
-            }
-            Ok(())
-        });
-        if scanned.is_err() || other {
-            return false;
-        }
-        let byte = |text: &&str| text.strip_suffix(".0").unwrap_or(text).parse::<u8>().ok();
-        match (strings, numbers.len()) {
-            (1, 0) => true,
-            (0, count) if count == self.bytes.len() => numbers
-                .iter()
-                .map(byte)
-                .eq(self.bytes.iter().map(|byte| Some(*byte))),
-            _ => false,
-        }
+    /// Binary columns are strings in schema-less events and in most binary modes. The encoded forms of a short
+    /// placeholder could be ordinary text, so they match only values known to be binary.
+    fn is_string(&self, text: &str, bytes: bool) -> bool {
+        let [url_safe, base64, hex] = &self.encoded;
+        text == self.text
+            || ((bytes || self.bytes.len() >= 4)
+                && (text == base64 || text == url_safe || text.eq_ignore_ascii_case(hex)))
     }
 
+    /// One element that is the placeholder, or one number for each of its bytes, which are signed in Java.
+    fn is_array(&self, raw: Raw<'_>) -> bool {
+        let mut items = Vec::new();
+        let scanned = raw.elements(|item| {
+            items.push(item);
+            Ok(())
+        });
+        if let [only] = items[..]
+            && let Some(text) = only.string()
+        {
+            return self.is_string(&text, true) || text == self.uuid;
+        }
+        let numbers = items.iter().map(|item| {
+            item.0
+                .strip_suffix(".0")
+                .unwrap_or(item.0)
+                .parse::<i8>()
+                .ok()
+        });
+        scanned.is_ok()
+            && !items.is_empty()
+            && numbers.eq(self.bytes.iter().map(|byte| Some(byte.cast_signed())))
+    }
+
+    /// An hstore that maps the placeholder to itself.
     fn is_map(&self, raw: Raw<'_>) -> bool {
-        let inner = raw
-            .0
-            .strip_prefix('{')
-            .and_then(|text| text.strip_suffix('}'));
-        inner
-            .and_then(|text| text.split_once(':'))
-            .is_some_and(|(name, value)| name.trim() == self.plain && value.trim() == self.plain)
+        let (mut entries, mut is_match) = (0, false);
+        let scanned = raw.members(|name, value| {
+            entries += 1;
+            is_match = name.decode()? == self.text
+                && value.string().is_some_and(|value| value == self.text);
+            Ok(())
+        });
+        scanned.is_ok() && entries == 1 && is_match
     }
 }
 
@@ -111,7 +145,10 @@ mod tests {
         }
         let base64 = Raw("\"X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==\"");
         assert!(placeholder.matches(base64, true));
-        assert!(!placeholder.matches(base64, false));
+        assert!(placeholder.matches(base64, false));
+        let short = Placeholder::new(Some("hex:10"));
+        assert!(short.matches(Raw("\"10\""), true));
+        assert!(!short.matches(Raw("\"10\""), false));
         for text in [
             "null",
             "\"x\"",

@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
+use tidegate_change::source::SourceOperation;
+
 use super::schema::Schemas;
 use super::shape::Shapes;
-use super::source_block::SourceBlock;
+use super::source_block::{SourceBlock, whole};
+use crate::order::{Digests, LogEntry, PositionKind};
 use crate::plan::DecodePlan;
 use crate::scan::{Malformed, Raw, Scanned, Scanner};
 
@@ -40,6 +43,22 @@ pub(crate) struct RowFields<'a> {
     pub(crate) slots: Vec<Option<Raw<'a>>>,
     /// Names and values that have none.
     pub(crate) unknown: Vec<(Arc<str>, Raw<'a>)>,
+}
+
+impl RowFields<'_> {
+    /// Takes the columns that this image lacks from another.
+    pub(crate) fn fill_from(&mut self, other: &Self) {
+        for (slot, other) in self.slots.iter_mut().zip(&other.slots) {
+            *slot = slot.or(*other);
+        }
+    }
+
+    fn digest(&self, columns: impl Iterator<Item = usize>) -> u64 {
+        let values = columns.filter_map(|column| *self.slots.get(column)?);
+        values.fold(0, |digest, value| {
+            Digests::chain(digest, value.0.as_bytes())
+        })
+    }
 }
 
 /// Fields that tell records which are no row events.
@@ -91,6 +110,42 @@ impl<'a> Record<'a> {
             self.is_null = true;
         }
         Ok(())
+    }
+
+    /// A field of the transaction metadata.
+    pub(crate) fn of_transaction(&self, field: &str) -> Option<Raw<'a>> {
+        let mut found = None;
+        let scanned = self.transaction?.members(|name, value| {
+            if name.plain() == Some(field) {
+                found = Some(value);
+            }
+            Ok(())
+        });
+        scanned.ok().and(found)
+    }
+
+    /// The ordering fields of a Debezium event, if its connector is supported.
+    pub(crate) fn entry(&self, operation: SourceOperation) -> Option<LogEntry<'a>> {
+        let mut entry = self.source.as_ref()?.entry(operation)?;
+        entry.processed_ms = whole(self.ts_ms);
+        if entry.kind != PositionKind::Postgres {
+            entry.ordinal = entry
+                .ordinal
+                .or_else(|| whole(self.of_transaction("total_order")));
+        }
+        Some(entry)
+    }
+
+    pub(crate) fn digests(&self, operation: SourceOperation, keys: &[usize]) -> Digests {
+        let row = self.after.as_ref().or(self.before.as_ref());
+        let [before, after] = [&self.before, &self.after]
+            .map(|row| row.as_ref().map(|row| row.digest(0..row.slots.len())));
+        Digests::of(
+            operation,
+            row.map_or(0, |row| row.digest(keys.iter().copied())),
+            before,
+            after,
+        )
     }
 
     /// Whether the line is a dumped Kafka record, not the value alone.

@@ -35,6 +35,7 @@ impl Binding {
                     .and_then(|column| types.get_mut(*column));
                 match place {
                     Some(place) => *place = Some(member),
+                    None if plan.change.is_control(&name) => {}
                     None => unknown.push((name, member)),
                 }
             }
@@ -79,6 +80,8 @@ pub(crate) enum Described {
     Envelope,
     /// A key, which has its columns as fields.
     Key,
+    /// A row without an envelope.
+    Row,
 }
 
 /// A schema with its text.
@@ -148,14 +151,17 @@ impl Described {
             return RowSchema::Unreadable;
         };
         let row = match self {
-            Self::Key => Some(&schema),
+            Self::Key | Self::Row => Some(&schema),
             // Parts of the envelope may be left out of its schema; the payload tells what it is.
-            Self::Envelope => member(&schema, "after").or_else(|| member(&schema, "before")),
+            Self::Envelope => {
+                let (before, after) = plan.change.image_fields();
+                member(&schema, after).or_else(|| member(&schema, before))
+            }
         };
         match (row.map(SourceType::parse), self) {
             (Some(Some(row)), _) => RowSchema::Typed(Arc::new(Binding::new(plan, row))),
             (None, _) | (_, Self::Key) => RowSchema::Untyped,
-            (Some(None), Self::Envelope) => RowSchema::Unreadable,
+            (Some(None), Self::Envelope | Self::Row) => RowSchema::Unreadable,
         }
     }
 }

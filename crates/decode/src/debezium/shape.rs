@@ -19,7 +19,7 @@ const WRAPS_MAX: usize = 2;
 
 /// What dump tools write around a record beside its topic, partition, offset, key, value and headers: kcat, rpk,
 /// kafkactl and those that print a consumer's record.
-const OF_DUMPS: [&str; 12] = [
+pub(crate) const OF_DUMPS: [&str; 12] = [
     "tstype",
     "ts",
     "broker",
@@ -210,7 +210,7 @@ impl<'a> Record<'a> {
 }
 
 impl RowFields<'_> {
-    fn new(columns: usize) -> Self {
+    pub(crate) fn new(columns: usize) -> Self {
         Self {
             text: Raw::NULL,
             slots: vec![None; columns],

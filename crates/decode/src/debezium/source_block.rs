@@ -4,11 +4,10 @@ use std::borrow::Cow;
 
 use tidegate_change::source::SourceOperation;
 
-use super::position::{Position, PositionKind};
-use crate::column::Scalar;
-use crate::scan::Raw;
+use crate::order::{LastCommit, LogEntry, Member, PositionKind, Role, binlog_number};
+use crate::scan::{Raw, Scanned};
 
-/// The members that matter; names as Debezium writes them.
+/// The members that matter; names as Debezium writes them. Other formats may store bare text in them.
 #[derive(Debug, Default)]
 pub(crate) struct SourceBlock<'a> {
     pub(crate) connector: Option<Raw<'a>>,
@@ -31,6 +30,10 @@ pub(crate) struct SourceBlock<'a> {
     pub(crate) commit_scn: Option<Raw<'a>>,
     pub(crate) scn: Option<Raw<'a>>,
     pub(crate) ssn: Option<Raw<'a>>,
+    pub(crate) rs_id: Option<Raw<'a>>,
+    pub(crate) server_id: Option<Raw<'a>>,
+    /// Number of the change in its transaction.
+    pub(crate) ordinal: Option<Raw<'a>>,
 }
 
 /// Where a block keeps a member.
@@ -44,12 +47,12 @@ pub(crate) fn whole(raw: Option<Raw<'_>>) -> Option<i64> {
 
 /// A value as text that is not empty.
 pub(crate) fn text<'a>(raw: Option<Raw<'a>>) -> Option<Cow<'a, str>> {
-    raw?.string()
+    raw?.string().or_else(|| plain(raw).map(Cow::Borrowed))
 }
 
 /// The text of a string without escapes, borrowed; of a number its digits.
 pub(crate) fn plain<'a>(raw: Option<Raw<'a>>) -> Option<&'a str> {
-    let raw = raw.filter(|raw| !raw.is_null())?;
+    let raw = raw.filter(|raw| raw.0 != "null")?;
     Some(unquoted(raw)).filter(|text| !text.is_empty())
 }
 
@@ -67,11 +70,13 @@ impl<'a> SourceBlock<'a> {
             "connector" => |block| &mut block.connector,
             "db" => |block| &mut block.db,
             "schema" => |block| &mut block.schema,
-            "table" => |block| &mut block.table,
+            "table" | "collection" => |block| &mut block.table,
             "snapshot" => |block| &mut block.snapshot,
             "ts_ms" => |block| &mut block.ts_ms,
             "ts_us" => |block| &mut block.ts_us,
-            "txId" => |block| &mut block.tx_id,
+            "rs_id" => |block| &mut block.rs_id,
+            "server_id" => |block| &mut block.server_id,
+            "txId" | "txid" => |block| &mut block.tx_id,
             "sequence" => |block| &mut block.sequence,
             "lsn" => |block| &mut block.lsn,
             "gtid" => |block| &mut block.gtid,
@@ -89,44 +94,83 @@ impl<'a> SourceBlock<'a> {
         Some(place)
     }
 
-    /// The position, if the connector has one that is known.
-    pub(crate) fn position(&self, operation: SourceOperation) -> Option<Position<'a>> {
-        let kind = PositionKind::of(plain(self.connector)?)?;
-        let long = |raw| whole(raw).map(Scalar::Integer);
-        let word = |raw| plain(raw).map(Scalar::Text);
-        let members = match kind {
-            PositionKind::Postgres => [self.lsn().map(Scalar::Integer), None, None],
-            PositionKind::MySql => {
-                let file = plain(self.file).and_then(|file| {
-                    let digits = file.rsplit_once('.').map_or(file, |(_, digits)| digits);
-                    digits.parse().ok().map(Scalar::Integer)
-                });
-                match file {
-                    Some(file) => [
-                        Some(file),
-                        long(self.pos),
-                        Some(Scalar::Integer(whole(self.row).unwrap_or(0))),
-                    ],
-                    None => [None; 3],
-                }
+    /// Reads a `source` object.
+    pub(crate) fn parse(object: Raw<'a>) -> Scanned<Self> {
+        let mut block = Self::default();
+        object.members(|name, value| {
+            if let Some(place) = name.plain().and_then(Self::place_of) {
+                *place(&mut block) = (!value.is_null()).then_some(value);
             }
-            PositionKind::SqlServer => [
-                word(self.commit_lsn),
-                word(self.change_lsn),
-                long(self.event_serial_no),
-            ],
-            PositionKind::Oracle => [
-                long(self.commit_scn).or_else(|| long(self.scn)),
-                long(self.scn),
-                long(self.ssn),
-            ],
+            Ok(())
+        })?;
+        Ok(block)
+    }
+
+    /// The ordering fields, if the connector is supported.
+    pub(super) fn entry(&self, operation: SourceOperation) -> Option<LogEntry<'a>> {
+        let connector = plain(self.connector)?;
+        let kind = PositionKind::of(connector)?;
+        let long = |raw| Member::from(whole(raw));
+        let word = |raw| Member::from(plain(raw).map(str::trim));
+        let mut entry = match kind {
+            PositionKind::MySql => match plain(self.file).and_then(binlog_number) {
+                Some(file) => LogEntry::new(kind, &[Member::Number(file), long(self.pos)]),
+                None => LogEntry::new(kind, &[]),
+            },
+            PositionKind::SqlServer => LogEntry::new(
+                kind,
+                &[
+                    word(self.commit_lsn),
+                    word(self.change_lsn),
+                    long(self.event_serial_no),
+                ],
+            ),
+            PositionKind::Oracle => {
+                let commit = whole(self.commit_scn).or_else(|| whole(self.scn));
+                LogEntry::new(
+                    kind,
+                    &[
+                        commit.into(),
+                        long(self.scn),
+                        word(self.rs_id),
+                        long(self.ssn),
+                    ],
+                )
+            }
+            _ => LogEntry::new(kind, &[self.lsn().into()]),
         };
-        let rank = i32::from(operation != SourceOperation::Copy);
-        Some(Position {
-            kind,
-            members,
-            rank,
-        })
+        if kind == PositionKind::Postgres {
+            entry.last_commit = self.last_commit();
+        }
+        entry.role = match (operation, plain(self.snapshot), entry.last_commit) {
+            (SourceOperation::Copy, Some("incremental" | "false"), _)
+            | (SourceOperation::Copy, _, LastCommit::At(_)) => Role::AdHoc,
+            (SourceOperation::Copy, None, _) if self.lsn.is_none() => Role::AdHoc,
+            (SourceOperation::Copy, marker, _) => Role::Initial {
+                is_last: marker.is_some_and(|marker| marker.starts_with("last")),
+            },
+            _ => Role::Change,
+        };
+        entry.row = whole(self.row).unwrap_or(0);
+        entry.row_restarts = connector == "mariadb";
+        entry.ordinal = whole(self.ordinal);
+        entry.commit_micros = self.commit_micros();
+        entry.server = whole(self.server_id);
+        Some(entry)
+    }
+
+    pub(super) fn commit_micros(&self) -> Option<i64> {
+        whole(self.ts_us).or_else(|| whole(self.ts_ms)?.checked_mul(1000))
+    }
+
+    fn last_commit(&self) -> LastCommit {
+        let Some((first, _)) = plain(self.sequence).and_then(|text| text.split_once(',')) else {
+            return LastCommit::Unknown;
+        };
+        match first.trim_matches(['[', ' ', '\\', '"']) {
+            "null" => LastCommit::NotYet,
+            digits => digits.parse().map_or(LastCommit::Unknown, LastCommit::At),
+        }
     }
 
     /// PostgreSQL's position; rows of an incremental copy have it in `sequence` only.
@@ -138,26 +182,6 @@ impl<'a> SourceBlock<'a> {
         })
     }
 
-    /// Whether this is the table that the spec picks: `schema.table`, `db.table`, or both.
-    pub(crate) fn is_table(&self, wanted: &str) -> bool {
-        let Some(table) = text(self.table) else {
-            return false;
-        };
-        let Some(prefix) = wanted.strip_suffix(&*table) else {
-            return false;
-        };
-        let Some(prefix) = prefix.strip_suffix('.') else {
-            return prefix.is_empty();
-        };
-        let (schema, db) = (text(self.schema), text(self.db));
-        let is = |name: &Option<Cow<'_, str>>, wanted: &str| name.as_deref() == Some(wanted);
-        is(&schema, prefix)
-            || is(&db, prefix)
-            || prefix
-                .split_once('.')
-                .is_some_and(|(first, rest)| is(&db, first) && is(&schema, rest))
-    }
-
     /// What ties two halves of a key change together.
     pub(crate) fn tie(&self) -> Option<String> {
         let kind = PositionKind::of(plain(self.connector)?)?;
@@ -165,7 +189,8 @@ impl<'a> SourceBlock<'a> {
             PositionKind::Postgres => &[self.lsn, self.tx_id],
             PositionKind::MySql => &[self.file, self.pos, self.row],
             PositionKind::SqlServer => &[self.commit_lsn, self.change_lsn],
-            PositionKind::Oracle => &[self.commit_scn, self.scn, self.ssn],
+            PositionKind::Oracle => &[self.commit_scn, self.scn, self.rs_id, self.ssn],
+            _ => return None,
         };
         let first = parts.first().copied().flatten()?;
         let rest = parts
@@ -186,14 +211,7 @@ mod tests {
     use super::*;
 
     fn block(text: &str) -> SourceBlock<'_> {
-        let mut block = SourceBlock::default();
-        let scanned = Raw(text).members(|name, value| {
-            let place = SourceBlock::place_of(name.plain().unwrap()).unwrap();
-            *place(&mut block) = (!value.is_null()).then_some(value);
-            Ok(())
-        });
-        scanned.unwrap();
-        block
+        SourceBlock::parse(Raw(text)).unwrap()
     }
 
     #[test]
@@ -206,32 +224,10 @@ mod tests {
     }
 
     #[test]
-    fn tables_are_picked_by_their_true_names() {
-        let text = r#"{"db":"shop","schema":"public","table":"Weird.Table x"}"#;
-        let source = block(text);
-        for wanted in [
-            "public.Weird.Table x",
-            "shop.Weird.Table x",
-            "shop.public.Weird.Table x",
-            "Weird.Table x",
-        ] {
-            assert!(source.is_table(wanted), "{wanted}");
-        }
-        for wanted in [
-            "Table x",
-            "other.Weird.Table x",
-            "public.weird.table x",
-            "x",
-        ] {
-            assert!(!source.is_table(wanted), "{wanted}");
-        }
-    }
-
-    #[test]
     fn a_binlog_file_counts_by_its_number() {
         let source = block(r#"{"connector":"mysql","file":"binlog.000123","pos":23,"row":1}"#);
-        let position = source.position(SourceOperation::Copy).unwrap();
-        assert!(matches!(position.members[0], Some(Scalar::Integer(123))));
-        assert_eq!(position.rank, 0);
+        let entry = source.entry(SourceOperation::Copy).unwrap();
+        assert_eq!(entry.offset(), Some([123, 23]));
+        assert_eq!((entry.row, entry.role), (1, Role::AdHoc));
     }
 }

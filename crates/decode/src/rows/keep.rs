@@ -7,7 +7,7 @@ use tidegate_change::source::Origin;
 use tidegate_change::{Error, Result, SourceBatch};
 
 /// Drops the events at fault.
-pub(super) fn keep(batch: SourceBatch, kept: BooleanBuffer) -> Result<SourceBatch> {
+pub(crate) fn keep(batch: SourceBatch, kept: BooleanBuffer) -> Result<SourceBatch> {
     let failed = |e| Error::internal("events at fault cannot be dropped").with_source(e);
     let mask = BooleanArray::new(kept, None);
     let filter_bits = |bits: BooleanBuffer| -> Result<BooleanBuffer> {
@@ -38,6 +38,10 @@ pub(super) fn keep(batch: SourceBatch, kept: BooleanBuffer) -> Result<SourceBatc
         authored,
         operations: keep_marked(batch.operations, &mask),
         position,
+        commit_times: batch
+            .commit_times
+            .map(|times| filter(&times, &mask).map_err(failed))
+            .transpose()?,
         old_keys,
         origin: Origin {
             file: batch.origin.file,

@@ -20,11 +20,12 @@ use tidegate_change::text::{Failure, Parsed};
 use tidegate_change::{Code, Error, Result, SourceBatch};
 
 use self::fault::Fault;
-use self::keep::keep;
+pub(crate) use self::keep::keep;
 use self::sparse::Sparse;
 use crate::column::{Column, Scalar, note};
-use crate::debezium::{OtherKind, Position, Positions, SourceType, append_typed};
+use crate::debezium::{SourceType, append_typed};
 use crate::findings::{FoundAt, two_positions};
+use crate::order::{OtherKind, Position, Positions};
 use crate::parquet_file::append_arrow;
 use crate::plan::DecodePlan;
 use crate::records::RecordSource;
@@ -411,6 +412,7 @@ impl<'p> Rows<'p> {
             authored,
             operations: self.operations,
             position,
+            commit_times: self.positions.as_mut().map(Positions::finish_commit_times),
             old_keys,
             origin: Origin {
                 file: self.source.file,

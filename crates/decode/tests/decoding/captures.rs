@@ -225,7 +225,7 @@ fn fifty_types_infer_and_decode_by_the_event_schema() {
             .unwrap();
         assert_eq!(
             spec.sequence_type.as_deref(),
-            Some("struct<lsn:long,rank:integer>")
+            Some("struct<epoch:integer,lsn:long,rank:integer,record_lsn:long>")
         );
         let whole = decode(&spec, None, input());
         assert_eq!(whole.invalid(), [""; 0], "{set}");

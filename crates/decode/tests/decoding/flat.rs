@@ -183,7 +183,7 @@ fn a_reserved_or_unread_format_is_refused_clearly() {
     let avro = try_decode(&resolved(SPEC), None, b"Obj\x01rest".to_vec())
         .err()
         .unwrap();
-    assert_eq!(avro.code(), tidegate_change::Code::Unsupported);
+    assert_eq!(avro.code(), tidegate_change::Code::InvalidRecord);
 }
 
 #[test]

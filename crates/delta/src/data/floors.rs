@@ -200,7 +200,12 @@ async fn held_floors(
     let kept = &root.metadata().floors;
     let known = kept.get(&location);
     if let Some(Some(known)) = known {
-        return Ok(known);
+        // A derived sequence may have gained members since these were cached.
+        let sequences = conform(&known.sequences, column.data_type())?;
+        return Ok(Arc::new(Floors {
+            positions: known.positions.clone(),
+            sequences,
+        }));
     }
     let projection = Arc::new(Schema::new(vec![Arc::clone(column)]));
     let rows = add.num_records();

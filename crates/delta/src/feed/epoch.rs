@@ -171,6 +171,8 @@ fn check_schema(version: TableVersion, metadata: &Metadata, latest: &TableSchema
         let holds = latest.field(name).is_some_and(|(physical, logical)| {
             physical.name() == then.physical_name(name)
                 && (field.data_type().is_nested()
+                    // A placeholder for a derived sequence, which changes only while the table has no rows.
+                    || (field.data_type().is_integer() && logical.data_type().is_nested())
                     || types::widens_to(field.data_type(), logical.data_type()))
         });
         if !holds {

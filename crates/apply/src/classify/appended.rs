@@ -1,0 +1,90 @@
+//! The keys of an append table's rows, and what a repeated snapshot does to them (R-K7).
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, BinaryArray};
+use serde_json::Value;
+use tidegate_change::position::position_keys;
+use tidegate_change::sequence::SequenceEncoder;
+use tidegate_change::source::{SourceBatch, SourceOperation};
+use tidegate_change::{Digest, Result, json};
+use tidegate_decode::{OrderRules, append_identity, without_unused_members};
+
+use super::Classifier;
+use super::classes::Class;
+use crate::table::progress::sequence_from_json;
+
+/// The snapshots that replace an append table's rows under `on_resnapshot: sync`.
+#[derive(Debug, Default)]
+pub(super) struct Resyncs {
+    first: Option<Value>,
+    completed: Option<Value>,
+}
+
+impl Classifier {
+    pub(crate) fn with_order(mut self, rules: &OrderRules) -> Self {
+        if self.layout.position.is_some() {
+            self.resyncs = Resyncs {
+                first: rules.first_resync.clone(),
+                completed: rules.synced.clone(),
+            };
+        }
+        self
+    }
+
+    pub(super) fn append_keys(&self, batch: &SourceBatch) -> Result<ArrayRef> {
+        let enveloped = &self.spec.source.metadata_columns;
+        let is_content = |name: &str| !enveloped.values().any(|own| own == name);
+        let Some(sequence) = &batch.position else {
+            return position_keys(batch, is_content);
+        };
+        let keys = position_keys(
+            &SourceBatch {
+                position: append_identity(sequence)?,
+                ..batch.clone()
+            },
+            is_content,
+        )?;
+        let Some(first) = &self.resyncs.first else {
+            return Ok(keys);
+        };
+        // A new snapshot may reuse the file name or offsets of the one that it replaces. Its rows must not count as
+        // duplicates of rows that are about to be deleted.
+        let rows = batch
+            .operations
+            .iter()
+            .zip(are_below(sequence, first)?)
+            .enumerate();
+        let distinct = rows.map(|(row, (operation, is_below))| {
+            let mut key = keys.as_binary::<i32>().value(row).to_vec();
+            if *operation == SourceOperation::Copy && !is_below {
+                let snapshot = without_unused_members(json::value_at(sequence, row)?);
+                key.extend(Digest::of(snapshot.to_string().as_bytes()).0.iter().take(8));
+            }
+            Ok(Some(key))
+        });
+        Ok(Arc::new(distinct.collect::<Result<BinaryArray>>()?))
+    }
+
+    /// Ignores the rows that a later snapshot has replaced.
+    pub(super) fn ignore_replaced(&self, batch: &SourceBatch, classes: &mut [Class]) -> Result<()> {
+        if let (Some(sequence), Some(completed)) = (&batch.position, &self.resyncs.completed) {
+            for (class, is_below) in classes.iter_mut().zip(are_below(sequence, completed)?) {
+                if is_below && matches!(class, Class::Change(_)) {
+                    *class = Class::Ignored;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn are_below(sequence: &ArrayRef, bound: &Value) -> Result<Vec<bool>> {
+    let encoder = SequenceEncoder::new(sequence.data_type())?;
+    let bound = sequence_from_json(&encoder, bound)?;
+    Ok(encoder
+        .encode(sequence)?
+        .iter()
+        .map(|own| bound.as_ref().is_some_and(|bound| *own.data() < *bound.0))
+        .collect())
+}

@@ -1,0 +1,57 @@
+//! Explains a file that failed because it is in another change format than its table's.
+
+use std::fs::File;
+use std::path::Path;
+
+use tidegate_change::spec::SourceFormat;
+use tidegate_change::{Error, Kind, TableSpec};
+use tidegate_decode::{Input, detect_input};
+
+use crate::work::{SourceFile, SourceInput};
+
+/// A hint that names the format a source looks like. None if that is the table's own, or cannot be detected: the
+/// original failure is reported either way.
+pub(super) fn format_hint(
+    spec: &TableSpec,
+    source: &SourceFile,
+    scratch: Option<&Path>,
+) -> Option<String> {
+    let input = match &source.input {
+        SourceInput::Bytes(bytes) => Input::Bytes(bytes.clone()),
+        SourceInput::Path(path) | SourceInput::Shared(path) => {
+            Input::File(path.is_file().then(|| File::open(path))?.ok()?)
+        }
+    };
+    let found = detect_input(&source.name, input, scratch).ok()?;
+    let (own, other) = (spec.source.format, found.source.format);
+    let reads = |name: &str| {
+        spec.apply_as_deletes
+            .as_ref()
+            .is_some_and(|sql| sql.contains(name))
+    };
+    let is_plausible = match (own, other) {
+        // A flat spec can interpret these rows itself.
+        (SourceFormat::Flat, SourceFormat::Dms) => reads("Op"),
+        (SourceFormat::Flat, SourceFormat::DebeziumFlat | SourceFormat::SqlServerCdc) => {
+            reads("__")
+        }
+        (SourceFormat::Dms | SourceFormat::Delta, SourceFormat::Flat) => true,
+        (SourceFormat::Envelope, SourceFormat::Flat) if spec.source.after_field.is_some() => true,
+        (_, SourceFormat::Flat) => !found.has_records,
+        _ => own == other,
+    };
+    (!is_plausible).then(|| {
+        format!("this file looks like format {other}, but the table's source.format is {own}; `tidegate init FILE` prints a spec for it")
+    })
+}
+
+/// Replaces the hint of an error that the input caused.
+pub(super) fn explained(error: Error, hint: impl FnOnce() -> Option<String>) -> Error {
+    match matches!(error.kind(), Kind::Invalid | Kind::Unsupported)
+        .then(hint)
+        .flatten()
+    {
+        Some(hint) => error.with_hint(hint),
+        None => error,
+    }
+}

@@ -1,0 +1,100 @@
+//! Change formats other than Debezium's envelope, and what all change formats have in common.
+//!
+//! JSON messages (`messages`, `flattened`) are translated to Debezium's record and share its decoder. Formats whose
+//! events are rows with control columns (`tabular`) are read as `flat` and then interpreted.
+
+mod detect;
+mod dms;
+mod flattened;
+mod messages;
+mod mysql_json;
+mod object;
+mod table_filter;
+mod tabular;
+
+use tidegate_change::source::SourceOperation;
+use tidegate_change::spec::{ResolvedSpec, SourceFormat, SourceSpec};
+use tidegate_change::text::time;
+
+pub use detect::{Detection, Sample, detect_format, detect_input};
+pub use table_filter::TableFilter;
+pub(crate) use tabular::Tabular;
+
+use crate::order::OrderRules;
+
+/// The settings of a table's change format.
+#[derive(Debug)]
+pub(crate) struct ChangeFormat {
+    pub(crate) source: SourceSpec,
+    pub(crate) filter: Option<TableFilter>,
+    pub(crate) rules: OrderRules,
+    /// The spec's `sequence_by`; empty if the source position is the sequence.
+    pub(crate) sequence_by: Vec<String>,
+}
+
+impl ChangeFormat {
+    pub(crate) fn new(spec: &ResolvedSpec) -> Self {
+        let source = &spec.spec.source;
+        Self {
+            source: source.clone(),
+            filter: source
+                .table
+                .as_ref()
+                .map(|tables| TableFilter::new(tables.names())),
+            rules: OrderRules::default(),
+            sequence_by: spec
+                .spec
+                .sequence_by
+                .iter()
+                .flat_map(|by| by.names())
+                .cloned()
+                .collect(),
+        }
+    }
+
+    /// Whether a field of a row belongs to the format, and so must not become a column.
+    pub(crate) fn is_control(&self, field: &str) -> bool {
+        self.source.format == SourceFormat::DebeziumFlat && flattened::is_added(field)
+    }
+
+    /// DMS keeps each table in a directory of its own.
+    pub(crate) fn skips_file(&self, name: &str) -> bool {
+        match (self.source.format, &self.filter, dms::table_in(name)) {
+            (SourceFormat::Dms, Some(filter), (schema, Some(table))) => {
+                !filter.matches(None, schema, table)
+            }
+            _ => false,
+        }
+    }
+
+    /// The names of the fields that hold the row before and after a change.
+    pub(crate) fn image_fields(&self) -> (&str, &str) {
+        let SourceSpec {
+            before_field,
+            after_field,
+            ..
+        } = &self.source;
+        (
+            before_field.as_deref().unwrap_or("before"),
+            after_field.as_deref().unwrap_or("after"),
+        )
+    }
+}
+
+/// The operation that a common letter or word stands for.
+fn operation_named(name: &str) -> Option<SourceOperation> {
+    Some(match name.trim().to_ascii_lowercase().as_str() {
+        "i" | "c" | "insert" | "create" | "upsert" => SourceOperation::Upsert,
+        "u" | "update" => SourceOperation::Update,
+        "d" | "delete" => SourceOperation::Delete,
+        "r" | "read" | "snapshot" | "load" | "init" | "bootstrap-insert" => SourceOperation::Copy,
+        "t" | "truncate" => SourceOperation::Truncate,
+        _ => return None,
+    })
+}
+
+/// Microseconds since the epoch; a time without an offset is in UTC.
+fn parse_micros(text: &str) -> Option<i64> {
+    let micros = time::parse_timestamp(text).ok().map(|parsed| parsed.micros);
+    micros.or_else(|| Some(i64::from(time::parse_date(text).ok()?) * 86_400_000_000))
+}

@@ -1,0 +1,498 @@
+//! Formats whose events are rows with control columns: DMS, SQL Server change tables, Delta change feeds, and
+//! flattened Debezium in CSV or Parquet.
+//!
+//! The rows are decoded as `flat` with the control columns as strings, which then become operations and positions.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, RecordBatch, RecordBatchOptions};
+use arrow::buffer::BooleanBuffer;
+use arrow::datatypes::{DataType, Field, Schema};
+use tidegate_change::json::Encoder;
+use tidegate_change::source::{InvalidEvent, Place, SourceOperation};
+use tidegate_change::spec::layout::ResolvedColumn;
+use tidegate_change::spec::{ResolvedSpec, SourceFormat};
+use tidegate_change::text::binary;
+use tidegate_change::{Code, Error, Result, SourceBatch, Warning};
+
+use super::object::Object;
+use super::{dms, flattened, parse_micros};
+use crate::chunk::Chunk;
+use crate::column::Column;
+use crate::debezium::{Record, SourceBlock, Tables, envelope_value};
+use crate::findings::{FoundAt, two_positions};
+use crate::order::{
+    Digests, LogEntry, Member, OtherKind, PositionKind, Positions, StreamFile, Tracker,
+};
+use crate::plan::{DecodePlan, Decoded, PlanColumn};
+use crate::rows::keep;
+use crate::scan::Raw;
+
+const CHANGE_TABLE_COLUMNS: [&str; 6] = [
+    "__$operation",
+    "__$start_lsn",
+    "__$end_lsn",
+    "__$seqval",
+    "__$update_mask",
+    "__$command_id",
+];
+const FEED_COLUMNS: [&str; 3] = ["_change_type", "_commit_version", "_commit_timestamp"];
+
+/// How the rows of such a format are read.
+#[derive(Debug)]
+pub(crate) struct Tabular {
+    pub(crate) flat: DecodePlan,
+    /// Control columns, by their names in the source and in `flat`.
+    controls: Vec<(String, String)>,
+}
+
+/// Why a row is not an event.
+enum Skip {
+    Other(&'static str),
+    Invalid(&'static str),
+}
+
+type Interpreted<'a> = Result<(SourceOperation, Option<LogEntry<'a>>), Skip>;
+
+impl Tabular {
+    /// None if the spec's format has no tabular form.
+    pub(crate) fn new(spec: &ResolvedSpec) -> Result<Option<Box<Self>>> {
+        let source = &spec.spec.source;
+        let names = match source.format {
+            SourceFormat::Dms => dms::control_columns(source),
+            SourceFormat::DebeziumFlat => flattened::control_columns(),
+            SourceFormat::SqlServerCdc => CHANGE_TABLE_COLUMNS.map(str::to_owned).into(),
+            SourceFormat::Delta => FEED_COLUMNS.map(str::to_owned).into(),
+            _ => return Ok(None),
+        };
+        let mut flat = spec.clone();
+        let is_metadata = |name: &String| source.metadata_columns.values().any(|own| own == name);
+        flat.columns
+            .retain(|known| !is_metadata(&known.column.name));
+        flat.spec.keys.retain(|key| !is_metadata(key));
+        flat.spec
+            .sequence_by
+            .take_if(|by| by.names().iter().any(is_metadata));
+        flat.spec.apply_as_deletes = None;
+        flat.spec.apply_as_truncates = None;
+        flat.spec.source.format = SourceFormat::Flat;
+        flat.spec.source.table = None;
+        flat.spec.source.metadata_columns.clear();
+        if matches!(
+            source.format,
+            SourceFormat::Dms | SourceFormat::SqlServerCdc
+        ) {
+            flat.spec
+                .source
+                .null_value
+                .get_or_insert_with(|| "NULL".to_owned());
+        }
+        let controls = names
+            .into_iter()
+            .map(|name| Ok((name.clone(), add_control(&mut flat, &name)?)));
+        let controls = controls.collect::<Result<_>>()?;
+        Ok(Some(Box::new(Self {
+            flat: DecodePlan::new(&flat)?,
+            controls,
+        })))
+    }
+
+    pub(crate) fn decode(&self, plan: &DecodePlan, chunk: &Chunk) -> Result<Decoded> {
+        let Decoded {
+            batches,
+            mut findings,
+        } = self.flat.decode(chunk)?;
+        findings
+            .fields
+            .retain(|field| !plan.change.is_control(&field.name));
+        let file = StreamFile::new(&chunk.name);
+        let mut reader = Reader {
+            plan,
+            tracker: Tracker::new(&plan.change.rules, &file),
+            tables: Tables::new(&plan.change),
+            positions: None,
+            metadata: Vec::new(),
+        };
+        let batches = batches
+            .into_iter()
+            .map(|batch| reader.convert(&self.controls, batch));
+        let batches = batches.collect::<Result<Vec<_>>>()?;
+        let position = batches.iter().find_map(|batch| batch.position.as_ref());
+        findings.position = position.map(|position| position.data_type().clone());
+        findings.order = reader.tracker.finish();
+        reader.tables.finish(&mut findings)?;
+        Ok(Decoded { batches, findings })
+    }
+}
+
+/// Adds a control column unless the table stores it, and returns its name in the table.
+fn add_control(spec: &mut ResolvedSpec, name: &str) -> Result<String> {
+    let name = spec
+        .spec
+        .source
+        .columns
+        .get(name)
+        .map_or(name, String::as_str);
+    if let Some(known) = spec
+        .columns
+        .iter()
+        .find(|known| known.column.name.eq_ignore_ascii_case(name))
+    {
+        return Ok(known.column.name.clone());
+    }
+    // The default keeps a missing control column from counting as an absent field.
+    let column = serde_json::from_value(
+        serde_json::json!({ "name": name, "type": "string", "default": "" }),
+    );
+    let column =
+        column.map_err(|e| Error::internal("failed to define a control column").with_source(e))?;
+    spec.columns.push(ResolvedColumn { column, since: 0 });
+    Ok(name.to_owned())
+}
+
+/// Interprets the batches of one chunk.
+struct Reader<'p> {
+    plan: &'p DecodePlan,
+    tracker: Tracker<'p>,
+    tables: Tables<'p>,
+    /// Of the current batch's events.
+    positions: Option<Positions>,
+    metadata: Vec<(&'p PlanColumn, Column)>,
+}
+
+impl Reader<'_> {
+    fn convert(
+        &mut self,
+        controls: &[(String, String)],
+        mut batch: SourceBatch,
+    ) -> Result<SourceBatch> {
+        let metadata = self
+            .plan
+            .columns
+            .iter()
+            .filter(|column| column.metadata.is_some());
+        self.metadata = metadata
+            .map(|column| Ok((column, column.builder()?)))
+            .collect::<Result<_>>()?;
+        let mut cells = Vec::new();
+        for (name, column) in controls {
+            if let Some(array) = batch.columns.column_by_name(column) {
+                cells.push((name.as_str(), Encoder::new(array)?, Vec::new()));
+            }
+        }
+        let values = self.drop_controls(&mut batch)?;
+        let (mut kept, mut operations) = (Vec::new(), Vec::new());
+        for row in 0..batch.len() {
+            let mut control = Object::default();
+            for (name, encoder, json) in &mut cells {
+                json.clear();
+                encoder.write(row, json);
+                let json = std::str::from_utf8(json)
+                    .ok()
+                    .filter(|json| *json != "\"\"");
+                control
+                    .fields
+                    .extend(json.map(|json| ((*name).into(), Raw(json))));
+            }
+            let added = self.add(&control, &batch, &values, row, operations.len())?;
+            kept.push(added.is_ok());
+            match added {
+                Ok(operation) => operations.push(operation),
+                Err(Skip::Other(class)) => batch.other.count(class),
+                Err(Skip::Invalid(detail)) => batch.invalid.push(invalid(&batch, row, detail)),
+            }
+        }
+        if operations.len() < batch.len() {
+            batch = keep(batch, kept.into())?;
+        }
+        batch.operations = operations;
+        self.finish(batch)
+    }
+
+    /// Removes the control columns and marks placeholders. Returns the other columns, and whether each is a key.
+    fn drop_controls(&self, batch: &mut SourceBatch) -> Result<Vec<(bool, Encoder)>> {
+        let (plan, source) = (self.plan, &self.plan.change.source);
+        let has_placeholders =
+            source.format == SourceFormat::DebeziumFlat || source.unavailable_value.is_some();
+        let (mut indices, mut authored, mut values) = (Vec::new(), Vec::new(), Vec::new());
+        for (position, column) in plan
+            .columns
+            .iter()
+            .enumerate()
+            .filter(|(_, own)| own.metadata.is_none())
+        {
+            let Ok(index) = batch.columns.schema_ref().index_of(&column.name) else {
+                continue;
+            };
+            let encoder = Encoder::new(batch.columns.column(index))?;
+            let mut mask = batch.authored.get(index).cloned().flatten();
+            if has_placeholders && !column.data_type.is_primitive() {
+                let mut json = Vec::new();
+                let available = BooleanBuffer::collect_bool(batch.len(), |row| {
+                    json.clear();
+                    encoder.write(row, &mut json);
+                    !plan.placeholder.matches(
+                        Raw(&String::from_utf8_lossy(&json)),
+                        column.data_type == DataType::Binary,
+                    )
+                });
+                mask = Some(mask.map_or_else(|| available.clone(), |mask| &mask & &available));
+            }
+            indices.push(index);
+            authored.push(mask);
+            values.push((plan.keys.contains(&position), encoder));
+        }
+        batch.columns = batch.columns.project(&indices).map_err(failed)?;
+        batch.authored = authored;
+        Ok(values)
+    }
+
+    /// Adds the position and metadata of a row, which follows `events` events.
+    fn add(
+        &mut self,
+        control: &Object<'_>,
+        batch: &SourceBatch,
+        values: &[(bool, Encoder)],
+        row: usize,
+        events: usize,
+    ) -> Result<Result<SourceOperation, Skip>> {
+        let file = &batch.origin.file;
+        let place = Place {
+            row: batch.origin.rows.get(row).copied().unwrap_or(0),
+            ..Place::default()
+        };
+        let mut texts = Default::default();
+        let mut record = Record::default();
+        let (operation, entry) =
+            match self.interpret(control, (file, place.row), &mut record, &mut texts) {
+                Ok(event) => event,
+                Err(skip) => return Ok(Err(skip)),
+            };
+        let source = record.source.take().unwrap_or_default();
+        if !self.tables.select(&source).is_taken() {
+            return Ok(Err(Skip::Other("other_table")));
+        }
+        let position = entry.map(|entry| {
+            self.tracker.position(&entry.of(operation), &place, || {
+                digests(values, row, operation)
+            })
+        });
+        let Ok(position) = position.transpose() else {
+            return Ok(Err(Skip::Other("superseded")));
+        };
+        if let (None, Some(position)) = (&self.positions, &position) {
+            self.positions = Some(Positions::new(position.kind, events)?);
+        }
+        if let Some(positions) = &mut self.positions {
+            let line = place.row + 1;
+            let pushed = positions.push(position.as_ref(), line);
+            pushed.map_err(|OtherKind| {
+                two_positions(&FoundAt {
+                    file: Arc::clone(file),
+                    line,
+                })
+            })?;
+        }
+        for (planned, column) in &mut self.metadata {
+            let commit_micros = entry.and_then(|entry| entry.commit_micros);
+            match planned
+                .metadata
+                .and_then(|field| envelope_value(field, &record, &source, commit_micros))
+            {
+                Some(value) => column.append(value).map_err(|_| {
+                    let message = format!(
+                        "{file} {place}: a value does not fit the type of metadata column {}",
+                        planned.name
+                    );
+                    Error::new(Code::InvalidValue, message)
+                })?,
+                None => column.append_null(),
+            }
+        }
+        Ok(Ok(operation))
+    }
+
+    fn interpret<'a>(
+        &self,
+        control: &Object<'a>,
+        at: (&'a str, u64),
+        record: &mut Record<'a>,
+        texts: &'a mut [String; 2],
+    ) -> Interpreted<'a> {
+        let spec = &self.plan.change.source;
+        match spec.format {
+            SourceFormat::Dms => {
+                record.op = control.get(dms::op_column(spec));
+                if let (schema @ Some(_), table) = dms::table_in(at.0) {
+                    record.source = Some(SourceBlock {
+                        schema: schema.map(Raw),
+                        table: table.map(Raw),
+                        ..SourceBlock::default()
+                    });
+                }
+                dms::interpret(spec, control, at, &mut texts[0]).map_err(Skip::Invalid)
+            }
+            SourceFormat::SqlServerCdc => change_table_row(control, record, texts),
+            SourceFormat::Delta => feed_row(control, record),
+            _ => {
+                flattened::restore(control, record);
+                let operation = flattened::operation_of(control).map_err(Skip::Invalid)?;
+                Ok((operation, record.entry(operation)))
+            }
+        }
+    }
+
+    fn finish(&mut self, mut batch: SourceBatch) -> Result<SourceBatch> {
+        if let Some(mut positions) = self.positions.take() {
+            batch.position = Some(positions.finish()?);
+            batch.commit_times = Some(positions.finish_commit_times());
+        }
+        let mut fields = batch.columns.schema_ref().fields().to_vec();
+        let mut arrays = batch.columns.columns().to_vec();
+        for (planned, column) in &mut self.metadata {
+            fields.push(Arc::new(Field::new(
+                &planned.name,
+                planned.data_type.clone(),
+                true,
+            )));
+            arrays.push(column.finish()?);
+            batch.authored.push(None);
+        }
+        let options = RecordBatchOptions::new().with_row_count(Some(batch.len()));
+        batch.columns =
+            RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), arrays, &options)
+                .map_err(failed)?;
+        if self.plan.change.source.format == SourceFormat::Dms
+            && !dms::is_load_file(&batch.origin.file)
+            && batch.operations.contains(&SourceOperation::Copy)
+        {
+            let message = "rows without an operation were read as a full load; if they are changes, set source.op_column";
+            batch
+                .warnings
+                .push(Warning::new("ASSUMED_FULL_LOAD", message).at(&*batch.origin.file));
+        }
+        Ok(batch)
+    }
+}
+
+fn failed(error: arrow::error::ArrowError) -> Error {
+    Error::internal("failed to replace control columns").with_source(error)
+}
+
+fn invalid(batch: &SourceBatch, row: usize, detail: &str) -> InvalidEvent {
+    InvalidEvent {
+        code: Code::InvalidRecord,
+        file: Arc::clone(&batch.origin.file),
+        place: batch.origin.place(row),
+        field: None,
+        detail: detail.to_owned(),
+        raw: batch.origin.raw(row).unwrap_or_default(),
+        policy: None,
+    }
+}
+
+fn digests(values: &[(bool, Encoder)], row: usize, operation: SourceOperation) -> Digests {
+    let (mut key, mut all, mut json) = (0, 0, Vec::new());
+    for (is_key, encoder) in values {
+        json.clear();
+        encoder.write(row, &mut json);
+        all = Digests::chain(all, &json);
+        if *is_key {
+            key = Digests::chain(key, &json);
+        }
+    }
+    Digests::of(
+        operation,
+        key,
+        (operation == SourceOperation::Delete).then_some(all),
+        Some(all),
+    )
+}
+
+fn change_table_row<'a>(
+    control: &Object<'a>,
+    record: &mut Record<'a>,
+    texts: &'a mut [String; 2],
+) -> Interpreted<'a> {
+    record.op = control.get("__$operation");
+    let serial = control.number("__$operation");
+    let operation = match serial {
+        Some(1) => SourceOperation::Delete,
+        Some(2 | 5) => SourceOperation::Upsert,
+        Some(3) => return Err(Skip::Other("before_image")),
+        Some(4) => SourceOperation::Update,
+        _ => return Err(Skip::Invalid("expected 1, 2, 3, 4 or 5 in __$operation")),
+    };
+    for (text, name) in texts.iter_mut().zip(["__$start_lsn", "__$seqval"]) {
+        if let Some(lsn) = control.word(name) {
+            *text = lsn_text(lsn).ok_or(Skip::Invalid(
+                "expected 10 bytes, hex or base64 in __$start_lsn and __$seqval",
+            ))?;
+        }
+    }
+    let [commit, change] = texts
+        .each_ref()
+        .map(|text| Some(text.as_str()).filter(|text| !text.is_empty()));
+    record.source = Some(SourceBlock {
+        commit_lsn: commit.map(Raw),
+        change_lsn: change.map(Raw),
+        ..SourceBlock::default()
+    });
+    let members = [
+        commit.into(),
+        control.number("__$command_id").into(),
+        change.into(),
+        serial.into(),
+    ];
+    Ok((
+        operation,
+        commit.map(|_| LogEntry::new(PositionKind::ChangeTable, &members)),
+    ))
+}
+
+/// An LSN in SQL Server's notation, `0000002a:000001f0:0003`, from hex or base64.
+fn lsn_text(lsn: &str) -> Option<String> {
+    let value = match lsn.ends_with("==") {
+        true => {
+            let bytes = <[u8; 10]>::try_from(binary::parse_base64(lsn).ok()?).ok()?;
+            bytes
+                .iter()
+                .fold(0, |value, byte| value << 8 | u128::from(*byte))
+        }
+        false => u128::from_str_radix(&lsn.rsplit(['x', 'X']).next()?.replace(':', ""), 16).ok()?,
+    };
+    (value >> 80 == 0).then(|| {
+        format!(
+            "{:08x}:{:08x}:{:04x}",
+            value >> 48,
+            (value >> 16) & 0xffff_ffff,
+            value & 0xffff
+        )
+    })
+}
+
+fn feed_row<'a>(control: &Object<'a>, record: &mut Record<'a>) -> Interpreted<'a> {
+    record.op = control.get("_change_type");
+    let operation = match control.word("_change_type") {
+        Some("insert") => SourceOperation::Upsert,
+        Some("update_postimage") => SourceOperation::Update,
+        Some("update_preimage") => return Err(Skip::Other("before_image")),
+        Some("delete") => SourceOperation::Delete,
+        _ => {
+            return Err(Skip::Invalid(
+                "expected insert, update_preimage, update_postimage or delete in _change_type",
+            ));
+        }
+    };
+    record.source = Some(SourceBlock {
+        tx_id: control.get("_commit_version"),
+        ..SourceBlock::default()
+    });
+    // A delete and an insert of one key in one version have one sequence, and the insert wins (R-T1).
+    let mut entry = LogEntry::new(
+        PositionKind::Delta,
+        &[Member::from(control.number("_commit_version"))],
+    );
+    entry.commit_micros = control.word("_commit_timestamp").and_then(parse_micros);
+    Ok((operation, Some(entry)))
+}

@@ -1,0 +1,101 @@
+//! Selects the events of a chunk by their table.
+
+use std::collections::{BTreeSet, HashMap};
+
+use tidegate_change::Result;
+
+use super::source_block::{SourceBlock, text};
+use crate::Findings;
+use crate::cdc::ChangeFormat;
+
+/// Whether a source table's events are applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Selection {
+    Taken,
+    Skipped,
+    /// Skipped, because the source has another table with exactly the wanted name.
+    OtherCase,
+}
+
+impl Selection {
+    pub(crate) fn is_taken(self) -> bool {
+        self == Self::Taken
+    }
+}
+
+/// The tables of a chunk.
+#[derive(Debug)]
+pub(crate) struct Tables<'p> {
+    format: &'p ChangeFormat,
+    known: HashMap<String, Selection>,
+    last: (String, Selection),
+    scratch: String,
+    /// Tables that were taken without a filter, of which there must be only one.
+    unfiltered: BTreeSet<String>,
+    has_exact_name: bool,
+}
+
+impl<'p> Tables<'p> {
+    pub(crate) fn new(format: &'p ChangeFormat) -> Self {
+        Self {
+            format,
+            known: HashMap::new(),
+            last: (String::new(), Selection::Taken),
+            scratch: String::new(),
+            unfiltered: BTreeSet::new(),
+            has_exact_name: false,
+        }
+    }
+
+    /// An event that names no table is taken.
+    pub(crate) fn select(&mut self, source: &SourceBlock<'_>) -> Selection {
+        self.scratch.clear();
+        for part in [source.db, source.schema, source.table] {
+            self.scratch.push_str(part.map_or("", |raw| raw.0));
+            self.scratch.push('\n');
+        }
+        if self.scratch != self.last.0 {
+            self.last.1 = match self.known.get(&self.scratch) {
+                Some(known) => *known,
+                None => {
+                    let selection = self.decide(source);
+                    self.known.insert(self.scratch.clone(), selection);
+                    selection
+                }
+            };
+            std::mem::swap(&mut self.scratch, &mut self.last.0);
+        }
+        self.last.1
+    }
+
+    fn decide(&mut self, source: &SourceBlock<'_>) -> Selection {
+        let parts = [source.db, source.schema, source.table].map(text);
+        let [db, schema, Some(table)] = parts
+            .each_ref()
+            .map(|part| part.as_deref().filter(|part| !part.is_empty()))
+        else {
+            return Selection::Taken;
+        };
+        let Some(filter) = &self.format.filter else {
+            let name: Vec<&str> = db.into_iter().chain(schema).chain([table]).collect();
+            self.unfiltered.insert(name.join("."));
+            return Selection::Taken;
+        };
+        if filter.is_exactly(db, schema, table) {
+            self.has_exact_name = true;
+        } else if !filter.matches(db, schema, table) {
+            return Selection::Skipped;
+        } else if filter.single().is_some()
+            && self.format.rules.exact_table == self.format.source.table
+        {
+            return Selection::OtherCase;
+        }
+        Selection::Taken
+    }
+
+    pub(crate) fn finish(self, findings: &mut Findings) -> Result<()> {
+        findings.tables = self.unfiltered;
+        findings.order.has_exact_table = self.has_exact_name;
+        findings.check_tables()
+    }
+}

@@ -1,0 +1,348 @@
+//! What a table remembers about its source's log, and how a batch changes it. Pure.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tidegate_change::spec::{OnReset, OnResnapshot, OneOrMany, TableMode};
+use tidegate_change::{Code, Error, Result, TableSpec, Warning};
+
+use super::deliveries::{Continuation, Recent};
+use super::entry::{Offset, stored_offset};
+use super::epochs::{Boundary, Epoch, Point, Span, is_large_fall};
+use super::snapshots::{EarlyChanges, SNAPSHOTS_MAX, Snapshot, SnapshotRows};
+use super::tracker::Observed;
+use crate::findings::FoundAt;
+
+/// Everything besides an event itself that its sequence depends on.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OrderRules {
+    pub(super) epochs: Vec<Epoch>,
+    /// Ascending.
+    pub(super) snapshots: Vec<Snapshot>,
+    pub(super) shares_positions: bool,
+    /// A `source.table` that a source table matched exactly. Names that differ in case are then other tables.
+    pub(crate) exact_table: Option<OneOrMany>,
+    /// Valid for one batch.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) continuation: Continuation,
+    /// The sequence of the first snapshot that repeated the table under `on_resnapshot: sync`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_resync: Option<Value>,
+    /// The sequence of the latest snapshot that replaced the table's rows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub synced: Option<Value>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl OrderRules {
+    pub(super) fn epoch(&self) -> u32 {
+        self.epochs.last().map_or(0, |epoch| epoch.number)
+    }
+
+    fn current_snapshots(&self) -> impl Iterator<Item = &Snapshot> + Clone {
+        self.snapshots
+            .iter()
+            .filter(|known| known.epoch == self.epoch())
+    }
+
+    fn snapshot(&self, offset: Offset) -> Option<&Snapshot> {
+        self.current_snapshots()
+            .find(|known| known.offset == offset)
+    }
+}
+
+/// The stored state. All but `rules` describes the current epoch.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SourceState {
+    /// The rules that the next batch starts with.
+    pub rules: OrderRules,
+    highest: Option<Point>,
+    early: EarlyChanges,
+    #[serde(skip_serializing_if = "is_default")]
+    recent: Recent,
+    /// The latest snapshot that completed under `on_resnapshot: sync`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    completed: Option<Offset>,
+    /// The watermark of a table that was loaded without this state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    inherited: Option<Offset>,
+}
+
+/// The outcome of reading a batch.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Advance {
+    /// The rules that the batch must be read with.
+    pub rules: OrderRules,
+    /// The state to commit.
+    pub state: SourceState,
+    /// The sequence of a complete snapshot: older rows must be deleted (R-P7).
+    pub sweep: Option<Value>,
+    /// Snapshots that may have left deleted rows in the table.
+    pub warnings: Vec<Warning>,
+}
+
+impl SourceState {
+    /// Whether there is nothing to store.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        is_default(self)
+    }
+
+    /// The state of a table that has rows but no stored state, from its watermark and its files' lowest sequences.
+    #[must_use]
+    pub fn inherit(
+        spec: &TableSpec,
+        watermark: &Value,
+        lowest: impl Iterator<Item = Value>,
+    ) -> Self {
+        let mut state = Self {
+            inherited: stored_offset(watermark),
+            ..Self::default()
+        };
+        if state.inherited.is_some() {
+            state.rules.exact_table.clone_from(&spec.source.table);
+            let rows =
+                lowest.filter(|sequence| sequence.get("rank").and_then(Value::as_i64) == Some(0));
+            let rows = rows.filter_map(|sequence| Some((stored_offset(&sequence)?, sequence)));
+            let first = rows.min_by_key(|(offset, _)| *offset);
+            state
+                .rules
+                .snapshots
+                .extend(first.map(|(offset, sequence)| Snapshot {
+                    epoch: 0,
+                    offset,
+                    point: None,
+                    sequence,
+                    lsn: offset[0],
+                    is_repeat: false,
+                }));
+        }
+        state
+    }
+
+    /// The state at the start of the epoch that the spec asks for, if this batch is its first.
+    #[must_use]
+    pub fn begin_epoch(&self, spec: &TableSpec, batch: &Observed) -> Option<Self> {
+        let number = spec
+            .source
+            .epoch
+            .filter(|number| *number > self.rules.epoch())?;
+        batch.start.as_ref()?;
+        let points = self
+            .rules
+            .current_snapshots()
+            .filter_map(|known| known.point)
+            .chain(self.highest);
+        let boundary = match self.restart(batch) {
+            Some(mut boundary) => {
+                let times = points
+                    .map(|point| point.time_ms)
+                    .filter(|time| *time < boundary.from_ms);
+                boundary.old.time_ms = times.fold(boundary.old.time_ms, i64::max);
+                Some(boundary)
+            }
+            None => points
+                .max_by_key(|point| point.time_ms)
+                .map(|old| Boundary {
+                    old,
+                    from_ms: old.time_ms.saturating_add(1),
+                }),
+        };
+        let mut rules = self.rules.clone();
+        rules.epochs.push(Epoch { number, boundary });
+        Some(Self {
+            rules,
+            ..Self::default()
+        })
+    }
+
+    /// Applies what a batch shows.
+    ///
+    /// # Errors
+    /// `SOURCE_RESET` if positions restarted; `RESNAPSHOT` for a second initial snapshot without a policy.
+    pub fn advance(&self, spec: &TableSpec, batch: &Observed) -> Result<Advance> {
+        let is_derived = spec.sequence_by.is_none();
+        if is_derived
+            && spec.source.on_reset != Some(OnReset::Ignore)
+            && (self.restart(batch).is_some() || self.is_below_inherited(batch))
+        {
+            return Err(source_reset(&spec.name));
+        }
+        let mut state = self.clone();
+        state.highest = self.span_with(batch).map(|span| span.highest);
+        state.early.merge(&batch.early);
+        if batch.has_exact_table {
+            state.rules.exact_table.clone_from(&spec.source.table);
+        }
+        let mut warnings = Vec::new();
+        for rows in &batch.snapshots {
+            if state.rules.snapshot(rows.snapshot.offset).is_none() {
+                warnings.extend(state.add_snapshot(spec, rows, &self.early)?);
+            }
+        }
+        if spec.source.on_resnapshot == Some(OnResnapshot::Sync) {
+            warnings.extend(state.sync(batch));
+        }
+        let mut continuation = Continuation::default();
+        if is_derived && spec.mode != TableMode::Append {
+            state.rules.shares_positions |= spec.source.shared_positions == Some(true)
+                || batch.deliveries.are_shared
+                || self.recent.collides_with(&batch.deliveries);
+            continuation = state
+                .recent
+                .advance(&batch.deliveries, state.rules.shares_positions);
+        }
+        Ok(Advance {
+            rules: OrderRules {
+                continuation,
+                ..state.rules.clone()
+            },
+            sweep: state
+                .rules
+                .synced
+                .clone()
+                .filter(|_| state.rules.synced != self.rules.synced),
+            state,
+            warnings,
+        })
+    }
+
+    fn span_with(&self, batch: &Observed) -> Option<Span> {
+        let mut span = self.highest.map(Span::of);
+        if let Some(next) = &batch.span {
+            Span::extend(&mut span, next);
+        }
+        span
+    }
+
+    /// The earliest evidence that the log restarted.
+    fn restart(&self, batch: &Observed) -> Option<Boundary> {
+        let span = self.span_with(batch);
+        let mut found: Vec<Boundary> = span.and_then(|span| span.restart).into_iter().collect();
+        let snapshots = self
+            .rules
+            .current_snapshots()
+            .chain(batch.snapshots.iter().map(|rows| &rows.snapshot));
+        let points = snapshots.clone().filter_map(|known| known.point);
+        if self.highest.is_none()
+            && let Some(span) = &batch.span
+        {
+            found.extend(points.clone().filter_map(|old| span.restart_after(&old)));
+        }
+        for SnapshotRows {
+            snapshot,
+            is_certain,
+            ..
+        } in &batch.snapshots
+        {
+            if self.rules.snapshot(snapshot.offset).is_none() {
+                let is_second = *is_certain
+                    && snapshots
+                        .clone()
+                        .any(|known| known.offset != snapshot.offset);
+                let earlier = span
+                    .map(|span| span.highest)
+                    .into_iter()
+                    .chain(self.highest)
+                    .chain(points.clone());
+                found.extend(earlier.filter_map(|old| snapshot.restart_after(&old, is_second)));
+            }
+        }
+        found.into_iter().min_by_key(|boundary| boundary.from_ms)
+    }
+
+    /// Inherited positions have no commit times; only an initial snapshot far below the stored one shows a restart.
+    fn is_below_inherited(&self, batch: &Observed) -> bool {
+        let first = self
+            .rules
+            .current_snapshots()
+            .next()
+            .filter(|first| first.point.is_none());
+        first.is_some_and(|first| {
+            batch
+                .snapshots
+                .iter()
+                .any(|rows| rows.is_certain && is_large_fall(first.offset, rows.snapshot.offset))
+        })
+    }
+
+    fn add_snapshot(
+        &mut self,
+        spec: &TableSpec,
+        rows: &SnapshotRows,
+        stored: &EarlyChanges,
+    ) -> Result<Option<Warning>> {
+        let mut snapshot = rows.snapshot.clone();
+        let is_replay = self
+            .inherited
+            .is_some_and(|watermark| snapshot.offset <= watermark);
+        let is_second = self.inherited.is_some() || self.rules.current_snapshots().next().is_some();
+        let follows_changes = self
+            .early
+            .iter()
+            .any(|change| change.offset < snapshot.offset && !snapshot.lacks(&change));
+        let follows_epoch = self.rules.epoch() > 0;
+        snapshot.is_repeat = !is_replay && (is_second || follows_changes || follows_epoch);
+        stored.iter().for_each(|change| snapshot.yield_to(&change));
+
+        let is_undecided = snapshot.is_repeat && spec.source.on_resnapshot.is_none();
+        let doubles = follows_epoch && spec.mode == TableMode::Append;
+        if is_undecided && rows.is_certain && (is_second || doubles) {
+            return Err(resnapshot(&spec.name, &rows.at));
+        }
+        let snapshots = &mut self.rules.snapshots;
+        if snapshots.len() >= SNAPSHOTS_MAX {
+            snapshots.remove(0);
+        }
+        snapshots.push(snapshot);
+        snapshots.sort_by_key(|known| (known.epoch, known.offset));
+        let message = "a new snapshot was upserted over older events; if the connector lost its offsets, rows deleted \
+            meanwhile remain and an append table has duplicates; set source.on_resnapshot to sync or upsert";
+        Ok(is_undecided.then(|| Warning::new("RESNAPSHOT", message).at(rows.at.to_string())))
+    }
+
+    /// Notes complete snapshots; warns if the batch ends inside one.
+    fn sync(&mut self, batch: &Observed) -> Option<Warning> {
+        let mut pending = None;
+        for rows in &batch.snapshots {
+            let offset = rows.snapshot.offset;
+            self.completed = self.completed.max(rows.has_last.then_some(offset));
+            if let Some(known) = self.rules.snapshot(offset).filter(|known| known.is_repeat) {
+                pending = (self.completed < Some(offset)).then_some(&rows.at);
+                let sequence = known.sequence.clone();
+                self.rules.first_resync.get_or_insert(sequence);
+            }
+        }
+        if let Some(complete) = self
+            .completed
+            .and_then(|offset| self.rules.snapshot(offset))
+            && (complete.is_repeat || self.rules.snapshots.first() != Some(complete))
+        {
+            self.rules.synced = Some(complete.sequence.clone());
+        }
+        let message = "a new snapshot is incomplete; rows that it lacks are deleted when its last row arrives";
+        pending.map(|at| Warning::new("RESNAPSHOT", message).at(at.to_string()))
+    }
+}
+
+fn source_reset(table: &str) -> Error {
+    let message = format!(
+        "table {table}: source positions went back while commit times advanced, as after a failover or a move to a new server"
+    );
+    Error::new(Code::SourceReset, message).with_hint(format!(
+        "run `tidegate table new-epoch {table}`, then apply the batch again"
+    ))
+}
+
+fn resnapshot(table: &str, at: &FoundAt) -> Error {
+    let message = format!(
+        "table {table}: {at}: found a second initial snapshot, which does not report rows deleted since the first"
+    );
+    Error::new(Code::Resnapshot, message).with_hint(
+        "set `source.on_resnapshot: sync` to delete the rows that it lacks, or `upsert` to keep them (for a filtered snapshot)",
+    )
+}

@@ -1,0 +1,318 @@
+//! Assigns sequences to the events of a chunk, and records what the rules depend on.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tidegate_change::source::Place;
+
+use super::deliveries::{Deliveries, Delivery, Digests, Exception, StreamPlace};
+use super::entry::{LastCommit, LogEntry, Offset, Role};
+use super::epochs::{Point, Span};
+use super::position::{Member, Position, PositionKind};
+use super::snapshots::{Change, EarlyChanges, SNAPSHOTS_MAX, Snapshot, SnapshotRows};
+use super::state::OrderRules;
+use crate::findings::FoundAt;
+
+/// What consecutive events show about their source's log.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Observed {
+    /// The first event that has a position.
+    pub(super) start: Option<FoundAt>,
+    pub(super) span: Option<Span>,
+    pub(super) early: EarlyChanges,
+    pub(super) snapshots: Vec<SnapshotRows>,
+    pub(super) deliveries: Deliveries,
+    /// Whether an event's table is spelled exactly like `source.table`.
+    pub(crate) has_exact_table: bool,
+}
+
+impl Observed {
+    /// Appends what the following events show.
+    pub(crate) fn merge(&mut self, next: Self) {
+        self.start = self.start.take().or(next.start);
+        if let Some(span) = &next.span {
+            Span::extend(&mut self.span, span);
+        }
+        self.has_exact_table |= next.has_exact_table;
+        self.early.merge(&next.early);
+        for rows in next.snapshots {
+            self.add_snapshot(rows.snapshot.offset, rows.has_last, || rows);
+        }
+        self.deliveries.extend(next.deliveries);
+    }
+
+    fn add_snapshot(
+        &mut self,
+        offset: Offset,
+        has_last: bool,
+        rows: impl FnOnce() -> SnapshotRows,
+    ) {
+        let index = self
+            .snapshots
+            .partition_point(|known| known.snapshot.offset < offset);
+        match self.snapshots.get_mut(index) {
+            Some(known) if known.snapshot.offset == offset => known.has_last |= has_last,
+            _ => self.snapshots.insert(index, rows()),
+        }
+        if self.snapshots.len() > SNAPSHOTS_MAX {
+            self.snapshots.remove(0);
+        }
+    }
+}
+
+/// A change that must be skipped, because a later one at its position is already stored.
+#[derive(Debug)]
+pub(crate) struct Superseded;
+
+/// The name of a file in a stream of files.
+#[derive(Debug)]
+pub(crate) struct StreamFile {
+    name: Arc<str>,
+    /// With its numbers padded, so that `part-9` sorts before `part-10`.
+    sortable: Arc<str>,
+}
+
+impl StreamFile {
+    pub(crate) fn new(name: &Arc<str>) -> Self {
+        let runs = name
+            .as_bytes()
+            .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
+        let runs = runs.map(String::from_utf8_lossy).map(|run| {
+            match run.starts_with(|c: char| c.is_ascii_digit()) {
+                true => format!("{run:0>12}"),
+                false => run.into_owned(),
+            }
+        });
+        Self {
+            name: Arc::clone(name),
+            sortable: runs.collect::<String>().into(),
+        }
+    }
+}
+
+/// The order of one chunk's events.
+#[derive(Debug)]
+pub(crate) struct Tracker<'p> {
+    rules: &'p OrderRules,
+    file: &'p StreamFile,
+    observed: Observed,
+    /// The first change at each position and row, until a shared position is found.
+    seen: HashMap<(u64, i64), Delivery>,
+}
+
+impl<'p> Tracker<'p> {
+    pub(crate) fn new(rules: &'p OrderRules, file: &'p StreamFile) -> Self {
+        Self {
+            rules,
+            file,
+            observed: Observed::default(),
+            seen: HashMap::new(),
+        }
+    }
+
+    pub(crate) fn finish(self) -> Observed {
+        self.observed
+    }
+
+    /// The sequence of the next event.
+    pub(crate) fn position<'a>(
+        &mut self,
+        entry: &LogEntry<'a>,
+        place: &Place,
+        digests: impl FnOnce() -> Digests,
+    ) -> Result<Position<'a>, Superseded>
+    where
+        'p: 'a,
+    {
+        let mut position = self.log_position(entry, place);
+        if entry.role == Role::Change && entry.kind.can_share() && position.is_known() {
+            let delivery = self.delivery(entry, place, digests());
+            let stream = self.stream_members(entry, &delivery);
+            self.observe_delivery(entry, delivery);
+            position.stream = stream?;
+        }
+        Ok(position)
+    }
+
+    fn log_position<'a>(&mut self, entry: &LogEntry<'a>, place: &Place) -> Position<'a> {
+        let epoch = self
+            .rules
+            .epochs
+            .iter()
+            .rfind(|epoch| epoch.includes(entry));
+        let mut position = Position {
+            kind: entry.kind,
+            epoch: epoch.map_or(0, |epoch| epoch.number),
+            log: entry.log,
+            stream: None,
+            row: entry.row,
+            rank: i64::from(entry.role == Role::Change),
+            record_lsn: None,
+            commit_micros: entry.commit_micros,
+        };
+        if let (PositionKind::Postgres, [Member::Number(own), ..]) = (entry.kind, entry.log) {
+            let lsn = self.ordering_lsn(entry, position.epoch, own);
+            position.log[0] = Member::Number(lsn);
+            if entry.role == Role::Change && lsn != own {
+                (position.rank, position.record_lsn) = (0, Some(own));
+            }
+        }
+        if position.is_known() && position.epoch == self.rules.epoch() {
+            self.observe(entry, &position, place);
+        }
+        position
+    }
+
+    /// A change is ordered at the highest LSN known to precede its commit. Row locks make that rise with the changes
+    /// of a key, and it is never below a snapshot row that was read before the commit.
+    fn ordering_lsn(&self, entry: &LogEntry<'_>, epoch: u32, own: i64) -> i64 {
+        let mut snapshots = self
+            .rules
+            .snapshots
+            .iter()
+            .filter(|known| known.epoch == epoch);
+        match (entry.role, entry.last_commit) {
+            (Role::Change, _) => change_of(entry).map_or(own, |change| {
+                let lacking = snapshots.filter(|snapshot| snapshot.lacks(&change));
+                lacking
+                    .map(|snapshot| snapshot.lsn)
+                    .fold(change.offset[0], i64::max)
+            }),
+            (_, LastCommit::At(commit)) => commit,
+            _ => snapshots
+                .find(|known| known.offset == [own, 0])
+                .map_or(own, |known| known.lsn),
+        }
+    }
+
+    fn observe(&mut self, entry: &LogEntry<'_>, position: &Position<'_>, place: &Place) {
+        let at = || FoundAt {
+            file: Arc::clone(&self.file.name),
+            line: place.line.unwrap_or(place.row + 1),
+        };
+        self.observed.start.get_or_insert_with(at);
+        match (entry.role, entry.offset()) {
+            (Role::Change, Some(_)) => {
+                if let Some(point) = Point::of(entry) {
+                    Span::extend(&mut self.observed.span, &Span::of(point));
+                }
+                if let Some(change) = change_of(entry) {
+                    self.observed
+                        .early
+                        .merge(&EarlyChanges::of(change, entry.commit_micros));
+                }
+            }
+            (Role::Initial { is_last }, Some(offset)) => {
+                self.observed
+                    .add_snapshot(offset, is_last, || SnapshotRows {
+                        snapshot: Snapshot {
+                            epoch: position.epoch,
+                            offset,
+                            point: Point::of(entry),
+                            sequence: Position {
+                                log: entry.log,
+                                ..*position
+                            }
+                            .to_json(),
+                            lsn: offset[0],
+                            is_repeat: false,
+                        },
+                        is_certain: entry.last_commit == LastCommit::NotYet,
+                        has_last: is_last,
+                        at: at(),
+                    });
+            }
+            (Role::AdHoc, _) | (_, None) => {}
+        }
+    }
+
+    fn delivery(&self, entry: &LogEntry<'_>, place: &Place, digests: Digests) -> Delivery {
+        let position = entry.log.iter().fold(0, |digest, member| match member {
+            Member::Null => digest,
+            Member::Number(number) => Digests::chain(digest, &number.to_le_bytes()),
+            Member::Text(text) => Digests::chain(digest, text.as_bytes()),
+        });
+        let record = i64::try_from(place.row + 1).unwrap_or(i64::MAX);
+        let mut delivery = Delivery {
+            position,
+            row: entry.row,
+            digests,
+            partition: place.partition.filter(|_| entry.ordinal.is_none()),
+            place: match entry.ordinal.or(place.offset) {
+                Some(number) => StreamPlace(None, number),
+                None => StreamPlace(Some(Arc::clone(&self.file.sortable)), record),
+            },
+        };
+        // Both halves of a key change need one sequence for values to be carried over (R-K6). A tombstone may
+        // separate them.
+        if let Some(last) = self.observed.deliveries.last()
+            && last.is_first_half_of(&delivery)
+            && last.partition == delivery.partition
+            && delivery.place.1.saturating_sub(last.place.1) <= 2
+        {
+            delivery.place = last.place.clone();
+        }
+        delivery
+    }
+
+    fn stream_members(
+        &self,
+        entry: &LogEntry<'_>,
+        delivery: &Delivery,
+    ) -> Result<Option<(Option<&'p str>, i64)>, Superseded> {
+        let (rules, file): (&'p OrderRules, &'p str) = (self.rules, &self.file.sortable);
+        if !rules.shares_positions && !entry.kind.is_coarse() {
+            return Ok(None);
+        }
+        match rules.continuation.exception(delivery) {
+            Some(Exception::Superseded) => Err(Superseded),
+            Some(Exception::Original(place)) => {
+                Ok(place.as_ref().map(|place| (place.0.as_deref(), place.1)))
+            }
+            None => Ok(Some((
+                delivery.place.0.is_some().then_some(file),
+                rules.continuation.number(delivery),
+            ))),
+        }
+    }
+
+    fn observe_delivery(&mut self, entry: &LogEntry<'_>, delivery: Delivery) {
+        let deliveries = &mut self.observed.deliveries;
+        deliveries.are_shared |= entry.kind.is_coarse() || self.rules.shares_positions;
+        if !deliveries.are_shared {
+            let key = (delivery.position, delivery.row);
+            deliveries.are_shared = match self.seen.get(&key) {
+                Some(first) if first.is_same_change(&delivery) => false,
+                Some(first) => {
+                    first.collides(&delivery)
+                        || deliveries
+                            .last()
+                            .is_some_and(|last| last.row > delivery.row && last.collides(&delivery))
+                }
+                None => {
+                    self.seen.insert(key, delivery.clone());
+                    deliveries.last().is_some_and(|last| {
+                        let restarts =
+                            last.position == delivery.position && last.row > delivery.row;
+                        (entry.row_restarts && restarts) || last.collides(&delivery)
+                    })
+                }
+            };
+        }
+        deliveries.push(delivery);
+    }
+}
+
+fn change_of(entry: &LogEntry<'_>) -> Option<Change> {
+    let offset = match (entry.last_commit, entry.log) {
+        (LastCommit::At(commit), [Member::Number(own), ..]) => [commit.max(own), 0],
+        _ => entry.offset()?,
+    };
+    Some(Change {
+        offset,
+        processed_ms: entry.processed_ms.or_else(|| entry.time_ms()),
+        has_sequence: entry.last_commit != LastCommit::Unknown,
+        is_first: entry.last_commit == LastCommit::NotYet,
+    })
+}

@@ -1,0 +1,9 @@
+name: customers
+schema:
+  - {name: id, type: long}
+  - {name: name, type: string}
+  - {name: city, type: string}
+keys: [id]
+source:
+  format: canal
+  table: shop.customers
