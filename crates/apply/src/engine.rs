@@ -31,7 +31,7 @@ async fn run(work: &Work) -> Result<Manifest> {
         limits: work.limits.clone(),
         observer: work.observer.clone(),
     };
-    let (mut part, settled) = read_all(work, &means)?;
+    let (mut part, settled) = read_all(work, ReadSpec::of(work).await?, &means)?;
     let mut table = BatchTable::open(&context, &settled, COMPOSER)?;
     if work.rebuild_index {
         table.rebuild_index(&means).await?;
@@ -50,12 +50,11 @@ async fn run(work: &Work) -> Result<Manifest> {
 }
 
 /// Reads all sources until their columns are known.
-fn read_all(work: &Work, means: &PhaseMeans) -> Result<(ReadPart, Settled)> {
+fn read_all(work: &Work, mut spec: ReadSpec, means: &PhaseMeans) -> Result<(ReadPart, Settled)> {
     let sources = (0u32..).zip(&work.sources);
     let sources: Vec<NumberedSource<'_>> = sources
         .map(|(number, source)| NumberedSource { number, source })
         .collect();
-    let mut spec = ReadSpec::new(work.resolved.clone(), &work.snapshot).for_batch(work)?;
     loop {
         let mut part = read(work.attempt, &spec, &sources, means)?;
         match settle(&spec, std::mem::take(&mut part.summaries))? {
@@ -80,6 +79,7 @@ pub fn check_supported(spec: &TableSpec) -> Result<()> {
             "history_columns.start_time is not supported",
         ));
     }
+    tidegate_decode::check_options(&ResolvedSpec::declared(spec.clone()))?;
     match DecodePlan::new(&ResolvedSpec::declared(spec.clone())) {
         Err(e) if e.code() == Code::Unsupported => Err(e),
         // What else a plan may lack comes with the columns of the first batch.

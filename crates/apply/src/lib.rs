@@ -23,6 +23,7 @@ pub mod work;
 mod allocated;
 mod classify;
 mod composing;
+mod deliveries;
 mod engine;
 mod events;
 mod foreign;

@@ -102,14 +102,13 @@ impl BatchTable {
             first_file,
             indexes: context.indexes.clone(),
         };
+        let mut layout = known_or_empty(resolved, resolved.layout())?;
+        layout.authors_future_columns = settled.authors_future_columns;
         let view = TableView::open(
             &context.root,
             &context.snapshot,
             definition.schema()?,
-            (
-                resolved.clone(),
-                known_or_empty(resolved, resolved.layout())?,
-            ),
+            (resolved.clone(), layout),
             attempt,
         )?;
         Ok(Self {

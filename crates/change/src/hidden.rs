@@ -19,6 +19,8 @@ pub const LEAVES: &str = "__tidegate_leaves";
 /// Number of the schema that the row was written under (R-E1); its complement (`!n`, negative) where another
 /// engine wrote values of the row, which then win a tie with their own sequence.
 pub const SCHEMA: &str = "__tidegate_schema";
+/// The value of [`SCHEMA`] for a row that authors every later column as NULL (R-N5).
+pub const EVERY_SCHEMA: i32 = i32::MAX;
 /// Soft delete only: the deletes above the row's newest upsert, ascending, NULL where none (R-L1).
 pub const DELETES: &str = "__tidegate_deletes";
 /// Append tables only: the key that tells rows apart, see [`crate::position`]; never NULL (R-K7).

@@ -34,7 +34,7 @@ pub fn parse_type(text: &str) -> Result<DataType> {
     if parser.rest.is_empty() {
         Ok(parsed)
     } else {
-        Err(parser.invalid("text after the type"))
+        Err(parser.invalid("unexpected text after the type"))
     }
 }
 
@@ -128,6 +128,34 @@ pub fn widens_to(from: &DataType, to: &DataType) -> bool {
     }
 }
 
+/// Whether `to` is `from` with struct fields appended, at any depth (R-E1).
+#[must_use]
+pub fn gains_fields(from: &DataType, to: &DataType) -> bool {
+    match (from, to) {
+        (DataType::List(a), DataType::List(b)) | (DataType::Map(a, _), DataType::Map(b, _)) => {
+            gains_fields(a.data_type(), b.data_type())
+        }
+        (DataType::Struct(a), DataType::Struct(b)) => {
+            a.len() <= b.len()
+                && a.iter().zip(b).all(|(a, b)| {
+                    a.name() == b.name() && gains_fields(a.data_type(), b.data_type())
+                })
+        }
+        _ => from == to,
+    }
+}
+
+/// Whether the type, or a type nested in it, is a matching primitive.
+pub fn contains(data_type: &DataType, matches: &dyn Fn(&DataType) -> bool) -> bool {
+    match data_type {
+        DataType::List(item) | DataType::Map(item, _) => contains(item.data_type(), matches),
+        DataType::Struct(fields) => fields
+            .iter()
+            .any(|field| contains(field.data_type(), matches)),
+        primitive => matches(primitive),
+    }
+}
+
 /// Whether the type orders its values, as keys and sequences need (R-S1, R-K4).
 #[must_use]
 pub fn is_orderable(data_type: &DataType) -> bool {
@@ -153,7 +181,7 @@ struct Parser<'a> {
 impl Parser<'_> {
     fn parse(&mut self, depth: usize) -> Result<DataType> {
         if depth > NESTING_MAX {
-            return Err(self.invalid("nested too deeply"));
+            return Err(self.invalid(&format!("nested deeper than {NESTING_MAX} levels")));
         }
         let name = self.word();
         Ok(match name.to_ascii_lowercase().as_str() {
@@ -203,18 +231,18 @@ impl Parser<'_> {
         };
         self.expect(')')?;
         let (Ok(precision), Ok(scale)) = (precision.parse::<u16>(), scale.parse::<u16>()) else {
-            return Err(self.invalid("decimal needs (precision, scale)"));
+            return Err(self.invalid("expected decimal(precision, scale)"));
         };
         if precision > u16::from(DECIMAL_DIGITS_MAX) {
             let hint =
                 "Delta decimals hold 38 digits; declare the column as string to keep all digits";
             return Err(self
-                .invalid("decimal of more than 38 digits")
+                .invalid("decimal precision exceeds 38 digits")
                 .with_hint(hint));
         }
         match (u8::try_from(precision), i8::try_from(scale)) {
             (Ok(p), Ok(s)) if p >= 1 && scale <= precision => Ok(DataType::Decimal128(p, s)),
-            _ => Err(self.invalid("decimal scale must lie between 0 and the precision")),
+            _ => Err(self.invalid("decimal scale must be between 0 and the precision")),
         }
     }
 
@@ -230,7 +258,7 @@ impl Parser<'_> {
             fields.push(Field::new(name, member, true));
         }
         if fields.is_empty() {
-            return Err(self.invalid("a struct needs a member"));
+            return Err(self.invalid("a struct needs at least one field"));
         }
         Ok(DataType::Struct(fields.into()))
     }
@@ -239,7 +267,7 @@ impl Parser<'_> {
     fn member_name(&mut self) -> Result<String> {
         if !self.take('`') {
             let Some((name, rest)) = self.rest.split_once(':') else {
-                return Err(self.invalid("struct members are written name:type"));
+                return Err(self.invalid("expected name:type for a struct field"));
             };
             self.rest = rest;
             return Ok(name.trim().to_owned());
@@ -247,7 +275,7 @@ impl Parser<'_> {
         let mut name = String::new();
         loop {
             let Some((part, rest)) = self.rest.split_once('`') else {
-                return Err(self.invalid("a name without its closing backtick"));
+                return Err(self.invalid("missing closing backtick"));
             };
             name.push_str(part);
             self.rest = rest;
@@ -297,7 +325,8 @@ impl Parser<'_> {
     }
 
     fn invalid(&self, what: &str) -> Error {
-        Error::new(Code::InvalidSpec, format!("type {:?}: {what}", self.text))
+        let shown: String = self.text.chars().take(120).collect();
+        Error::new(Code::InvalidSpec, format!("type {shown:?}: {what}"))
     }
 }
 

@@ -8,10 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use tidegate_change::{Code, Error, Result};
 
-use crate::flat::{CsvBoundary, Needs, parse_header};
+use crate::flat::{CsvLayout, Header};
 use crate::input::{FileFormat, Input, Opened, identify, unreadable, untold};
 use crate::parquet_file::{GroupRows, ParquetCutter, ParquetFile};
+use crate::paths::{PathValue, path_values};
 use crate::plan::{DecodePlan, Envelope};
+use crate::syntax::csv::CsvRecords;
+use crate::syntax::frames::{BrokenArray, Context, frame, plain_lines};
 
 /// Bytes of text in a chunk, about.
 const CHUNK_BYTES: usize = 8 << 20;
@@ -27,6 +30,31 @@ pub struct Chunk {
     pub(crate) content: Content,
     pub(crate) first_row: u64,
     pub(crate) first_line: u64,
+    /// For JSON that was rewritten as lines: the file line of each, relative to `first_line`.
+    line_offsets: Option<Arc<[u64]>>,
+    /// The values of the file's partition directories.
+    pub(crate) path: Arc<[PathValue]>,
+}
+
+/// The line in the file of each line of a chunk.
+#[derive(Clone, Debug)]
+pub(crate) struct LineNumbers {
+    first: u64,
+    offsets: Option<Arc<[u64]>>,
+    next: usize,
+}
+
+impl Iterator for LineNumbers {
+    type Item = u64;
+
+    fn next(&mut self) -> Option<u64> {
+        let offset = match &self.offsets {
+            Some(offsets) => *offsets.get(self.next)?,
+            None => self.next as u64,
+        };
+        self.next += 1;
+        Some(self.first + offset)
+    }
 }
 
 #[derive(Debug)]
@@ -35,7 +63,7 @@ pub(crate) enum Content {
     /// Lines whose rows are text in a record.
     Records(Bytes),
     Csv {
-        header: Arc<[String]>,
+        header: Arc<CsvLayout>,
         bytes: Bytes,
     },
     Parquet {
@@ -45,6 +73,14 @@ pub(crate) enum Content {
 }
 
 impl Chunk {
+    pub(crate) fn lines(&self) -> LineNumbers {
+        LineNumbers {
+            first: self.first_line,
+            offsets: self.line_offsets.clone(),
+            next: 0,
+        }
+    }
+
     /// Number of the first record in the file, from 0.
     #[must_use]
     pub fn first_row(&self) -> u64 {
@@ -66,6 +102,7 @@ impl Chunk {
 /// The chunks of an input, in order.
 pub struct Chunks {
     name: Arc<str>,
+    path: Arc<[PathValue]>,
     cutter: Cutter,
     row: u64,
     line: u64,
@@ -82,9 +119,8 @@ enum Cutter {
     },
     Csv {
         text: TextCutter,
-        header: Option<Arc<[String]>>,
-        needs: Needs,
-        is_guessed: bool,
+        /// None for a file without records.
+        header: Option<Arc<CsvLayout>>,
     },
     Parquet(ParquetCutter),
 }
@@ -114,21 +150,52 @@ pub fn open(
     input: Input,
     scratch: Option<&Path>,
 ) -> Result<Chunks> {
+    open_with(plan, format, name, input, scratch, path_values(name, None))
+}
+
+/// Like [`open`], for a local file. Partition directories above `name` fill columns too.
+///
+/// # Errors
+/// As [`open`].
+pub fn open_path(
+    plan: &DecodePlan,
+    format: Option<FileFormat>,
+    name: &str,
+    path: &Path,
+    scratch: Option<&Path>,
+) -> Result<Chunks> {
+    let input = Input::File(std::fs::File::open(path).map_err(|e| Error::io(name, e))?);
+    open_with(
+        plan,
+        format,
+        name,
+        input,
+        scratch,
+        path_values(name, Some(path)),
+    )
+}
+
+fn open_with(
+    plan: &DecodePlan,
+    format: Option<FileFormat>,
+    name: &str,
+    input: Input,
+    scratch: Option<&Path>,
+    path: Vec<PathValue>,
+) -> Result<Chunks> {
+    let mut line = 1;
     let mut taken = Arc::new(AtomicU64::new(0));
-    let cutter = match identify(format, name, input, scratch)? {
+    let cutter = match identify(format, name, input, scratch, plan.files.encoding)? {
         Opened::Text(opened) => {
             taken = opened.taken;
-            let text = TextCutter::new(opened.reader);
+            let mut text = TextCutter::new(opened.reader);
             match opened.format {
                 FileFormat::Csv => {
                     plan.check_kind(FileFormat::Csv)
                         .map_err(|e| e.context(name))?;
-                    Cutter::Csv {
-                        text,
-                        header: None,
-                        needs: plan.of_rows().needs.clone(),
-                        is_guessed: opened.is_guessed,
-                    }
+                    let header = text.header(plan.of_rows(), &path, opened.is_guessed, &mut line);
+                    let header = header.map_err(|e| e.context(format!("{name} line {line}")))?;
+                    Cutter::Csv { text, header }
                 }
                 format => Cutter::Lines {
                     text,
@@ -148,7 +215,8 @@ pub fn open(
         name: name.into(),
         cutter,
         row: 0,
-        line: 1,
+        line,
+        path: path.into(),
         failed: false,
     })
 }
@@ -193,47 +261,39 @@ impl Chunks {
                 are_records,
             } => {
                 let pairs = *envelope == Envelope::Debezium;
-                let find = |bytes: &[u8], _: bool| line_boundary(bytes, pairs);
-                let Some(bytes) = text.next(find)? else {
+                let Some(piece) = text.json(pairs, &mut self.line)? else {
                     return Ok(None);
                 };
-                let lines = count_lines(&bytes);
-                let rows = if pairs {
-                    lines
-                } else {
-                    lines - count_blank(&bytes)
-                };
+                let rows = piece.records + if pairs { piece.blank } else { 0 };
+                let bytes = if rows == 0 { Bytes::new() } else { piece.bytes };
                 // An envelope's decoder knows records by itself.
                 let content = match *are_records && !pairs {
                     true => Content::Records(bytes),
                     false => Content::Lines(bytes),
                 };
-                Ok(Some(self.chunk(content, rows, lines)))
+                Ok(Some(Chunk {
+                    line_offsets: piece.line_offsets,
+                    ..self.chunk(content, rows, piece.lines)
+                }))
             }
+            Cutter::Csv { header: None, .. } => Ok(None),
             Cutter::Csv {
                 text,
-                header,
-                needs,
-                is_guessed,
+                header: Some(header),
             } => {
-                if header.is_none() {
-                    let Some(bytes) = text.next(|bytes, _| CsvBoundary::first(bytes))? else {
-                        return Ok(None);
-                    };
-                    self.line += count_blank(&bytes);
-                    *header = Some(checked_header(&bytes, needs, *is_guessed)?);
-                    self.line += count_lines(&bytes) - count_blank(&bytes);
-                }
-                let header = header.as_ref().map(Arc::clone).unwrap_or_default();
-                let last = |bytes: &[u8], _: bool| CsvBoundary::last(bytes);
-                let Some(bytes) = text.next(last)? else {
+                let header = Arc::clone(header);
+                let Some(Piece {
+                    bytes,
+                    records,
+                    lines,
+                    ..
+                }) = text.csv(&header)?
+                else {
                     return Ok(None);
                 };
-                let lines = count_lines(&bytes);
-                let rows = CsvBoundary::records(&bytes);
                 Ok(Some(self.chunk(
                     Content::Csv { header, bytes },
-                    rows,
+                    records,
                     lines,
                 )))
             }
@@ -258,6 +318,8 @@ impl Chunks {
             content,
             first_row: self.row,
             first_line: self.line,
+            line_offsets: None,
+            path: Arc::clone(&self.path),
         };
         self.row += rows;
         self.line += lines;
@@ -265,10 +327,22 @@ impl Chunks {
     }
 }
 
-/// Reads text and cuts it where a callback finds the end of a record.
+/// Complete records of a text.
+#[derive(Default)]
+struct Piece {
+    bytes: Bytes,
+    records: u64,
+    blank: u64,
+    /// Lines of the file that they span.
+    lines: u64,
+    line_offsets: Option<Arc<[u64]>>,
+}
+
+/// Reads text and cuts it at the end of a record.
 struct TextCutter {
     reader: Box<dyn Read + Send>,
     rest: Vec<u8>,
+    context: Context,
     started: bool,
     ended: bool,
 }
@@ -278,33 +352,150 @@ impl TextCutter {
         Self {
             reader,
             rest: Vec::new(),
+            context: Context::Start,
             started: false,
             ended: false,
         }
     }
 
-    /// The next piece. `find` gets the text at hand and says how much of it is whole records.
-    fn next(&mut self, find: impl Fn(&[u8], bool) -> usize) -> Result<Option<Bytes>> {
-        let mut wanted = CHUNK_BYTES;
-        loop {
-            self.fill(wanted)?;
-            if self.rest.is_empty() {
-                return Ok(None);
-            }
-            let found = find(&self.rest, self.ended);
-            if self.ended && (found == 0 || found == self.rest.len()) {
-                return Ok(Some(std::mem::take(&mut self.rest).into()));
-            }
-            if found > 0 {
-                let tail = self.rest.split_off(found);
-                return Ok(Some(std::mem::replace(&mut self.rest, tail).into()));
-            }
-            if self.rest.len() >= RECORD_BYTES_MAX {
-                let message = "a record is longer than 64 MiB";
-                return Err(Error::new(Code::ResourceExhausted, message));
-            }
-            wanted = self.rest.len().saturating_mul(2);
+    /// Consumes the lines up to the first CSV data record, and adds them to `line`.
+    fn header(
+        &mut self,
+        plan: &DecodePlan,
+        path: &[PathValue],
+        is_guessed: bool,
+        line: &mut u64,
+    ) -> Result<Option<Arc<CsvLayout>>> {
+        self.fill(CHUNK_BYTES)?;
+        let header = Header::find(plan, &self.rest, path)?;
+        if !self.ended
+            && header
+                .as_ref()
+                .is_none_or(|header| header.data.position() == self.rest.len())
+        {
+            return Err(Error::new(
+                Code::ResourceExhausted,
+                "no complete CSV header in the first 8 MiB",
+            ));
         }
+        let Some(header) = header else {
+            return Ok(None);
+        };
+        *line = 1 + header.line;
+        if is_guessed && header.is_single() {
+            return Err(untold());
+        }
+        let layout = header.layout(plan, path)?;
+        *line = 1 + header.data.lines();
+        let consumed = header.data.position();
+        self.rest.drain(..consumed);
+        Ok(Some(Arc::new(layout)))
+    }
+
+    fn csv(&mut self, layout: &CsvLayout) -> Result<Option<Piece>> {
+        self.fill(CHUNK_BYTES)?;
+        while !self.rest.is_empty() {
+            let extent = CsvRecords::extent(&self.rest, layout.dialect, self.ended);
+            if extent.bytes > 0 {
+                let bytes = self.take(extent.bytes);
+                return Ok(Some(Piece {
+                    bytes,
+                    records: extent.records,
+                    lines: extent.lines,
+                    ..Piece::default()
+                }));
+            }
+            self.grow().map_err(|e| match self.rest.contains(&b'\n') {
+                true => e.with_hint("check this record for a missing closing quote"),
+                false => e,
+            })?;
+        }
+        Ok(None)
+    }
+
+    /// JSON with one record per line; with `pairs`, the halves of a key change stay together.
+    fn json(&mut self, pairs: bool, line: &mut u64) -> Result<Option<Piece>> {
+        self.fill(CHUNK_BYTES)?;
+        while !self.rest.is_empty() {
+            let end = if self.ended {
+                self.rest.len()
+            } else {
+                line_boundary(&self.rest, pairs)
+            };
+            let whole = self
+                .rest
+                .get(..end)
+                .filter(|_| end > 0 && self.context != Context::Array);
+            if let Some((lines, blank)) = whole.and_then(plain_lines) {
+                if lines > blank {
+                    self.context = Context::Records;
+                }
+                return Ok(Some(Piece {
+                    bytes: self.take(end),
+                    records: lines - blank,
+                    blank,
+                    lines,
+                    line_offsets: None,
+                }));
+            }
+            let mut frames =
+                frame(&self.rest, self.context, self.ended).map_err(|BrokenArray(at)| {
+                    *line += at;
+                    Error::new(
+                        Code::InvalidRecord,
+                        "the JSON array is malformed, truncated or nested too deeply",
+                    )
+                })?;
+            if !self.ended {
+                frames.text.truncate(line_boundary(&frames.text, pairs));
+            }
+            let (count, blank) = (
+                memchr::memchr_iter(b'\n', &frames.text).count(),
+                count_blank(&frames.text),
+            );
+            let end = frames.starts.get(count).copied().unwrap_or(frames.end);
+            self.context = end.context;
+            self.rest.drain(..end.offset);
+            if count > 0 {
+                return Ok(Some(Piece {
+                    bytes: frames.text.into(),
+                    records: count as u64 - blank,
+                    blank,
+                    lines: end.line,
+                    line_offsets: Some(frames.starts.iter().map(|start| start.line).collect()),
+                }));
+            }
+            *line += end.line;
+            self.grow()?;
+        }
+        match self.context {
+            Context::Array => Err(Error::new(
+                Code::InvalidRecord,
+                "the JSON array is truncated",
+            )),
+            Context::Start | Context::Records => Ok(None),
+        }
+    }
+
+    fn take(&mut self, bytes: usize) -> Bytes {
+        let tail = self.rest.split_off(bytes);
+        std::mem::replace(&mut self.rest, tail).into()
+    }
+
+    /// Reads more, because the buffer holds no complete record.
+    fn grow(&mut self) -> Result<()> {
+        if self.rest.len() >= RECORD_BYTES_MAX {
+            return Err(Error::new(
+                Code::ResourceExhausted,
+                "a record exceeds the limit of 64 MiB",
+            ));
+        }
+        self.fill(
+            self.rest
+                .len()
+                .saturating_mul(2)
+                .clamp(CHUNK_BYTES, RECORD_BYTES_MAX),
+        )
     }
 
     fn fill(&mut self, wanted: usize) -> Result<()> {
@@ -330,10 +521,7 @@ impl TextCutter {
 /// The end of the last whole line; with `pairs` not between the halves of a key change, which only
 /// their place ties together once a sink has dropped the headers.
 fn line_boundary(bytes: &[u8], pairs: bool) -> usize {
-    let end = bytes
-        .iter()
-        .rposition(|b| *b == b'\n')
-        .map_or(0, |last| last + 1);
+    let end = memchr::memrchr(b'\n', bytes).map_or(0, |last| last + 1);
     if !pairs {
         return end;
     }
@@ -372,27 +560,9 @@ fn contains(line: &[u8], parts: &[&[u8]]) -> bool {
     })
 }
 
-fn count_lines(bytes: &[u8]) -> u64 {
-    // Counts that fit into a byte are added up many at a time.
-    let few = bytes.chunks(usize::from(u8::MAX));
-    let few = few.map(|few| few.iter().map(|b| u8::from(*b == b'\n')).sum::<u8>());
-    let ends: u64 = few.map(u64::from).sum();
-    ends + u64::from(bytes.last().is_some_and(|last| *last != b'\n'))
-}
-
 fn count_blank(bytes: &[u8]) -> u64 {
     let lines = bytes.split_inclusive(|b| *b == b'\n');
     u64::try_from(lines.filter(|line| line.trim_ascii().is_empty()).count()).unwrap_or(0)
-}
-
-/// The names of a CSV header, which must hold what the spec needs; one cell tells nothing of an unnamed kind.
-fn checked_header(bytes: &[u8], needs: &Needs, is_guessed: bool) -> Result<Arc<[String]>> {
-    let names = parse_header(bytes)?;
-    if is_guessed && names.len() == 1 {
-        return Err(untold());
-    }
-    needs.check(&names)?;
-    Ok(names)
 }
 
 #[cfg(test)]

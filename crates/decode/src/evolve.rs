@@ -5,7 +5,9 @@ use tidegate_change::spec::{ColumnSpec, RESERVED, ResolvedSpec, SchemaEvolution}
 use tidegate_change::{Code, Error, HIDDEN_PREFIX, Result, types};
 
 use crate::findings::{Findings, SeenField};
-use crate::metadata_columns;
+use crate::names::same_name;
+use crate::seen::FIELDS_MAX;
+use crate::{members, metadata_columns};
 
 /// The spec with what was found, under its `schema_evolution` (R-E1, R-E2); None when nothing changes.
 ///
@@ -37,8 +39,24 @@ pub fn evolve(
     }
     let policy = spec.spec.schema_evolution;
     if first || policy != SchemaEvolution::None {
+        if findings.fields.len() > FIELDS_MAX {
+            let message = format!(
+                "table {}: the batch has more than {FIELDS_MAX} undeclared columns",
+                spec.spec.name
+            );
+            return Err(Error::new(Code::ResourceExhausted, message)
+                .with_hint("move variable fields into a map column"));
+        }
         for field in &findings.fields {
             add_column(&mut next, field, since)?;
+        }
+        // A declared struct selects its fields under `none`, also in the first batch.
+        for field in findings
+            .grown
+            .iter()
+            .filter(|_| policy != SchemaEvolution::None)
+        {
+            grow_column(&mut next, field)?;
         }
     }
     if policy == SchemaEvolution::WidenTypes {
@@ -63,13 +81,75 @@ fn add_column(next: &mut ResolvedSpec, field: &SeenField, since: u32) -> Result<
     }
     check_name(next, field)?;
     let column = ColumnSpec {
-        name: name.clone(),
+        name: spelling(next, name).to_owned(),
         type_name: types::type_name(&data_type)?,
         default: None,
         encoding: None,
         scale: None,
+        format: None,
     };
+    check_type(next, &column)?;
     next.columns.push(ResolvedColumn { column, since });
+    Ok(())
+}
+
+/// The name of a new column: as the spec spells it, if the spec mentions it.
+fn spelling<'a>(resolved: &'a ResolvedSpec, name: &'a str) -> &'a str {
+    let spec = &resolved.spec;
+    let lists = [
+        &spec.column_list,
+        &spec.except_column_list,
+        &spec.track_history_column_list,
+        &spec.track_history_except_column_list,
+    ];
+    let mut mentioned = ordering_columns(resolved)
+        .chain(&spec.partition_by)
+        .chain(lists.into_iter().flatten().flatten())
+        .chain(&spec.columns_to_update)
+        .chain(&spec.event_time)
+        .chain(spec.source.columns.values());
+    mentioned
+        .find(|known| same_name(known, name))
+        .map_or(name.trim(), String::as_str)
+}
+
+/// The key and sequence columns, whose types never change.
+fn ordering_columns(resolved: &ResolvedSpec) -> impl Iterator<Item = &String> {
+    let spec = &resolved.spec;
+    spec.sequence_by
+        .iter()
+        .flat_map(|by| by.names())
+        .chain(&spec.keys)
+}
+
+fn check_type(next: &ResolvedSpec, column: &ColumnSpec) -> Result<()> {
+    column.data_type().map(drop).map_err(|e| {
+        e.context(format!("table {}", next.spec.name))
+            .with_hint("declare the column as string to store it as JSON")
+    })
+}
+
+fn grow_column(next: &mut ResolvedSpec, field: &SeenField) -> Result<()> {
+    let place = format!("table {}: column {}", next.spec.name, field.name);
+    if ordering_columns(next).any(|name| *name == field.name) {
+        let message = format!("{place}: found a new struct field in a key or sequence column");
+        return Err(Error::new(Code::InvalidRecord, message)
+            .with_hint("set schema_evolution: none to ignore new fields"));
+    }
+    if let Some(known) = next
+        .columns
+        .iter_mut()
+        .find(|known| known.column.name == field.name)
+    {
+        let grown = members::grow(&known.column.data_type()?, &field.seen).ok_or_else(|| {
+            Error::new(
+                Code::ResourceExhausted,
+                format!("{place}: a struct has more than {FIELDS_MAX} fields"),
+            )
+            .with_hint("use a map or string column for objects with variable names")
+        })?;
+        known.column.type_name = types::type_name(&grown)?;
+    }
     Ok(())
 }
 
@@ -78,18 +158,17 @@ fn check_name(next: &ResolvedSpec, field: &SeenField) -> Result<()> {
     let place = field.at.as_ref().map(|at| format!("{at}, "));
     let place = format!("table {table}: {}field {name}", place.unwrap_or_default());
     let hint = "rename it under source.columns";
-    let reserved = RESERVED.contains(&name.as_str())
-        || name.to_ascii_lowercase().starts_with(HIDDEN_PREFIX)
+    let reserved = RESERVED.iter().any(|reserved| same_name(reserved, name))
+        || name.trim().to_ascii_lowercase().starts_with(HIDDEN_PREFIX)
         || (next.spec.is_soft_delete() && (name == "is_deleted" || name == "deleted_at"));
     if reserved {
         let message = format!("{place}: the name is reserved");
         return Err(Error::new(Code::ReservedColumn, message).with_hint(hint));
     }
-    let lower = name.to_lowercase();
     match next
         .columns
         .iter()
-        .find(|known| known.column.name.to_lowercase() == lower)
+        .find(|known| same_name(&known.column.name, name))
     {
         Some(known) => {
             let known = &known.column.name;
@@ -101,13 +180,7 @@ fn check_name(next: &ResolvedSpec, field: &SeenField) -> Result<()> {
 }
 
 fn widen_column(next: &mut ResolvedSpec, field: &SeenField) -> Result<()> {
-    let fixed = next
-        .spec
-        .sequence_by
-        .iter()
-        .flat_map(|by| by.names())
-        .chain(&next.spec.keys);
-    if fixed.into_iter().any(|name| *name == field.name) {
+    if ordering_columns(next).any(|name| *name == field.name) {
         return Ok(());
     }
     let Some(needed) = field.data_type() else {

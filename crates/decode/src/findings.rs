@@ -9,6 +9,9 @@ use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result, SourceBatch, types};
 
+use crate::members;
+use crate::names::{fold, same_name};
+use crate::paths::PathValue;
 use crate::plan::DecodePlan;
 use crate::rows::Rows;
 use crate::scan::{Quoted, Raw, Scanned, Scanner};
@@ -55,6 +58,15 @@ pub struct Findings {
     pub fields: Vec<SeenField>,
     /// Columns whose source type, or a value, needs a wider type.
     pub widened: Vec<SeenField>,
+    /// Columns whose structs have new fields.
+    #[serde(default)]
+    pub grown: Vec<SeenField>,
+    /// Columns that some upsert had no field for.
+    #[serde(default)]
+    pub lacking: BTreeSet<String>,
+    /// Whether any event came from a source other than flat JSON (R-N5).
+    #[serde(default)]
+    pub has_fixed_fields: bool,
     /// Type of the sequence derived from the source position (R-T6).
     #[serde(with = "type_text::optional")]
     pub position: Option<DataType>,
@@ -75,6 +87,9 @@ impl Findings {
     pub fn merge(&mut self, other: Self) -> Result<()> {
         merge_fields(&mut self.fields, other.fields);
         merge_fields(&mut self.widened, other.widened);
+        merge_fields(&mut self.grown, other.grown);
+        self.lacking.extend(other.lacking);
+        self.has_fixed_fields |= other.has_fixed_fields;
         match (&self.position, other.position) {
             (Some(a), Some(b)) if *a != b => {
                 return Err(two_positions(&other.position_at.unwrap_or_default()));
@@ -131,8 +146,17 @@ impl Infer<'_> {
 }
 
 fn merge_fields(fields: &mut Vec<SeenField>, others: Vec<SeenField>) {
+    if others.is_empty() {
+        return;
+    }
+    let mut places: HashMap<String, usize> = fields
+        .iter()
+        .map(|field| fold(&field.name))
+        .zip(0..)
+        .collect();
     for other in others {
-        match fields.iter_mut().find(|field| field.name == other.name) {
+        let place = *places.entry(fold(&other.name)).or_insert(fields.len());
+        match fields.get_mut(place) {
             Some(field) => field.seen.join(other.seen),
             None => fields.push(other),
         }
@@ -147,6 +171,9 @@ pub(crate) struct FieldOrder<'p> {
     fields: Vec<SeenField>,
     places: HashMap<Box<str>, usize>,
     misfits: Vec<Seen>,
+    grown: Vec<Seen>,
+    lacking: BTreeSet<String>,
+    has_events: bool,
     position: Option<DataType>,
     position_at: Option<FoundAt>,
     file: Arc<str>,
@@ -161,10 +188,11 @@ enum Field<'a> {
     Unknown(Cow<'a, str>),
 }
 
-fn put<'a>(slots: &mut [Option<Raw<'a>>], column: usize, value: Raw<'a>) {
-    if let Some(slot) = slots.get_mut(column) {
-        *slot = Some(value);
-    }
+/// Fills a slot; true if it already had a value.
+fn put<'a>(slots: &mut [Option<Raw<'a>>], column: usize, value: Raw<'a>) -> bool {
+    slots
+        .get_mut(column)
+        .is_some_and(|slot| slot.replace(value).is_some())
 }
 
 impl<'p> FieldOrder<'p> {
@@ -175,6 +203,9 @@ impl<'p> FieldOrder<'p> {
             fields: Vec::new(),
             places: HashMap::new(),
             misfits: vec![Seen::Nothing; plan.columns.len()],
+            grown: vec![Seen::Nothing; plan.columns.len()],
+            lacking: BTreeSet::new(),
+            has_events: false,
             position: None,
             position_at: None,
             file: Arc::clone(file),
@@ -207,15 +238,71 @@ impl<'p> FieldOrder<'p> {
         slots: &mut [Option<Raw<'a>>],
         infer: Infer<'_>,
     ) -> Scanned<()> {
-        let mut nth = 0;
+        let (mut start, mut nth, mut has_repeats) = (scanner.clone(), 0, false);
         scanner.object(|name, value| {
             match self.resolve(nth, name)? {
-                Field::Of(column) => put(slots, column, value),
+                Field::Of(column) => has_repeats |= put(slots, column, value),
                 Field::Unknown(name) => self.observe_value(&name, value, infer),
             }
             nth += 1;
             Ok(())
+        })?;
+        if !has_repeats {
+            return Ok(());
+        }
+        // The repeated names may differ in case, and then are two fields.
+        let mut columns = self.plan.names.bind_object(&start)?.into_iter();
+        start.object(|name, value| {
+            match columns.next().flatten() {
+                Some(column) => _ = put(slots, column, value),
+                None => self.observe_value(&name.decode()?, value, infer),
+            }
+            Ok(())
         })
+    }
+
+    /// Notes the partition directories that have no column.
+    pub(crate) fn observe_path(&mut self, values: &[PathValue]) {
+        for directory in values.iter().rev().filter(|directory| directory.is_in_name) {
+            let is_field = self
+                .places
+                .keys()
+                .any(|name| same_name(name, &directory.name));
+            if !is_field && directory.value.is_some() && self.column(&directory.name).is_none() {
+                // Always a string: `month=12` may be followed by `month=01`.
+                self.observe(&directory.name, |seen| seen.join(Seen::Text));
+            }
+        }
+    }
+
+    /// Whether there were events, and fields without a column.
+    pub(crate) fn has_unknown(&self) -> bool {
+        self.has_events && !self.fields.is_empty()
+    }
+
+    /// Rejects a file for an append table whose fields are all unknown.
+    pub(crate) fn require_known(&self, has_known: bool, path: &[PathValue]) -> Result<()> {
+        let from_path = path
+            .iter()
+            .filter(|directory| self.column(&directory.name).is_some());
+        let is_exempt =
+            !self.plan.files.requires_known_column || from_path.count() >= self.plan.columns.len();
+        if has_known || is_exempt {
+            return Ok(());
+        }
+        let expected: Vec<&str> = self
+            .plan
+            .columns
+            .iter()
+            .take(5)
+            .map(|column| column.name.as_str())
+            .collect();
+        let message = format!(
+            "no header or field name matches a column of the table, such as {}",
+            expected.join(", ")
+        );
+        Err(Error::new(Code::UnknownColumn, message)
+            .with_hint("map the names with source.columns, or set source.header: false if the file has no header"))
     }
 
     /// What the nth field of an object is.
@@ -261,6 +348,11 @@ impl<'p> FieldOrder<'p> {
 
     /// Notes the source type of a column.
     pub(crate) fn observe_column(&mut self, column: usize, data_type: DataType) {
+        if let (Some(grown), Some(known)) =
+            (self.grown.get_mut(column), self.plan.columns.get(column))
+        {
+            grown.join(members::missing(&known.data_type, &data_type));
+        }
         if let Some(seen) = self.misfits.get_mut(column) {
             seen.join(Seen::Typed(data_type));
         }
@@ -269,7 +361,7 @@ impl<'p> FieldOrder<'p> {
     fn observe(&mut self, name: &str, note: impl FnOnce(&mut Seen)) {
         let place = match self.places.get(name) {
             Some(place) => *place,
-            None if self.fields.len() < FIELDS_MAX => {
+            None if self.fields.len() <= FIELDS_MAX => {
                 let renamed = self.plan.renamed(name).to_owned();
                 self.fields.push(SeenField {
                     name: renamed,
@@ -287,7 +379,19 @@ impl<'p> FieldOrder<'p> {
     }
 
     /// Finishes a batch and keeps what it found.
-    pub(crate) fn take(&mut self, rows: Rows<'_>) -> Result<SourceBatch> {
+    pub(crate) fn take(&mut self, mut rows: Rows<'_>) -> Result<SourceBatch> {
+        self.has_events |= rows.len() > 0;
+        for (grown, builder) in self.grown.iter_mut().zip(rows.builders()) {
+            grown.join(builder.new_members());
+        }
+        let lacking = self
+            .plan
+            .columns
+            .iter()
+            .zip(&rows.lacking)
+            .filter(|(_, lacks)| **lacks);
+        self.lacking
+            .extend(lacking.map(|(column, _)| column.name.clone()));
         for (seen, misfit) in self.misfits.iter_mut().zip(&rows.misfits) {
             seen.join(misfit.clone());
         }
@@ -323,9 +427,25 @@ impl<'p> FieldOrder<'p> {
                     seen: Seen::Typed(needed),
                 })
             });
+        let grown = self
+            .plan
+            .columns
+            .iter()
+            .zip(self.grown)
+            .filter(|(_, seen)| *seen != Seen::Nothing);
+        let grown = grown.map(|(column, seen)| SeenField {
+            name: column.name.clone(),
+            at: None,
+            seen,
+        });
+        let mut fields = Vec::new();
+        merge_fields(&mut fields, self.fields);
         Findings {
             widened: widened.collect(),
-            fields: self.fields,
+            grown: grown.collect(),
+            lacking: self.lacking,
+            has_fixed_fields: self.has_events,
+            fields,
             position: self.position,
             position_at: self.position_at,
             ..Findings::default()

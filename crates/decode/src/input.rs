@@ -7,8 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use encoding_rs::Encoding;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
+
+use crate::encoding::{self, Transcoder};
 
 /// Bytes that are looked at to tell what a file is.
 const SNIFF_BYTES: usize = 512;
@@ -51,7 +54,7 @@ impl FileFormat {
             "avro" => Ok(Self::Avro),
             _ => Err(Error::new(
                 Code::InvalidArgument,
-                format!("file format {word:?} is unknown"),
+                format!("unknown file format {word:?}"),
             )
             .with_hint("use jsonl, csv or parquet")),
         }
@@ -62,7 +65,7 @@ impl FileFormat {
     pub fn from_name(name: &str) -> Option<Self> {
         match end_of(name)?.as_str() {
             "jsonl" | "json" | "ndjson" => Some(Self::JsonLines),
-            "csv" => Some(Self::Csv),
+            "csv" | "tsv" | "psv" | "tab" => Some(Self::Csv),
             "parquet" | "parq" => Some(Self::Parquet),
             _ => None,
         }
@@ -114,6 +117,7 @@ pub(crate) fn identify(
     name: &str,
     input: Input,
     scratch: Option<&Path>,
+    encoding: Option<&'static Encoding>,
 ) -> Result<Opened> {
     let failed = |e| Error::io(name, e);
     let (start, input) = peek(input).map_err(failed)?;
@@ -148,6 +152,14 @@ pub(crate) fn identify(
         return unpack(name, reader, scratch).map(Opened::Parquet);
     }
     let told = format.or_else(|| FileFormat::from_name(name));
+    check_text(&start, told).map_err(|e| e.context(name))?;
+    // Broker records are written by Tidegate, always in UTF-8.
+    let declared = encoding.filter(|_| told != Some(FileFormat::Records));
+    let (start, reader) = match encoding::detect(&start, declared).map_err(|e| e.context(name))? {
+        Some(encoding) => peek_reader(Box::new(Transcoder::new(reader, encoding)))
+            .map_err(|e| unreadable(e).context(name))?,
+        None => (start, reader),
+    };
     let format = match told {
         Some(format) => format,
         None => by_text(name, &start)?,
@@ -160,6 +172,29 @@ pub(crate) fn identify(
     }))
 }
 
+/// Rejects binary files that would otherwise be parsed as text.
+fn check_text(start: &[u8], expected: Option<FileFormat>) -> Result<()> {
+    let kind = match start {
+        [b'P', b'K', 3, 4, ..] => "ZIP archives and Excel workbooks",
+        [0xd0, 0xcf, 0x11, 0xe0, ..] => "Excel workbooks",
+        [0xfd, b'7', b'z', b'X', b'Z', ..] | [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..] => {
+            "xz and bzip2 files"
+        }
+        [b'P', b'A', b'R', b'E', rest @ ..] if rest.contains(&0) => "encrypted Parquet files",
+        _ if expected == Some(FileFormat::Parquet) => {
+            return Err(Error::new(
+                Code::InvalidRecord,
+                "expected a Parquet file, found no PAR1 signature",
+            ));
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::new(
+        Code::InvalidRecord,
+        format!("{kind} are not supported"),
+    ))
+}
+
 /// Why text cannot be read on: what unpacks it finds it damaged, or storage fails.
 pub(crate) fn unreadable(error: io::Error) -> Error {
     let error = match error.downcast::<Error>() {
@@ -170,13 +205,16 @@ pub(crate) fn unreadable(error: io::Error) -> Error {
     if error.raw_os_error().is_some() {
         return Error::io("the file", error);
     }
-    Error::new(Code::InvalidRecord, "the compressed data is damaged").with_source(error)
+    Error::new(
+        Code::InvalidRecord,
+        format!("failed to decompress: {error}"),
+    )
 }
 
 /// The refusal of a file of which nothing tells what it holds.
 pub(crate) fn untold() -> Error {
-    let message = "neither content nor name tells what the file holds";
-    Error::new(Code::InvalidRecord, message).with_hint("say it with --format jsonl, csv or parquet")
+    let message = "failed to detect the file format from its content or name";
+    Error::new(Code::InvalidRecord, message).with_hint("specify --format jsonl, csv or parquet")
 }
 
 /// A stream as something that can be read at positions.
@@ -189,9 +227,9 @@ fn unpack(name: &str, mut reader: Box<dyn Read + Send>, scratch: Option<&Path>) 
         return Ok(Input::Bytes(bytes.into()));
     }
     let Some(directory) = scratch else {
-        let message = format!("{name}: a Parquet file of more than 64 MiB inside a stream");
+        let message = format!("{name}: a compressed or streamed Parquet file exceeds 64 MiB");
         return Err(Error::new(Code::ResourceExhausted, message)
-            .with_hint("unpack it and give the file itself"));
+            .with_hint("decompress it and pass its path"));
     };
     let file = scratch_file(directory).and_then(|mut file| {
         file.write_all(&bytes)?;
@@ -223,8 +261,11 @@ fn by_text(name: &str, start: &[u8]) -> Result<FileFormat> {
     let start = start.strip_prefix(b"\xef\xbb\xbf").unwrap_or(start);
     match start.trim_ascii_start() {
         [] | [b'{', ..] | [b'n', b'u', b'l', b'l', ..] => Ok(FileFormat::JsonLines),
+        [b'[', rest @ ..] if matches!(rest.trim_ascii_start(), [b'{' | b']', ..]) => {
+            Ok(FileFormat::JsonLines)
+        }
         [b'[', ..] => Err(untold().context(name)),
-        _ if matches!(end_of(name).as_deref(), None | Some("txt")) => Ok(FileFormat::Csv),
+        _ if matches!(end_of(name).as_deref(), None | Some("txt" | "dat")) => Ok(FileFormat::Csv),
         _ => Err(untold().context(name)),
     }
 }
@@ -352,7 +393,7 @@ mod tests {
     use super::*;
 
     fn text_of(format: Option<FileFormat>, name: &str, bytes: Vec<u8>) -> (FileFormat, String) {
-        match identify(format, name, Input::Bytes(bytes.into()), None).unwrap() {
+        match identify(format, name, Input::Bytes(bytes.into()), None, None).unwrap() {
             Opened::Text(mut opened) => {
                 let mut text = String::new();
                 opened.reader.read_to_string(&mut text).unwrap();
@@ -400,7 +441,7 @@ mod tests {
         }
         let bomb = encoder.finish().unwrap();
         let bomb = Input::Bytes(bomb.into());
-        let Opened::Text(mut opened) = identify(None, "x", bomb, None).unwrap() else {
+        let Opened::Text(mut opened) = identify(None, "x", bomb, None, None).unwrap() else {
             panic!("taken for Parquet")
         };
         assert!(io::copy(&mut opened.reader, &mut io::sink()).is_err());
@@ -413,7 +454,7 @@ mod tests {
             Input::Read(Box::new(Cursor::new(b"PAR1").chain(tail)))
         };
         let directory = tempfile::tempdir().unwrap();
-        let opened = |bytes, scratch| identify(None, "x", large(bytes), scratch);
+        let opened = |bytes, scratch| identify(None, "x", large(bytes), scratch, None);
         assert!(matches!(
             opened(UNPACKED_BYTES_MAX, None),
             Ok(Opened::Parquet(Input::Bytes(_)))

@@ -118,6 +118,7 @@ pub fn metadata_columns(source: &SourceSpec) -> Result<Vec<ColumnSpec>> {
                 default: None,
                 encoding: None,
                 scale: None,
+                format: None,
             })
         })
         .collect()

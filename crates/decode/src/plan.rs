@@ -15,6 +15,8 @@ use crate::debezium::Placeholder;
 use crate::flat::Needs;
 use crate::input::FileFormat;
 use crate::metadata::MetadataField;
+use crate::names::{ColumnNames, same_name};
+use crate::options::FileOptions;
 use crate::order::OrderRules;
 use crate::{Findings, avro, debezium, flat, parquet_file};
 
@@ -23,7 +25,8 @@ use crate::{Findings, avro, debezium, flat, parquet_file};
 pub struct DecodePlan {
     pub(crate) columns: Vec<PlanColumn>,
     /// Source name to position in `columns`; metadata columns are not in it.
-    pub(crate) names: HashMap<Box<str>, usize>,
+    pub(crate) names: ColumnNames,
+    pub(crate) files: FileOptions,
     /// Renames of the source, for fields that have no column yet.
     pub(crate) renames: BTreeMap<String, String>,
     /// Positions in `columns` of the key columns, in key order.
@@ -87,7 +90,7 @@ impl DecodePlan {
         let sequence = table.sequence_by.iter().flat_map(|by| by.names());
         let strict: Vec<&String> = table.keys.iter().chain(sequence).collect();
         let mut columns = Vec::with_capacity(spec.columns.len());
-        let mut names = HashMap::new();
+        let mut names = ColumnNames::new(source.columns.keys());
         for (position, resolved) in spec.columns.iter().enumerate() {
             let column = &resolved.column;
             let metadata = source
@@ -101,11 +104,7 @@ impl DecodePlan {
                 let name = source_names.get(column.name.as_str()).copied();
                 names.insert(name.unwrap_or(&column.name).into(), position);
             }
-            let rules = TextRules {
-                encoding: column.encoding,
-                scale: column.scale,
-                stray_z: envelope == Envelope::Debezium,
-            };
+            let rules = TextRules::of(spec, column, envelope == Envelope::Debezium)?;
             let planned = PlanColumn {
                 name: column.name.clone(),
                 data_type: column.data_type()?,
@@ -125,6 +124,7 @@ impl DecodePlan {
             keys: keys.collect(),
             columns,
             names,
+            files: FileOptions::of(spec)?,
             renames: source.columns.clone(),
             envelope,
             absent: table.absent_fields,
@@ -215,7 +215,15 @@ impl DecodePlan {
 
     /// The table's name of a source field.
     pub(crate) fn renamed<'a>(&'a self, field: &'a str) -> &'a str {
-        self.renames.get(field).map_or(field, String::as_str)
+        let similar = || {
+            self.renames.iter().find(|(from, to)| {
+                same_name(from, field) && !self.columns.iter().any(|column| column.name == **to)
+            })
+        };
+        self.renames
+            .get(field)
+            .or_else(|| similar().map(|(_, to)| to))
+            .map_or(field, String::as_str)
     }
 
     /// The policy for a value that Delta cannot hold: None = it reads NULL.
@@ -231,7 +239,7 @@ impl DecodePlan {
 impl PlanColumn {
     /// An empty builder for the column.
     pub(crate) fn builder(&self) -> Result<Column> {
-        Column::new(&self.data_type, self.rules)
+        Column::new(&self.data_type, self.rules.clone())
     }
 
     fn check_default(&self) -> Result<()> {

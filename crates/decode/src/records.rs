@@ -8,8 +8,9 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use tidegate_change::source::RawRecords;
 
-use crate::chunk::Chunk;
-use crate::flat::{CsvRecords, cells_json, json_text};
+use crate::chunk::{Chunk, LineNumbers};
+use crate::encoding::escape_invalid;
+use crate::flat::{CsvLayout, cells_json, json_text};
 
 /// A file with the records of one of its chunks.
 #[derive(Clone, Debug)]
@@ -52,7 +53,7 @@ impl Index {
 #[derive(Debug)]
 pub(crate) struct LineRecords {
     bytes: Bytes,
-    first_line: u64,
+    lines: LineNumbers,
     /// Whether a blank line is a record.
     counts_blank: bool,
     index: Index,
@@ -65,7 +66,7 @@ impl LineRecords {
             file: Arc::clone(&chunk.name),
             records: Arc::new(Self {
                 bytes: bytes.clone(),
-                first_line: chunk.first_line,
+                lines: chunk.lines(),
                 counts_blank,
                 index: Index::new(chunk),
             }),
@@ -76,7 +77,7 @@ impl LineRecords {
         self.index.span(row, || {
             let mut start = 0;
             let lines = self.bytes.split_inclusive(|byte| *byte == b'\n');
-            let spans = (self.first_line..).zip(lines).map(|(line, text)| {
+            let spans = self.lines.clone().zip(lines).map(|(line, text)| {
                 let bytes = start..start + text.len();
                 start = bytes.end;
                 (text, Span { line, bytes })
@@ -97,7 +98,7 @@ impl RawRecords for LineRecords {
     fn json(&self, row: u64) -> Option<String> {
         let text = self.bytes.get(self.span(row)?.bytes.clone())?;
         let text = text.strip_suffix(b"\n").unwrap_or(text);
-        Some(String::from_utf8_lossy(text).into_owned())
+        Some(escape_invalid(text))
     }
 }
 
@@ -105,7 +106,7 @@ impl RawRecords for LineRecords {
 #[derive(Debug)]
 pub(crate) struct CsvTexts {
     bytes: Bytes,
-    header: Arc<[String]>,
+    header: Arc<CsvLayout>,
     null_value: Option<String>,
     first_line: u64,
     index: Index,
@@ -116,7 +117,7 @@ impl CsvTexts {
     pub(crate) fn of(
         chunk: &Chunk,
         bytes: &Bytes,
-        header: &Arc<[String]>,
+        header: &Arc<CsvLayout>,
         null_value: Option<&String>,
     ) -> RecordSource {
         RecordSource {
@@ -133,9 +134,7 @@ impl CsvTexts {
 
     fn span(&self, row: u64) -> Option<&Span> {
         self.index.span(row, || {
-            // A chunk that is no UTF-8 is refused as a whole, and no record of it is asked for.
-            let text = std::str::from_utf8(&self.bytes).unwrap_or_default();
-            let mut records = CsvRecords::new(text);
+            let mut records = self.header.records(&self.bytes);
             let (mut spans, mut cells, mut start) = (Vec::new(), Vec::new(), 0);
             while let Some(record) = records.next(&mut cells) {
                 let (Ok(line) | Err((line, _))) = record;
@@ -156,14 +155,22 @@ impl RawRecords for CsvTexts {
 
     fn json(&self, row: u64) -> Option<String> {
         let text = self.bytes.get(self.span(row)?.bytes.clone())?;
-        let text = std::str::from_utf8(text).ok()?;
         let mut cells = Vec::new();
-        let read = CsvRecords::new(text).next(&mut cells);
-        let is_whole = matches!(read, Some(Ok(_))) && cells.len() == self.header.len();
+        let read = self.header.records(text).next(&mut cells);
+        let is_whole = matches!(read, Some(Ok(_)))
+            && self.header.fits(&cells)
+            && self
+                .header
+                .names
+                .iter()
+                .zip(&cells)
+                .skip(1)
+                .all(|(name, cell)| !name.is_empty() || cell.text.is_empty());
         Some(if is_whole {
-            cells_json(self.null_value.as_deref(), &self.header, &cells)
+            self.header.detach(&mut cells);
+            cells_json(self.null_value.as_deref(), &self.header.names, &cells)
         } else {
-            json_text(text.trim_matches(['\r', '\n']))
+            json_text(escape_invalid(text).trim_matches(['\r', '\n']))
         })
     }
 }

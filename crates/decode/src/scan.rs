@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 /// Deepest nesting of a record.
-const NESTING_MAX: usize = 128;
+pub(crate) const NESTING_MAX: usize = 128;
 
 /// The text is no JSON, or nested beyond the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(crate) struct Quoted<'a> {
 }
 
 /// A cursor over one line.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Scanner<'a> {
     text: &'a str,
     position: usize,
@@ -287,7 +287,10 @@ impl<'a> Scanner<'a> {
             b't' => self.literal("true"),
             b'f' => self.literal("false"),
             b'n' => self.literal("null"),
-            _ => self.number(),
+            // Python writes non-finite numbers without quotes.
+            b'N' => self.literal("NaN"),
+            b'I' => self.literal("Infinity"),
+            _ => self.number().or_else(|Malformed| self.literal("-Infinity")),
         }
     }
 
@@ -325,6 +328,23 @@ impl<'a> Scanner<'a> {
         let text = self.text.get(start..end).ok_or(Malformed)?;
         Ok(Quoted { text, escaped })
     }
+}
+
+/// Whether the text exceeds the nesting limit; used to explain a failed scan.
+pub(crate) fn is_too_deep(text: &str) -> bool {
+    let (bytes, mut position, mut depth) = (text.as_bytes(), 0, 0usize);
+    while let Some(byte) = bytes.get(position)
+        && depth <= NESTING_MAX
+    {
+        position += 1;
+        match byte {
+            b'{' | b'[' => depth += 1,
+            b'}' | b']' => depth = depth.saturating_sub(1),
+            b'"' => position = string_end(bytes, position).map_or(bytes.len(), |(end, _)| end),
+            _ => {}
+        }
+    }
+    depth > NESTING_MAX
 }
 
 /// Where a string ends whose text starts at a place, behind its quote, and whether anything in it is escaped.

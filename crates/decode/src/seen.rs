@@ -4,6 +4,8 @@ use arrow::datatypes::{DataType, Field, Fields};
 use serde::{Deserialize, Serialize};
 use tidegate_change::types;
 
+use crate::column::{fits_double, has_prefix};
+use crate::names::same_name;
 use crate::scan::{Kind, Raw};
 use crate::type_text;
 
@@ -18,6 +20,8 @@ pub(crate) enum Seen {
     Nothing,
     Boolean,
     Long,
+    /// Integers of 64 bits that a double cannot hold.
+    WideLong,
     /// Whole numbers beyond 64 bits.
     Big,
     Double,
@@ -46,10 +50,9 @@ impl Seen {
         *self = match (this, other) {
             (Self::Nothing, seen) | (seen, Self::Nothing) => seen,
             (a, b) if a == b => a,
-            (Self::Long, Self::Big) | (Self::Big, Self::Long) => Self::Big,
-            (Self::Long | Self::Big | Self::Double, Self::Long | Self::Big | Self::Double) => {
-                Self::Double
-            }
+            (Self::Long, wider @ (Self::WideLong | Self::Big | Self::Double))
+            | (wider @ (Self::WideLong | Self::Big | Self::Double), Self::Long) => wider,
+            (Self::WideLong, Self::Big) | (Self::Big, Self::WideLong) => Self::Big,
             (Self::List(mut a), Self::List(b)) => {
                 a.join(*b);
                 Self::List(a)
@@ -68,15 +71,25 @@ impl Seen {
     /// The type of a CSV cell: numbers and booleans in their one usual spelling, all else text.
     pub(crate) fn of_text(text: &str, quoted: bool) -> Self {
         let digits = text.strip_prefix('-').unwrap_or(text);
-        let leading_zero = digits.len() > 1 && digits.starts_with('0') && !digits.starts_with("0.");
-        let numeric = digits.starts_with(|c: char| c.is_ascii_digit()) && !leading_zero;
-        match text {
+        let numeric = digits.starts_with(|c: char| c.is_ascii_digit()) && !has_prefix(text);
+        match (text, text.parse()) {
             _ if quoted => Self::Text,
-            "true" | "false" => Self::Boolean,
-            _ if numeric && text.parse::<i64>().is_ok() => Self::Long,
-            _ if numeric && text.contains('.') && text.parse::<f64>().is_ok() => Self::Double,
+            ("true" | "false" | "True" | "False" | "TRUE" | "FALSE", _) => Self::Boolean,
+            (_, Ok(whole)) if numeric => Self::of_long(whole),
+            _ if numeric
+                && text.contains('.')
+                && text.parse::<f64>().is_ok()
+                && fits_double(text) =>
+            {
+                Self::Double
+            }
             _ => Self::Text,
         }
+    }
+
+    fn of_long(value: i64) -> Self {
+        let is_exact = value.unsigned_abs() <= 1 << f64::MANTISSA_DIGITS;
+        if is_exact { Self::Long } else { Self::WideLong }
     }
 
     /// The type, if any value was seen.
@@ -84,14 +97,16 @@ impl Seen {
         Some(match self {
             Self::Nothing => return None,
             Self::Boolean => DataType::Boolean,
-            Self::Long => DataType::Int64,
+            Self::Long | Self::WideLong => DataType::Int64,
             Self::Big => DataType::Decimal128(types::DECIMAL_DIGITS_MAX, 0),
             Self::Double => DataType::Float64,
             Self::Text => DataType::Utf8,
             Self::Typed(data_type) => data_type.clone(),
             // What has no value yet reads as text, which holds any later one.
             Self::List(items) => types::list_of(items.data_type().unwrap_or(DataType::Utf8)),
-            Self::Struct(members) if members.is_empty() => DataType::Utf8,
+            Self::Struct(members) if members.is_empty() || members.len() > FIELDS_MAX => {
+                DataType::Utf8
+            }
             Self::Struct(members) => {
                 let field = |(name, seen): &(String, Self)| {
                     Field::new(name, seen.data_type().unwrap_or(DataType::Utf8), true)
@@ -106,7 +121,9 @@ impl Seen {
             Kind::Null => Self::Nothing,
             Kind::Boolean => Self::Boolean,
             Kind::String => Self::Text,
-            Kind::Number if raw.0.parse::<i64>().is_ok() => Self::Long,
+            Kind::Number if raw.0.parse::<i64>().is_ok() => {
+                raw.0.parse().map_or(Self::Text, Self::of_long)
+            }
             Kind::Number if raw.0.bytes().all(|b| b.is_ascii_digit() || b == b'-') => {
                 if raw.0.len() <= 38 {
                     Self::Big
@@ -114,7 +131,8 @@ impl Seen {
                     Self::Text
                 }
             }
-            Kind::Number => Self::Double,
+            Kind::Number if fits_double(raw.0) => Self::Double,
+            Kind::Number => Self::Text,
             Kind::Array => {
                 let mut items = Self::Nothing;
                 observe_items(&mut items, raw);
@@ -144,9 +162,9 @@ fn observe_members(members: &mut Vec<(String, Seen)>, raw: Raw<'_>) {
     });
 }
 
-fn observe_member(members: &mut Vec<(String, Seen)>, name: &str, value: Raw<'_>) {
-    let has_room = members.len() < FIELDS_MAX;
-    match members.iter_mut().find(|(known, _)| known == name) {
+pub(crate) fn observe_member(members: &mut Vec<(String, Seen)>, name: &str, value: Raw<'_>) {
+    let has_room = members.len() <= FIELDS_MAX;
+    match members.iter_mut().find(|(known, _)| same_name(known, name)) {
         Some((_, seen)) => seen.observe(value),
         None if has_room => members.push((name.to_owned(), Seen::of(value))),
         None => {}
@@ -154,8 +172,8 @@ fn observe_member(members: &mut Vec<(String, Seen)>, name: &str, value: Raw<'_>)
 }
 
 fn join_member(members: &mut Vec<(String, Seen)>, name: &str, other: Seen) {
-    let has_room = members.len() < FIELDS_MAX;
-    match members.iter_mut().find(|(known, _)| known == name) {
+    let has_room = members.len() <= FIELDS_MAX;
+    match members.iter_mut().find(|(known, _)| same_name(known, name)) {
         Some((_, seen)) => seen.join(other),
         None if has_room => members.push((name.to_owned(), other)),
         None => {}

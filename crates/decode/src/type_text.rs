@@ -79,6 +79,7 @@ mod tests {
             position: Some(position),
             position_at: None,
             tables: BTreeSet::from(["shop.orders".into()]),
+            ..Findings::default()
         };
         for findings in [found, Findings::default()] {
             let text = serde_json::to_string(&findings).unwrap();

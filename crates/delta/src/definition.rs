@@ -133,11 +133,14 @@ impl TableDefinition {
         let name = &spec.spec.name;
         let arrow = visible_schema(spec)?;
         let previous = from.map_or(&[][..], |from| from.schema().columns());
-        let mapping = mapping_start(from, &arrow)?;
+        let mapping = mapping_start(spec, from, &arrow)?;
         refuse_mapped_partitions(spec, &arrow, mapping)?;
         let previous = typed_columns(previous, spec, from)?;
-        let assigned = assign(&previous, &arrow, table_id, mapping)
+        let mut assigned = assign(&previous, &arrow, table_id, mapping)
             .map_err(|e| e.context(format!("table {name}")))?;
+        if from.is_some_and(crate::schema::never_had_rows) {
+            assigned.forget_widening();
+        }
         let partition_columns = partition_columns(spec, &assigned.columns)?;
         let clustering = clustering(spec, &assigned.columns, &partition_columns);
         let metadata = Metadata {
@@ -197,7 +200,11 @@ fn visible_schema(spec: &ResolvedSpec) -> Result<Schema> {
 }
 
 /// The highest id of column mapping so far where the table has it or needs it.
-fn mapping_start(from: Option<&TableSnapshot>, arrow: &Schema) -> Result<Option<i64>> {
+fn mapping_start(
+    spec: &ResolvedSpec,
+    from: Option<&TableSnapshot>,
+    arrow: &Schema,
+) -> Result<Option<i64>> {
     let configuration = from.map(|from| &from.metadata.configuration);
     if let Some(configuration) = configuration
         && configuration
@@ -213,7 +220,7 @@ fn mapping_start(from: Option<&TableSnapshot>, arrow: &Schema) -> Result<Option<
         })?;
         return Ok(Some(max));
     }
-    Ok(needs_mapping(&crate::schema::columns_of_arrow(arrow)?).then_some(0))
+    Ok(needs_mapping(&spec.spec, arrow)?.then_some(0))
 }
 
 /// DuckDB reads NULL for the partition columns of a table with column mapping, whatever their names.

@@ -85,7 +85,7 @@ pub fn adopt(layout: &TableLayout, foreign: ForeignRows<'_>) -> Result<Adopted> 
     let places = UInt32Array::from(foreign.predecessors.to_vec());
     check_flags(layout, foreign, &places)?;
     let payload: Vec<TableColumn> = layout.payload_columns().cloned().collect();
-    let leaves = Leaves::new(&payload);
+    let leaves = Leaves::new(&payload, layout.schema_number);
     let changed = changed_leaves(&leaves, &payload, foreign, &places)?;
     let rows = foreign.rows.num_rows();
     let is_new = |row: usize| foreign.predecessors.get(row).is_none_or(Option::is_none);

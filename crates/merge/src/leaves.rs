@@ -26,6 +26,9 @@ pub(crate) struct Leaf {
     pub(crate) ignore_null: bool,
     /// First schema number that has it (R-E1).
     pub(crate) since: u32,
+    /// Whether a stored NULL is unauthored whatever the row's schema number: the leaf ignores NULLs, and may be newer
+    /// than the row.
+    pub(crate) is_open_if_null: bool,
 }
 
 /// The leaves of a table, column by column in table order.
@@ -33,7 +36,7 @@ pub(crate) struct Leaf {
 pub(crate) struct Leaves(Vec<Leaf>);
 
 impl Leaves {
-    pub(crate) fn new(payload: &[TableColumn]) -> Self {
+    pub(crate) fn new(payload: &[TableColumn], schema_number: u32) -> Self {
         let mut leaves = Vec::new();
         for (column, table_column) in payload.iter().enumerate() {
             let leaf = Leaf {
@@ -43,6 +46,10 @@ impl Leaves {
                 data_type: table_column.data_type.clone(),
                 ignore_null: MergeRules::ignores_null(table_column),
                 since: table_column.since,
+                is_open_if_null: MergeRules::ignores_null(table_column)
+                    && (table_column.since > 0
+                        || (schema_number > 0
+                            && matches!(table_column.data_type, DataType::Struct(_)))),
             };
             push_leaves(leaf, &mut leaves);
         }
@@ -59,7 +66,17 @@ impl Leaves {
 
     /// First schema number that has all of them.
     pub(crate) fn newest(&self) -> u32 {
-        self.0.iter().map(|leaf| leaf.since).max().unwrap_or(0)
+        self.0
+            .iter()
+            .map(|leaf| {
+                if leaf.is_open_if_null {
+                    u32::MAX
+                } else {
+                    leaf.since
+                }
+            })
+            .max()
+            .unwrap_or(0)
     }
 
     /// Position of the leaf with that path.

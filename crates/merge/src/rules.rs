@@ -88,7 +88,7 @@ impl MergeRules {
             feed: spec.change_data_feed == FeedMode::True,
             sequence_type,
             encoder,
-            leaves: Leaves::new(&payload),
+            leaves: Leaves::new(&payload, layout.schema_number),
             payload,
             context,
             late_policy: spec.late_after_retention,

@@ -1,13 +1,15 @@
-//! Patterns with `*`, `?` and `**` over local files, for shells that do not expand them.
+//! Patterns with `*`, `?`, `**`, `[a-z]` and `{a,b}` over local files, for shells that do not expand them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use tidegate_change::{Error, Result};
+use globset::Glob;
+use tidegate_change::{Code, Error, Result};
+use tidegate_decode::is_data_file;
 
 /// Whether the text is a pattern.
 pub(crate) fn is_pattern(text: &str) -> bool {
-    text.contains(['*', '?'])
+    text.contains(['*', '?', '[', '{'])
 }
 
 /// The files that a pattern names, sorted.
@@ -29,7 +31,8 @@ fn walk(directory: &Path, parts: &[&str], found: &mut Vec<PathBuf>) -> Result<()
     let Some((part, rest)) = parts.split_first() else {
         return Ok(());
     };
-    if !is_pattern(part) {
+    // A name such as `export[1]` stands for itself if it exists.
+    if !is_pattern(part) || directory.join(part).symlink_metadata().is_ok() {
         let path = directory.join(part);
         return match rest.is_empty() {
             true if path.is_file() => {
@@ -43,18 +46,26 @@ fn walk(directory: &Path, parts: &[&str], found: &mut Vec<PathBuf>) -> Result<()
     if *part == "**" {
         walk(directory, rest, found)?;
     }
+    let glob = Glob::new(part).map_err(|e| {
+        Error::new(
+            Code::InvalidArgument,
+            format!("invalid pattern {part}: {}", e.kind()),
+        )
+    })?;
+    let matcher = glob.compile_matcher();
     for path in entries(directory)? {
         let name = path
             .file_name()
             .and_then(|name| name.to_str())
             .unwrap_or_default();
-        if name.starts_with('.') || !matches(part.as_bytes(), name.as_bytes()) {
+        let is_wanted = is_data_file(name) || part.starts_with('_');
+        if !is_wanted || !matcher.is_match(name) {
             continue;
         }
         if path.is_dir() {
             let rest = if *part == "**" { parts } else { rest };
             walk(&path, rest, found)?;
-        } else if rest.is_empty() && *part != "**" {
+        } else if rest.is_empty() {
             found.push(path);
         }
     }
@@ -76,19 +87,6 @@ fn entries(directory: &Path) -> Result<Vec<PathBuf>> {
         paths.push(directory.join(entry.file_name()));
     }
     Ok(paths)
-}
-
-/// Whether a name matches a pattern of one part.
-fn matches(pattern: &[u8], name: &[u8]) -> bool {
-    match (pattern.split_first(), name.split_first()) {
-        (None, None) => true,
-        (Some((b'*', rest)), _) => {
-            (0..=name.len()).any(|n| name.get(n..).is_some_and(|tail| matches(rest, tail)))
-        }
-        (Some((b'?', rest)), Some((_, tail))) => matches(rest, tail),
-        (Some((a, rest)), Some((b, tail))) if a == b => matches(rest, tail),
-        _ => false,
-    }
 }
 
 #[cfg(test)]
@@ -116,5 +114,7 @@ mod tests {
             ["a.csv", "b.csv", "d/e/y.csv", "d/x.csv"]
         );
         assert_eq!(names("d/*.csv"), ["d/x.csv"]);
+        assert_eq!(names("[a-c].{csv,json}"), ["a.csv", "b.csv", "c.json"]);
+        assert_eq!(names("d/**"), ["d/e/y.csv", "d/x.csv"]);
     }
 }

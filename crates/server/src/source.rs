@@ -120,7 +120,7 @@ pub fn local_files(arguments: &[SourceArgument]) -> Result<Vec<LocalFile>> {
 }
 
 fn no_file() -> Error {
-    Error::new(Code::InvalidArgument, "the sources hold no file")
+    Error::new(Code::InvalidArgument, "the sources contain no files")
 }
 
 /// The files of a batch; what was spooled of them goes with this value.
@@ -324,7 +324,7 @@ pub(crate) fn expand(text: &str) -> Result<Vec<(String, PathBuf)>> {
             if files.is_empty() {
                 return Err(Error::new(
                     Code::NotFound,
-                    format!("source {text}: names no file"),
+                    format!("source {text}: no files match"),
                 ));
             }
             return Ok(files.into_iter().map(|path| (base(&path), path)).collect());
@@ -340,7 +340,7 @@ pub(crate) fn expand(text: &str) -> Result<Vec<(String, PathBuf)>> {
     if files.is_empty() {
         return Err(Error::new(
             Code::NotFound,
-            format!("source {text}: the directory holds no file"),
+            format!("source {text}: the directory contains no data files"),
         ));
     }
     Ok(files)
@@ -350,7 +350,7 @@ fn files_below(directory: &Path, prefix: &str, files: &mut Vec<(String, PathBuf)
     for entry in fs::read_dir(directory).map_err(|e| Error::io(directory.display(), e))? {
         let entry = entry.map_err(|e| Error::io(directory.display(), e))?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.starts_with('.') {
+        if !tidegate_decode::is_data_file(&name) {
             continue;
         }
         let path = entry.path();

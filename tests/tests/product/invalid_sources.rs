@@ -224,7 +224,7 @@ fn a_header_must_name_keys_and_sequence() -> Result<()> {
         ),
         (
             "c.csv",
-            "id;seq;note\n1;1;x\n",
+            "id^seq^note\n1^1^x\n",
             "line 1: the CSV header lacks the key column id",
         ),
         (
@@ -267,7 +267,7 @@ fn a_file_that_is_no_source_is_refused() -> Result<()> {
             ("README.md", "hi\n"),
             ("notes.md", "a,b\n1,2\n"),
             ("README", "hi\n"),
-            ("list.out", "[\n{\"id\":1}\n]\n"),
+            ("list.out", "[\n1\n]\n"),
         ] {
             let refusal = refused(&tidegate, file(name, text))?;
             let code = match (spec, name) {
@@ -337,7 +337,7 @@ fn a_first_batch_that_nothing_orders_is_not_taken_for_an_empty_one() -> Result<(
 #[test]
 fn a_first_batch_of_broken_lines_is_refused() -> Result<()> {
     let spec = "name: t\nkeys: [id]\nsequence_by: seq\n";
-    let lines = "{\n  \"id\": 1,\n  \"seq\": 1\n}\n";
+    let lines = "{\"id\": 1,\n{\"seq\": 1\nid\n}\n";
     let tidegate = table(spec)?;
     let refusal = refused(&tidegate, file("a.jsonl", lines))?;
     check(&refusal, "INVALID_RECORD", "a.jsonl", "a.jsonl line 1")?;
@@ -374,11 +374,11 @@ fn damaged_files_are_named_once() -> Result<()> {
 #[test]
 fn names_that_differ_only_in_case_are_a_fault_of_the_data() -> Result<()> {
     let tidegate = table(FLAT)?;
-    let lines = "{\"id\":1,\"seq\":1}\n\n{\"id\":2,\"seq\":1,\"Note\":\"x\"}\n";
+    let lines = "{\"id\":1,\"seq\":1}\n\n{\"id\":2,\"seq\":1,\"Note\":\"x\",\"note\":\"y\"}\n";
     let refusal = refused(&tidegate, file("a.jsonl", lines))?;
     let says = "a.jsonl line 3, field Note: the name differs from column note only in case";
     check(&refusal, "INVALID_RECORD", "a.jsonl", says)?;
-    let lines = "{\"id\":1,\"seq\":1,\"Amt\":1}\n{\"id\":2,\"seq\":1,\"amt\":1}\n";
+    let lines = "{\"id\":1,\"seq\":1,\"Amt\":1}\n{\"id\":2,\"seq\":1,\"amt\":1,\"Amt\":2}\n";
     let refusal = refused(&tidegate, file("b.jsonl", lines))?;
     let says = "b.jsonl line 2, field amt: the name differs from column Amt only in case";
     check(&refusal, "INVALID_RECORD", "b.jsonl", says)

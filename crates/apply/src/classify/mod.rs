@@ -8,6 +8,7 @@
 mod appended;
 mod batch_values;
 mod classes;
+mod operation_column;
 mod payload;
 mod sequence;
 

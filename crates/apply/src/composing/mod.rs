@@ -3,6 +3,7 @@
 //! It alone touches what several owners share: deletion vectors of old files, the rows that only a truncate
 //! reaches, the index run, rejects files, and the domains.
 
+mod caveats;
 pub(crate) mod part_stage;
 mod reject_limit;
 pub(crate) mod truncation;
@@ -192,7 +193,9 @@ impl Composer {
                 &progress,
             )?));
         }
-        let settled = self.plan.settled;
+        let mut settled = self.plan.settled;
+        actions.extend(settled.deliveries.drain(..).map(Action::Domain));
+        caveats::report_reader_features(&table.snapshot, &actions, &mut settled.counts.warnings);
         let output = &mut self.merged.output;
         let counters = &mut output.counters;
         counters.events = settled.counts.events;
@@ -200,6 +203,7 @@ impl Composer {
         counters.absent = settled.counts.absent;
         counters.unrepresentable = settled.counts.unrepresentable;
         counters.unresolved = self.merged.unresolved;
+        caveats::check_truncated_sequence(&settled, counters, self.merged.tie_example.as_deref())?;
         let warnings = warnings::of_batch(
             &table.layout,
             &settled.counts,

@@ -13,7 +13,6 @@ pub(crate) mod snapshot;
 pub(crate) mod spec;
 pub(crate) mod summary;
 
-use std::fs::File;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -22,8 +21,8 @@ use rayon::iter::{IntoParallelIterator, ParallelIterator};
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::source::InvalidEvent;
 use tidegate_change::spec::TableLayout;
-use tidegate_change::{AttemptId, Error, Result, Warning};
-use tidegate_decode::{Chunk, Chunks, DecodePlan, Findings, Input, evolve, open};
+use tidegate_change::{AttemptId, Result, Warning};
+use tidegate_decode::{Chunk, Chunks, DecodePlan, Findings, Input, evolve, open, open_path};
 
 use crate::classify::Classifier;
 use crate::events::backlog::{Backlog, Cursor};
@@ -285,13 +284,15 @@ impl<'a> Round<'a> {
         source: &SourceFile,
         directory: &SpillDirectory,
     ) -> Result<Chunks> {
-        let input = match &source.input {
-            SourceInput::Bytes(bytes) => Input::Bytes(bytes.clone()),
-            SourceInput::Path(path) | SourceInput::Shared(path) => {
-                Input::File(File::open(path).map_err(|e| Error::io(&source.name, e))?)
+        let (format, name, scratch) = (source.format, &source.name, directory.path());
+        match &source.input {
+            SourceInput::Bytes(bytes) => {
+                open(plan, format, name, Input::Bytes(bytes.clone()), scratch)
             }
-        };
-        open(plan, source.format, &source.name, input, directory.path())
+            SourceInput::Path(path) | SourceInput::Shared(path) => {
+                open_path(plan, format, name, path, scratch)
+            }
+        }
     }
 
     fn chunks_of(&self, source: &SourceFile) -> Result<Chunks> {
@@ -371,6 +372,16 @@ fn decode_chunk(
             continue;
         };
         let mut classified = kept.classifier.classify(&batch)?;
+        let ReadSummary {
+            findings,
+            warnings,
+            fingerprint,
+            ..
+        } = &mut own.summary;
+        kept.classifier
+            .check_operation_columns(&batch, findings, spec.established, warnings)?;
+        spec.deliveries
+            .identify(chunk.source, &mut classified.keys, fingerprint);
         let part = EventPart::of(chunk.source, &mut classified)?;
         own.summary
             .take_classified(&classified, &part, &kept.encoder, on_invalid)?;

@@ -12,6 +12,7 @@ use tidegate_decode::{Findings, Observed, SourceState, evolve};
 
 use super::mismatch::explained;
 use crate::classify::Classifier;
+use crate::deliveries::{Comparison, Fingerprint};
 use crate::read::spec::{ReadCounts, ReadSpec};
 use crate::read::summary::{ReadSummary, RefusedEvent};
 use crate::reject::refusal;
@@ -38,6 +39,12 @@ pub struct Settled {
     /// The sequence of the rows if the batch is a snapshot, as JSON; else null.
     #[serde(default)]
     pub snapshot: serde_json::Value,
+    /// Whether the events set columns that are added later to NULL (R-N5).
+    #[serde(default)]
+    pub authors_future_columns: bool,
+    /// The file histories to commit; only the coordinator needs them.
+    #[serde(skip)]
+    pub deliveries: Vec<tidegate_delta::actions::DomainMetadata>,
     /// Which payload columns some source carries, in table order (R-N5).
     pub carried: Vec<bool>,
     /// Whether key changes leave columns open that their old keys may fill (R-K6): the halves of such a
@@ -60,6 +67,10 @@ pub struct Settled {
 pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settlement> {
     // Columns are added in the order of the sources that have them.
     summaries.sort_by_key(|summary| summary.source);
+    let files = summaries
+        .iter_mut()
+        .map(|own| (own.source, std::mem::take(&mut own.fingerprint)))
+        .collect();
     let mut findings = Findings::default();
     let mut all = ReadSummary::new(0);
     for mut summary in summaries {
@@ -87,11 +98,17 @@ pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settle
     for warning in advance.warnings {
         all.warnings.push(warning);
     }
-    conclude(spec, all, advance.state).map_err(|e| explained(e, || hint))
+    conclude(spec, all, advance.state, &findings, files).map_err(|e| explained(e, || hint))
 }
 
 /// Settles a round that changed neither the columns nor the order.
-fn conclude(spec: &ReadSpec, mut all: ReadSummary, source: SourceState) -> Result<Settlement> {
+fn conclude(
+    spec: &ReadSpec,
+    mut all: ReadSummary,
+    source: SourceState,
+    findings: &Findings,
+    files: Vec<(u32, Fingerprint)>,
+) -> Result<Settlement> {
     if all.is_in_vain {
         // What was found later took back what was found before; the next round keeps its events.
         return read_again(ReadSpec {
@@ -123,11 +140,23 @@ fn conclude(spec: &ReadSpec, mut all: ReadSummary, source: SourceState) -> Resul
     if let Some(event) = &all.refused {
         return Err(refused(&resolved.spec.name, event));
     }
+    let deliveries = match spec.deliveries.compare(files, &mut all.warnings)? {
+        Comparison::ReadAgain(deliveries) => {
+            return read_again(ReadSpec {
+                deliveries,
+                ..spec.clone()
+            });
+        }
+        Comparison::Final(domains) => domains,
+    };
     all.carried.resize(layout.payload_columns().count(), false);
     let settled = Settled {
         snapshot: serde_json::Value::Null,
         resolved: resolved.clone(),
         evolved: spec.evolved,
+        authors_future_columns: !findings.has_fixed_fields
+            && resolved.spec.json_authors_future_columns(),
+        deliveries,
         carried: all.carried,
         carries: all.has_open_changes,
         truncates: all.truncates,

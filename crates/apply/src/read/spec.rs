@@ -8,7 +8,9 @@ use tidegate_change::spec::{ResolvedSpec, TableLayout};
 use tidegate_delta::TableSnapshot;
 
 use super::order::ReadOrder;
+use crate::deliveries::Deliveries;
 use crate::table::progress;
+use crate::work::Work;
 
 /// How the sources of a batch are read; the same for all of them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -19,6 +21,11 @@ pub struct ReadSpec {
     pub first: bool,
     /// Set if the sources are a complete snapshot.
     pub snapshot: Option<super::snapshot::SnapshotRead>,
+    /// The number of source columns before this batch; None in the first batch.
+    #[serde(default)]
+    pub(crate) established: Option<usize>,
+    #[serde(default)]
+    pub(crate) deliveries: Deliveries,
     /// How often they were read before.
     pub round: u32,
     /// Whether earlier rounds changed the spec.
@@ -33,6 +40,17 @@ pub struct ReadSpec {
 }
 
 impl ReadSpec {
+    /// The first round of a batch.
+    ///
+    /// # Errors
+    /// Storage failures, or `CORRUPT`, while loading an append table's file history.
+    pub async fn of(work: &Work) -> tidegate_change::Result<Self> {
+        Ok(Self {
+            deliveries: Deliveries::load(work).await?,
+            ..Self::new(work.resolved.clone(), &work.snapshot).for_batch(work)?
+        })
+    }
+
     /// The first round on a version of a table.
     #[must_use]
     pub fn new(resolved: ResolvedSpec, snapshot: &TableSnapshot) -> Self {
@@ -42,6 +60,8 @@ impl ReadSpec {
             || !snapshot.domains.contains_key(progress::PROGRESS);
         Self {
             order: ReadOrder::new(&resolved.spec, snapshot),
+            established: (!first).then_some(resolved.columns.len()),
+            deliveries: Deliveries::default(),
             resolved,
             first,
             snapshot: None,

@@ -11,6 +11,7 @@ use tidegate_change::{Code, Result, SourceBatch, Warnings, json};
 use tidegate_decode::Findings;
 
 use crate::classify::Classified;
+use crate::deliveries::Fingerprint;
 use crate::events::event_part::EventPart;
 
 /// What a source holds, events apart.
@@ -20,6 +21,9 @@ pub struct ReadSummary {
     pub source: u32,
     /// What the spec did not know.
     pub findings: Findings,
+    /// Append tables only.
+    #[serde(default)]
+    pub(crate) fingerprint: Fingerprint,
     /// Whether events were left out, because the findings say that the source will be read again.
     pub is_in_vain: bool,
     /// Records that are no row events, by class.
@@ -171,6 +175,7 @@ impl ReadSummary {
     /// `INVALID_RECORD` when both parts cannot be of one table.
     pub(crate) fn merge(&mut self, other: Self) -> Result<()> {
         self.findings.merge(other.findings)?;
+        self.fingerprint.merge(other.fingerprint);
         self.is_in_vain |= other.is_in_vain;
         for (class, count) in other.other {
             *self.other.entry(class).or_default() += count;

@@ -29,7 +29,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub fn value_at(array: &dyn Array, row: usize) -> Result<Value> {
     let mut text = Vec::new();
     Encoder::new(&array.slice(row, 1))?.write(0, &mut text);
-    serde_json::from_slice(&text).map_err(|e| Error::internal("a value is no JSON").with_source(e))
+    serde_json::from_slice(&text)
+        .map_err(|e| Error::internal("failed to encode a value as JSON").with_source(e))
 }
 
 /// A one-element array of that type from JSON; the inverse of [`value_at`].
@@ -40,10 +41,10 @@ pub fn scalar(data_type: &DataType, value: &Value) -> Result<ArrayRef> {
     array(data_type, &[Some(value)]).map_err(|failure| {
         let name = types::type_name(data_type).unwrap_or_else(|_| data_type.to_string());
         let what = match failure {
-            Failure::Invalid => "is no value of type",
-            Failure::Unrepresentable => "cannot be held by type",
+            Failure::Invalid => "is not a valid",
+            Failure::Unrepresentable => "cannot be represented as",
         };
-        Error::new(Code::InvalidValue, format!("the given JSON {what} {name}"))
+        Error::new(Code::InvalidValue, format!("the JSON value {what} {name}"))
     })
 }
 

@@ -39,7 +39,7 @@ impl Contents {
         let mut columns = Vec::new();
         let parts = schema.fields().iter().zip(batch.columns.columns());
         for ((field, column), authored) in parts.zip(&batch.authored) {
-            if is_content(field.name()) {
+            if is_content(field.name()) && !field.metadata().contains_key(super::FROM_FILE_NAME) {
                 columns.push((field.name().clone(), authored.clone(), Values::new(column)?));
             }
         }

@@ -34,6 +34,10 @@ use crate::{Error, Result};
 /// Type of the keys.
 pub const POSITION_TYPE: DataType = DataType::Binary;
 
+/// Field metadata that marks a column as filled from the file's name. The name is already part of the key, so
+/// the digest excludes such a column.
+pub const FROM_FILE_NAME: &str = "tidegate.from_file_name";
+
 /// Member of a log position that ranks copies below streamed rows, which no place needs.
 const RANK: &str = "rank";
 
@@ -73,6 +77,46 @@ pub fn position_keys(batch: &SourceBatch, is_content: impl Fn(&str) -> bool) -> 
         keys.append_value(&key);
     }
     Ok(Arc::new(keys.finish()))
+}
+
+/// The key of a record that is identified by its file.
+#[derive(Clone, Copy, Debug)]
+pub struct FileKey<'a> {
+    /// The file's name.
+    pub name: &'a [u8],
+    /// The record's number, from 0.
+    pub record: u64,
+    place: &'a [u8],
+    digest: u64,
+}
+
+impl<'a> FileKey<'a> {
+    /// Parses a key; None for a position in a topic or log.
+    #[must_use]
+    pub fn parse(key: &'a [u8]) -> Option<Self> {
+        let (place, digest) = key.split_last_chunk()?;
+        let (name, record) = place.strip_prefix(&[FILE])?.split_last_chunk()?;
+        Some(Self {
+            name: name.strip_suffix(&[0, 1])?,
+            record: u64::from_be_bytes(*record) ^ (1 << 63),
+            place,
+            digest: u64::from_be_bytes(*digest),
+        })
+    }
+
+    /// A hash of the record's number and values. It is stored, and must never change.
+    #[must_use]
+    pub fn checksum(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(
+            &(u128::from(self.record) << 64 | u128::from(self.digest)).to_le_bytes(),
+        )
+    }
+
+    /// The key with a salt added to its digest.
+    #[must_use]
+    pub fn salted(&self, salt: u64) -> Vec<u8> {
+        [self.place, &self.digest.wrapping_add(salt).to_be_bytes()].concat()
+    }
 }
 
 /// The place in the topic, or in the file where the record carries none.

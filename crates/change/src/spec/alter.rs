@@ -204,6 +204,14 @@ fn change_column(spec: &TableSpec, known: &mut ColumnSpec, new: &ColumnSpec) -> 
         *known = new.clone();
         return Ok(false);
     }
+    // Batches may have added struct fields that the declaration does not list.
+    if types::gains_fields(&to, &from) {
+        *known = ColumnSpec {
+            type_name: known.type_name.clone(),
+            ..new.clone()
+        };
+        return Ok(false);
+    }
     let named = |names: &[String]| names.contains(&new.name);
     if named(&spec.keys) || names_of(spec).is_some_and(named) || named(&spec.partition_by) {
         let what = format!(
@@ -212,7 +220,7 @@ fn change_column(spec: &TableSpec, known: &mut ColumnSpec, new: &ColumnSpec) -> 
         );
         return Err(refused(spec, &what));
     }
-    if !types::widens_to(&from, &to) {
+    if !types::widens_to(&from, &to) && !types::gains_fields(&from, &to) {
         let what = format!(
             "column {} cannot change from {} to {}, which is not a widening conversion",
             new.name, known.type_name, new.type_name

@@ -33,6 +33,8 @@ struct StoredColumn {
     encoding: Option<TimestampEncoding>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     scale: Option<i8>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    format: Option<String>,
     since: u32,
 }
 
@@ -44,6 +46,7 @@ impl From<StoredColumn> for ResolvedColumn {
             default,
             encoding,
             scale,
+            format,
             since,
         } = stored;
         Self {
@@ -53,6 +56,7 @@ impl From<StoredColumn> for ResolvedColumn {
                 default,
                 encoding,
                 scale,
+                format,
             },
             since,
         }
@@ -67,6 +71,7 @@ impl From<ResolvedColumn> for StoredColumn {
             default,
             encoding,
             scale,
+            format,
         } = resolved.column;
         Self {
             name,
@@ -74,6 +79,7 @@ impl From<ResolvedColumn> for StoredColumn {
             default,
             encoding,
             scale,
+            format,
             since: resolved.since,
         }
     }
@@ -153,6 +159,8 @@ pub struct TableLayout {
     pub soft_delete: bool,
     /// SCD 2 only: the columns that bound versions.
     pub history: Option<HistoryLayout>,
+    /// Whether this batch's events set columns that are added later to NULL (R-N5).
+    pub authors_future_columns: bool,
     /// Number of the newest schema.
     pub schema_number: u32,
 }
@@ -212,6 +220,7 @@ impl ResolvedSpec {
             sequence_type,
             soft_delete: self.spec.is_soft_delete(),
             history: HistoryLayout::of(&self.spec),
+            authors_future_columns: false,
             schema_number: self.schema_number,
         };
         self.check_history_layout(&layout)?;

@@ -47,6 +47,9 @@ pub struct ColumnSpec {
     /// On a decimal: the source sends base64 of the unscaled big-endian integer with this scale.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scale: Option<i8>,
+    /// The pattern of dates or timestamps that arrive as text, such as `dd/MM/yyyy`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub format: Option<String>,
 }
 
 impl ColumnSpec {
@@ -235,6 +238,17 @@ impl TableSpec {
             && self.ignore_null_updates.is_off()
             && self.columns_to_update.is_none()
             && self.absent_fields == AbsentFields::Null
+    }
+
+    /// Whether a JSON event without a field sets it to NULL even if its column is added later (R-N5). This does not
+    /// hold if the table may have ignored the field.
+    #[must_use]
+    pub fn json_authors_future_columns(&self) -> bool {
+        self.source.format == SourceFormat::Flat
+            && self.absent_fields == AbsentFields::Null
+            && self.schema_evolution != SchemaEvolution::None
+            && self.column_list.is_none()
+            && self.columns_to_update.is_none()
     }
 
     /// Whether deletes flag rows instead of removing them (R-L1).

@@ -148,6 +148,21 @@ pub struct SourceSpec {
     /// Text that stands for NULL in CSV.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub null_value: Option<String>,
+    /// The CSV delimiter; detected by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delimiter: Option<String>,
+    /// The encoding of text files that are neither UTF-8 nor UTF-16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encoding: Option<String>,
+    /// False if CSV files have no header, and their cells follow the order of `schema`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub header: Option<bool>,
+    /// Lines to skip at the start of a CSV file; title rows are detected by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skip_rows: Option<u64>,
+    /// `.` or `,`; decides how text such as `1,234` is read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub decimal_separator: Option<char>,
     /// Renames: source name to table name; everywhere else the table's names are used.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub columns: BTreeMap<String, String>,

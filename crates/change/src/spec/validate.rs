@@ -106,7 +106,9 @@ impl TableSpec {
             if !seen.insert(column.name.to_lowercase()) {
                 return Err(self.invalid(&format!("column {} is declared twice", column.name)));
             }
-            if column.scale.is_some() && !matches!(data_type, DataType::Decimal128(..)) {
+            if column.scale.is_some()
+                && !types::contains(&data_type, &|leaf| matches!(leaf, DataType::Decimal128(..)))
+            {
                 return Err(self.invalid(&format!(
                     "column {}: scale requires a decimal type",
                     column.name

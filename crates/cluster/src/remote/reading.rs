@@ -42,8 +42,7 @@ impl Attempt<'_> {
             .zip(&self.work.sources)
             .map(|(number, _)| number)
             .collect();
-        let mut spec =
-            ReadSpec::new(self.work.resolved.clone(), &self.work.snapshot).for_batch(self.work)?;
+        let mut spec = ReadSpec::of(self.work).await?;
         loop {
             let mut readings = self.read_round(&spec, &all).await?;
             let summaries = readings

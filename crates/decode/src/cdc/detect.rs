@@ -118,7 +118,7 @@ pub fn detect_input(name: &str, input: Input, scratch: Option<&Path>) -> Result<
         Content::Lines(bytes) | Content::Records(bytes) => {
             detect_format(name, Sample::Json(&String::from_utf8_lossy(bytes)))
         }
-        Content::Csv { header, .. } => detect_format(name, Sample::Columns(header)),
+        Content::Csv { header, .. } => detect_format(name, Sample::Columns(&header.names)),
         Content::Parquet { .. } => {
             let fields = plan.decode(&chunk)?.findings.fields;
             detect_format(

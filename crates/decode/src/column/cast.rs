@@ -48,14 +48,17 @@ impl Column {
         if let Scalar::Text(text) = value {
             return self.append_text(text);
         }
-        let cast = self.try_append(value);
+        let cast = match self.try_append(value) {
+            Err(Failure::Invalid) => self.lenient_scalar(value),
+            cast => cast,
+        };
         if cast.is_err() {
             self.append_null();
         }
         cast
     }
 
-    fn try_append(&mut self, value: Scalar<'_>) -> Parsed<()> {
+    pub(super) fn try_append(&mut self, value: Scalar<'_>) -> Parsed<()> {
         match (&mut self.values, value) {
             (Values::Boolean(values), Scalar::Boolean(v)) => values.append_value(v),
             (Values::Byte(values), Scalar::Integer(v)) => values.append_value(narrow(v)?),
@@ -146,7 +149,7 @@ impl Column {
 }
 
 /// The form that `read` prints.
-fn print(value: Scalar<'_>, out: &mut Vec<u8>) -> Parsed<()> {
+pub(super) fn print(value: Scalar<'_>, out: &mut Vec<u8>) -> Parsed<()> {
     match value {
         Scalar::Boolean(v) => out.extend_from_slice(if v { b"true" } else { b"false" }),
         Scalar::Integer(v) => print_number(&v, out),
@@ -216,7 +219,7 @@ fn narrow<T: TryFrom<i64>>(value: i64) -> Parsed<T> {
 }
 
 fn float_of(value: i64) -> Parsed<f32> {
-    if value.abs() > FLOAT_WHOLE_MAX {
+    if !(-FLOAT_WHOLE_MAX..=FLOAT_WHOLE_MAX).contains(&value) {
         return Err(Failure::Invalid);
     }
     let value = i32::try_from(value).map_err(|_| Failure::Invalid)?;

@@ -3,8 +3,13 @@
 //!
 //! - [`Column::append`]: values of a known source type, cast without loss (R-K8) (`cast`).
 //! - [`Column::append_json`], [`Column::append_text`]: text, parsed by the declared type (`untyped`).
+//! - `lenient`, `numbers`, `dates`: other spellings, tried when those fail.
 
 mod cast;
+mod dates;
+mod lenient;
+mod numbers;
+mod rules;
 mod untyped;
 
 use std::sync::Arc;
@@ -17,22 +22,41 @@ use arrow::array::builder::{
 use arrow::array::{Array, ArrayRef, ListArray, MapArray, StructArray};
 use arrow::buffer::{NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::{DataType, FieldRef, Fields, TimeUnit};
-use tidegate_change::spec::TimestampEncoding;
 use tidegate_change::text::{Failure, Parsed};
 use tidegate_change::{Code, Error, Result};
 
+use crate::members;
+use crate::names::same_name;
+use crate::scan::Raw;
+use crate::seen::{Seen, observe_member};
+
 pub(crate) use cast::Scalar;
+pub(crate) use dates::parse_lenient;
+pub(crate) use numbers::{decimal_separator_of, fits_double, has_prefix, is_ambiguous, normalize};
+pub(crate) use rules::TextRules;
 pub(crate) use untyped::{epoch_micros, last_members, variable_scale};
 
-/// How text of a source without types is read.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct TextRules {
-    /// How a timestamp comes as a number, or binary as text.
-    pub(crate) encoding: Option<TimestampEncoding>,
-    /// Base64 of the unscaled integer with this scale stands for a decimal.
-    pub(crate) scale: Option<i8>,
-    /// Debezium's iso modes add a `Z` to values without zone.
-    pub(crate) stray_z: bool,
+/// A set of remarks on the last value, including its nested values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Notes(u8);
+
+impl Notes {
+    pub(crate) const NONE: Self = Self(0);
+    pub(crate) const SET_TO_NULL: Self = Self(1);
+    /// It has digits beyond microseconds.
+    pub(crate) const TRUNCATED: Self = Self(2);
+    /// It was read as base64, but is also a decimal number.
+    pub(crate) const DECIMAL_TEXT: Self = Self(4);
+    /// Two of its fields match one struct field.
+    pub(crate) const NAME_CONFLICT: Self = Self(8);
+
+    pub(crate) fn has(self, other: Self) -> bool {
+        self.0 & other.0 != 0
+    }
+
+    fn add(&mut self, other: Self) {
+        self.0 |= other.0;
+    }
 }
 
 /// A column of one type.
@@ -43,6 +67,11 @@ pub(crate) struct Column {
     /// Keys of maps are never NULL: a refused one leaves a placeholder, as its row is dropped.
     never_null: bool,
     scratch: Vec<u8>,
+    notes: Notes,
+    /// Whether a decimal arrived that can only be base64.
+    has_base64: bool,
+    /// Fields of JSON objects that the struct does not have.
+    unknown: Vec<(String, Seen)>,
 }
 
 #[derive(Debug)]
@@ -147,14 +176,17 @@ impl Column {
             DataType::List(field) => Values::List {
                 field: Arc::clone(field),
                 slots: Slots::new(),
-                items: Box::new(Self::new(field.data_type(), rules)?),
+                items: Box::new(Self::new(field.data_type(), rules.clone())?),
             },
             DataType::Map(entries, _) => {
                 let (key, value) = map_types(entries).ok_or_else(|| unsupported(data_type))?;
                 if key.is_nested() {
                     return Err(unsupported(data_type));
                 }
-                let mut pair = (Self::new(key, rules)?, Self::new(value, rules)?);
+                let mut pair = (
+                    Self::new(key, rules.clone())?,
+                    Self::new(value, rules.clone())?,
+                );
                 pair.0.never_null = true;
                 Values::Map {
                     entries: Arc::clone(entries),
@@ -165,7 +197,7 @@ impl Column {
             DataType::Struct(fields) => {
                 let members = fields
                     .iter()
-                    .map(|field| Self::new(field.data_type(), rules));
+                    .map(|field| Self::new(field.data_type(), rules.clone()));
                 Values::Struct {
                     fields: fields.clone(),
                     validity: BooleanBufferBuilder::new(0),
@@ -179,6 +211,9 @@ impl Column {
             rules,
             never_null: false,
             scratch: Vec::new(),
+            notes: Notes::NONE,
+            has_base64: false,
+            unknown: Vec::new(),
         })
     }
 
@@ -257,7 +292,8 @@ impl Column {
             return Err(Failure::Invalid);
         };
         let filled = fill(items);
-        slots.push(items.len(), filled.is_ok());
+        self.notes.add(items.take_notes());
+        slots.push(items.len(), filled != Err(Failure::Invalid));
         filled
     }
 
@@ -271,14 +307,17 @@ impl Column {
             return Err(Failure::Invalid);
         };
         let filled = fill(&mut pair.0, &mut pair.1);
+        self.notes.add(pair.0.take_notes());
+        self.notes.add(pair.1.take_notes());
         slots.push(pair.0.len(), filled.is_ok());
         filled
     }
 
-    /// Adds a struct: the callback appends to each member, by name, in order.
-    pub(crate) fn append_struct(
+    /// Adds a struct from named values. The callback appends the value that matches a field; other fields are NULL.
+    pub(crate) fn append_struct<N: AsRef<str>, V>(
         &mut self,
-        mut fill: impl FnMut(&str, &mut Self) -> Parsed<()>,
+        found: &[(N, V)],
+        mut fill: impl FnMut(&str, &V, &mut Self) -> Parsed<()>,
     ) -> Parsed<()> {
         let Values::Struct {
             fields,
@@ -290,11 +329,95 @@ impl Column {
             return Err(Failure::Invalid);
         };
         let mut filled = Ok(());
-        for (field, member) in fields.iter().zip(members) {
-            note(&mut filled, fill(field.name(), member));
+        let is_aligned = is_aligned(fields, found);
+        for (position, (field, member)) in fields.iter().zip(members).enumerate() {
+            let value = if is_aligned {
+                found.get(position)
+            } else {
+                // A value belongs to the field with exactly its name, if there is one.
+                let matches = |name: &str| {
+                    name == field.name()
+                        || (same_name(name, field.name()) && fields.find(name).is_none())
+                };
+                let mut matching = found.iter().filter(|(name, _)| matches(name.as_ref()));
+                let first = matching.next();
+                if matching.next().is_some() {
+                    self.notes.add(Notes::NAME_CONFLICT);
+                    filled = Err(Failure::Invalid);
+                }
+                first
+            };
+            match value {
+                Some((name, value)) => note(&mut filled, fill(name.as_ref(), value, member)),
+                None => member.append_null(),
+            }
+            self.notes.add(member.take_notes());
         }
-        validity.append(filled.is_ok());
+        validity.append(filled != Err(Failure::Invalid));
         filled
+    }
+
+    /// Records the members of a JSON object that the struct does not have.
+    fn observe_unknown(&mut self, found: &[(impl AsRef<str>, Raw<'_>)]) {
+        if let Values::Struct { fields, .. } = &self.values
+            && !is_aligned(fields, found)
+        {
+            for (name, value) in found {
+                if !value.is_null()
+                    && !fields
+                        .iter()
+                        .any(|field| same_name(field.name(), name.as_ref()))
+                {
+                    observe_member(&mut self.unknown, name.as_ref(), *value);
+                }
+            }
+        }
+    }
+
+    /// The struct fields that values had and the type does not; see [`members`].
+    pub(crate) fn new_members(&self) -> Seen {
+        match &self.values {
+            Values::List { items, .. } => members::in_elements(items.new_members()),
+            Values::Map { pair, .. } => members::in_elements(pair.1.new_members()),
+            Values::Struct {
+                fields, members, ..
+            } => {
+                let names = fields.iter().map(|field| field.name().clone());
+                let known = names.zip(members.iter().map(Self::new_members));
+                members::in_struct(known.chain(self.unknown.iter().cloned()))
+            }
+            _ => Seen::Nothing,
+        }
+    }
+
+    /// Whether any decimal arrived that can only be base64.
+    pub(crate) fn has_base64(&self) -> bool {
+        match &self.values {
+            Values::List { items, .. } => items.has_base64(),
+            Values::Map { pair, .. } => pair.1.has_base64(),
+            Values::Struct { members, .. } => members.iter().any(Self::has_base64),
+            _ => self.has_base64,
+        }
+    }
+
+    /// Returns and clears the notes.
+    pub(crate) fn take_notes(&mut self) -> Notes {
+        std::mem::take(&mut self.notes)
+    }
+
+    /// Applies what a CSV file shows about its numbers.
+    pub(crate) fn set_number_style(
+        &mut self,
+        decimal_separator: Option<char>,
+        may_group_by_point: bool,
+    ) {
+        self.rules.decimal_separator = decimal_separator;
+        self.rules.may_group_by_point = may_group_by_point;
+    }
+
+    /// Whether a blank text can be a value.
+    pub(crate) fn holds_blank(&self) -> bool {
+        matches!(self.values, Values::Text(_) | Values::Binary(_))
     }
 
     /// Whether any value fits, as text.
@@ -345,7 +468,7 @@ impl Column {
             } => {
                 let (offsets, nulls) = slots.finish();
                 let DataType::Struct(fields) = entries.data_type() else {
-                    return Err(Error::internal("map entries are no struct"));
+                    return Err(Error::internal("map entries are not a struct"));
                 };
                 let columns = vec![pair.0.finish()?, pair.1.finish()?];
                 let pairs = StructArray::try_new(fields.clone(), columns, None).map_err(broken)?;
@@ -371,9 +494,17 @@ impl Column {
     }
 }
 
-/// Keeps the first failure of parts that are all added.
+/// Whether the values have exactly the names of the fields, in order.
+fn is_aligned<V>(fields: &Fields, found: &[(impl AsRef<str>, V)]) -> bool {
+    fields
+        .iter()
+        .map(|field| field.name().as_str())
+        .eq(found.iter().map(|(name, _)| name.as_ref()))
+}
+
+/// Keeps the most severe failure of parts that are all added.
 pub(crate) fn note(all: &mut Parsed<()>, added: Parsed<()>) {
-    if all.is_ok() {
+    if all.is_ok() || added == Err(Failure::Invalid) {
         *all = added;
     }
 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use tidegate_change::spec::TimestampEncoding;
 use tidegate_change::text::{Failure, Parsed, binary, number, parse_boolean, time};
 
-use super::{Column, TextRules, Values, note};
+use super::{Column, Notes, TextRules, Values, note};
 use crate::scan::{Kind, Malformed, Raw, Scanner};
 
 impl Column {
@@ -43,7 +43,14 @@ impl Column {
                 _ => self.refuse(Failure::Invalid),
             };
         }
-        let parsed = self.try_append_text(text);
+        let strict = match self.bypasses_strict(text) {
+            true => Err(Failure::Invalid),
+            false => self.try_append_text(text),
+        };
+        let parsed = match strict {
+            Err(Failure::Invalid) => self.lenient_text(text),
+            parsed => parsed,
+        };
         parsed.or_else(|failure| self.refuse(failure))
     }
 
@@ -53,7 +60,7 @@ impl Column {
     }
 
     fn try_append_text(&mut self, text: &str) -> Parsed<()> {
-        let rules = self.rules;
+        let rules = &self.rules;
         match &mut self.values {
             Values::Text(values) => values.append_value(text),
             Values::Boolean(values) => values.append_value(parse_boolean(text)?),
@@ -69,6 +76,10 @@ impl Column {
                 scale,
             } => {
                 values.append_value(parse_decimal(text, rules, *precision, *scale)?);
+                if rules.scale.is_some() && !self.has_base64 {
+                    self.has_base64 = text.parse::<f64>().is_err();
+                    self.notes.add(Notes::DECIMAL_TEXT);
+                }
             }
             Values::Date(values) => values.append_value(parse_date(text, rules)?),
             Values::Timestamp { values, zoned } => {
@@ -84,16 +95,23 @@ impl Column {
 
     /// Numbers and booleans.
     fn append_literal(&mut self, raw: Raw<'_>) -> Parsed<()> {
-        let parsed = self.try_append_literal(raw);
+        let parsed = match self.try_append_literal(raw) {
+            // pandas writes a bare NaN for a missing value of any type.
+            Err(Failure::Invalid) if raw.0 == "NaN" => Err(Failure::Unrepresentable),
+            Err(Failure::Invalid) if !matches!(self.values, Values::Double(_)) => {
+                self.lenient_number(raw.0)
+            }
+            parsed => parsed,
+        };
         parsed.or_else(|failure| self.refuse(failure))
     }
 
     fn try_append_literal(&mut self, raw: Raw<'_>) -> Parsed<()> {
         let text = raw.0;
-        let rules = self.rules;
+        let rules = &self.rules;
         let number = raw.kind() == Kind::Number;
         match &mut self.values {
-            Values::Text(values) => values.append_value(text),
+            Values::Text(values) if text != "NaN" => values.append_value(text),
             Values::Boolean(values) if !number => values.append_value(parse_boolean(text)?),
             _ if !number => return Err(Failure::Invalid),
             Values::Byte(values) => values.append_value(parse_integer(text)?),
@@ -104,7 +122,8 @@ impl Column {
             Values::Double(values) => {
                 // A whole number of 64 bits is one (R-K8), so it must fit exactly.
                 let lost = |whole: i64| number::long_as_double(whole).is_none();
-                if text.parse().is_ok_and(lost) {
+                if text.parse().is_ok_and(lost) || (rules.is_inferred && !super::fits_double(text))
+                {
                     return Err(Failure::Invalid);
                 }
                 values.append_value(number::parse_double(text)?);
@@ -167,13 +186,16 @@ impl Column {
                 let Ok(found) = last_members(raw) else {
                     return self.refuse(Failure::Invalid);
                 };
-                self.append_struct(|name, member| {
-                    let value = found.iter().find(|(found, _)| found == name);
-                    member.append_json(value.map_or(Raw::NULL, |(_, value)| *value))
-                })
+                self.observe_unknown(&found);
+                self.append_struct(&found, |_, value, member| member.append_json(*value))
             }
             // Debezium's decimals of any scale, where no schema says so.
-            Values::Decimal { .. } => {
+            Values::Decimal { .. }
+            | Values::Byte(_)
+            | Values::Short(_)
+            | Values::Integer(_)
+            | Values::Long(_)
+            | Values::Double(_) => {
                 let parsed = variable_scale(raw);
                 match parsed {
                     Ok((bytes, scale)) => match number::parse_unscaled(&bytes) {
@@ -227,7 +249,7 @@ fn parse_integer<T: TryFrom<i64>>(text: &str) -> Parsed<T> {
     T::try_from(number::parse_integer(text)?).map_err(|_| Failure::Invalid)
 }
 
-fn parse_long(text: &str, rules: TextRules) -> Parsed<i64> {
+fn parse_long(text: &str, rules: &TextRules) -> Parsed<i64> {
     let parsed = number::parse_integer(text);
     match parsed {
         Err(Failure::Invalid) if rules.stray_z && text.contains(':') => {
@@ -237,7 +259,7 @@ fn parse_long(text: &str, rules: TextRules) -> Parsed<i64> {
     }
 }
 
-fn parse_decimal(text: &str, rules: TextRules, precision: u8, scale: i8) -> Parsed<i128> {
+fn parse_decimal(text: &str, rules: &TextRules, precision: u8, scale: i8) -> Parsed<i128> {
     match rules.scale {
         None => number::parse_decimal(text, precision, scale),
         Some(from) => {
@@ -247,14 +269,14 @@ fn parse_decimal(text: &str, rules: TextRules, precision: u8, scale: i8) -> Pars
     }
 }
 
-fn parse_date(text: &str, rules: TextRules) -> Parsed<i32> {
+fn parse_date(text: &str, rules: &TextRules) -> Parsed<i32> {
     match text.strip_suffix('Z') {
         Some(bare) if rules.stray_z => time::parse_date(bare),
         _ => time::parse_date(text),
     }
 }
 
-fn parse_timestamp(text: &str, rules: TextRules, zoned: bool) -> Parsed<i64> {
+fn parse_timestamp(text: &str, rules: &TextRules, zoned: bool) -> Parsed<i64> {
     if let (Some(epoch), Ok(value)) = (rules.encoding, number::parse_integer(text)) {
         return epoch_micros(value, epoch);
     }
@@ -272,7 +294,7 @@ fn parse_timestamp(text: &str, rules: TextRules, zoned: bool) -> Parsed<i64> {
     }
 }
 
-fn parse_bytes(text: &str, rules: TextRules) -> Parsed<Vec<u8>> {
+fn parse_bytes(text: &str, rules: &TextRules) -> Parsed<Vec<u8>> {
     match rules.encoding {
         Some(TimestampEncoding::Hex) => binary::parse_hex(text),
         _ => binary::parse_base64(text),

@@ -78,7 +78,7 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
         match line {
             Some(line) if format == SourceFormat::Debezium => decoder.add_line(line, place)?,
             Some(line) => decoder.add_message(line, place)?,
-            None => decoder.rows.refuse(place, "no UTF-8"),
+            None => decoder.rows.refuse_encoding(place),
         }
         if decoder.rows.len() >= BATCH_EVENTS && decoder.first_half.is_none() {
             batches.push(decoder.take_batch()?);
@@ -148,7 +148,7 @@ impl<'p> Decoder<'p> {
     fn add_line(&mut self, line: &str, mut place: Place) -> Result<()> {
         let mut record = Record::default();
         if self.scan(line, &mut record).is_err() {
-            self.rows.refuse(place, "no JSON object");
+            self.rows.refuse_json(place, line);
             return Ok(());
         }
         place.partition = whole(record.partition);

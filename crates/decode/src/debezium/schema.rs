@@ -28,11 +28,11 @@ impl Binding {
         let mut types = vec![None; plan.columns.len()];
         let mut unknown = Vec::new();
         if let SourceType::Struct(members) = row {
-            for (name, member) in members {
-                let place = plan
-                    .names
-                    .get(name.as_str())
-                    .and_then(|column| types.get_mut(*column));
+            let columns = plan
+                .names
+                .bind(&members.iter().map(|(name, _)| name).collect::<Vec<_>>());
+            for ((name, member), column) in members.into_iter().zip(columns) {
+                let place = column.and_then(|column| types.get_mut(column));
                 match place {
                     Some(place) => *place = Some(member),
                     None if plan.change.is_control(&name) => {}

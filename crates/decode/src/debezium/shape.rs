@@ -289,10 +289,11 @@ impl<'l> Learner<'l> {
     fn row(&mut self, scanner: &mut Scanner<'l>, place: RowPlace) -> Scanned<()> {
         self.mark(scanner, Step::RowStart)?;
         let mut unknown = 0;
+        let mut columns = self.plan.names.bind_object(scanner)?.into_iter();
         scanner.object_with(|name, scanner| {
             let name = name.decode()?;
-            let step = match self.plan.names.get(&*name) {
-                Some(column) => Step::Column(*column),
+            let step = match columns.next().flatten() {
+                Some(column) => Step::Column(column),
                 None if unknown < FIELDS_MAX => {
                     unknown += 1;
                     Step::Unknown(name.into())

@@ -49,9 +49,7 @@ pub(crate) fn append_typed(column: &mut Column, raw: Raw<'_>, source: &SourceTyp
         }),
         SourceType::Struct(members) => match last_members(raw) {
             Err(failure) => refuse(column, failure),
-            Ok(found) => column.append_struct(|name, member| {
-                let value = found.iter().find(|(found, _)| found == name);
-                let value = value.map_or(Raw::NULL, |(_, value)| *value);
+            Ok(found) => column.append_struct(&found, |name, &value, member| {
                 match members.iter().find(|(known, _)| known == name) {
                     Some((_, source)) => append_typed(member, value, source),
                     None => member.append_json(value),
@@ -156,8 +154,10 @@ fn append_string(column: &mut Column, raw: Raw<'_>, source: &SourceType) -> Pars
         Ok(scalar) => column.append(scalar),
         // Text holds what no calendar type does.
         Err(Failure::Unrepresentable) if column.is_text() => column.append_text(&text),
-        Err(Failure::Invalid) if column.is_text() && is_fine(&text, source) => match source {
-            SourceType::ZonedTimestamp => column.append_text(&text),
+        Err(Failure::Invalid) => match (truncated(&text, source), source) {
+            (None, _) => refuse(column, Failure::Invalid),
+            (Some(value), _) if !column.is_text() => column.append_truncated(value),
+            (_, SourceType::ZonedTimestamp) => column.append_text(&text),
             _ => column.append_text(without_stray_z(&text)),
         },
         Err(failure) => refuse(column, failure),
@@ -186,17 +186,15 @@ fn without_stray_z(text: &str) -> &str {
     text.strip_suffix('Z').unwrap_or(text)
 }
 
-/// Whether nothing but digits below a microsecond keeps a text from being a timestamp or time of day.
-fn is_fine(text: &str, source: &SourceType) -> bool {
-    let Some((whole, fraction)) = text.split_once('.') else {
-        return false;
-    };
+/// A timestamp or time of day without its digits beyond microseconds, if it has any.
+fn truncated(text: &str, source: &SourceType) -> Option<Scalar<'static>> {
+    let (whole, fraction) = text.split_once('.')?;
     let digits = fraction.bytes().take_while(u8::is_ascii_digit).count();
     match (fraction.get(..FRACTION_DIGITS), fraction.get(digits..)) {
         (Some(kept), Some(zone)) if digits > FRACTION_DIGITS => {
-            calendar(&format!("{whole}.{kept}{zone}"), source).is_ok()
+            calendar(&format!("{whole}.{kept}{zone}"), source).ok()
         }
-        _ => false,
+        _ => None,
     }
 }
 
@@ -398,7 +396,12 @@ mod tests {
                 SourceType::Text,
                 Failure::Unrepresentable,
             ),
-            ("decimal(10,2)", "0.1", SourceType::Double, Failure::Invalid),
+            (
+                "decimal(10,2)",
+                "0.001",
+                SourceType::Double,
+                Failure::Invalid,
+            ),
             (
                 "integer",
                 "3000000000",
@@ -411,7 +414,7 @@ mod tests {
                 SourceType::Integer(8),
                 Failure::Invalid,
             ),
-            ("boolean", "1", SourceType::Integer(2), Failure::Invalid),
+            ("boolean", "2", SourceType::Integer(2), Failure::Invalid),
         ];
         for (target, raw, source, expected) in cases {
             assert_eq!(

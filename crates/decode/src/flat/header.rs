@@ -1,12 +1,10 @@
 //! The header of a CSV file, and what it must name.
 
-use std::collections::HashSet;
-use std::sync::Arc;
-
 use tidegate_change::spec::{PSEUDO_COLUMNS, ResolvedSpec, TableMode};
 use tidegate_change::{Code, Error, Result};
 
-use super::csv::CsvRecords;
+use crate::names::same_name;
+use crate::paths::PathValue;
 
 /// Columns without which no row of a file can be an event, by the source's names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,12 +42,25 @@ impl Needs {
         }
     }
 
-    /// Checks a header.
+    /// Whether a field is a key or sequence column.
+    pub(crate) fn includes(&self, name: &str) -> bool {
+        self.keys
+            .iter()
+            .chain(&self.sequence)
+            .any(|needed| same_name(needed, name))
+    }
+
+    /// Checks a header, together with the partition directories of its file.
     ///
     /// # Errors
     /// `UNKNOWN_COLUMN` where it lacks a key column, or the sequence.
-    pub(crate) fn check(&self, header: &[String]) -> Result<()> {
-        let names = |name: &&String| header.contains(name);
+    pub(crate) fn check(&self, header: &[String], path: &[PathValue]) -> Result<()> {
+        let names = |name: &&String| {
+            header
+                .iter()
+                .chain(path.iter().map(|directory| &directory.name))
+                .any(|found| same_name(found, name))
+        };
         let lack = match self.keys.iter().find(|key| !names(key)) {
             Some(key) => format!("the key column {key}"),
             None if self.sequence.is_empty() || self.sequence.iter().any(|n| names(&n)) => {
@@ -59,46 +70,8 @@ impl Needs {
         };
         let error = Error::new(Code::UnknownColumn, format!("the CSV header lacks {lack}"));
         // The header's text may be a row of a file that has no header, so it is not shown.
-        let delimiter = match header {
-            [only] => [(";", "semicolons"), ("\t", "tabs"), ("|", "bars")]
-                .into_iter()
-                .find(|(delimiter, _)| only.contains(delimiter)),
-            _ => None,
-        };
-        Err(match delimiter {
-            Some((_, name)) => error.with_hint(format!(
-                "its one cell has {name} inside: cells must be separated by commas"
-            )),
-            None => error.with_hint("the first line must name the columns"),
-        })
-    }
-}
-
-/// The names of a header.
-///
-/// # Errors
-/// `INVALID_RECORD` for one that cannot be read or names a column twice.
-pub(crate) fn parse_header(bytes: &[u8]) -> Result<Arc<[String]>> {
-    let invalid = |what: &str| Error::new(Code::InvalidRecord, format!("the CSV header {what}"));
-    let text = std::str::from_utf8(bytes).map_err(|_| invalid("is no UTF-8"))?;
-    let mut cells = Vec::new();
-    if !matches!(CsvRecords::new(text).next(&mut cells), Some(Ok(_))) {
-        return Err(invalid("is missing"));
-    }
-    let names: Vec<String> = cells
-        .iter()
-        .map(|cell| cell.text.trim().to_owned())
-        .collect();
-    let mut seen = HashSet::new();
-    match names
-        .iter()
-        .zip(1..)
-        .find(|(name, _)| name.is_empty() || !seen.insert(name.as_str()))
-    {
-        Some((name, nth)) if name.is_empty() => {
-            Err(invalid(&format!("has no name for column {nth}")))
-        }
-        Some((name, _)) => Err(invalid(&format!("names {name} twice"))),
-        None => Ok(names.into()),
+        Err(error.with_hint(
+            "check source.delimiter and source.skip_rows, map the name with source.columns, or set source.header: false if the file has no header",
+        ))
     }
 }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use tidegate_change::Result;
 use tidegate_change::source::Place;
 
-use crate::chunk::Chunk;
-use crate::findings::{FieldOrder, Infer};
+use crate::chunk::{Chunk, Content};
+use crate::findings::{FieldOrder, Findings, Infer};
 use crate::plan::{DecodePlan, Decoded};
 use crate::records::LineRecords;
 use crate::rows::{BATCH_EVENTS, Cell, Event, Rows};
@@ -24,8 +24,11 @@ pub(super) struct RowText<'a> {
 }
 
 /// The lines of a chunk that are not blank, with their numbers.
-pub(super) fn lines<'a>(chunk: &Chunk, bytes: &'a [u8]) -> impl Iterator<Item = (u64, &'a [u8])> {
-    let lines = (chunk.first_line..).zip(bytes.split(|b| *b == b'\n'));
+pub(super) fn lines<'a>(
+    chunk: &'a Chunk,
+    bytes: &'a [u8],
+) -> impl Iterator<Item = (u64, &'a [u8])> {
+    let lines = chunk.lines().zip(bytes.split(|b| *b == b'\n'));
     lines.filter(|(_, bytes)| !bytes.trim_ascii().is_empty())
 }
 
@@ -51,21 +54,28 @@ pub(super) fn decode_rows<'a>(
     let source = LineRecords::of(chunk, bytes, false);
     let mut fields = FieldOrder::new(plan, &chunk.name);
     let mut batches = Vec::new();
-    let mut rows = Rows::new(plan, &source)?;
+    let mut rows = Rows::new(plan, &source)?.with_path(&chunk.path);
     let mut slots: Vec<Option<Raw<'_>>> = vec![None; plan.columns.len()];
+    let mut has_known = false;
     for (row, text) in (chunk.first_row..).zip(texts) {
         fields.at(text.line);
         add_row(&mut rows, &mut fields, &mut slots, row, &text)?;
+        has_known = has_known || slots.iter().any(Option::is_some);
         if rows.len() >= BATCH_EVENTS {
-            let full = std::mem::replace(&mut rows, Rows::new(plan, &source)?);
+            let full =
+                std::mem::replace(&mut rows, Rows::new(plan, &source)?.with_path(&chunk.path));
             batches.push(fields.take(full)?);
         }
     }
     batches.push(fields.take(rows)?);
-    Ok(Decoded {
-        batches,
-        findings: fields.findings(),
-    })
+    let is_record = matches!(chunk.content, Content::Records(_));
+    fields.require_known(has_known || is_record || !fields.has_unknown(), &chunk.path)?;
+    fields.observe_path(&chunk.path);
+    let findings = Findings {
+        has_fixed_fields: false,
+        ..fields.findings()
+    };
+    Ok(Decoded { batches, findings })
 }
 
 fn add_row<'a>(
@@ -75,7 +85,7 @@ fn add_row<'a>(
     row: u64,
     text: &RowText<'a>,
 ) -> Result<()> {
-    let Some(bytes) = text.bytes else {
+    let Some(bytes) = text.bytes.filter(|bytes| bytes.trim_ascii() != b"null") else {
         rows.other.count("null");
         return Ok(());
     };
@@ -87,14 +97,14 @@ fn add_row<'a>(
     };
     let topic = text.topic;
     let Ok(text) = std::str::from_utf8(bytes) else {
-        rows.refuse(place, "no UTF-8");
+        rows.refuse_encoding(place);
         return Ok(());
     };
     slots.fill(None);
     let mut scanner = Scanner::new(text);
     let scanned = fields.object(&mut scanner, slots, Infer::All);
     if scanned == Err(Malformed) || scanner.peek().is_some() {
-        rows.refuse(place, "no JSON object");
+        rows.refuse_json(place, text);
         return Ok(());
     }
     let event = Event {

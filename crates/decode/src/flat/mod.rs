@@ -4,9 +4,11 @@
 mod csv;
 mod header;
 mod json;
+mod layout;
 mod record;
 
-pub(crate) use csv::{CsvBoundary, CsvRecords, cells_json, decode_csv, json_text};
-pub(crate) use header::{Needs, parse_header};
+pub(crate) use csv::{cells_json, decode_csv, json_text};
+pub(crate) use header::Needs;
 pub(crate) use json::decode_lines;
+pub(crate) use layout::{CsvLayout, Header};
 pub(crate) use record::decode_records;

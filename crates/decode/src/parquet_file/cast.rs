@@ -33,7 +33,9 @@ pub(super) fn natural(data_type: &DataType) -> Option<DataType> {
         DataType::Timestamp(_, Some(_)) => types::timestamp_utc(),
         DataType::Timestamp(_, None) => DataType::Timestamp(TimeUnit::Microsecond, None),
         DataType::Time32(_) | DataType::Time64(_) | DataType::Duration(_) => DataType::Int64,
-        DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => DataType::Utf8,
+        DataType::Null | DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => {
+            DataType::Utf8
+        }
         DataType::Binary
         | DataType::LargeBinary
         | DataType::BinaryView
@@ -124,12 +126,13 @@ pub(crate) fn append_arrow(column: &mut Column, array: &ArrayRef, row: usize) ->
         }
         DataType::Struct(_) => {
             let members = array.as_struct();
-            column.append_struct(|name, member| match members.column_by_name(name) {
-                Some(values) => append_arrow(member, values, row),
-                None => {
-                    member.append_null();
-                    Ok(())
-                }
+            let found: Vec<_> = members
+                .column_names()
+                .into_iter()
+                .zip(members.columns())
+                .collect();
+            column.append_struct(&found, |_, values, member| {
+                append_arrow(member, values, row)
             })
         }
         _ => append_leaf(column, array, row),

@@ -13,15 +13,12 @@ use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
 use parquet::file::reader::{ChunkReader, Length};
 use tidegate_change::{Error, Result, leaf_types};
 
+use super::size::{decoded_sizes, size};
 use super::{broken, guarded};
 use crate::input::Input;
 
 /// Bytes of values that are decoded at a time where nobody allows more, about.
 const DECODED_BYTES: u64 = 16 << 20;
-/// What a text takes in memory where its file does not tell, about.
-const TEXT_BYTES: u64 = 16;
-/// Fewest rows that are decoded at a time, however large they are.
-const ROWS_MIN: usize = 1 << 10;
 /// Bytes that are read at once where a reader takes few at a time, as that of page headers does.
 const READ_AHEAD_BYTES: usize = 1 << 9;
 
@@ -169,6 +166,8 @@ pub(crate) struct GroupRows {
 #[derive(Debug)]
 pub(crate) struct ParquetCutter {
     file: ParquetFile,
+    /// The estimated decoded size of each row group.
+    sizes: Vec<u64>,
     next: GroupRows,
     /// Bytes of values that are decoded at a time, about.
     decoded_bytes: u64,
@@ -176,8 +175,10 @@ pub(crate) struct ParquetCutter {
 
 impl ParquetCutter {
     pub(crate) fn new(input: Input) -> Result<Self> {
+        let file = ParquetFile::open(input)?;
         Ok(Self {
-            file: ParquetFile::open(input)?,
+            sizes: decoded_sizes(&file)?,
+            file,
             next: GroupRows {
                 row_group: 0,
                 first: 0,
@@ -201,7 +202,7 @@ impl ParquetCutter {
         if columns.any(is_guess) {
             return;
         }
-        let all = groups.iter().map(decoded_bytes);
+        let all = self.sizes.iter().copied();
         let all = all.fold(0, u64::saturating_add);
         let share = all.div_ceil(u64::try_from(readers).unwrap_or(u64::MAX).max(1));
         self.decoded_bytes = share.min(bytes_max).max(DECODED_BYTES);
@@ -218,7 +219,11 @@ impl ParquetCutter {
                 self.next.first = 0;
                 continue;
             }
-            let rows = rows_at_once(total, decoded_bytes(group), self.decoded_bytes);
+            let rows = rows_at_once(
+                total,
+                *self.sizes.get(self.next.row_group)?,
+                self.decoded_bytes,
+            );
             let cut = GroupRows {
                 count: rows.min(total - self.next.first),
                 ..self.next
@@ -233,31 +238,11 @@ impl ParquetCutter {
     }
 }
 
-fn size(bytes: i64) -> u64 {
-    u64::try_from(bytes).unwrap_or(0)
-}
-
-/// What the values of a row group take once they are decoded, about: dictionaries and runs hide most of it.
-fn decoded_bytes(group: &RowGroupMetaData) -> u64 {
-    let columns = group.columns().iter().map(|column| {
-        let width = match column.column_type() {
-            Type::BOOLEAN => 1,
-            Type::INT32 | Type::FLOAT => 4,
-            Type::INT64 | Type::DOUBLE => 8,
-            Type::INT96 | Type::BYTE_ARRAY | Type::FIXED_LEN_BYTE_ARRAY => TEXT_BYTES,
-        };
-        let least = size(column.num_values()).saturating_mul(width);
-        let told = column.unencoded_byte_array_data_bytes().map_or(0, size);
-        least.max(told).max(size(column.uncompressed_size()))
-    });
-    columns.fold(0, u64::saturating_add)
-}
-
 /// Rows of a row group that are decoded at a time: all of a usual one.
 fn rows_at_once(rows: usize, bytes: u64, bytes_max: u64) -> usize {
     let parts = bytes.div_ceil(bytes_max).max(1);
     let parts = usize::try_from(parts).unwrap_or(usize::MAX);
-    rows.div_ceil(parts).max(ROWS_MIN)
+    rows.div_ceil(parts).max(1)
 }
 
 #[cfg(test)]
@@ -269,7 +254,7 @@ mod tests {
         let rows_at_once = |rows, bytes| rows_at_once(rows, bytes, DECODED_BYTES);
         assert_eq!(rows_at_once(100_000, 10 << 20), 100_000);
         assert_eq!(rows_at_once(1_000_000, 160 << 20), 100_000);
-        assert_eq!(rows_at_once(2_000, 1 << 40), ROWS_MIN);
-        assert_eq!(rows_at_once(0, 0), ROWS_MIN);
+        assert_eq!(rows_at_once(2_000, 1 << 40), 1);
+        assert_eq!(rows_at_once(0, 0), 1);
     }
 }

@@ -3,28 +3,38 @@
 
 mod cast;
 mod file;
+mod size;
 
-use std::io;
+use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
+use arrow::datatypes::DataType;
 use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use tidegate_change::source::{Place, RawRecords};
-use tidegate_change::{Code, Error, Result, json};
+use tidegate_change::{Code, Error, Result, Warning, Warnings, json};
 
 pub(crate) use cast::append_arrow;
 pub(crate) use file::{GroupRows, ParquetCutter, ParquetFile};
 
 use crate::chunk::Chunk;
+use crate::column::single;
 use crate::findings::FieldOrder;
 use crate::plan::{DecodePlan, Decoded};
 use crate::records::RecordSource;
 use crate::rows::{BATCH_EVENTS, Cell, Event, Rows};
 
+/// The name under which pandas stores an unnamed index.
+const PANDAS_INDEX: &str = "__index_level_0__";
+
 fn broken(e: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
-    Error::new(Code::InvalidRecord, "the Parquet file cannot be read").with_source(e)
+    Error::new(
+        Code::InvalidRecord,
+        format!("failed to read the Parquet file: {}", e.into()),
+    )
+    .with_hint("the file may be truncated, corrupt or encrypted")
 }
 
 /// Runs code of the Parquet reader, which may panic on damaged files.
@@ -32,7 +42,7 @@ fn guarded<T>(read: impl FnOnce() -> Result<T>) -> Result<T> {
     catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| {
         Err(Error::new(
             Code::InvalidRecord,
-            "the Parquet file is damaged",
+            "the Parquet file is corrupt",
         ))
     })
 }
@@ -47,20 +57,7 @@ pub(crate) fn decode(
     guarded(|| {
         let mut fields = FieldOrder::new(plan, &chunk.name);
         fields.at(chunk.first_row + 1);
-        let mut wanted = Vec::new();
-        for (root, field) in file.metadata.schema().fields().iter().enumerate() {
-            let natural = cast::natural(field.data_type());
-            match (fields.column(field.name()), natural) {
-                (Some(column), natural) => {
-                    wanted.push(root);
-                    if let Some(natural) = natural {
-                        fields.observe_column(column, natural);
-                    }
-                }
-                (None, Some(natural)) => fields.observe_type(field.name(), natural),
-                (None, None) => {}
-            }
-        }
+        let (wanted, warnings) = select(plan, chunk, file, &mut fields)?;
         let mask = ProjectionMask::roots(file.metadata.parquet_schema(), wanted);
         let metadata = file.metadata.clone();
         let reader = ParquetRecordBatchReaderBuilder::new_with_metadata(file.clone(), metadata)
@@ -75,15 +72,61 @@ pub(crate) fn decode(
         let mut row = chunk.first_row;
         for batch in reader {
             let batch = batch.map_err(broken)?;
-            let rows = add_batch(plan, chunk, &fields, &batch, row)?;
+            let mut rows = add_batch(plan, chunk, &fields, &batch, row)?;
+            if row == 0 {
+                rows.warnings.add(&warnings);
+            }
             batches.push(fields.take(rows)?);
             row += u64::try_from(batch.num_rows()).unwrap_or(0);
         }
+        if row - chunk.first_row != rows.count as u64 {
+            return Err(broken("a row group has fewer rows than the footer records"));
+        }
+        fields.observe_path(&chunk.path);
         Ok(Decoded {
             batches,
             findings: fields.findings(),
         })
     })
+}
+
+/// The file's columns that the table has. The others are noted as findings or, if unsupported, as warnings.
+fn select(
+    plan: &DecodePlan,
+    chunk: &Chunk,
+    file: &ParquetFile,
+    fields: &mut FieldOrder<'_>,
+) -> Result<(Vec<usize>, Warnings)> {
+    let schema = file.metadata.schema().fields();
+    let names: Vec<&String> = schema.iter().map(|field| field.name()).collect();
+    let mut seen = HashSet::new();
+    if let Some(name) = names.iter().find(|name| !seen.insert(**name)) {
+        return Err(Error::new(
+            Code::InvalidRecord,
+            format!("duplicate column {name}"),
+        ));
+    }
+    let (mut wanted, mut warnings) = (Vec::new(), Warnings::default());
+    for (root, (field, column)) in schema.iter().zip(plan.names.bind(&names)).enumerate() {
+        wanted.extend(column.map(|_| root));
+        match (column, cast::natural(field.data_type())) {
+            // Without a value the type is not known yet.
+            _ if field.data_type().is_null() => {}
+            (Some(column), Some(natural)) => fields.observe_column(column, natural),
+            (Some(_), None) => {}
+            (None, _) if field.name() == PANDAS_INDEX => {}
+            (None, Some(natural)) => fields.observe_type(field.name(), natural),
+            (None, None) => {
+                let warning = Warning::new(
+                    "COLUMN_SKIPPED",
+                    "its Parquet type has no Delta equivalent, so it was not added",
+                );
+                warnings.push(warning.in_column(field.name()).at(&*chunk.name));
+            }
+        }
+    }
+    fields.require_known(!wanted.is_empty(), &chunk.path)?;
+    Ok((wanted, warnings))
 }
 
 /// Rows of each batch of a chunk, so that all are about as large: the reader reserves room for whole batches, and
@@ -116,7 +159,7 @@ fn add_batch<'p>(
             first_row,
         }),
     };
-    let mut rows = Rows::new(plan, &source)?;
+    let mut rows = Rows::new(plan, &source)?.with_path(&chunk.path);
     for (index, column) in plan.columns.iter().enumerate() {
         if let Some(Some(array)) = arrays.get(index)
             && cast::is_ready(array, &column.data_type)
@@ -159,15 +202,26 @@ impl RawRecords for BatchRecords {
         if place >= self.batch.num_rows() {
             return None;
         }
-        let row = self.batch.slice(place, 1);
-        // A column of a type that has no JSON form is left out; no table has such a column either.
-        let printed = |column: &usize| {
-            let alone = row.project(&[*column]);
-            alone.is_ok_and(|alone| json::write_rows(&alone, &mut io::sink()).is_ok())
-        };
-        let printed: Vec<usize> = (0..row.num_columns()).filter(printed).collect();
+        let columns = self
+            .batch
+            .schema_ref()
+            .fields()
+            .iter()
+            .zip(self.batch.columns());
+        // A value without a Delta type, such as a timestamp in nanoseconds, is converted so that it can be replayed.
+        let printed = columns.filter_map(|(field, array)| {
+            let own = array.slice(place, 1);
+            let converted =
+                |to: &DataType| single(to, |column| append_arrow(column, array, place)).ok();
+            let value = match json::Encoder::new(&own) {
+                Ok(_) => own,
+                Err(_) => converted(&cast::natural(array.data_type())?)
+                    .or_else(|| converted(&DataType::Utf8))?,
+            };
+            Some((field.name(), value))
+        });
         let mut out = Vec::new();
-        json::write_rows(&row.project(&printed).ok()?, &mut out).ok()?;
+        json::write_rows(&RecordBatch::try_from_iter(printed).ok()?, &mut out).ok()?;
         Some(String::from_utf8_lossy(&out).trim_end().to_owned())
     }
 }

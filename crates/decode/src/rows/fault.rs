@@ -6,9 +6,15 @@ use tidegate_change::source::{InvalidEvent, Place};
 use tidegate_change::spec::OnInvalid;
 use tidegate_change::{Code, types};
 
+use super::explain::explain;
 use super::needed::needed_type;
 use super::{Cell, Rows};
-use crate::seen::Seen;
+use crate::column::Notes;
+use crate::scan::{NESTING_MAX, is_too_deep};
+use crate::seen::{Seen, wider};
+
+/// The message for bytes that are not valid in the file's encoding.
+pub(crate) const INVALID_ENCODING: &str = "invalid byte sequence; if the file is not UTF-8, set source.encoding (for example windows-1252)";
 
 /// The first fault of an event.
 pub(super) struct Fault {
@@ -22,6 +28,22 @@ impl Rows<'_> {
     /// Notes a record that is no event, because it cannot be read.
     pub(crate) fn refuse(&mut self, place: Place, detail: &str) {
         self.refuse_field(place, None, detail);
+    }
+
+    /// Rejects a record with invalid bytes.
+    pub(crate) fn refuse_encoding(&mut self, place: Place) {
+        self.refuse(place, INVALID_ENCODING);
+    }
+
+    /// Rejects a record that does not parse as a JSON object.
+    pub(crate) fn refuse_json(&mut self, place: Place, text: &str) {
+        match is_too_deep(text) {
+            true => self.refuse(
+                place,
+                &format!("JSON is nested deeper than {NESTING_MAX} levels"),
+            ),
+            false => self.refuse(place, "expected a valid JSON object"),
+        }
     }
 
     /// Notes a record that is no event, because one of its fields cannot be read.
@@ -47,7 +69,10 @@ impl Rows<'_> {
         InvalidEvent {
             code,
             file: Arc::clone(&self.source.file),
-            place,
+            place: Place {
+                line: self.source.records.line(place.row).or(place.line),
+                ..place
+            },
             field: None,
             detail,
             raw: self.source.records.json(place.row).unwrap_or_default(),
@@ -55,7 +80,8 @@ impl Rows<'_> {
         }
     }
 
-    pub(super) fn misfit(&mut self, index: usize, cell: Cell<'_>) -> Fault {
+    pub(super) fn misfit(&mut self, index: usize, cell: Cell<'_>, notes: Notes) -> Fault {
+        let mut detail = String::new();
         if let (Some(seen), Some(column)) =
             (self.misfits.get_mut(index), self.plan.columns.get(index))
         {
@@ -64,12 +90,21 @@ impl Rows<'_> {
                 Cell::Text(text) => needed_type(&column.data_type, text),
                 _ => None,
             };
+            let source = match cell {
+                Cell::Typed(_, source) => Some(source.natural()),
+                Cell::Arrow(array, _) => Some(array.data_type().clone()),
+                _ => needed.clone(),
+            };
+            let declared = &column.data_type;
+            let wide = source.map(|source| wider(declared.clone(), source));
+            let can_widen =
+                wide.is_some_and(|wide| wide != *declared && types::widens_to(declared, &wide));
+            detail = explain(column, cell, notes, can_widen);
             if let Some(needed) = needed {
                 seen.join(Seen::Typed(needed));
             }
         }
-        let (field, type_name) = self.describe(index);
-        let detail = format!("the value is no {type_name}");
+        let (field, _) = self.describe(index);
         Fault {
             field,
             code: Code::InvalidValue,
@@ -78,7 +113,7 @@ impl Rows<'_> {
         }
     }
 
-    pub(super) fn unrepresentable(&mut self, index: usize) -> Option<Fault> {
+    pub(super) fn unrepresentable(&mut self, index: usize, place: Place) -> Option<Fault> {
         let strict = self
             .plan
             .columns
@@ -87,10 +122,11 @@ impl Rows<'_> {
         let policy = self.plan.unrepresentable_policy();
         if policy.is_none() && !strict {
             self.unrepresentable += 1;
+            self.tally.add(index, Notes::SET_TO_NULL, place);
             return None;
         }
         let (field, type_name) = self.describe(index);
-        let detail = format!("a {type_name} cannot hold the value");
+        let detail = format!("the value cannot be represented as {type_name}");
         let policy = if strict { None } else { policy };
         Some(Fault {
             field,

@@ -2,9 +2,11 @@
 //!
 //! An event at fault keeps its place until the end, so that columns stay in step; `keep` drops it then.
 
+mod explain;
 mod fault;
 mod keep;
 mod needed;
+mod notes;
 mod sparse;
 
 use std::collections::BTreeMap;
@@ -14,19 +16,24 @@ use arrow::array::builder::BooleanBufferBuilder;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, StructArray};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::datatypes::{DataType, Field, Fields, Schema};
+use tidegate_change::position::FROM_FILE_NAME;
 use tidegate_change::source::{InvalidEvent, Origin, OtherRecords, Place, SourceOperation};
 use tidegate_change::spec::AbsentFields;
 use tidegate_change::text::{Failure, Parsed};
 use tidegate_change::{Code, Error, Result, SourceBatch};
 
 use self::fault::Fault;
+pub(crate) use self::fault::INVALID_ENCODING;
 pub(crate) use self::keep::keep;
+pub use self::notes::SEQUENCE_TRUNCATED;
+use self::notes::Tally;
 use self::sparse::Sparse;
-use crate::column::{Column, Scalar, note};
+use crate::column::{Column, Notes, Scalar, note};
 use crate::debezium::{SourceType, append_typed};
 use crate::findings::{FoundAt, two_positions};
 use crate::order::{OtherKind, Position, Positions};
 use crate::parquet_file::append_arrow;
+use crate::paths::PathValue;
 use crate::plan::DecodePlan;
 use crate::records::RecordSource;
 use crate::scan::Raw;
@@ -112,6 +119,11 @@ pub(crate) struct Rows<'p> {
     pub(crate) next_offsets: BTreeMap<String, i64>,
     /// By column: what values that did not fit would need.
     pub(crate) misfits: Vec<Seen>,
+    /// By column: whether an upsert had no such field.
+    pub(crate) lacking: Vec<bool>,
+    /// By column: the partition directory that fills it, and whether it did.
+    from_path: BTreeMap<usize, (PathValue, bool)>,
+    tally: Tally,
     absent: u64,
     unrepresentable: u64,
 }
@@ -174,6 +186,9 @@ impl<'p> Rows<'p> {
             authored: columns.iter().map(|_| Authored::new()).collect(),
             misfits: columns.iter().map(|_| Seen::Nothing).collect(),
             ready: columns.iter().map(|_| None).collect(),
+            lacking: vec![false; columns.len()],
+            from_path: BTreeMap::new(),
+            tally: Tally::default(),
             open: (0..columns.len()).collect(),
             columns,
             operations: Vec::new(),
@@ -191,6 +206,23 @@ impl<'p> Rows<'p> {
             absent: 0,
             unrepresentable: 0,
         })
+    }
+
+    /// Fills the columns that records lack from partition directories.
+    pub(crate) fn with_path(mut self, values: &[PathValue]) -> Self {
+        for value in values {
+            if let Some(column) = self.plan.names.get(&value.name) {
+                self.from_path
+                    .entry(*column)
+                    .or_insert_with(|| (value.clone(), false));
+            }
+        }
+        self
+    }
+
+    /// The column builders, in plan order.
+    pub(crate) fn builders(&mut self) -> &mut [Column] {
+        &mut self.columns
     }
 
     /// What the records come from.
@@ -233,7 +265,7 @@ impl<'p> Rows<'p> {
             let Some(index) = self.open.get(place).copied() else {
                 break;
             };
-            let added = self.push_cell(index, cells(index), event.operation, upsert);
+            let added = self.push_cell(index, cells(index), event, upsert);
             if added.is_some() && fault.is_none() {
                 fault = added;
             }
@@ -269,20 +301,25 @@ impl<'p> Rows<'p> {
         &mut self,
         index: usize,
         cell: Cell<'_>,
-        operation: SourceOperation,
+        event: &Event<'_>,
         upsert: bool,
     ) -> Option<Fault> {
-        let plan = self.plan;
+        let (plan, operation) = (self.plan, event.operation);
         let column = plan.columns.get(index)?;
         let builder = self.columns.get_mut(index)?;
         let mut authored = true;
         let appended = match cell {
             Cell::Json(raw) => builder.append_json(raw),
             Cell::Typed(raw, source) => append_typed(builder, raw, source),
-            Cell::Text(text) => builder.append_text(text),
+            Cell::Text(text) if builder.holds_blank() || !text.trim_ascii_start().is_empty() => {
+                builder.append_text(text)
+            }
+            Cell::Absent | Cell::NotAuthored if self.from_path.contains_key(&index) => {
+                return self.push_path_value(index, event, upsert);
+            }
             Cell::Envelope(Some(value)) => builder.append(value),
             Cell::Arrow(array, row) => append_arrow(builder, array, row),
-            Cell::Null | Cell::Envelope(None) => {
+            Cell::Null | Cell::Text(_) | Cell::Envelope(None) => {
                 builder.append_null();
                 Ok(())
             }
@@ -294,11 +331,13 @@ impl<'p> Rows<'p> {
                     let counted = upsert && plan.absent == AbsentFields::Null;
                     authored = counted && matches!(cell, Cell::Absent);
                     self.absent += u64::from(authored);
+                    *self.lacking.get_mut(index)? |= upsert;
                     builder.append_null();
                     Ok(())
                 }
             },
         };
+        let notes = builder.take_notes();
         // What a delete says of other columns than its key is filler (zero values under NOT NULL).
         let lenient = operation == SourceOperation::Delete && !column.strict;
         if appended.is_err() && lenient {
@@ -308,11 +347,28 @@ impl<'p> Rows<'p> {
             authors.push(authored);
         }
         match appended {
-            Ok(()) => None,
-            Err(_) if lenient => None,
-            Err(Failure::Invalid) => Some(self.misfit(index, cell)),
-            Err(Failure::Unrepresentable) => self.unrepresentable(index),
+            Ok(()) if notes == Notes::NONE => None,
+            _ if lenient => None,
+            Ok(()) => {
+                self.tally.add(index, notes, event.place);
+                None
+            }
+            Err(Failure::Invalid) => Some(self.misfit(index, cell, notes)),
+            Err(Failure::Unrepresentable) => self.unrepresentable(index, event.place),
         }
+    }
+
+    #[inline(never)]
+    fn push_path_value(&mut self, index: usize, event: &Event<'_>, upsert: bool) -> Option<Fault> {
+        let (directory, is_used) = self.from_path.get_mut(&index)?;
+        *is_used = true;
+        let value = directory.value.clone();
+        self.push_cell(
+            index,
+            value.as_deref().map_or(Cell::Null, Cell::Text),
+            event,
+            upsert,
+        )
     }
 
     fn push_old_key(
@@ -356,7 +412,7 @@ impl<'p> Rows<'p> {
             *fault = Some(Fault {
                 field: "__debezium.oldkey".into(),
                 code: Code::InvalidValue,
-                detail: "the old key of a key change cannot be read".into(),
+                detail: "failed to read the old key of a key change".into(),
                 policy: None,
             });
         }
@@ -407,6 +463,16 @@ impl<'p> Rows<'p> {
         let (columns, authored) = self.finish_columns(length)?;
         let position = self.positions.as_mut().map(Positions::finish).transpose()?;
         let old_keys = self.finish_old_keys()?;
+        for (index, _) in self
+            .columns
+            .iter()
+            .enumerate()
+            .filter(|(_, column)| column.has_base64())
+        {
+            self.tally.remove(index, Notes::DECIMAL_TEXT);
+        }
+        self.tally
+            .report(self.plan, &self.source, &mut self.warnings);
         let batch = SourceBatch {
             columns,
             authored,
@@ -446,13 +512,23 @@ impl<'p> Rows<'p> {
         let mut authored = Vec::new();
         let parts = self.plan.columns.iter().zip(&mut self.columns);
         let parts = parts.zip(&mut self.authored).zip(&self.ready);
-        for (((column, builder), authors), ready) in parts {
+        for (index, (((column, builder), authors), ready)) in parts.enumerate() {
             if let Some(ready) = ready {
                 fields.push(Field::new(&column.name, column.data_type.clone(), true));
                 arrays.push(Arc::clone(ready));
                 authored.push(None);
             } else if authors.any {
-                fields.push(Field::new(&column.name, column.data_type.clone(), true));
+                let mut field = Field::new(&column.name, column.data_type.clone(), true);
+                if self
+                    .from_path
+                    .get(&index)
+                    .is_some_and(|(directory, is_used)| *is_used && directory.is_in_name)
+                {
+                    field
+                        .metadata_mut()
+                        .insert(FROM_FILE_NAME.into(), String::new());
+                }
+                fields.push(field);
                 arrays.push(builder.finish()?);
                 authored.push(authors.finish());
             }

@@ -41,11 +41,11 @@ fn faults_name_line_and_field_and_keep_the_record() {
     assert_eq!(
         whole.invalid(),
         [
-            "INVALID_VALUE row 1 line 3, field id: the value is no long",
-            "INVALID_RECORD row 2 line 4: no JSON object",
-            "INVALID_VALUE row 3 line 5, field amount: the value is no decimal(38,2)",
-            "INVALID_RECORD row 4 line 6: no UTF-8",
-            "INVALID_RECORD row 5 line 7: no JSON object",
+            "INVALID_VALUE row 1 line 3, field id: expected an integer, found text",
+            "INVALID_RECORD row 2 line 4: expected a valid JSON object",
+            "INVALID_VALUE row 3 line 5, field amount: expected a decimal(38,2), found a number with precision 4 and scale 3",
+            "INVALID_RECORD row 4 line 6: invalid byte sequence; if the file is not UTF-8, set source.encoding (for example windows-1252)",
+            "INVALID_RECORD row 5 line 7: expected a valid JSON object",
         ]
     );
     assert_eq!(whole.batches[0].invalid[0].raw, "{\"id\":\"x\",\"seq\":1}");
@@ -124,8 +124,8 @@ fn csv_tells_null_from_the_empty_string() {
     assert_eq!(
         whole.invalid(),
         [
-            "INVALID_RECORD row 4 line 7: another number of cells than the header has",
-            "INVALID_VALUE row 5 line 8, field id: the value is no long",
+            "INVALID_RECORD row 4 line 7: expected 4 cells, found 2",
+            "INVALID_VALUE row 5 line 8, field id: expected an integer, found text",
         ]
     );
     assert_eq!(
@@ -238,8 +238,8 @@ fn records_of_a_broker_are_rows_with_topic_and_offset() {
     assert_eq!(
         whole.invalid(),
         [
-            "INVALID_RECORD row 2 line 3: no JSON object",
-            "INVALID_RECORD row 3 line 4: no JSON object",
+            "INVALID_RECORD row 2 line 3: expected a valid JSON object",
+            "INVALID_RECORD row 3 line 4: expected a valid JSON object",
         ]
     );
     assert!(whole.batches[0].invalid[0].raw.contains("no row"));

@@ -178,7 +178,7 @@ fn type_json(data_type: &ColumnType) -> Value {
 /// The columns of a table's schema JSON.
 pub(crate) fn parse(text: &str) -> Result<Vec<Column>> {
     let value: Value = serde_json::from_str(text)
-        .map_err(|e| Error::corrupt("table schema: no JSON").with_source(e))?;
+        .map_err(|e| Error::corrupt("table schema: invalid JSON").with_source(e))?;
     parse_struct(&value)
 }
 
@@ -237,6 +237,6 @@ fn parse_column_type(value: &Value) -> Result<ColumnType> {
             value: member("valueType")?,
             nullable: flag("valueContainsNull"),
         }),
-        _ => Err(damaged("a type of no kind")),
+        _ => Err(damaged("unknown kind of type")),
     }
 }

@@ -15,7 +15,7 @@ use tidegate_change::{Error, Result};
 /// `CORRUPT` if the values cannot be converted.
 pub fn conform(array: &ArrayRef, target: &DataType) -> Result<ArrayRef> {
     let failed = |e: arrow::error::ArrowError| {
-        let message = format!("{} is no {target}", array.data_type());
+        let message = format!("expected {target}, found {}", array.data_type());
         Error::corrupt(message).with_source(e)
     };
     if array.data_type() == target {

@@ -1,13 +1,14 @@
 //! Schemas of a table over its versions: names, ids of column mapping, and the record of widening.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::{DataType, Field, Fields, Schema};
 use serde_json::{Value, json};
-use tidegate_change::{Code, Error, Result, types};
+use tidegate_change::{Code, Error, Result, TableSpec, types};
 
 use super::Column;
 use super::column::{ColumnType, of_arrow};
+use crate::log::TableSnapshot;
 
 const TYPE_CHANGES: &str = "delta.typeChanges";
 /// Characters that Delta forbids in column names without column mapping.
@@ -20,9 +21,35 @@ pub(crate) struct Assigned {
     pub(crate) max_id: i64,
 }
 
-/// Whether a name, here or in a struct, needs column mapping.
-pub(crate) fn needs_mapping(columns: &[Column]) -> bool {
-    forbidden_column(columns).is_some()
+/// Whether no version so far has had a data file. A batch with rows always leaves a state domain behind.
+pub(crate) fn never_had_rows(snapshot: &TableSnapshot) -> bool {
+    snapshot.files.is_empty()
+        && !snapshot
+            .domains
+            .keys()
+            .any(|name| name.starts_with("tidegate.state."))
+}
+
+impl Assigned {
+    /// Drops the record of widening. A table that never had a data file does not need that reader feature.
+    pub(crate) fn forget_widening(&mut self) {
+        for column in &mut self.columns {
+            column.metadata.remove(TYPE_CHANGES);
+        }
+    }
+}
+
+/// Whether a declared name, here or in a struct, needs column mapping. Inferred names never enable it, because
+/// that would lock out readers; they are written as they are.
+pub(crate) fn needs_mapping(spec: &TableSpec, stored: &Schema) -> Result<bool> {
+    let stored: BTreeSet<&String> = stored.fields().iter().map(|field| field.name()).collect();
+    let declared = spec
+        .schema
+        .iter()
+        .flatten()
+        .filter(|column| stored.contains(&column.name));
+    let fields = declared.map(|column| Ok(Field::new(&column.name, column.data_type()?, true)));
+    Ok(forbidden_column(&of_arrow(&fields.collect::<Result<Fields>>()?)?).is_some())
 }
 
 /// The first column whose name, or a name in it, needs column mapping.
@@ -89,6 +116,20 @@ pub(crate) fn assign(
 ) -> Result<Assigned> {
     let mut columns = of_arrow(schema.fields())?;
     check_names(&columns)?;
+    // Unchanged columns are not checked again, so tables written before this check can still be updated.
+    let known: BTreeMap<&str, &Column> = previous
+        .iter()
+        .map(|column| (column.name.as_str(), column))
+        .collect();
+    for column in &columns {
+        let before = known
+            .get(column.name.as_str())
+            .map(|before| before.data_type.arrow(false));
+        if before != Some(column.data_type.arrow(false)) {
+            check_nested_names(&column.data_type)
+                .map_err(|e| e.context(format!("column {}", column.name)))?;
+        }
+    }
     inherit(&mut columns, previous)?;
     let mut max_id = mapping.unwrap_or(0);
     if mapping.is_some() {
@@ -110,11 +151,25 @@ fn check_names(columns: &[Column]) -> Result<()> {
             return Err(Error::new(Code::InvalidSpec, message)
                 .with_hint("rename one of them under source.columns"));
         }
-        if let ColumnType::Struct(members) = &column.data_type {
-            check_names(members).map_err(|e| e.context(format!("column {name}")))?;
-        }
     }
     Ok(())
+}
+
+fn check_nested_names(data_type: &ColumnType) -> Result<()> {
+    match data_type {
+        ColumnType::Primitive(_) => Ok(()),
+        ColumnType::Struct(members) => {
+            check_names(members)
+                .map_err(|e| e.with_hint("declare the enclosing column as string or map"))?;
+            members
+                .iter()
+                .try_for_each(|member| check_nested_names(&member.data_type))
+        }
+        ColumnType::Array { element, .. } => check_nested_names(element),
+        ColumnType::Map { key, value, .. } => {
+            check_nested_names(key).and_then(|()| check_nested_names(value))
+        }
+    }
 }
 
 fn inherit(columns: &mut [Column], previous: &[Column]) -> Result<()> {
@@ -160,7 +215,7 @@ fn inherit_type(
         (ColumnType::Primitive(to), ColumnType::Primitive(from)) => {
             let (from_type, to_type) = (types::type_name(from)?, types::type_name(to)?);
             if !types::widens_to(from, to) {
-                let message = format!("{to_type} cannot hold every {from_type}");
+                let message = format!("cannot widen {from_type} to {to_type}");
                 return Err(Error::new(Code::InvalidAlter, message));
             }
             let mut change = json!({ "fromType": from_type, "toType": to_type });
@@ -188,7 +243,7 @@ fn inherit_type(
             inherit_type(key, key_before, &below("key"), changes)?;
             inherit_type(value, value_before, &below("value"), changes)
         }
-        _ => Err(Error::new(Code::InvalidAlter, "a type of another kind")),
+        _ => Err(Error::new(Code::InvalidAlter, "incompatible type change")),
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! [`TableSchema`] is what the rest of the crate works with. Logical names are the user's; physical
 //! names stand in files, statistics and partition values and differ only under column mapping, which a
-//! table gets when a column's name has a character that Delta forbids otherwise, and only for such
+//! table gets when a declared name has a character that Delta forbids otherwise, and only for such
 //! columns. Source: Delta protocol, "Schema Serialization Format" and "Column Mapping".
 
 mod column;
@@ -22,7 +22,7 @@ pub(crate) use column::Column;
 pub use conform::conform;
 pub(crate) use conform::relabel;
 pub(crate) use evolve::{
-    Assigned, assign, forbidden_column, needs_mapping, uses_type, was_widened,
+    Assigned, assign, forbidden_column, needs_mapping, never_had_rows, uses_type, was_widened,
 };
 pub(crate) use partition::parse_value;
 pub use partition::{PartitionValues, split_by_partition};

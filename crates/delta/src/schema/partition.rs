@@ -144,7 +144,10 @@ pub(crate) fn value_text(column: &ArrayRef, row: usize) -> Result<Option<String>
                 .map_err(|e| Error::internal("a number has no text").with_source(e))?
         }
         other => {
-            let message = format!("a partition column of type {}", types::type_name(other)?);
+            let message = format!(
+                "unsupported partition column type {}",
+                types::type_name(other)?
+            );
             return Err(Error::new(Code::Unsupported, message));
         }
     }))
@@ -153,7 +156,7 @@ pub(crate) fn value_text(column: &ArrayRef, row: usize) -> Result<Option<String>
 fn out_of_range() -> Error {
     Error::new(
         Code::InvalidValue,
-        "a partition value beyond the years that text can write",
+        "a partition value is outside the years 1 to 9999",
     )
 }
 
@@ -163,7 +166,7 @@ pub(crate) fn parse_value(data_type: &DataType, text: Option<&str>) -> Result<Ar
     let Some(text) = text else {
         return Ok(arrow::array::new_null_array(data_type, 1));
     };
-    let damaged = || Error::corrupt("a partition value is no text of its column's type");
+    let damaged = || Error::corrupt("a partition value is invalid for its column's type");
     if let DataType::Timestamp(TimeUnit::Microsecond, zone) = data_type {
         let micros = timestamp_micros(text, zone.is_some()).ok_or_else(damaged)?;
         let array = arrow::array::TimestampMicrosecondArray::from(vec![micros]);

@@ -154,6 +154,13 @@ impl Gatherer<'_> {
             pool.gather(&floors)?,
             self.leaf_sequences(outcomes)?,
             Arc::new(Int32Array::from_iter_values(outcomes.iter().map(|own| {
+                let stored = self.state.rows.authors_future_columns(own.sequence);
+                let is_complete = stored.unwrap_or(self.rules.layout.authors_future_columns);
+                let schema = if is_complete {
+                    hidden::EVERY_SCHEMA
+                } else {
+                    schema
+                };
                 // Foreign values go on to win their ties.
                 if own.is_foreign { !schema } else { schema }
             }))),

@@ -40,6 +40,7 @@ pub(crate) struct Rows {
     deleted_at: Vec<u32>,
     /// Rows with values that another engine wrote.
     foreign: Vec<bool>,
+    schemas: ArrayRef,
     /// Leaf values by leaf.
     pub(crate) values: Vec<ArrayRef>,
 }
@@ -242,6 +243,7 @@ impl Rows {
             leaves,
             deletes,
             deleted_at,
+            schemas: Arc::clone(column(hidden::SCHEMA)?),
             foreign: foreign_rows(column(hidden::SCHEMA)?),
             values,
         };
@@ -277,9 +279,16 @@ impl Rows {
             }
             let slot = self.leaf_sequences.len();
             let own = self.sequence + handle(row);
-            let known = |since: u32| if since > schema(row) { NONE } else { own };
-            self.leaf_sequences
-                .extend(rules.leaves.iter().map(|leaf| known(leaf.since)));
+            let is_foreign = self.is_foreign(handle(row));
+            let authors = rules.leaves.iter().zip(&self.values).map(|(leaf, values)| {
+                let is_open = leaf.is_open_if_null && values.is_null(row) && !is_foreign;
+                if is_open || leaf.since > schema(row) {
+                    NONE
+                } else {
+                    own
+                }
+            });
+            self.leaf_sequences.extend(authors);
             if has_leaves {
                 self.read_map(rules, maps, row, &values, slot)?;
             }
@@ -326,6 +335,13 @@ impl Rows {
     /// Whether another engine wrote values of the row, which win a tie with their own sequence.
     pub(crate) fn is_foreign(&self, row: u32) -> bool {
         self.foreign.get(position(row)).copied().unwrap_or(false)
+    }
+
+    /// Whether the stored row with this sequence handle authors later columns; None for an event's handle.
+    pub(crate) fn authors_future_columns(&self, sequence: u32) -> Option<bool> {
+        let row = position(sequence.checked_sub(self.sequence)?);
+        let schemas = self.schemas.as_primitive::<Int32Type>();
+        Some(*schemas.values().get(row)? == hidden::EVERY_SCHEMA && schemas.is_valid(row))
     }
 
     pub(crate) fn floor(&self, row: u32) -> u32 {

@@ -112,6 +112,7 @@ impl Table {
             default: None,
             encoding: None,
             scale: None,
+            format: None,
         };
         self.resolved.schema_number += 1;
         let since = self.resolved.schema_number;

@@ -102,7 +102,9 @@ impl Rebuilt {
             Some(output) => output,
             closed => {
                 let path = self.directory.path().join(self.files.len().to_string());
-                let output = BufWriter::new(File::create(&path)?);
+                let mut output = BufWriter::new(File::create(&path)?);
+                // A byte order mark overrides `source.encoding`.
+                output.write_all("\u{feff}".as_bytes())?;
                 self.files.push(SourceFile {
                     name: name.to_owned(),
                     input: SourceInput::Path(path),

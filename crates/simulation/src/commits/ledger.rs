@@ -108,6 +108,7 @@ pub fn spec(columns: usize) -> Result<TableSpec> {
         default: None,
         encoding: None,
         scale: None,
+        format: None,
     });
     if let Some(schema) = &mut spec.schema {
         schema.extend(further);

@@ -104,6 +104,7 @@ impl MergeDriver {
                     default: None,
                     encoding: None,
                     scale: None,
+                    format: None,
                 };
                 let since = self.resolved.schema_number;
                 self.resolved.columns.push(ResolvedColumn { column, since });
@@ -164,8 +165,14 @@ impl MergeDriver {
         })
     }
 
-    fn apply_valid(&mut self, events: &[Decoded], now_ms: i64) -> Result<Observed, Error> {
-        let layout = self.resolved.layout()?;
+    fn apply_valid(
+        &mut self,
+        events: &[Decoded],
+        now_ms: i64,
+        is_json: bool,
+    ) -> Result<Observed, Error> {
+        let mut layout = self.resolved.layout()?;
+        layout.authors_future_columns = is_json && self.resolved.spec.json_authors_future_columns();
         let sequence_type = layout.sequence_type.clone().unwrap_or(DataType::Int64);
         let encoder = SequenceEncoder::new(&sequence_type)?;
         let (truncates, keyed): (Vec<_>, Vec<_>) = events
@@ -451,6 +458,7 @@ impl Driver for MergeDriver {
             return Ok(Err(*code));
         }
         let mut events: Vec<Decoded> = decoded.into_iter().flatten().collect();
+        self.reader.identify(&mut events);
         self.number_positions(&mut events);
         self.evolve(batch);
         // As the table's time, it never runs backwards.
@@ -458,7 +466,11 @@ impl Driver for MergeDriver {
         self.now_ms = now_ms;
         self.purge(now_ms);
         let mut observed = self
-            .apply_valid(&events, now_ms)
+            .apply_valid(
+                &events,
+                now_ms,
+                batch.format == crate::scenario::FileFormat::Jsonl,
+            )
             .map_err(|e| sentence(&e))?;
         observed.quarantined += invalid.len() as u64;
         let reasons = invalid.iter().map(ToString::to_string);

@@ -45,6 +45,11 @@ pub fn random_history(seed: u64) -> Scenario {
         needs_unique: table.row_mode && (table.evolves() || dice.percent(25)),
         drifts: dice.percent(65),
         introduced: false,
+        early_format: if seed.is_multiple_of(3) {
+            FileFormat::Parquet
+        } else {
+            FileFormat::Jsonl
+        },
         delete_percent: delete_percent(&dice, &table),
         batch_count,
         table: &table,
@@ -113,6 +118,8 @@ struct EventMaker<'a> {
     drifts: bool,
     /// Whether the column that comes by schema evolution has come.
     introduced: bool,
+    /// The format of the batches before that. A row records only its latest event's format (R-N5).
+    early_format: FileFormat,
     delete_percent: usize,
     batch_count: usize,
 }
@@ -148,6 +155,8 @@ impl EventMaker<'_> {
             .any(|column| introduces(column.since));
         if introducing {
             format = FileFormat::Jsonl;
+        } else if self.table.evolves() && !self.table.keeps_absent && !introduced {
+            format = self.early_format;
         }
         let carried = self.carried(index, format);
         if format == FileFormat::Csv && carried.len() == 1 {
@@ -278,7 +287,8 @@ impl EventMaker<'_> {
         if format == FileFormat::Jsonl {
             self.leave_out(&mut event);
         }
-        Some(event)
+        // In CSV this would be an empty row, which is skipped.
+        (format != FileFormat::Csv || !event.values().all(Json::is_null)).then_some(event)
     }
 
     /// A sequence anywhere, or in histories that drift one that mostly rises with the batches.

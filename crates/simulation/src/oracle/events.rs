@@ -68,7 +68,8 @@ pub(crate) fn decode(
             }
             None => {
                 let null = reading.format == FileFormat::Jsonl && !reading.keep_absent;
-                (null && column.declared).then_some(Value::Null)
+                (null && (column.declared || columns.columns_to_update.is_none()))
+                    .then_some(Value::Null)
             }
         });
     }

@@ -10,6 +10,7 @@
 
 mod columns;
 mod events;
+mod files;
 mod fold;
 mod versions;
 
@@ -96,6 +97,7 @@ pub struct Oracle {
     tracked: Option<Vec<usize>>,
     insert_only: bool,
     append: bool,
+    files: files::Files,
     quarantines: bool,
     keep_absent: bool,
     retention_s: Option<i64>,
@@ -134,6 +136,7 @@ impl Oracle {
             },
             insert_only: spec.insert_only,
             append: spec.append,
+            files: files::Files::default(),
             quarantines: spec.quarantines(),
             keep_absent,
             retention_s: spec
@@ -208,12 +211,19 @@ impl Oracle {
             .collect()
     }
 
-    fn read_events(&self, batch: &Batch, outcome: &mut Outcome) -> Result<Vec<Event>, Refusal> {
+    /// Completes the keys of an accepted batch's events, and records its files (R-K7).
+    pub fn identify(&mut self, events: &mut [Decoded]) {
+        if self.append {
+            self.files.identify(events.iter_mut().collect());
+        }
+    }
+
+    fn read_events(&mut self, batch: &Batch, outcome: &mut Outcome) -> Result<Vec<Event>, Refusal> {
         let mut valid = Vec::new();
         let mut invalid = BTreeSet::new();
         for decoded in self.decode(batch) {
             match decoded {
-                Ok(decoded) => valid.push(events::event(&self.columns, decoded)),
+                Ok(decoded) => valid.push(decoded),
                 Err(code) => {
                     outcome.rejects.push(code.as_str());
                     invalid.insert(code);
@@ -221,7 +231,11 @@ impl Oracle {
             }
         }
         if invalid.is_empty() || self.quarantines {
-            Ok(valid)
+            self.identify(&mut valid);
+            Ok(valid
+                .into_iter()
+                .map(|decoded| events::event(&self.columns, decoded))
+                .collect())
         } else {
             Err(Refusal(invalid))
         }

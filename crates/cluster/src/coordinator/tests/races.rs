@@ -371,6 +371,7 @@ async fn a_spec_is_altered_once() {
             default: None,
             encoding: None,
             scale: None,
+            format: None,
         });
     assert_eq!(
         lake.coordinator.alter(TABLE, wider.clone()).await.unwrap(),

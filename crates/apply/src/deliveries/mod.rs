@@ -1,0 +1,140 @@
+//! Distinguishes files with the same name in append tables (R-K7).
+//!
+//! A row's key is its file name, record number and content digest. A file is a redelivery only if it equals or
+//! extends an earlier file of that name. Any other file gets a salt that is added to its digests, so that records
+//! which happen to match are kept. The first file of a name has salt 0.
+//!
+//! - `fingerprint`: the checksums that reading computes.
+//! - `history`: the earlier files of one name, and the decision.
+//! - `stored`: the histories in the Delta log.
+
+mod fingerprint;
+mod history;
+mod stored;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, BinaryBuilder};
+use serde::{Deserialize, Serialize};
+use tidegate_change::position::FileKey;
+use tidegate_change::spec::TableMode;
+use tidegate_change::{Result, Warning, Warnings};
+use tidegate_delta::actions::DomainMetadata;
+
+pub(crate) use self::fingerprint::Fingerprint;
+use self::history::Salts;
+use self::stored::{Histories, name_id};
+use crate::work::Work;
+
+/// How one round of reading identifies the rows of files.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Deliveries {
+    /// The name id of each source. Empty unless the table is an append table.
+    names: Vec<u64>,
+    /// By name id: record numbers at which checksums are split, for comparison with earlier files.
+    cuts: BTreeMap<u64, BTreeSet<u64>>,
+    /// By source.
+    salts: BTreeMap<u32, Salts>,
+    /// Only the coordinator needs these.
+    #[serde(skip)]
+    known: Arc<Histories>,
+}
+
+/// The outcome of comparing a batch's files with earlier ones.
+#[derive(Debug)]
+pub(crate) enum Comparison {
+    /// The files must be read again, with other salts or cuts.
+    ReadAgain(Deliveries),
+    /// The keys are final; the commit must include these domains.
+    Final(Vec<DomainMetadata>),
+}
+
+impl Deliveries {
+    /// Loads the histories of a batch's file names.
+    pub(crate) async fn load(work: &Work) -> Result<Self> {
+        if work.resolved.spec.mode != TableMode::Append {
+            return Ok(Self::default());
+        }
+        let names: Vec<u64> = work
+            .sources
+            .iter()
+            .map(|source| name_id(source.name.as_bytes()))
+            .collect();
+        let known = Box::pin(Histories::load(&work.root, &work.snapshot, &names)).await?;
+        let cuts = names
+            .iter()
+            .filter_map(|name| Some((*name, known.get(*name)?.cuts().collect())));
+        Ok(Self {
+            cuts: cuts.collect(),
+            names,
+            salts: BTreeMap::new(),
+            known: Arc::new(known),
+        })
+    }
+
+    /// Adds the keys of a source's valid events to its fingerprint, and salts them.
+    pub(crate) fn identify(
+        &self,
+        source: u32,
+        keys: &mut [ArrayRef],
+        fingerprint: &mut Fingerprint,
+    ) {
+        let (Some(name), [keys]) = (self.names.get(source as usize), keys) else {
+            return;
+        };
+        let Some(unsalted) = keys.as_binary_opt::<i32>() else {
+            return;
+        };
+        let cuts = self.cuts.get(name);
+        for key in unsalted.iter().flatten().filter_map(FileKey::parse) {
+            fingerprint.add(&key, cuts);
+        }
+        if let Some(salts) = self.salts.get(&source) {
+            let mut salted = BinaryBuilder::new();
+            for bytes in unsalted {
+                match bytes.and_then(FileKey::parse) {
+                    Some(key) => salted.append_value(key.salted(salts.at(key.record))),
+                    None => salted.append_option(bytes),
+                }
+            }
+            *keys = Arc::new(salted.finish());
+        }
+    }
+
+    /// Decides which files are redeliveries.
+    pub(crate) fn compare(
+        &self,
+        mut files: Vec<(u32, Fingerprint)>,
+        warnings: &mut Warnings,
+    ) -> Result<Comparison> {
+        let mut histories = Histories::clone(&self.known);
+        let mut next = Self {
+            salts: BTreeMap::new(),
+            ..self.clone()
+        };
+        // Shorter files first, so that a longer one in the same batch can extend them.
+        files.sort_by_key(|(source, file)| (file.end(), *source));
+        for (source, file) in files.iter().filter(|(_, file)| file.end() > 0) {
+            let Some(name) = self.names.get(*source as usize) else {
+                continue;
+            };
+            let history = histories.entry(*name);
+            for cut in history.cuts() {
+                next.cuts.entry(*name).or_default().insert(cut);
+            }
+            match history.admit(file) {
+                Some(salts) if salts.is_empty() => {}
+                Some(salts) => _ = next.salts.insert(*source, salts),
+                None => warnings.push(Warning::new(
+                    "FILE_NAME_REUSED",
+                    "an earlier version stored rows under this file name without checksums, so records with the same number and values count as duplicates; give new files unique names",
+                )),
+            }
+        }
+        Ok(match next.salts == self.salts && next.cuts == self.cuts {
+            true => Comparison::Final(histories.changes_from(&self.known)?),
+            false => Comparison::ReadAgain(next),
+        })
+    }
+}

@@ -1,0 +1,127 @@
+//! Stores the histories of file names as Delta domains, sharded so that a commit rewrites only a few.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+
+use arrow::array::AsArray;
+use arrow::datatypes::{Field, Schema};
+use roaring::RoaringTreemap;
+use tidegate_change::position::{FileKey, POSITION_TYPE};
+use tidegate_change::{Result, hidden};
+use tidegate_delta::actions::DomainMetadata;
+use tidegate_delta::data::{ReadOptions, read_file};
+use tidegate_delta::{TableRoot, TableSnapshot};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::fingerprint::extend;
+use super::history::History;
+
+/// Present once the table keeps histories. Shards are named `tidegate.files.N`.
+const DOMAIN: &str = "tidegate.files";
+const SHARDS: u64 = 1024;
+
+pub(super) fn name_id(name: &[u8]) -> u64 {
+    xxh3_64(name)
+}
+
+/// The shards that a batch needs.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Histories {
+    shards: BTreeMap<u64, BTreeMap<u64, History>>,
+    /// Whether they were recovered from the rows, and are not in the log yet.
+    is_recovered: bool,
+}
+
+/// The stored rows of one file name.
+#[derive(Default)]
+struct StoredRows {
+    records: RoaringTreemap,
+    sum: u64,
+    has_repeats: bool,
+}
+
+impl Histories {
+    pub(super) async fn load(
+        root: &TableRoot,
+        snapshot: &TableSnapshot,
+        names: &[u64],
+    ) -> Result<Self> {
+        if !snapshot.domains.contains_key(DOMAIN) {
+            return Self::recover(root, snapshot).await;
+        }
+        let mut histories = Self::default();
+        for shard in names.iter().map(|name| name % SHARDS) {
+            if let Entry::Vacant(entry) = histories.shards.entry(shard) {
+                entry.insert(snapshot.domain(&format!("{DOMAIN}.{shard}"))?);
+            }
+        }
+        Ok(histories)
+    }
+
+    /// Scans the keys of a table that has no histories. This happens once.
+    async fn recover(root: &TableRoot, snapshot: &TableSnapshot) -> Result<Self> {
+        let projection = Schema::new(vec![Field::new(hidden::POSITION, POSITION_TYPE, true)]);
+        let options = ReadOptions::live(Arc::new(projection));
+        let mut by_name: BTreeMap<u64, StoredRows> = BTreeMap::new();
+        let files: Vec<_> = snapshot.files.iter().cloned().collect();
+        for file in files {
+            let mut stream = read_file(root, snapshot.schema(), &file, &options).await?;
+            while let Some(batch) = stream.next_batch().await? {
+                for key in batch
+                    .rows
+                    .column(0)
+                    .as_binary::<i32>()
+                    .iter()
+                    .flatten()
+                    .filter_map(FileKey::parse)
+                {
+                    let rows = by_name.entry(name_id(key.name)).or_default();
+                    rows.has_repeats |= !rows.records.insert(key.record);
+                    rows.sum = rows.sum.wrapping_add(key.checksum());
+                }
+            }
+        }
+        let mut histories = Self {
+            is_recovered: true,
+            ..Self::default()
+        };
+        for (name, rows) in by_name {
+            let mut ranges = Vec::new();
+            for record in &rows.records {
+                extend(&mut ranges, (record, record + 1));
+            }
+            *histories.entry(name) = match rows.has_repeats {
+                true => History::unknown(),
+                false => History::recovered(ranges, rows.sum),
+            };
+        }
+        Ok(histories)
+    }
+
+    pub(super) fn get(&self, name: u64) -> Option<&History> {
+        self.shards.get(&(name % SHARDS))?.get(&name)
+    }
+
+    pub(super) fn entry(&mut self, name: u64) -> &mut History {
+        self.shards
+            .entry(name % SHARDS)
+            .or_default()
+            .entry(name)
+            .or_default()
+    }
+
+    /// The domains to commit.
+    pub(super) fn changes_from(&self, before: &Self) -> Result<Vec<DomainMetadata>> {
+        let mut domains = Vec::new();
+        if self.is_recovered {
+            domains.push(DomainMetadata::set(DOMAIN, r#"{"version":1}"#.to_owned()));
+        }
+        for (shard, histories) in &self.shards {
+            if self.is_recovered || before.shards.get(shard) != Some(histories) {
+                domains.push(DomainMetadata::of(&format!("{DOMAIN}.{shard}"), histories)?);
+            }
+        }
+        Ok(domains)
+    }
+}

@@ -1,0 +1,4 @@
+//! Fuzzes the CSV parser.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| tidegate_decode_fuzz::check_csv(data));

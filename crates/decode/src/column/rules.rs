@@ -1,0 +1,70 @@
+//! The per-column settings for converting source values.
+
+use std::sync::Arc;
+
+use tidegate_change::spec::{ColumnSpec, ResolvedSpec, TimestampEncoding};
+use tidegate_change::{Code, Error, Result, types};
+
+use super::dates::DateFormat;
+
+/// How values of a source are read.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TextRules {
+    /// How a timestamp comes as a number, or binary as text.
+    pub(crate) encoding: Option<TimestampEncoding>,
+    /// Base64 of the unscaled integer with this scale stands for a decimal.
+    pub(crate) scale: Option<i8>,
+    /// Debezium's iso modes add a `Z` to values without zone.
+    pub(crate) stray_z: bool,
+    /// The declared pattern of dates and timestamps.
+    pub(crate) format: Option<Arc<DateFormat>>,
+    /// The decimal separator, if it is known.
+    pub(crate) decimal_separator: Option<char>,
+    /// Whether `1.000` may mean one thousand, as in files with semicolons.
+    pub(crate) may_group_by_point: bool,
+    /// The type was not declared, so a conversion must not drop leading zeros or digits.
+    pub(crate) is_inferred: bool,
+    /// Whether digits beyond microseconds are truncated instead of rejected.
+    pub(crate) truncates: bool,
+}
+
+impl TextRules {
+    pub(crate) fn of(spec: &ResolvedSpec, column: &ColumnSpec, stray_z: bool) -> Result<Self> {
+        let (table, name) = (&spec.spec, &column.name);
+        let invalid = |what: &str| {
+            Error::new(
+                Code::InvalidSpec,
+                format!("table {}: column {name}: {what}", table.name),
+            )
+        };
+        let format = column.format.as_deref().map(|pattern| {
+            if !types::contains(&column.data_type()?, &|leaf| leaf.is_temporal()) {
+                return Err(invalid("format requires a date or timestamp type"));
+            }
+            DateFormat::new(pattern).map(Arc::new).ok_or_else(|| {
+                invalid("invalid format").with_hint(
+                    "use a pattern with year, month and day, such as dd/MM/yyyy or %d/%m/%Y %H:%M",
+                )
+            })
+        });
+        // Truncation would merge distinct keys, or let a later sequence column reverse the order.
+        let mut leading = table
+            .sequence_by
+            .iter()
+            .flat_map(|by| by.names().iter().rev().skip(1));
+        Ok(Self {
+            encoding: column.encoding,
+            scale: column.scale,
+            stray_z,
+            format: format.transpose()?,
+            decimal_separator: table.source.decimal_separator,
+            may_group_by_point: false,
+            is_inferred: !table
+                .schema
+                .iter()
+                .flatten()
+                .any(|declared| declared.name == *name),
+            truncates: !table.keys.contains(name) && !leading.any(|member| member == name),
+        })
+    }
+}

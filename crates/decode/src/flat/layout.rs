@@ -1,0 +1,356 @@
+//! Detects the delimiter, header row and decimal separator of a CSV file from its first records.
+
+use std::collections::HashSet;
+
+use arrow::datatypes::DataType;
+use tidegate_change::{Code, Error, Result};
+
+use crate::column::{decimal_separator_of, is_ambiguous, normalize};
+use crate::paths::PathValue;
+use crate::plan::DecodePlan;
+use crate::rows::INVALID_ENCODING;
+use crate::syntax::csv::{BrokenCsv, CsvCell, CsvRecords, Dialect};
+
+const DELIMITERS: &[u8] = b",;\t|";
+/// Records searched for the header.
+const HEADER_RECORDS: usize = 32;
+/// Records searched for decimal commas and trailing delimiters.
+const SAMPLE_RECORDS: usize = 256;
+
+/// How to read the records of a CSV file.
+#[derive(Debug)]
+pub(crate) struct CsvLayout {
+    /// Field names by position; empty for an unnamed column.
+    pub(crate) names: Vec<String>,
+    pub(crate) dialect: Dialect,
+    /// Declared, or evident from the first records.
+    pub(crate) decimal_separator: Option<char>,
+    /// By position: the type of the column, if there is one.
+    types: Vec<Option<DataType>>,
+    /// The decimal separator, unless it is declared.
+    detected_separator: Option<char>,
+    /// Cells up to the last named one.
+    width: usize,
+    /// Cells that a record may have, including those after trailing delimiters.
+    width_max: usize,
+}
+
+impl CsvLayout {
+    pub(crate) fn records<'a>(&self, bytes: &'a [u8]) -> CsvRecords<'a> {
+        CsvRecords::new(bytes, self.dialect)
+    }
+
+    /// Whether a record has a cell for each name, and no data after them.
+    pub(crate) fn fits(&self, cells: &[CsvCell<'_>]) -> bool {
+        let extra = cells.get(self.width..);
+        cells.len() <= self.width_max && extra.is_some_and(|extra| extra.iter().all(is_blank))
+    }
+
+    /// Rewrites the cells whose meaning depends on this file, so that a quarantined record can be replayed alone.
+    pub(crate) fn detach(&self, cells: &mut [CsvCell<'_>]) {
+        for (cell, data_type) in cells.iter_mut().zip(&self.types) {
+            match data_type {
+                None | Some(DataType::Utf8 | DataType::Binary) => {}
+                Some(_) if is_blank(cell) => {
+                    *cell = CsvCell {
+                        text: "".into(),
+                        quoted: false,
+                    }
+                }
+                Some(data_type) => {
+                    if data_type.is_numeric()
+                        && is_ambiguous(&cell.text)
+                        && let Some(number) = normalize(&cell.text, self.detected_separator)
+                    {
+                        cell.text = number.into();
+                    }
+                }
+            }
+        }
+    }
+
+    /// The number of cells that a record needs.
+    pub(crate) fn width(&self) -> usize {
+        self.width
+    }
+
+    /// Whether a record is an empty row, or repeats the header as in concatenated files.
+    pub(crate) fn is_filler(&self, cells: &[CsvCell<'_>]) -> bool {
+        let texts = cells
+            .iter()
+            .map(|cell| cell.text.trim_start_matches('\u{feff}').trim());
+        self.width > 1
+            && (cells.iter().all(|cell| !cell.quoted && is_blank(cell))
+                || texts.eq(self.names.iter().map(String::as_str)))
+    }
+}
+
+fn is_blank(cell: &CsvCell<'_>) -> bool {
+    cell.text.trim_start_matches([' ', '\t', '\x1a']).is_empty()
+}
+
+/// A record that may be the header, as read with one delimiter.
+#[derive(Clone, Debug)]
+pub(crate) struct Header<'a> {
+    names: Vec<String>,
+    broken: Option<BrokenCsv>,
+    dialect: Dialect,
+    /// Its line, from 0.
+    pub(crate) line: u64,
+    /// Positioned at the first data record.
+    pub(crate) data: CsvRecords<'a>,
+}
+
+impl<'a> Header<'a> {
+    /// The most plausible header of a file; None if it has no records.
+    pub(crate) fn find(
+        plan: &DecodePlan,
+        bytes: &'a [u8],
+        path: &[PathValue],
+    ) -> Result<Option<Self>> {
+        let declared = plan.files.delimiter.as_ref().map(std::slice::from_ref);
+        let mut readings = Vec::new();
+        for delimiter in declared.unwrap_or(DELIMITERS) {
+            let (dialect, start) = start_of(plan, bytes, *delimiter);
+            let rows = Self::candidates(start.clone(), dialect);
+            let given = rows
+                .first()
+                .and_then(|first| Some((first.line, given_names(plan, &first.names)?)));
+            if let Some((line, names)) = given {
+                return Ok(Some(Self {
+                    names,
+                    broken: None,
+                    dialect,
+                    line,
+                    data: start,
+                }));
+            }
+            readings.push(rows);
+        }
+        // Of equal candidates, `max_by_key` returns the last, so reversing prefers commas.
+        let firsts = readings.iter().rev().filter_map(|rows| rows.first());
+        let Some(fallback) = firsts.max_by_key(|row| (row.known(plan), row.names.len())) else {
+            return Ok(None);
+        };
+        if let Some(names) = &plan.files.headerless {
+            // The first record has the wrong number of cells; it is rejected like any other.
+            let (_, data) = start_of(plan, bytes, fallback.dialect.delimiter);
+            return Ok(Some(Self {
+                names: names.clone(),
+                broken: None,
+                data,
+                ..fallback.clone()
+            }));
+        }
+        let named = readings
+            .iter()
+            .filter_map(|rows| by_names(plan, rows, path));
+        let header = match named.min_by_key(|row| {
+            (
+                row.line,
+                std::cmp::Reverse((row.known(plan), row.names.len())),
+            )
+        }) {
+            None if plan.columns.is_empty() => by_shape(plan, &readings)?,
+            header => header,
+        };
+        Ok(Some(header.unwrap_or(fallback).clone()))
+    }
+
+    fn candidates(mut records: CsvRecords<'a>, dialect: Dialect) -> Vec<Self> {
+        let (mut rows, mut cells) = (Vec::new(), Vec::new());
+        while rows.len() < HEADER_RECORDS
+            && let Some(record) = records.next(&mut cells)
+        {
+            let (Ok(line) | Err((line, _))) = record;
+            if record.is_err() || !cells.iter().all(is_blank) {
+                rows.push(Self {
+                    names: cells
+                        .iter()
+                        .map(|cell| cell.text.trim().to_owned())
+                        .collect(),
+                    broken: record.err().map(|(_, broken)| broken),
+                    dialect,
+                    line,
+                    data: records.clone(),
+                });
+            }
+        }
+        rows
+    }
+
+    fn known(&self, plan: &DecodePlan) -> usize {
+        let is_known = |name: &&String| plan.names.get(name).is_some() || plan.needs.includes(name);
+        self.names.iter().filter(is_known).count()
+    }
+
+    fn filled(&self) -> usize {
+        self.names.iter().filter(|name| !name.is_empty()).count()
+    }
+
+    /// Whether the header has one cell, which is true of any text.
+    pub(crate) fn is_single(&self) -> bool {
+        self.names.len() == 1
+    }
+
+    /// Validates the header and samples the records after it.
+    pub(crate) fn layout(&self, plan: &DecodePlan, path: &[PathValue]) -> Result<CsvLayout> {
+        let invalid =
+            |what: &str| Error::new(Code::InvalidRecord, format!("invalid CSV header: {what}"));
+        if let Some(broken) = self.broken {
+            return Err(invalid(describe(broken)));
+        }
+        plan.needs.check(&self.names, path)?;
+        let mut seen = HashSet::new();
+        if let Some(name) = self
+            .names
+            .iter()
+            .find(|name| !name.is_empty() && !seen.insert(*name))
+        {
+            return Err(invalid(&format!("duplicate column {name}")));
+        }
+        let mut layout = CsvLayout {
+            names: self.names.clone(),
+            dialect: self.dialect,
+            decimal_separator: plan.files.decimal_separator,
+            width: self
+                .names
+                .iter()
+                .rposition(|name| !name.is_empty())
+                .map_or(0, |last| last + 1),
+            types: plan
+                .names
+                .bind(&self.names)
+                .into_iter()
+                .map(|column| Some(plan.columns.get(column?)?.data_type.clone()))
+                .collect(),
+            detected_separator: None,
+            width_max: self.names.len(),
+        };
+        self.sample(&mut layout);
+        Ok(layout)
+    }
+
+    fn sample(&self, layout: &mut CsvLayout) {
+        let is_numeric = |known: &Option<DataType>| {
+            known
+                .as_ref()
+                .map_or(self.dialect.delimiter == b';', DataType::is_numeric)
+        };
+        let numeric: Vec<bool> = layout.types.iter().map(is_numeric).collect();
+        let (mut records, mut cells) = (self.data.clone(), Vec::new());
+        let (mut separators, mut widths) = (HashSet::new(), Vec::new());
+        for _ in 0..SAMPLE_RECORDS {
+            if matches!(records.next(&mut cells), Some(Ok(_))) && !layout.is_filler(&cells) {
+                let numbers = cells
+                    .iter()
+                    .zip(&numeric)
+                    .filter(|(_, is_numeric)| **is_numeric);
+                separators.extend(numbers.filter_map(|(cell, _)| decimal_separator_of(&cell.text)));
+                widths.push(cells.len());
+            }
+        }
+        // An extra cell in only a few records is more likely an unquoted delimiter that shifts their values.
+        widths.sort_unstable();
+        let usual = widths.get(widths.len().saturating_sub(1) / 2);
+        layout.width_max = layout.width_max.max(usual.copied().unwrap_or(0));
+        if layout.decimal_separator.is_none() && separators.len() == 1 {
+            layout.decimal_separator = separators.into_iter().next();
+            layout.detected_separator = layout.decimal_separator;
+        }
+    }
+}
+
+/// The field names of a file without a header, if `first` is its first data record.
+fn given_names(plan: &DecodePlan, first: &[String]) -> Option<Vec<String>> {
+    plan.files
+        .headerless
+        .clone()
+        .filter(|names| names.len() == first.len())
+}
+
+/// The dialect for a delimiter, and the records after `source.skip_rows`.
+fn start_of<'a>(plan: &DecodePlan, bytes: &'a [u8], delimiter: u8) -> (Dialect, CsvRecords<'a>) {
+    let mut probe = CsvRecords::sampling(
+        bytes,
+        Dialect {
+            delimiter,
+            bare_cr: true,
+        },
+    );
+    probe.next(&mut Vec::new());
+    let bare_cr = bytes
+        .get(..probe.position())
+        .is_some_and(|first| first.ends_with(b"\r"));
+    let dialect = Dialect { delimiter, bare_cr };
+    let mut records = CsvRecords::sampling(bytes, dialect);
+    while records.lines() < plan.files.skip_rows.unwrap_or(0) && records.skip_line() {}
+    (dialect, records)
+}
+
+/// The first row that has the required columns. Rows above it must be narrower, or they could be data.
+fn by_names<'r, 'a>(
+    plan: &DecodePlan,
+    rows: &'r [Header<'a>],
+    path: &[PathValue],
+) -> Option<&'r Header<'a>> {
+    let searched = if plan.files.skip_rows.is_some() {
+        1
+    } else {
+        rows.len()
+    };
+    let mut title_cells = 0;
+    rows.iter().take(searched).find(|row| {
+        let is_widest = row.filled() > title_cells;
+        if !row
+            .names
+            .first()
+            .is_some_and(|first| first.starts_with('#'))
+        {
+            title_cells = title_cells.max(row.filled());
+        }
+        is_widest && row.known(plan) > 0 && plan.needs.check(&row.names, path).is_ok()
+    })
+}
+
+/// Without known names: the delimiter that splits the header and most records into the same number of cells.
+fn by_shape<'r, 'a>(
+    plan: &DecodePlan,
+    readings: &'r [Vec<Header<'a>>],
+) -> Result<Option<&'r Header<'a>>> {
+    let is_title = |row: &&Header<'_>| {
+        plan.files.skip_rows.is_none() && row.names.iter().skip(1).all(String::is_empty)
+    };
+    let tables = readings.iter().filter_map(|rows| {
+        let titles = rows.iter().take_while(is_title).count();
+        let (header, data) = rows.get(titles..)?.split_first()?;
+        let alike = data
+            .iter()
+            .filter(|row| row.names.len() == header.names.len())
+            .count();
+        let has_numbers = header.names.iter().any(|name| name.parse::<f64>().is_ok());
+        let is_table =
+            !header.is_single() && alike * 2 > data.len() && (titles == 0 || !has_numbers);
+        is_table.then_some(header)
+    });
+    let mut tables: Vec<_> = tables.collect();
+    tables.sort_by_key(|header| header.line);
+    match tables.as_slice() {
+        [first, second, ..] if first.line == second.line => Err(Error::new(
+            Code::InvalidRecord,
+            "the CSV delimiter is ambiguous",
+        )
+        .with_hint("set source.delimiter")),
+        tables => Ok(tables.first().copied()),
+    }
+}
+
+pub(super) fn describe(broken: BrokenCsv) -> &'static str {
+    match broken {
+        BrokenCsv::UnclosedQuote => "a quoted cell has no closing quote",
+        BrokenCsv::TextAfterQuote => {
+            "unexpected text after a closing quote; quotes inside a cell must be doubled"
+        }
+        BrokenCsv::Encoding => INVALID_ENCODING,
+    }
+}

@@ -1,0 +1,78 @@
+//! Matches source field names to columns, ignoring case and surrounding spaces.
+
+use std::collections::{HashMap, HashSet};
+
+use crate::scan::{Scanned, Scanner};
+
+fn folded_chars(name: &str) -> impl Iterator<Item = char> {
+    name.trim().chars().flat_map(char::to_lowercase)
+}
+
+/// The form in which names are compared.
+pub(crate) fn fold(name: &str) -> String {
+    folded_chars(name).collect()
+}
+
+/// Whether two names refer to the same column.
+pub(crate) fn same_name(a: &str, b: &str) -> bool {
+    let (a, b) = (a.trim(), b.trim());
+    a.eq_ignore_ascii_case(b)
+        || (!(a.is_ascii() && b.is_ascii()) && folded_chars(a).eq(folded_chars(b)))
+}
+
+/// Column positions by source field name. An exact match takes precedence.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ColumnNames {
+    exact: HashMap<Box<str>, usize>,
+    /// None where `source.columns` maps several spellings, so that only exact matches are safe.
+    folded: HashMap<String, Option<usize>>,
+    renamed: HashSet<String>,
+}
+
+impl ColumnNames {
+    /// `renamed` are the fields of `source.columns`, which never match another column by case.
+    pub(crate) fn new<'a>(renamed: impl Iterator<Item = &'a String>) -> Self {
+        Self {
+            renamed: renamed.cloned().collect(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn insert(&mut self, name: Box<str>, column: usize) {
+        let entry = self.folded.entry(fold(&name));
+        entry
+            .and_modify(|known| *known = None)
+            .or_insert(Some(column));
+        self.exact.insert(name, column);
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&usize> {
+        match self.exact.get(name) {
+            None if !self.renamed.contains(name) => self.folded.get(&fold(name))?.as_ref(),
+            exact => exact,
+        }
+    }
+
+    /// The columns of one record's fields. If two spellings match one column, the inexact or later one gets none,
+    /// and schema evolution reports the conflict.
+    pub(crate) fn bind(&self, names: &[impl AsRef<str>]) -> Vec<Option<usize>> {
+        let names = || names.iter().map(|name| name.as_ref());
+        let exact = names().filter_map(|name| Some((*self.exact.get(name)?, name)));
+        let mut owners: HashMap<usize, &str> = exact.collect();
+        let bound = names().map(|name| {
+            let column = *self.get(name)?;
+            (*owners.entry(column).or_insert(name) == name).then_some(column)
+        });
+        bound.collect()
+    }
+
+    /// [`Self::bind`] for the members of the JSON object at the scanner's position.
+    pub(crate) fn bind_object(&self, scanner: &Scanner<'_>) -> Scanned<Vec<Option<usize>>> {
+        let mut names = Vec::new();
+        scanner.clone().object(|name, _| {
+            names.push(name.decode()?);
+            Ok(())
+        })?;
+        Ok(self.bind(&names))
+    }
+}

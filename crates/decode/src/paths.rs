@@ -1,0 +1,72 @@
+//! What a file's path means: marker files, and Hive partition directories such as `day=2026-05-01/`.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tidegate_change::text::binary::parse_hex;
+
+const NULL_PARTITION: &str = "__HIVE_DEFAULT_PARTITION__";
+
+/// Whether a file below a source directory or prefix holds data; `path` is relative to that source.
+///
+/// As in Spark, names that start with `.` or `_` are skipped, except for partition directories.
+#[must_use]
+pub fn is_data_file(path: &str) -> bool {
+    !path.split('/').any(|part| {
+        part.is_empty()
+            || part.starts_with('.')
+            || (part.starts_with('_') && !part.contains('='))
+            || part.ends_with("_$folder$")
+            || part.ends_with("._COPYING_")
+    })
+}
+
+/// A column value given by a directory name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PathValue {
+    pub(crate) name: String,
+    pub(crate) value: Option<Arc<str>>,
+    /// Whether the directory is below the named source. Directories above it only fill existing columns.
+    pub(crate) is_in_name: bool,
+}
+
+/// The partition values of a file, innermost first. `path` is its full local path, if it has one.
+pub(crate) fn path_values(name: &str, path: Option<&Path>) -> Vec<PathValue> {
+    let below = name
+        .rsplit('/')
+        .skip(1)
+        .filter_map(|part| parse(part, true));
+    let parts = path
+        .filter(|path| path.ends_with(name))
+        .into_iter()
+        .flat_map(|path| path.iter().rev());
+    let above = parts
+        .skip(name.split('/').count())
+        .map_while(|part| parse(part.to_str()?, false));
+    below.chain(above).collect()
+}
+
+fn parse(directory: &str, is_in_name: bool) -> Option<PathValue> {
+    let (name, value) = directory
+        .split_once('=')
+        .filter(|(name, _)| !name.is_empty())?;
+    Some(PathValue {
+        name: unescape(name),
+        value: (!value.is_empty() && value != NULL_PARTITION).then(|| unescape(value).into()),
+        is_in_name,
+    })
+}
+
+fn unescape(text: &str) -> String {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let escape = part
+            .split_at_checked(2)
+            .and_then(|(hex, rest)| Some((*parse_hex(hex).ok()?.first()?, rest)));
+        let (byte, rest) = escape.unwrap_or((b'%', part));
+        bytes.push(byte);
+        bytes.extend(rest.bytes());
+    }
+    String::from_utf8(bytes).unwrap_or_else(|_| text.to_owned())
+}

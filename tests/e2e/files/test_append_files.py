@@ -1,0 +1,58 @@
+"""In an append table, a file is a redelivery only if it equals or extends an earlier one of its name."""
+
+import json
+import shutil
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+SPEC = {"name": "t", "mode": "append", "schema": [{"name": "n", "type": "integer"}], "on_invalid": "quarantine"}
+
+
+def deliver(cli, *files):
+    """Applies files that share a name as one batch, and returns the number of new rows."""
+    cli.files += 1
+    paths = [cli.write(f"{day}/part-0.jsonl", [{"n": n} for n in numbers]) for day, numbers in enumerate(files)]
+    return cli.apply("t", *paths, "--batch-id", cli.files)["inserted"]
+
+
+def test_only_equal_or_extended_files_are_redeliveries(any_cli):
+    any_cli.create(SPEC)
+    files = [[1, 2], [1, 3], [1, 2, 4, 9], [1, 3, 4], [1, 2, 5, 9], [1]]
+    assert [deliver(any_cli, file) for file in files] == [2, 2, 2, 1, 2, 1]
+    assert deliver(any_cli, *files) == 0
+
+
+def test_files_of_one_batch_are_compared(cli):
+    cli.create(SPEC)
+    assert deliver(cli, [1, 2, 4], [1, 3], [1, 2], [1, 3]) == 5
+    assert deliver(cli, [1, 3]) == 0
+
+
+def test_rejected_records_can_be_replayed_or_corrected(cli):
+    cli.create(SPEC)
+    assert deliver(cli, [1, 2**40, "x", 4]) == 2
+    cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(SPEC).replace("integer", "long"))
+    cli.run("rejects", "replay", "t")
+    assert deliver(cli, [1, 2**40, 3, 4]) == 1
+    assert [row["n"] for row in cli.rows("t")] == [1, 2**40, 3, 4]
+
+
+def test_a_table_without_file_histories_recovers_them_from_its_rows(cli):
+    cli.create(SPEC)
+    deliver(cli, [1, 2])
+    copy = Path(shutil.copytree(cli.location("t"), cli.cwd / "other/lake/t"))
+    commit = copy / "_delta_log" / f"{1:020}.json"
+    assert "tidegate.files" in commit.read_text()
+    commit.write_text("".join(line for line in commit.read_text().splitlines(True) if "tidegate.files" not in line))
+    cli.env["TIDEGATE_LOCAL"] = str(cli.cwd / "other")
+    cli.run("table", "adopt", copy)
+    assert [deliver(cli, file) for file in ([1, 3], [1, 2], [1, 2, 4])] == [2, 0, 1]
+
+
+def test_a_file_must_match_some_column(cli):
+    cli.create(SPEC)
+    pq.write_table(pa.table({"other": [1]}), cli.cwd / "a.parquet")
+    for path in ["a.parquet", cli.write("b.csv", "1,2\n3,4\n"), cli.write("c.jsonl", [{"other": 1}])]:
+        assert "matches a column" in cli.fails("apply", "t", path)

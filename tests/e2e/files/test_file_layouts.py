@@ -1,0 +1,151 @@
+"""An unambiguous file gives the same table as a clean one; an ambiguous one names the setting."""
+
+import gzip
+import json
+import re
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+SCHEMA = [{"name": "id", "type": "long"}, {"name": "seq", "type": "long"}, {"name": "v", "type": "string"}]
+SPEC = {"name": "t", "schema": SCHEMA, "keys": ["id"], "sequence_by": "seq"}
+ROWS = [{"id": 1, "seq": 1, "v": "Käse"}, {"id": 2, "seq": 1, "v": "b"}]
+CSV = "id,seq,v\n1,1,Käse\n2,1,b\n"
+OBJECTS = [json.dumps(row, ensure_ascii=False) for row in ROWS]
+FILES = {
+    "semicolons.csv": CSV.replace(",", ";"),
+    "tabs.tsv": CSV.replace(",", "\t"),
+    "bars.txt": CSV.replace(",", "|"),
+    "cr.csv": CSV.replace("\n", "\r"),
+    "cr-cr-lf.csv": CSV.replace("\n", "\r\r\n"),
+    "utf-16.csv.gz": gzip.compress(CSV.encode("utf-16")),
+    "utf-16-be.csv": CSV.encode("utf-16-be"),
+    "titles.csv": "Orders,,\nExported today\n,,\n\n" + CSV,
+    "sep.csv": "sep=;\n" + CSV.replace(",", ";"),
+    "empty-rows.csv": CSV.replace("\n", "\n,,\n \n"),
+    "index.csv": ",id,seq,v\n0,1,1,Käse\n1,2,1,b\n",
+    "trailing.csv": CSV.replace("\n", ",\n"),
+    "trailing-rows.csv": "id,seq,v\n1,1,Käse,\n2,1,b,\n",
+    "names.csv": CSV.replace("id,seq,v", " ID, Seq ,V"),
+    "repeated-header.csv": CSV.replace("2,1", "id,seq,v\n2,1"),
+    "array.json": json.dumps(ROWS),
+    "pretty-array.json": json.dumps(ROWS, indent=2).encode("utf-16"),
+    "pretty.json": "\n".join(json.dumps(row, indent=2) for row in ROWS),
+    "concatenated": "".join(OBJECTS),
+    "cr.jsonl": "\r".join(OBJECTS),
+    "nulls.jsonl": "\nnull\n".join(OBJECTS),
+    "names.jsonl": "\n".join(OBJECTS).replace('"id"', '" ID "'),
+}
+
+
+def test_ordinary_files_give_the_same_rows(cli):
+    cli.create({"name": "t", "schema": SCHEMA, "mode": "append"})
+    for name, content in FILES.items():
+        cli.write(f"in/file={name}/{name}", content)
+    cli.apply("t", "in")
+    assert cli.rows("t") == [row | {"file": name} for name in sorted(FILES) for row in ROWS]
+
+
+@pytest.mark.parametrize("name", ["semicolons.csv", "titles.csv", "index.csv"])
+def test_layout_is_detected_without_a_schema(cli, name):
+    cli.create({"name": "t", "mode": "append"})
+    cli.apply("t", cli.write(name, FILES[name]))
+    assert cli.rows("t") == ROWS
+
+
+@pytest.mark.parametrize(
+    ("content", "setting", "value"),
+    [
+        (CSV.encode("cp1252"), "encoding", "windows-1252"),
+        (CSV.replace(",", "^"), "delimiter", "^"),
+        ("1;1;Käse\n2;1;b\n", "header", False),
+        ("a,b,c\n" + CSV, "skip_rows", 1),
+    ],
+)
+def test_the_error_names_the_setting_that_reads_the_file(cli, content, setting, value):
+    path = cli.write("in.csv", content)
+    cli.create(SPEC)
+    assert f"source.{setting}" in cli.fails("apply", "t", path)
+    cli.create(SPEC | {"name": "s", "source": {setting: value}})
+    cli.apply("s", path)
+    assert cli.rows("s") == ROWS
+
+
+def test_invalid_settings_are_rejected_with_the_spec(cli):
+    for setting in ["encoding", "delimiter"]:
+        spec = json.dumps(SPEC | {"source": {setting: "nonsense"}})
+        assert f"source.{setting}" in cli.fails("table", "create", "-f", "-", stdin=spec, code=2)
+
+
+def test_one_badly_encoded_record_is_quarantined(cli):
+    cli.create(SPEC | {"on_invalid": "quarantine"})
+    cli.write("in/a.csv", CSV.encode() + b"3,1,\xe4\n")
+    cli.write("in/b.json", b'[{"id":4,"seq":1,"v":"\xe4"},\n' + OBJECTS[1].encode() + b"]")
+    cli.write("in/c.csv", (CSV + "5,1,\ud800x\n").encode("utf-16", "surrogatepass"))
+    assert cli.apply("t", "in")["quarantined"] == 3
+    assert cli.rows("t") == ROWS
+    assert "\\xe4" in cli.json("rejects", "t")[0]["event"]
+
+
+def test_positions_in_a_json_array_larger_than_a_chunk(cli):
+    cli.create(SPEC | {"on_invalid": "quarantine"})
+    text = json.dumps([{"id": n, "seq": 1, "v": "x" * 10_000} for n in [*range(1000), "bad"]], indent=1)
+    assert "truncated" in cli.fails("apply", "t", cli.write("cut.json", text[:-2]))
+    assert cli.apply("t", cli.write("in.json", text))["inserted"] == 1000
+    [reject] = cli.json("rejects", "t")
+    assert reject["source_row"] == 1001
+    assert reject["detail"].startswith("line 5002, field id")
+
+
+def test_two_spellings_in_one_record_are_a_conflict(cli):
+    cli.create(SPEC)
+    for name, content in [
+        ("a.csv", "id,seq,V,v\n1,1,a,b\n"),
+        ("b.jsonl", [{"id": 1, "seq": 1, "v": "a", "V": "b"}]),
+        ("c.jsonl", [{"id": 1, "seq": 1, "items": [{"sku": "a", "SKU": "b"}]}]),
+    ]:
+        assert "only in case" in cli.fails("apply", "t", cli.write(name, content))
+    cli.create(SPEC | {"name": "s", "source": {"columns": {"V": "other"}}})
+    cli.apply("s", "a.csv")
+    assert cli.rows("s") == [{"id": 1, "seq": 1, "v": "b", "other": "a"}]
+
+
+def test_partition_directories_fill_columns_and_markers_are_skipped(any_cli):
+    any_cli.create(SPEC)
+    any_cli.write("out/id=1/v=a%2Fb/part-0.csv", "seq\n1\n")
+    any_cli.write("out/id=2/v=__HIVE_DEFAULT_PARTITION__/part-0.json", [{"seq": 1}])
+    pq.write_table(pa.table({"SEQ": [1]}), any_cli.write("out/id=3/v=c/part-0.parquet", ""))
+    for marker in ["_SUCCESS", "_committed_1", "_temporary/0/part-0.csv", ".crc", "id=1_$folder$"]:
+        any_cli.write(f"out/{marker}", "not data")
+    any_cli.apply("t", "out")
+    assert [(row["id"], row["v"]) for row in any_cli.rows("t")] == [(1, "a/b"), (2, None), (3, "c")]
+
+
+def test_partition_directories_above_a_pattern_fill_columns(cli):
+    cli.create(SPEC)
+    cli.write("out/day=1/v=a/part-0.csv", "id,seq\n1,1\n")
+    cli.apply("t", "out/**/*.csv")
+    assert cli.rows("t") == [{"id": 1, "seq": 1, "v": "a"}]
+
+
+def test_parquet_checksums_are_verified(cli):
+    cli.create(SPEC)
+    path = cli.cwd / "in.parquet"
+    pq.write_table(pa.Table.from_pylist(ROWS), path, compression="none", write_page_checksum=True)
+    path.write_bytes(path.read_bytes().replace("Käse".encode(), "Näse".encode()))
+    assert "checksum" in cli.fails("apply", "t", path)
+
+
+def test_a_small_parquet_file_cannot_expand_without_bound(cli):
+    cli.create({"name": "t", "mode": "append"})
+    column = pa.DictionaryArray.from_arrays(pa.array([0] * 20_000), pa.array(["x" * 2**20]))
+    pq.write_table(pa.table({"v": column}), cli.cwd / "in.parquet", compression="zstd")
+    assert "times its size" in cli.fails("apply", "t", "in.parquet")
+
+
+def test_the_example_in_the_manual(cli, repo):
+    blocks = dict(re.findall(r"```(\w+)\n(.*?)```", (repo / "docs/formats.md").read_text(), re.S))
+    cli.create(blocks["yaml"])
+    cli.apply("prices", cli.write("prices.csv", blocks["csv"]))
+    assert cli.rows("prices") == [json.loads(line) for line in blocks["json"].splitlines()]
