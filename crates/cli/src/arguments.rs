@@ -9,7 +9,7 @@ use tidegate_server::config::Bytes;
 
 use crate::commands::{
     apply, batch, changes, cluster, completions, config, demo, explain, maintenance, read, rejects,
-    serve, table,
+    serve, table, token,
 };
 
 /// Keeps Delta Lake tables equal to their sources by applying change events.
@@ -59,7 +59,36 @@ pub(crate) struct GlobalOptions {
         help_heading = "Global options"
     )]
     pub(crate) endpoint: Option<String>,
+    /// Configuration file (YAML or JSON). Commands other than `serve` use its data, lake, memory and stores.
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        env = "TIDEGATE_CONFIG",
+        help_heading = "Global options"
+    )]
+    pub(crate) config: Option<PathBuf>,
+    /// File with the access token. Without it, the token is taken from TIDEGATE_TOKEN.
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        env = "TIDEGATE_TOKEN_FILE",
+        hide_short_help = true,
+        help_heading = "Global options"
+    )]
+    pub(crate) token_file: Option<PathBuf>,
     /// CA certificate (PEM) used to verify the server.
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        env = "TIDEGATE_CA_CERT",
+        hide_short_help = true,
+        help_heading = "Global options"
+    )]
+    pub(crate) ca_cert: Option<PathBuf>,
+    /// Former name of --ca-cert.
     #[arg(
         long,
         global = true,
@@ -192,6 +221,8 @@ pub(crate) enum Command {
     /// Show or validate the effective configuration.
     #[command(subcommand)]
     Config(config::Noun),
+    /// Create, list and revoke access tokens.
+    Token(token::Arguments),
     /// Print completions for a shell.
     Completions(completions::Arguments),
     /// Commands that this build does not have.

@@ -6,16 +6,14 @@ use std::sync::Arc;
 
 use tidegate_change::clock::{FixedClock, SystemClock, SystemRandom};
 use tidegate_change::{Clock, Code, Error, Result};
-use tidegate_client::{Client, ClientOptions, TlsOptions};
+use tidegate_client::{Client, ClientOptions, TlsOptions, Token};
 use tidegate_query::output::{Output, OutputFormat};
-use tidegate_server::{Embedded, OpenOptions, Reader};
+use tidegate_server::{Config, Embedded, OpenOptions, Reader, RemoteStores};
 
 use crate::arguments::GlobalOptions;
 use crate::backend::{Backend, Local, Remote};
 use crate::terminal::Escaping;
 
-/// Directory of the local lake where none is named.
-pub(crate) const LOCAL_DEFAULT: &str = "./tidegate-data";
 /// Environment variable that fixes the clock, unix seconds.
 pub(crate) const CLOCK_VARIABLE: &str = "TIDEGATE_CLOCK";
 
@@ -30,6 +28,9 @@ pub(crate) struct Context {
     pub(crate) local_is_named: bool,
     /// Address of the lake, where one is named.
     pub(crate) lake: Option<String>,
+    /// The configuration file.
+    pub(crate) config: Option<PathBuf>,
+    stores: RemoteStores,
     /// Output format.
     pub(crate) format: OutputFormat,
     /// Whether to print nothing but data and errors.
@@ -46,19 +47,30 @@ pub(crate) struct Context {
 
 impl Context {
     pub(crate) fn new(options: &GlobalOptions) -> Result<Self> {
+        // Without a file, the variables of a node do not redirect other commands.
+        let applies = |name: &str| options.config.is_some() || name.starts_with("TIDEGATE_STORES_");
+        let config = Config::read(options.config.as_deref(), |name| {
+            std::env::var(name).ok().filter(|_| applies(name))
+        })?;
         Ok(Self {
+            config: options.config.clone(),
+            stores: RemoteStores::new(config.stores),
             client: client(options)?,
-            local: options
-                .local
-                .clone()
-                .unwrap_or_else(|| LOCAL_DEFAULT.into()),
+            local: options.local.clone().unwrap_or(config.data),
             local_is_named: options.local.is_some(),
-            lake: options.lake.clone().filter(|lake| !lake.is_empty()),
+            lake: options
+                .lake
+                .clone()
+                .filter(|lake| !lake.is_empty())
+                .or(config.lake),
             format: output_format(options)?,
             quiet: options.quiet,
             wait_lock: options.wait_lock,
-            memory: options.memory.map(|bytes| bytes.0),
-            cache_memory: options.cache_memory.map(|bytes| bytes.0),
+            memory: options.memory.or(config.memory).map(|bytes| bytes.0),
+            cache_memory: options
+                .cache_memory
+                .or(config.cache_memory)
+                .map(|bytes| bytes.0),
             clock: clock(std::env::var(CLOCK_VARIABLE).ok().as_deref())?,
         })
     }
@@ -120,6 +132,7 @@ impl Context {
             wait_lock: self.wait_lock,
             memory_bytes: self.memory.unwrap_or(default.memory_bytes),
             lake: self.lake.clone(),
+            stores: self.stores.clone(),
             ..default
         }
     }
@@ -168,15 +181,24 @@ fn client(options: &GlobalOptions) -> Result<Option<Client>> {
     let Some(endpoint) = options.endpoint.as_deref().filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
+    let token = options.token_file.clone().map(Token::File);
     let options = ClientOptions {
         tls: TlsOptions {
-            authority: options.authority.clone(),
+            authority: options
+                .ca_cert
+                .as_ref()
+                .or(options.authority.as_ref())
+                .cloned(),
             certificate: options.client_certificate.clone(),
             key: options.client_key.clone(),
         },
         ..ClientOptions::new(endpoint)
     };
-    Ok(Some(Client::new(options)?))
+    let client = Client::new(options)?;
+    Ok(Some(match token {
+        Some(token) => client.with_token(token),
+        None => client,
+    }))
 }
 
 fn clock(fixed: Option<&str>) -> Result<Arc<dyn Clock>> {

@@ -9,6 +9,7 @@ mod backend;
 mod commands;
 mod context;
 mod failure;
+mod logging;
 mod position;
 mod progress;
 mod render;
@@ -44,7 +45,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn dispatch(context: &Context, command: Command) -> Result<Served> {
-    log_to_stderr(matches!(command, Command::Serve(_)));
+    logging::start(matches!(command, Command::Serve(_)))?;
     allow_many_files();
     let half = context.open_options().memory_bytes / 2;
     cache_budget::set(context.cache_memory.unwrap_or(half));
@@ -74,6 +75,7 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
             Command::Batch(noun) => commands::batch::run(context, noun).await,
             Command::Cluster(noun) => commands::cluster::run(context, noun).await,
             Command::Config(noun) => commands::config::run(context, noun),
+            Command::Token(arguments) => commands::token::run(context, arguments),
             Command::Completions(arguments) => commands::completions::run(context, &arguments),
             Command::Later(words) => commands::later(&words),
         };
@@ -88,24 +90,5 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
 fn allow_many_files() {
     if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
         tracing::warn!(%error, "failed to raise the open file limit");
-    }
-}
-
-/// Logs are for the operator who asks for them: `TIDEGATE_LOG=debug`. A node tells of trouble unasked.
-fn log_to_stderr(is_node: bool) {
-    let filter = match std::env::var("TIDEGATE_LOG") {
-        Ok(filter) => filter,
-        // What openraft warns of while it elects a leader is its daily work.
-        Err(_) if is_node => "warn,openraft=error".to_owned(),
-        Err(_) => return,
-    };
-    let started = tracing_subscriber::fmt()
-        .with_env_filter(tracing_subscriber::EnvFilter::new(filter))
-        .with_writer(std::io::stderr)
-        // Else a node whose log nobody reads any more would panic at its next word.
-        .log_internal_errors(false)
-        .try_init();
-    if started.is_err() {
-        tracing::debug!("logging is already initialized");
     }
 }

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_change::Result;
-use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::connection::Connection;
+use crate::handshake::handshake_error;
 use crate::options::ClientOptions;
 use crate::pause::pause;
 use crate::repeat::{Next, Repeat, Tries, error_at, is_better_elsewhere};
+use crate::token::{Authorization, Channel, Token};
 
 /// Bytes of an answer that is taken: a wide row is one message.
 pub(crate) const ANSWER_BYTES_MAX: usize = 256 << 20;
@@ -21,10 +22,11 @@ pub struct Client {
     pub(crate) options: Arc<ClientOptions>,
     connection: Arc<Connection>,
     pub(crate) snapshot: Option<tidegate_change::Snapshot>,
+    token: Option<Token>,
 }
 
 impl Client {
-    /// A client that connects when it is first used.
+    /// A client that connects when it is first used. It sends the token of [`Token::from_environment`], if any.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` for an endpoint that is none, or for files that cannot be used.
@@ -33,7 +35,15 @@ impl Client {
             connection: Arc::new(Connection::new(&options)?),
             options: Arc::new(options),
             snapshot: None,
+            token: Token::from_environment(),
         })
+    }
+
+    /// Sends this token instead of the environment's.
+    #[must_use]
+    pub fn with_token(mut self, token: Token) -> Self {
+        self.token = Some(token);
+        self
     }
 
     /// The node that is talked to.
@@ -51,10 +61,20 @@ impl Client {
         loop {
             let address = self.address();
             let begun_ns = self.options.clock.monotonic_ns();
-            let status = match call(self.connection.channel()).await {
+            let channel = Channel::new(
+                self.connection.channel(),
+                Authorization::of(self.token.as_ref())?,
+            );
+            let status = match call(channel).await {
                 Ok(answer) => return Ok(answer),
                 Err(status) => status,
             };
+            // Retrying a failed handshake helps only if there is another node to try.
+            if let Some(error) = handshake_error(&address, &status)
+                && self.options.addresses().len() == 1
+            {
+                return Err(error);
+            }
             let took_ns = self.options.clock.monotonic_ns() - begun_ns;
             let next = tries.next(&status, Duration::from_nanos(took_ns));
             if !matches!(next, Next::Redirect(_)) && is_better_elsewhere(&status) {

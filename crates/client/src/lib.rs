@@ -11,6 +11,7 @@ mod batches;
 mod client;
 mod cluster;
 mod connection;
+mod handshake;
 mod maintenance;
 mod options;
 mod pause;
@@ -21,6 +22,7 @@ mod rows;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod token;
 
 pub use batches::{BatchPage, SubmitOptions};
 pub use client::Client;
@@ -33,3 +35,4 @@ pub use tidegate_rpc::batch::{json_from, result_from, version_from};
 pub use tidegate_rpc::flight;
 pub use tidegate_rpc::time::timestamp_ms;
 pub use tidegate_rpc::v1;
+pub use token::Token;

@@ -21,11 +21,11 @@ use tidegate_rpc::flight::{
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use tonic::transport::Channel;
 
 use crate::batches::SubmitOptions;
 use crate::client::Client;
 use crate::repeat::Repeat;
+use crate::token::Channel;
 
 /// Bytes of a piece.
 const PIECE_BYTES: usize = 1 << 20;

@@ -7,6 +7,8 @@ use tidegate_change::{Code, Error, Random};
 use tidegate_rpc::status::{error_of, is_decided, leader_of, retry_delay_of};
 use tonic::{ConnectError, Status, TimeoutExpired};
 
+use crate::handshake::handshake_error;
+
 /// First pause; it doubles.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// Longest pause.
@@ -112,6 +114,9 @@ impl<'a> Tries<'a> {
 pub(crate) fn error_at(address: &str, status: &Status) -> Error {
     if has_expired(status) {
         return Error::new(Code::TimedOut, format!("{address} did not answer in time"));
+    }
+    if let Some(error) = handshake_error(address, status) {
+        return error;
     }
     if is_lost(status) {
         let message = format!("{address} does not answer");

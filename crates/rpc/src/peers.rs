@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -16,15 +17,20 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tidegate_change::clock::Clock;
 use tidegate_change::{Code, Error, Result};
+use tonic::Extensions;
 use tonic::codegen::http::Uri;
-use tonic::service::Interceptor;
-use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
-use tonic::{Extensions, Request, Status};
-
-use crate::status::status_of;
 
 /// Certificates that are remembered as those of nodes: messages of the log come by the thousand.
 const KNOWN_MAX: usize = 1_024;
+
+/// Where a request comes from. The listener adds it to the extensions of each request.
+#[derive(Clone, Debug)]
+pub struct Origin {
+    /// The client's address.
+    pub address: SocketAddr,
+    /// The chain that the client presented in the TLS handshake, its own certificate first.
+    pub certificates: Arc<[CertificateDer<'static>]>,
+}
 
 /// Tells nodes of the cluster from everybody else. Clones are one and the same.
 #[derive(Clone, Debug, Default)]
@@ -34,10 +40,34 @@ pub struct Peers {
 
 /// The authority of the nodes' certificates.
 struct Authority {
-    verifier: Arc<dyn ClientCertVerifier>,
+    trust: Mutex<Trust>,
     clock: Arc<dyn Clock>,
-    /// Certificates that it was seen to have signed.
-    known: Mutex<BTreeSet<Vec<u8>>>,
+}
+
+struct Trust {
+    verifier: Arc<dyn ClientCertVerifier>,
+    /// Certificates that were verified already.
+    known: BTreeSet<Vec<u8>>,
+}
+
+impl Trust {
+    fn of(authority: &[u8]) -> Result<Self> {
+        let invalid = || Error::new(Code::InvalidArgument, "expected a PEM CA certificate");
+        let mut roots = RootCertStore::empty();
+        for certificate in CertificateDer::pem_slice_iter(authority) {
+            let certificate = certificate.map_err(|e| invalid().with_source(e))?;
+            roots
+                .add(certificate)
+                .map_err(|e| invalid().with_source(e))?;
+        }
+        let verifier = WebPkiClientVerifier::builder(Arc::new(roots))
+            .build()
+            .map_err(|e| invalid().with_source(e))?;
+        Ok(Self {
+            verifier,
+            known: BTreeSet::new(),
+        })
+    }
 }
 
 impl fmt::Debug for Authority {
@@ -59,25 +89,35 @@ impl Peers {
     /// # Errors
     /// `INVALID_ARGUMENT` for what is no certificate of an authority.
     pub fn signed_by(authority: &[u8], clock: Arc<dyn Clock>) -> Result<Self> {
-        let invalid = "the authority of the nodes cannot be used";
-        let mut roots = RootCertStore::empty();
-        for certificate in CertificateDer::pem_slice_iter(authority) {
-            let certificate = certificate
-                .map_err(|e| Error::new(Code::InvalidArgument, invalid).with_source(e))?;
-            roots
-                .add(certificate)
-                .map_err(|e| Error::new(Code::InvalidArgument, invalid).with_source(e))?;
-        }
-        let verifier = WebPkiClientVerifier::builder(Arc::new(roots))
-            .build()
-            .map_err(|e| Error::new(Code::InvalidArgument, invalid).with_source(e))?;
+        let trust = Mutex::new(Trust::of(authority)?);
         Ok(Self {
-            authority: Some(Arc::new(Authority {
-                verifier,
-                clock,
-                known: Mutex::default(),
-            })),
+            authority: Some(Arc::new(Authority { trust, clock })),
         })
+    }
+
+    /// Replaces the CA certificates given to [`Self::signed_by`], in all clones. Connections that were verified
+    /// already stay trusted: a peer keeps its connection, and its old certificate, across a rotation.
+    ///
+    /// # Errors
+    /// As [`Self::signed_by`].
+    pub fn replace_authority(&self, pem: &[u8]) -> Result<()> {
+        let verifier = Trust::of(pem)?.verifier;
+        if let Some(authority) = &self.authority {
+            authority
+                .trust
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .verifier = verifier;
+        }
+        Ok(())
+    }
+
+    /// Whether the caller presented a certificate from the CA. Always false for [`Self::anybody`].
+    #[must_use]
+    pub fn has_certified(&self, caller: &Extensions) -> bool {
+        self.authority
+            .as_ref()
+            .is_some_and(|authority| authority.has_signed(certificates(caller)))
     }
 
     /// Refuses who is no node of the cluster; the extensions are those of its request.
@@ -87,7 +127,7 @@ impl Peers {
     pub fn require(&self, caller: &Extensions) -> Result<()> {
         match &self.authority {
             None => Ok(()),
-            Some(authority) if authority.has_signed(&certificates(caller)) => Ok(()),
+            Some(authority) if authority.has_signed(certificates(caller)) => Ok(()),
             Some(_) => Err(Error::new(
                 Code::PermissionDenied,
                 "only nodes of the cluster may call this service",
@@ -102,19 +142,11 @@ impl Peers {
     /// `PERMISSION_DENIED`.
     pub fn require_at(&self, caller: &Extensions, endpoint: &str) -> Result<()> {
         self.require(caller)?;
-        if self.authority.is_none() || is_for(&certificates(caller), endpoint) {
+        if self.authority.is_none() || is_for(certificates(caller), endpoint) {
             return Ok(());
         }
         let message = format!("endpoint {endpoint}: the node's certificate is not for that host");
         Err(Error::new(Code::PermissionDenied, message))
-    }
-}
-
-impl Interceptor for Peers {
-    fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        self.require(request.extensions())
-            .map_err(|e| status_of(&e))?;
-        Ok(request)
     }
 }
 
@@ -123,17 +155,17 @@ impl Authority {
         let Some((own, between)) = certificates.split_first() else {
             return false;
         };
-        let known = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if known().contains(own.as_ref()) {
+        let mut trust = self.trust.lock().unwrap_or_else(PoisonError::into_inner);
+        if trust.known.contains(own.as_ref()) {
             return true;
         }
         let now = Duration::from_millis(u64::try_from(self.clock.now_ms()).unwrap_or_default());
         let now = UnixTime::since_unix_epoch(now);
-        let verified = self.verifier.verify_client_cert(own, between, now);
+        let verified = trust.verifier.verify_client_cert(own, between, now);
         if verified.is_err() {
             return false;
         }
-        let mut known = known();
+        let known = &mut trust.known;
         if known.len() >= KNOWN_MAX {
             known.clear();
         }
@@ -143,11 +175,10 @@ impl Authority {
 }
 
 /// What a caller showed when it connected, its own certificate first.
-fn certificates(caller: &Extensions) -> Arc<Vec<CertificateDer<'static>>> {
-    let connection = caller.get::<TlsConnectInfo<TcpConnectInfo>>();
-    connection
-        .and_then(TlsConnectInfo::peer_certs)
-        .unwrap_or_default()
+fn certificates(caller: &Extensions) -> &[CertificateDer<'static>] {
+    caller
+        .get::<Origin>()
+        .map_or(&[], |origin| &origin.certificates)
 }
 
 fn is_for(certificates: &[CertificateDer<'static>], endpoint: &str) -> bool {

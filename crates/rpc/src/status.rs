@@ -29,12 +29,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The status of an error.
 #[must_use]
 pub fn status_of(error: &Error) -> Status {
-    let details = details_of(error);
-    Status::with_error_details(
-        grpc_code(error.code()),
-        shortened(&error.to_string()),
-        details,
-    )
+    status_with_code(grpc_code(error.code()), error)
+}
+
+/// The status of an error, with a more specific gRPC code than the error's own.
+#[must_use]
+pub fn status_with_code(code: tonic::Code, error: &Error) -> Status {
+    Status::with_error_details(code, shortened(&error.to_string()), details_of(error))
 }
 
 /// The status of an error that a field of the request is at fault for.

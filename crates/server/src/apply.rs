@@ -11,6 +11,7 @@ use tidegate_cluster::{BatchRequest, Cancellation};
 use tidegate_decode::FileFormat;
 
 use crate::embedded::Embedded;
+use crate::monitoring::BatchTimer;
 use crate::source::{SourceArgument, SourceSet};
 
 /// How to apply a batch.
@@ -163,8 +164,11 @@ impl Embedded {
     /// # Errors
     /// As [`Self::apply`].
     pub(crate) async fn run(&self, batch: &IdentifiedBatch) -> Result<BatchResult> {
-        let request = &batch.request;
-        let result = self.coordinator.submit(request).await?;
+        let mut request = batch.request.clone();
+        let timer = BatchTimer::attach(&mut request, &self.options.clock);
+        let result = self.coordinator.submit(&request).await;
+        timer.finish(&request, result.as_ref().err());
+        let result = result?;
         if !request.dry_run {
             self.note_heads();
         }

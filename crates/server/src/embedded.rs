@@ -21,6 +21,7 @@ use tidegate_expression::check_conditions;
 use crate::description::{HistoryLine, TableDescription, TableListing};
 use crate::lake::Lake;
 use crate::memory;
+use crate::monitoring::CommitLog;
 use crate::reader::Reader;
 use crate::spool::Spool;
 use crate::stores::RemoteStores;
@@ -157,6 +158,7 @@ impl Embedded {
                 memory_bytes: options.memory_bytes,
                 spill_directory: Some(directory.join(SPILL_DIRECTORY)),
             },
+            observer: Some(Arc::new(CommitLog)),
             ..CoordinatorOptions::default()
         };
         let embedded = Self {

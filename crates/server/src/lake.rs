@@ -16,7 +16,7 @@ use tidegate_delta::TableRoot;
 use tidegate_delta::data::MetadataCache;
 use tidegate_delta::store::{LocalStore, StepHook, probe};
 
-use crate::stores::{Address, RemoteStores};
+use crate::stores::{Address, RemoteStores, metered};
 
 /// Name of the lake's directory.
 const LAKE_DIRECTORY: &str = "lake";
@@ -38,7 +38,7 @@ enum Place {
         /// Whether other processes write into it too.
         is_shared: bool,
         store: LocalStore,
-        shared: Arc<LocalStore>,
+        shared: Arc<dyn ObjectStore>,
     },
     Remote {
         address: Address,
@@ -75,7 +75,7 @@ impl Lake {
         let place = Place::Local {
             root,
             is_shared: false,
-            shared: Arc::new(store.clone()),
+            shared: metered(Arc::new(store.clone())),
             store,
         };
         Ok(Self::of_place(place))
@@ -174,6 +174,29 @@ impl Lake {
         fs::File::open(directory)
             .and_then(|file| file.sync_all())
             .map_err(failed)
+    }
+
+    /// Checks that the lake can be listed. A missing directory is an error only if it `must_exist`.
+    pub(crate) async fn check(&self, must_exist: bool) -> Result<()> {
+        match &self.place {
+            Place::Local { root, .. } => match tokio::fs::read_dir(root).await {
+                Err(e) if must_exist || e.kind() != io::ErrorKind::NotFound => {
+                    Err(Error::io(root.display(), e))
+                }
+                _ => Ok(()),
+            },
+            Place::Remote { address, store, .. } => {
+                // Unlike a HEAD request, listing an empty prefix tells a missing bucket from a missing object.
+                let empty = address.path().clone().join(".health");
+                let failed =
+                    |e| Error::new(Code::Io, format!("failed to list {address}")).with_source(e);
+                store
+                    .list_with_delimiter(Some(&empty))
+                    .await
+                    .map(drop)
+                    .map_err(failed)
+            }
+        }
     }
 
     /// The form of a location that is stored: a path below the root.
@@ -316,7 +339,7 @@ impl Stores for Lake {
         };
         let below = StorePath::parse(&confined).map_err(invalid)?;
         let root = match &self.place {
-            Place::Local { shared, .. } => TableRoot::new(Arc::clone(shared) as _, below),
+            Place::Local { shared, .. } => TableRoot::new(Arc::clone(shared), below),
             Place::Remote { address, store, .. } => {
                 let mut path = address.path().clone();
                 path.extend(below.parts());

@@ -24,8 +24,10 @@ pub mod extension;
 mod flight;
 mod glob;
 mod group;
+mod http;
 mod lake;
 mod memory;
+mod monitoring;
 mod node;
 mod optimize;
 mod reader;
@@ -37,6 +39,7 @@ mod source;
 mod spool;
 pub mod stores;
 mod threads;
+mod tls;
 mod upkeep;
 mod work;
 

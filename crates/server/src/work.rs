@@ -178,7 +178,15 @@ impl NodeWork {
                 pause(DRAIN_PAUSE).await;
             }
         };
-        if within(limit, told).await.is_none() {
+        // When the whole cluster stops there is no leader left to tell.
+        let idle_without_leader = async {
+            pause(config.cluster.election.duration()).await;
+            while self.worker.sessions_count() > 0 {
+                pause(DRAIN_PAUSE).await;
+            }
+        };
+        let drained = futures::future::select(Box::pin(told), Box::pin(idle_without_leader));
+        if within(limit, drained).await.is_none() {
             tracing::warn!("parts of batches are dropped, the drain is over");
         }
     }

@@ -13,7 +13,11 @@ impl Cluster {
     #[must_use]
     pub fn status(&self, number: usize) -> Option<Value> {
         let client = self.client(number).ok()?;
-        let printed = client.run(&["cluster", "status", "-o", "json"]).ok()?;
+        // A node that is not ready prints its status too, with a non-zero exit code.
+        let printed = client
+            .output(&["cluster", "status", "-o", "json"])
+            .ok()?
+            .stdout;
         serde_json::from_slice(&printed).ok()
     }
 

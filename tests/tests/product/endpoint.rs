@@ -3,7 +3,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, ChildStderr, Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -121,8 +121,6 @@ fn a_client_of_arrow_flight_puts_and_gets() -> Result<()> {
 struct Process {
     child: Child,
     endpoint: String,
-    /// Kept open: the node tells of trouble there.
-    _stderr: BufReader<ChildStderr>,
 }
 
 impl Process {
@@ -144,11 +142,9 @@ impl Process {
         let endpoint = endpoint
             .with_context(|| format!("it says {line:?}"))?
             .to_owned();
-        Ok(Self {
-            child,
-            endpoint,
-            _stderr: stderr,
-        })
+        // The node logs each commit, and would block on a full pipe.
+        std::thread::spawn(move || std::io::copy(&mut stderr, &mut std::io::sink()));
+        Ok(Self { child, endpoint })
     }
 
     /// Asks it to stop and returns its exit code.

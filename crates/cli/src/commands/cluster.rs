@@ -1,9 +1,12 @@
 //! `tidegate cluster …`
 
+use std::io::Write;
+
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use tidegate_change::Result;
+use tidegate_change::{Code, Error, Result};
 use tidegate_client::v1;
+use tidegate_query::output::{OutputFormat, align};
 
 use crate::context::Context;
 use crate::render;
@@ -48,6 +51,7 @@ struct Status {
     placement_epoch: u64,
     program_version: String,
     nodes: Vec<Node>,
+    problems: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -77,8 +81,63 @@ impl Status {
             placement_epoch: answer.placement_epoch,
             program_version: answer.program_version,
             nodes: answer.nodes.into_iter().map(node).collect(),
+            problems: answer.problems,
         }
     }
+
+    fn table(&self) -> String {
+        let row = |node: &Node| {
+            let leader = if self.leader_node_id == Some(node.node_id) {
+                "leader, "
+            } else {
+                ""
+            };
+            let roles = format!("{leader}{}", node.roles.join(", "));
+            vec![
+                node.node_id.to_string(),
+                node.endpoint.clone(),
+                node.state.clone(),
+                roles,
+            ]
+        };
+        let header = ["node_id", "endpoint", "state", "roles"].map(str::to_owned);
+        let rows: Vec<_> = self.nodes.iter().map(row).collect();
+        let health = if self.problems.is_empty() {
+            "ready"
+        } else {
+            "not ready"
+        };
+        format!(
+            "cluster {}: {health} (term {}, applied index {}, version {})\n\n{}",
+            self.cluster_id,
+            self.term,
+            self.applied_index,
+            self.program_version,
+            align(&header, &rows, &[])
+        )
+    }
+}
+
+/// Prints the status, and then fails if the node is not ready.
+fn report(context: &Context, status: &Status) -> Result<()> {
+    if context.format == OutputFormat::Table {
+        let mut output = context.output();
+        let written = output
+            .write_all(status.table().as_bytes())
+            .and_then(|()| output.flush());
+        written.map_err(|e| Error::io("output", e))?;
+    } else {
+        render::object(context, status)?;
+    }
+    if status.problems.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "node {} is not ready: {}",
+        status.node_id,
+        status.problems.join("; ")
+    );
+    Err(Error::new(Code::Unavailable, message))
 }
 
 pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
@@ -86,7 +145,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
     match noun {
         Noun::Status => {
             let status = client.cluster_status().await?;
-            render::object(context, &Status::of(status))
+            report(context, &Status::of(status))
         }
         Noun::Add(arguments) => {
             client

@@ -1,12 +1,10 @@
 //! `tidegate config …`
 
-use std::path::PathBuf;
-
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use tidegate_change::{Error, Result};
 use tidegate_client::Client;
-use tidegate_server::{Config, OpenOptions};
+use tidegate_server::OpenOptions;
 
 use super::serve::{self, NodeOptions};
 use crate::context::{CLOCK_VARIABLE, Context};
@@ -24,9 +22,6 @@ pub(crate) enum Noun {
 /// Arguments of both.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// A node's configuration, YAML or JSON.
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
     #[command(flatten)]
     node: NodeOptions,
 }
@@ -41,14 +36,14 @@ struct Effective {
     wait_lock: bool,
     memory: u64,
     clock: Option<String>,
-    node: Config,
+    node: serde_json::Value,
 }
 
 pub(crate) fn run(context: &Context, noun: Noun) -> Result<()> {
     match noun {
         Noun::Show(arguments) => show(context, arguments),
         Noun::Validate(arguments) => {
-            serve::load(context, arguments.config.as_ref(), arguments.node)?;
+            serve::warn(&serve::load(context, arguments.node)?.warnings());
             context.say("the configuration is valid");
             Ok(())
         }
@@ -58,7 +53,7 @@ pub(crate) fn run(context: &Context, noun: Noun) -> Result<()> {
 fn show(context: &Context, arguments: Arguments) -> Result<()> {
     let local =
         std::path::absolute(&context.local).map_err(|e| Error::io(context.local.display(), e))?;
-    let node = serve::load(context, arguments.config.as_ref(), arguments.node)?;
+    let node = serve::load(context, arguments.node)?;
     let own = || local.join("lake").display().to_string();
     let lake = node.lake.clone().unwrap_or_else(own);
     let effective = Effective {
@@ -71,7 +66,7 @@ fn show(context: &Context, arguments: Arguments) -> Result<()> {
             .memory
             .unwrap_or_else(|| OpenOptions::default().memory_bytes),
         clock: std::env::var(CLOCK_VARIABLE).ok(),
-        node,
+        node: node.with_aliases()?,
     };
     render::object(context, &effective)
 }

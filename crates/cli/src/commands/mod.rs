@@ -14,6 +14,7 @@ pub(crate) mod recovery;
 pub(crate) mod rejects;
 pub(crate) mod serve;
 pub(crate) mod table;
+pub(crate) mod token;
 
 use std::ffi::OsString;
 

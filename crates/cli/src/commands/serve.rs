@@ -1,7 +1,7 @@
 //! `tidegate serve`
 
+use std::io::Write;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use tidegate_change::{Error, Result};
@@ -18,9 +18,6 @@ const EXTENSIONS: &[Install] = &[];
 /// Arguments of `serve`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// The configuration, YAML or JSON; `tidegate config show` prints all values.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) node: NodeOptions,
 }
@@ -31,6 +28,9 @@ pub(crate) struct NodeOptions {
     /// Where to listen, HOST:PORT; port 0 takes a free one.
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) listen: Option<SocketAddr>,
+    /// Serve the console, /metrics, /healthz and /readyz on this IP:PORT.
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) http: Option<SocketAddr>,
     /// How others reach the node, http://HOST:PORT; by default where it listens.
     #[arg(long, value_name = "URL")]
     pub(crate) advertise: Option<String>,
@@ -77,12 +77,26 @@ pub(crate) enum Served {
 }
 
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<Served> {
-    let failed = |e| Error::io("signals of the process", e);
+    serve(context, load(context, arguments.node)?, &[]).await
+}
+
+/// Runs a node, with further extensions, until it fails or the process gets a signal.
+pub(crate) async fn serve(context: &Context, config: Config, extra: &[Install]) -> Result<Served> {
+    let failed = |e| Error::io("signal handlers", e);
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-    let config = load(context, arguments.config.as_ref(), arguments.node)?;
-    let mut node = Box::pin(Node::start_with(config, context.open_options(), EXTENSIONS)).await?;
+    let (warnings, extensions) = (config.warnings(), [EXTENSIONS, extra].concat());
+    let mut node = Box::pin(Node::start_with(
+        config,
+        context.open_options(),
+        &extensions,
+    ))
+    .await?;
     context.say(&format!("serving on {}", node.endpoint()));
+    if let Some(url) = node.http_url() {
+        context.say(&format!("console on {url}"));
+    }
+    warn(&warnings);
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
@@ -95,25 +109,31 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<Serve
     node.stop().await.map(|()| Served::Stopped)
 }
 
+/// Prints security warnings, even with `--quiet`.
+pub(crate) fn warn(warnings: &[String]) {
+    for warning in warnings {
+        // A closed stderr is no reason to fail.
+        let _ = writeln!(std::io::stderr().lock(), "\nWARNING: {warning}\n");
+    }
+}
+
 /// The configuration in effect.
-pub(crate) fn load(
-    context: &Context,
-    file: Option<&PathBuf>,
-    options: NodeOptions,
-) -> Result<Config> {
+pub(crate) fn load(context: &Context, options: NodeOptions) -> Result<Config> {
     let roles = options
         .roles
         .map(|roles| roles.into_iter().map(NodeRole::from).collect());
     let flags = Overrides {
         listen: options.listen,
+        http: options.http,
         advertise: options.advertise,
         data: context.local_is_named.then(|| context.local.clone()),
         lake: context.lake.clone(),
         peers: options.peers,
         memory: context.memory.map(Bytes),
+        cache_memory: context.cache_memory.map(Bytes),
         roles,
         insecure_dev: options.insecure_dev,
     };
     let variable = |name: &str| std::env::var(name).ok();
-    Config::load(file.map(PathBuf::as_path), variable, flags)
+    Config::load(context.config.as_deref(), variable, flags)
 }

@@ -31,6 +31,7 @@ mod foreign;
 mod hold;
 mod integration;
 mod marks;
+mod observer;
 mod publish;
 mod recover;
 mod references;
@@ -69,6 +70,7 @@ pub use compaction::{Compacted, CompactionJob};
 pub use integration::ConflictCounts;
 pub use replay::CommittedBatch;
 pub use restore::Restored;
+pub use observer::CommitObserver;
 pub(crate) use snapshots::SnapshotCache;
 pub use submit::BatchRequest;
 pub use take_over::Watch;
@@ -98,6 +100,8 @@ pub struct CoordinatorOptions {
     pub inline_bytes_max: usize,
     /// Memory and temporary space of a batch, for workers in this process.
     pub limits: Limits,
+    /// Sees each commit.
+    pub observer: Option<Arc<dyn CommitObserver>>,
 }
 
 impl Default for CoordinatorOptions {
@@ -105,6 +109,7 @@ impl Default for CoordinatorOptions {
         Self {
             inline_bytes_max: INLINE_COMMIT_BYTES_MAX,
             limits: Limits::default(),
+            observer: None,
         }
     }
 }

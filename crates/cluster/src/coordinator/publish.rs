@@ -95,7 +95,9 @@ impl Coordinator {
             return Ok(());
         };
         if Digest::of(&slot) == pending.commit_digest {
-            return self.finalize(id, table, pending, &log).await;
+            self.finalize(id, table, pending, &log).await?;
+            self.report_commit(&table.name, pending.version, ours.as_deref());
+            return Ok(());
         }
         let actions = parse_commit(&names::commit(pending.version), &slot)?;
         let commit = TableCommit {

@@ -37,6 +37,7 @@ impl Place {
             });
         }
         if placement.workers != self.workers {
+            placement.note_deaths(&self.workers, &(&state.members | &state.removed));
             placement.workers.clone_from(&self.workers);
             placement.epoch += 1;
         }
@@ -54,6 +55,10 @@ pub struct Drain {
 impl Drain {
     pub(super) fn apply(&self, state: &mut State) -> Result<Outcome, Refusal> {
         let placement = &mut state.placement;
+        // Draining a dead worker takes it off the list.
+        if placement.dead.remove(&self.node).is_some() {
+            return Ok(Outcome::Done);
+        }
         let worker = placement.workers.get_mut(&self.node);
         let worker = worker.ok_or(Refusal::WorkerUnknown)?;
         if !worker.is_draining {

@@ -10,6 +10,7 @@
 //! Whatever changes the workers raises the epoch; work that names an older epoch than a worker knows is
 //! refused there (commit protocol 2.4, 2.6 K17).
 
+mod dead;
 mod keeper;
 mod member;
 mod registry;
@@ -40,6 +41,9 @@ pub struct Placement {
     pub epoch: u64,
     /// Workers by node.
     pub workers: BTreeMap<NodeId, PlacedWorker>,
+    /// Endpoints of dead workers. Only reported; no decision reads them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dead: BTreeMap<NodeId, String>,
 }
 
 /// A worker of the cluster.

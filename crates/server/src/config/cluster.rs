@@ -21,6 +21,7 @@ pub struct Cluster {
     /// Silence of the leader after which another is elected, at the earliest; at the latest a third later.
     pub election: Span,
     /// Silence of a node after which its unfinished work is taken over.
+    #[serde(rename = "node_timeout", alias = "gone_after")]
     pub gone_after: Span,
     /// Bytes of a batch's sources for which one more worker is used.
     pub bytes_per_worker: Bytes,

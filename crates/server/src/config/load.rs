@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use tidegate_change::{Code, Error, Result, yaml};
 
-use super::{Bytes, Config, NodeRole};
+use super::{Bytes, Config, NodeRole, aliases};
 
 /// Begins the names of all variables: `limits.put_bytes` is `TIDEGATE_LIMITS_PUT_BYTES`.
 pub const VARIABLE_PREFIX: &str = "TIDEGATE";
@@ -16,6 +16,8 @@ pub const VARIABLE_PREFIX: &str = "TIDEGATE";
 pub struct Overrides {
     /// `--listen`
     pub listen: Option<SocketAddr>,
+    /// `--http`
+    pub http: Option<SocketAddr>,
     /// `--advertise`
     pub advertise: Option<String>,
     /// `--local`
@@ -26,6 +28,8 @@ pub struct Overrides {
     pub peers: Option<Vec<String>>,
     /// `--memory`
     pub memory: Option<Bytes>,
+    /// `--cache-memory`
+    pub cache_memory: Option<Bytes>,
     /// `--roles`
     pub roles: Option<Vec<NodeRole>>,
     /// `--insecure-dev`
@@ -43,11 +47,8 @@ impl Config {
         environment: impl Fn(&str) -> Option<String>,
         flags: Overrides,
     ) -> Result<Self> {
-        let read = match file {
-            Some(path) => read_file(path)?,
-            None => Self::default(),
-        };
-        let mut config = with_environment(&read, environment)?;
+        let mut config = Self::read(file, environment)?;
+        config.http.listen = flags.http.or(config.http.listen);
         config.listen = flags.listen.unwrap_or(config.listen);
         config.advertise = flags.advertise.or(config.advertise);
         config.data = flags.data.unwrap_or(config.data);
@@ -55,9 +56,31 @@ impl Config {
         config.roles = flags.roles.unwrap_or(config.roles);
         config.lake = flags.lake.or(config.lake);
         config.memory = flags.memory.or(config.memory);
+        config.cache_memory = flags.cache_memory.or(config.cache_memory);
         config.insecure_dev |= flags.insecure_dev;
         config.validate()?;
         Ok(config)
+    }
+
+    /// Reads the file and the environment without validating the result, for commands that start no node.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`, with the file and line or the name of the variable.
+    pub fn read(file: Option<&Path>, environment: impl Fn(&str) -> Option<String>) -> Result<Self> {
+        with_environment(
+            &file.map(read_file).transpose()?.unwrap_or_default(),
+            environment,
+        )
+    }
+
+    /// The settings as JSON, with renamed ones under both names.
+    ///
+    /// # Errors
+    /// `INTERNAL` if the configuration cannot be serialized.
+    pub fn with_aliases(&self) -> Result<Value> {
+        let mut settings = tree(self)?;
+        aliases::add_former_names(&mut settings);
+        Ok(settings)
     }
 
     /// The names of all variables of the environment, with the values that they would override.
@@ -65,7 +88,7 @@ impl Config {
     /// # Errors
     /// `INTERNAL` when the configuration cannot be written.
     pub fn variables(&self) -> Result<Vec<(String, Value)>> {
-        let named = leaves(&tree(self)?).into_iter();
+        let named = leaves(&self.with_aliases()?).into_iter();
         Ok(named.map(|leaf| (leaf.variable, leaf.value)).collect())
     }
 }
@@ -82,6 +105,12 @@ fn read_file(path: &Path) -> Result<Config> {
     let text = std::fs::read_to_string(path).map_err(|e| {
         Error::new(Code::InvalidArgument, format!("{what}: cannot be opened")).with_source(e)
     })?;
+    // Normally the original text is parsed, so that errors have its line numbers.
+    if let Ok(mut settings) = yaml::read(&what, Code::InvalidArgument, &text)
+        && aliases::merge_duplicates(&mut settings, &tree(&Config::default())?)?
+    {
+        return yaml::read(&what, Code::InvalidArgument, &settings.to_string());
+    }
     yaml::read(&what, Code::InvalidArgument, &text)
 }
 
@@ -91,7 +120,10 @@ fn with_environment(
 ) -> Result<Config> {
     let mut config = config.clone();
     for leaf in leaves(&tree(&config)?) {
-        let Some(text) = environment(&leaf.variable).filter(|text| !text.is_empty()) else {
+        let lookup =
+            |name: String| Some((environment(&name).filter(|text| !text.is_empty())?, name));
+        let former = || lookup(aliases::former_variable(&leaf.variable)?);
+        let Some((text, variable)) = lookup(leaf.variable.clone()).or_else(former) else {
             continue;
         };
         let mut values = tree(&config)?;
@@ -99,7 +131,7 @@ fn with_environment(
             *place = parsed(&text, &leaf.value);
         }
         config = serde_json::from_value(values).map_err(|e| {
-            let message = format!("variable {}: cannot be read", leaf.variable);
+            let message = format!("variable {variable}: invalid value");
             Error::new(Code::InvalidArgument, message).with_source(e)
         })?;
     }

@@ -2,6 +2,8 @@
 //!
 //! Every value has a default that serves one machine; [`Config::validate`] checks what values say together.
 
+mod aliases;
+mod auth;
 mod cluster;
 mod load;
 mod quantity;
@@ -14,6 +16,8 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
 
 use crate::stores::Address;
+pub use auth::{Auth, Http, Oidc, RoleBinding};
+pub(crate) use auth::{is_loopback_host, provider_url};
 pub use cluster::Cluster;
 pub use load::{Overrides, VARIABLE_PREFIX};
 pub use quantity::{Bytes, Span};
@@ -44,6 +48,8 @@ pub struct Config {
     /// Memory of a batch; what exceeds it goes to temporary files. By default a quarter of the machine's, at
     /// most 1GiB.
     pub memory: Option<Bytes>,
+    /// Memory shared by all caches. Defaults to half of `memory`.
+    pub cache_memory: Option<Bytes>,
     /// Bounds of what clients may send.
     pub limits: Limits,
     /// How dead connections are found.
@@ -52,6 +58,10 @@ pub struct Config {
     pub sources: Sources,
     /// Encryption.
     pub tls: Tls,
+    /// Authentication and the audit log.
+    pub auth: Auth,
+    /// Metrics, health checks and the console.
+    pub http: Http,
     /// The cluster that the node belongs to.
     pub cluster: Cluster,
     /// How object stores are reached.
@@ -69,10 +79,13 @@ impl Default for Config {
             insecure_dev: false,
             drain: Span::from_ms(8_000),
             memory: None,
+            cache_memory: None,
             limits: Limits::default(),
             keep_alive: KeepAlive::default(),
             sources: Sources::default(),
             tls: Tls::default(),
+            auth: Auth::default(),
+            http: Http::default(),
             cluster: Cluster::default(),
             stores: Stores::default(),
         }
@@ -114,7 +127,12 @@ pub struct Limits {
     pub put_bytes: Bytes,
     /// `DoPut`s that are received at one time; others wait.
     pub puts: usize,
+    /// Concurrent `DoPut`s of one authenticated client; others wait.
+    pub puts_per_client: usize,
+    /// Concurrent calls of one authenticated client; others are rejected.
+    pub calls_per_client: usize,
     /// How long the caller of a `DoPut` may send nothing.
+    #[serde(rename = "put_idle_timeout", alias = "put_silence")]
     pub put_silence: Span,
     /// Bytes of all input on disk that came by stream.
     pub spool_bytes: Bytes,
@@ -142,6 +160,8 @@ impl Default for Limits {
             connections: 1024,
             put_bytes: Bytes(256 << 30),
             puts: 8,
+            puts_per_client: 4,
+            calls_per_client: 128,
             put_silence: Span::from_ms(120_000),
             spool_bytes: Bytes(512 << 30),
             put_files: 100_000,
@@ -192,10 +212,20 @@ pub struct Tls {
     /// File with its private key, PEM.
     pub key: Option<PathBuf>,
     /// File with the authority that client certificates must come from, PEM; without it clients need none.
+    #[serde(rename = "client_ca", alias = "client_authority")]
     pub client_authority: Option<PathBuf>,
     /// File with the authority that the certificates of all nodes come from, PEM, and no client's: only who
     /// has one is taken for a node.
+    #[serde(rename = "peer_ca", alias = "peer_authority")]
     pub peer_authority: Option<PathBuf>,
+    /// With `client_ca`, also accept connections without a certificate, for clients that send a token.
+    pub client_certificate_optional: bool,
+}
+
+impl Tls {
+    pub(crate) fn requires_client_certificate(&self) -> bool {
+        self.client_authority.is_some() && !self.client_certificate_optional
+    }
 }
 
 impl Config {
@@ -207,6 +237,7 @@ impl Config {
         self.check_roles()?;
         self.check_exposure()?;
         self.check_cluster()?;
+        self.check_auth()?;
         let limits = &self.limits;
         let positive = [
             ("limits.message_bytes", limits.message_bytes.0),
@@ -216,7 +247,9 @@ impl Config {
             ("limits.connections", limits.connections as u64),
             ("limits.put_bytes", limits.put_bytes.0),
             ("limits.puts", limits.puts as u64),
-            ("limits.put_silence", limits.put_silence.ms()),
+            ("limits.puts_per_client", limits.puts_per_client as u64),
+            ("limits.calls_per_client", limits.calls_per_client as u64),
+            ("limits.put_idle_timeout", limits.put_silence.ms()),
             ("limits.put_files", limits.put_files as u64),
             ("limits.columns", limits.columns as u64),
             ("limits.batches", limits.batches as u64),
@@ -273,11 +306,12 @@ impl Config {
             let why = "is that of clients: every client would be taken for a node";
             return Err(invalid("tls.peer_authority", why));
         }
-        if !self.listen.ip().is_loopback() && !self.is_encrypted() && !self.insecure_dev {
-            let message = format!(
-                "listen {}: others could reach the node without encryption",
-                self.listen
-            );
+        if let Some((name, address)) = self.exposed_listeners().next()
+            && !self.is_encrypted()
+            && !self.insecure_dev
+        {
+            let message =
+                format!("{name} {address}: a non-loopback listener requires TLS encryption");
             return Err(Error::new(Code::InvalidArgument, message).with_hint(
                 "give tls.certificate and tls.key, or --insecure-dev on a network that you trust",
             ));

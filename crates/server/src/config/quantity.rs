@@ -16,14 +16,6 @@ const BYTE_UNITS: [(&str, u64); 5] = [
     ("B", 1),
 ];
 
-/// Further units that they are read in.
-const DECIMAL_UNITS: [(&str, u64); 4] = [
-    ("TB", 1_000_000_000_000),
-    ("GB", 1_000_000_000),
-    ("MB", 1_000_000),
-    ("KB", 1_000),
-];
-
 const SPAN_UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 /// A number of bytes: `4MiB`, or a plain number.
@@ -37,22 +29,13 @@ impl Bytes {
         usize::try_from(self.0).unwrap_or(usize::MAX)
     }
 
-    /// The number of a text: `4MiB`, `2 gb`, `1000000`.
+    /// The number of a text: `1.5GiB`, `2 gb`, `1000000`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
-        let digits = text
-            .find(|c: char| !c.is_ascii_digit())
-            .unwrap_or(text.len());
-        let (number, unit) = text.split_at(digits);
-        let scale = match unit.trim() {
-            "" => 1,
-            unit => {
-                let mut units = BYTE_UNITS.iter().chain(&DECIMAL_UNITS);
-                units.find(|(name, _)| name.eq_ignore_ascii_case(unit))?.1
-            }
-        };
-        number.parse::<u64>().ok()?.checked_mul(scale).map(Self)
+        let bytes = text.parse::<bytesize::ByteSize>().ok()?.as_u64();
+        // The parser saturates on overflow.
+        (bytes < u64::MAX || text.trim_end_matches('B') == bytes.to_string()).then_some(Self(bytes))
     }
 }
 
@@ -164,13 +147,14 @@ mod tests {
         }
         for (text, bytes) in [
             ("17", 17),
+            ("1.5GiB", 3 << 29),
             ("2 gb", 2_000_000_000),
             ("1kib", 1024),
             ("7b", 7),
         ] {
             assert_eq!(Bytes::parse(text), Some(Bytes(bytes)), "{text}");
         }
-        for text in ["", "MiB", "1.5GiB", "-1", "x", "99999999999TiB"] {
+        for text in ["", "MiB", "1.5", "-1", "x", "99999999999TiB"] {
             assert_eq!(Bytes::parse(text), None, "{text}");
         }
         for (ms, text) in [

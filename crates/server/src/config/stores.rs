@@ -15,6 +15,7 @@ use super::Span;
 pub struct Stores {
     /// How long a request is repeated that a store answers with "slow down", an error of its own, or not at
     /// all. The pauses grow, and differ by chance.
+    #[serde(rename = "retry_timeout", alias = "patience")]
     pub patience: Span,
     /// Amazon S3 and stores that speak like it.
     pub s3: S3,
@@ -41,6 +42,8 @@ impl Default for Stores {
 pub struct S3 {
     /// Another address than Amazon's.
     pub endpoint: Option<String>,
+    /// Profile in the shared AWS files. Overrides `AWS_PROFILE`.
+    pub profile: Option<String>,
     /// The region.
     pub region: Option<String>,
     /// Go without encryption, which an `http://` endpoint needs.
@@ -77,6 +80,8 @@ pub struct Azure {
     pub endpoint: Option<String>,
     /// Go without encryption.
     pub allow_http: bool,
+    /// Connect to Azurite, at `AZURITE_BLOB_STORAGE_URL` or else `http://127.0.0.1:10000`.
+    pub use_emulator: bool,
     /// Key of the account.
     pub access_key: Option<SecretPlace>,
 }

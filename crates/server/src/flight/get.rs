@@ -13,9 +13,10 @@ use tidegate_change::{Error, Result};
 use tidegate_rpc::batch::version_message;
 use tidegate_rpc::flight::{ReadTicket, StreamEnd, Ticket as Wanted, from_json, to_json};
 use tidegate_rpc::status::status_of;
-use tonic::{Request, Status};
+use tonic::{Extensions, Request, Status};
 
 use super::table_of;
+use crate::access::{Caller, Permission};
 use crate::node::Serving;
 use crate::reads;
 use crate::services::{Answers, deadline};
@@ -26,6 +27,7 @@ pub(super) async fn rows(
     request: &Request<Ticket>,
 ) -> Result<Answers<FlightData>> {
     let wanted: Wanted = from_json("ticket", &request.get_ref().ticket)?;
+    authorize(request.extensions(), &wanted)?;
     let work = async {
         let reader = serving.embedded.current_reader().await?;
         reads::open(&reader, wanted).await
@@ -48,6 +50,7 @@ pub(super) async fn flight_info(
     serving: &Serving,
     request: &Request<FlightDescriptor>,
 ) -> Result<FlightInfo> {
+    authorize(request.extensions(), &wanted(request.get_ref())?)?;
     let work = info(serving, request.get_ref());
     deadline::bounded(request.metadata(), work).await
 }
@@ -76,6 +79,7 @@ pub(super) async fn schema(
 ) -> Result<SchemaResult> {
     let work = async {
         let wanted = wanted(request.get_ref())?;
+        authorize(request.extensions(), &wanted)?;
         reads::open(&serving.embedded.current_reader().await?, wanted).await
     };
     let opened = deadline::bounded(request.metadata(), work).await?;
@@ -87,14 +91,19 @@ pub(super) async fn schema(
         })
 }
 
-/// All tables.
-pub(super) async fn flights(serving: &Serving) -> Result<Answers<FlightInfo>> {
+/// The tables that the caller may read.
+pub(super) async fn flights(
+    serving: &Serving,
+    extensions: &Extensions,
+) -> Result<Answers<FlightInfo>> {
+    let caller = Caller::of(extensions)?;
     let serving = serving.clone();
     let names: Vec<String> = serving
         .embedded
         .current_reader()
         .await?
         .names_after(None)
+        .filter(|name| caller.allows(Permission::Read(name)))
         .map(str::to_owned)
         .collect();
     let infos = futures::stream::iter(names).then(move |name| {
@@ -106,6 +115,16 @@ pub(super) async fn flights(serving: &Serving) -> Result<Answers<FlightInfo>> {
         }
     });
     Ok(infos.boxed())
+}
+
+fn authorize(extensions: &Extensions, wanted: &Wanted) -> Result<()> {
+    let table = match wanted {
+        Wanted::Read(ticket) => &ticket.table,
+        Wanted::Changes(ticket) => &ticket.table,
+        Wanted::Stream(ticket) => &ticket.table,
+        Wanted::Rejects(ticket) => &ticket.table,
+    };
+    Caller::of(extensions)?.require(Permission::Read(table))
 }
 
 /// A path is a table at its newest version, a command is a ticket.

@@ -97,9 +97,9 @@ impl FlightService for FlightEndpoint {
 
     async fn list_flights(
         &self,
-        _request: Request<Criteria>,
+        request: Request<Criteria>,
     ) -> Result<Response<Self::ListFlightsStream>, Status> {
-        let flights = get::flights(&self.serving).await;
+        let flights = get::flights(&self.serving, request.extensions()).await;
         flights.map(Response::new).map_err(|e| status_of(&e))
     }
 
@@ -107,7 +107,7 @@ impl FlightService for FlightEndpoint {
         &self,
         request: Request<Streaming<FlightData>>,
     ) -> Result<Response<Self::DoPutStream>, Status> {
-        let answers = put::take(self.serving.clone(), request.into_inner());
+        let answers = put::take(self.serving.clone(), request);
         Ok(Response::new(answers))
     }
 

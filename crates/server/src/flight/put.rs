@@ -19,10 +19,11 @@ use tidegate_rpc::flight::{PutAnswer, PutRequest, from_json, to_json};
 use tidegate_rpc::status::{error_of, status_of};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use super::intake::{Intake, IntakeLimits, Received};
 use super::table_of;
+use crate::access::{Caller, Permission};
 use crate::apply::{ApplyOptions, Submission};
 use crate::batches::{BatchRecord, BatchStatus};
 use crate::description::resolved_spec;
@@ -45,7 +46,10 @@ const RECEIVED_STEP_BYTES: u64 = 8 << 20;
 type Answer = Result<PutResult, Status>;
 
 /// Takes a put; the answers come while it goes on.
-pub(super) fn take(serving: Serving, messages: Streaming<FlightData>) -> Answers<PutResult> {
+pub(super) fn take(
+    serving: Serving,
+    messages: Request<Streaming<FlightData>>,
+) -> Answers<PutResult> {
     let (answers, stream) = mpsc::channel::<Answer>(ANSWERS_WAITING);
     tokio::spawn(async move {
         let mut put = Put {
@@ -66,8 +70,9 @@ struct Put {
 }
 
 impl Put {
-    async fn run(&mut self, messages: Streaming<FlightData>) -> Result<()> {
-        let mut messages = messages.boxed();
+    async fn run(&mut self, messages: Request<Streaming<FlightData>>) -> Result<()> {
+        let caller = Caller::of(messages.extensions())?;
+        let mut messages = messages.into_inner().boxed();
         let silence = self.serving.config.limits.put_silence.duration();
         let head = head_of(&mut messages, silence).await?;
         let descriptor = head
@@ -78,6 +83,7 @@ impl Put {
             Error::new(Code::InvalidArgument, message)
         })?;
         let table = table_of(descriptor)?;
+        caller.require(Permission::Write(&table))?;
         let request = request_of(&head)?;
         let messages = futures::stream::iter(head.into_iter().map(Ok)).chain(messages);
         let received = self.receive(&table, &request, messages.boxed()).await?;
@@ -147,7 +153,7 @@ impl Put {
                 () = self.serving.stopped() => return Err(Serving::stopping()),
             };
             let Some(message) = next else { break };
-            let message = message.map_err(|status| error_of(&status))?;
+            let message = message.map_err(|status| receive_error(&status))?;
             bytes += (message.data_body.len() + message.data_header.len()) as u64;
             if bytes > limits.put_bytes.0 {
                 let message = format!("the put is larger than {}", limits.put_bytes);
@@ -239,6 +245,19 @@ async fn next_of(
     })
 }
 
+/// The error of a message that was not received. tonic reports an oversized one as `OUT_OF_RANGE`.
+pub(super) fn receive_error(status: &Status) -> Error {
+    if status.code() != tonic::Code::OutOfRange {
+        return error_of(status);
+    }
+    Error::new(
+        Code::InvalidArgument,
+        "a Flight message is larger than limits.flight_message_bytes",
+    )
+    .with_hint("send smaller record batches (max_chunksize in PyArrow), or raise the limit")
+    .with_source(status.message())
+}
+
 /// An error that several hear.
 fn error_again(error: &Error) -> Error {
     error_of(&status_of(error))
@@ -255,7 +274,7 @@ async fn head_of(
         let Some(message) = next_of(messages, silence).await? else {
             break;
         };
-        let message = message.map_err(|status| error_of(&status))?;
+        let message = message.map_err(|status| receive_error(&status))?;
         let is_last = !message.app_metadata.is_empty() || !message.data_body.is_empty();
         head.push(message);
         if is_last {

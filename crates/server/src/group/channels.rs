@@ -1,14 +1,11 @@
 //! Connections to other nodes, one each, opened when they are first used and again when they broke.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use tidegate_change::{Error, Result};
-use tidegate_cluster::metadata::replicated::transport::grpc::GrpcOptions;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
-
-use crate::config::Tls;
+use tidegate_change::Result;
+use tidegate_cluster::metadata::replicated::transport::grpc::{GrpcOptions, TlsDialer};
+use tonic::transport::Channel;
 
 /// Connections to other nodes. Clones share them.
 #[derive(Clone, Debug)]
@@ -19,17 +16,14 @@ pub(crate) struct Channels {
 
 impl Channels {
     /// Connections with the identity of this node, where it has one.
-    ///
-    /// # Errors
-    /// When a file of the identity cannot be read.
-    pub(crate) fn new(tls: &Tls) -> Result<Self> {
-        Ok(Self {
+    pub(crate) fn new(tls: Option<Arc<dyn TlsDialer>>) -> Self {
+        Self {
             options: GrpcOptions {
-                tls: client_tls(tls)?,
+                tls,
                 ..GrpcOptions::default()
             },
             open: Arc::default(),
-        })
+        }
     }
 
     /// The same settings for messages of the log.
@@ -50,20 +44,4 @@ impl Channels {
         open.insert(endpoint.to_owned(), channel.clone());
         Ok(channel)
     }
-}
-
-/// What a node shows to other nodes: its own certificate, and the authority that theirs must come from.
-fn client_tls(tls: &Tls) -> Result<Option<ClientTlsConfig>> {
-    let (Some(certificate), Some(key)) = (&tls.certificate, &tls.key) else {
-        return Ok(None);
-    };
-    let read = |path: &Path| {
-        std::fs::read(path).map_err(|e| Error::io(format!("tls file {}", path.display()), e))
-    };
-    let identity = Identity::from_pem(read(certificate)?, read(key)?);
-    let config = ClientTlsConfig::new().identity(identity);
-    Ok(Some(match &tls.peer_authority {
-        Some(authority) => config.ca_certificate(Certificate::from_pem(read(authority)?)),
-        None => config,
-    }))
 }

@@ -1,30 +1,33 @@
 //! The life of a node: start, and a stop that lets running work end.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::BoxStream;
 use tidegate_change::{Error, Result};
 use tidegate_cluster::metadata::replicated::DirectoryLock;
 use tidegate_cluster::placement::PlacementKeeper;
-use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tonic::transport::server::Router;
-use tonic_health::server::HealthReporter;
 
-use super::listener::{ConnectionLimits, connections};
-use super::router::{outside_router, peers_of, router, set_not_serving, set_serving};
+use super::listener::{Connection, ConnectionLimits, bind, connections};
+use super::router::router;
 use super::serving::Serving;
+use super::startup::Startup;
 use super::tasks::Tasks;
+use crate::access::Gate;
 use crate::config::{Config, NodeRole};
-use crate::embedded::{OpenOptions, RAFT_DIRECTORY, lake_of};
-use crate::extension::{Extensions, Install, NodeHandle};
-use crate::group::{Channels, Outside, Steward, StewardParts};
+use crate::embedded::OpenOptions;
+use crate::extension::Install;
+use crate::group::{Steward, StewardParts, within};
+use crate::http::{self, Site};
+use crate::monitoring::Health;
 use crate::stores::RemoteStores;
-use crate::threads::WorkThreads;
-use crate::work::{NodeWork, node_without_log, start_keeping};
+use crate::tls::{NodeTls, Protocol};
+use crate::work::{NodeWork, start_keeping};
 
 /// What batches that were asked to stop may still take, and calls to be answered.
 const LAST_CALL: Duration = Duration::from_millis(700);
@@ -38,7 +41,10 @@ pub struct Node {
     serving: Option<Serving>,
     address: SocketAddr,
     endpoint: String,
-    health: HealthReporter,
+    http_url: Option<String>,
+    health: Arc<Health>,
+    /// Probes, reloads and the HTTP listener, which run until the node has drained.
+    tasks: Tasks,
     stop_listening: Option<oneshot::Sender<()>>,
     server: JoinHandle<Result<()>>,
     /// Brings the node into its cluster and watches; ends when the node must.
@@ -115,37 +121,6 @@ impl Drop for Node {
     }
 }
 
-/// Where a node is reached.
-struct Door {
-    listener: TcpListener,
-    address: SocketAddr,
-    endpoint: String,
-    limits: ConnectionLimits,
-}
-
-impl Door {
-    async fn open(config: &Config) -> Result<Self> {
-        let listen = config.listen;
-        let failed = |e| Error::io(format!("listen {listen}"), e);
-        let listener = TcpListener::bind(listen).await.map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
-        let scheme = match config.is_encrypted() {
-            true => "https",
-            false => "http",
-        };
-        let endpoint = config.advertise.clone();
-        Ok(Self {
-            listener,
-            address,
-            endpoint: endpoint.unwrap_or_else(|| format!("{scheme}://{address}")),
-            limits: ConnectionLimits {
-                open_max: config.limits.connections,
-                silence: config.keep_alive.timeout.duration(),
-            },
-        })
-    }
-}
-
 impl Node {
     /// What a node with the metadata log serves.
     #[cfg(test)]
@@ -182,76 +157,55 @@ impl Node {
             probe_lake: true,
             ..options
         };
-        let door = Door::open(&config).await?;
-        let channels = Channels::new(&config.tls)?;
-        if !config.has_role(NodeRole::Meta) {
-            return Self::start_outside(config, &options, channels, door);
-        }
-        let random = Arc::clone(&options.random);
-        let serving = Serving::open(config, options, door.endpoint.clone(), channels).await?;
-        let handle = NodeHandle {
-            serving: serving.clone(),
+        let mut tasks = Tasks::default();
+        let tls = NodeTls::start(&config.tls, &options.clock, &mut tasks)?;
+        let gate = Gate::start(&config, &options, &tls, &mut tasks)?;
+        let (listener, address) = bind("listen", config.listen).await?;
+        let endpoint = config
+            .advertise
+            .clone()
+            .unwrap_or_else(|| format!("{}://{address}", tls.scheme()));
+        let startup = Startup::new(config, options, endpoint, &tls).await?;
+        let parts = match startup.config.has_role(NodeRole::Meta) {
+            true => Box::pin(startup.metadata_node(installers, &mut tasks)).await?,
+            false => startup.worker(&mut tasks)?,
         };
-        let extensions = Extensions::install(&handle, installers)?;
-        let (router, health) = router(&serving, &extensions)?;
+        let (config, health) = (startup.config, startup.health);
+        let router = router(&config, parts.routes, &health, Arc::clone(&gate))?;
+        let site = Site::new(
+            Arc::clone(&health),
+            parts.serving.clone(),
+            &parts.extensions,
+        );
+        let http_url = http::start(&config, site, gate, &tls, &mut tasks).await?;
+        let incoming = connections(listener, ConnectionLimits::of(&config), tls, Protocol::Grpc);
+        let (stop_listening, server) = serve(router, incoming);
         let mut extension_tasks = Tasks::default();
-        for task in extensions.tasks {
+        for task in parts.extensions.tasks {
             extension_tasks.spawn(task);
         }
-        let steward = match serving.config.is_clustered() {
-            true => {
-                set_not_serving(&health).await;
-                Some(steward_of(&serving, random, health.clone()))
-            }
-            false => {
-                set_serving(&health).await;
-                None
-            }
-        };
-        let (stop_listening, server) = serve(router, door.listener, door.limits);
-        let work = serving.work.clone().map(|work| {
-            let config = Arc::clone(&serving.config);
-            Working::new(work.own, config, Some(work.keeper))
-        });
+        let member = parts.serving.as_ref().filter(|_| config.is_clustered());
+        let keeper = member.and_then(|serving| Some(Arc::clone(&serving.work.as_ref()?.keeper)));
         Ok(Self {
-            work,
-            serving: Some(serving),
-            address: door.address,
-            endpoint: door.endpoint,
+            steward: member.map(steward_of),
+            work: parts.work.map(|work| Working::new(work, config, keeper)),
+            serving: parts.serving,
+            address,
+            endpoint: startup.endpoint,
+            http_url,
             health,
+            tasks,
             stop_listening: Some(stop_listening),
             server,
-            steward,
             extension_tasks,
-            _lock: None,
+            _lock: parts.lock,
         })
     }
 
-    /// Starts a node that has no part in the log.
-    fn start_outside(
-        config: Config,
-        options: &OpenOptions,
-        channels: Channels,
-        door: Door,
-    ) -> Result<Self> {
-        let lock = hold(&config.data, options.wait_lock)?;
-        let work = work_alone(&config, options, &channels, door.endpoint.clone())?;
-        let outside = Outside::new(config.cluster.peers.clone(), channels);
-        let peers = peers_of(&config.tls, &options.clock)?;
-        let (router, health) = outside_router(&config, &outside, &work, &peers)?;
-        let (stop_listening, server) = serve(router, door.listener, door.limits);
-        Ok(Self {
-            serving: None,
-            address: door.address,
-            endpoint: door.endpoint,
-            health,
-            stop_listening: Some(stop_listening),
-            server,
-            steward: None,
-            work: Some(Working::new(work, Arc::new(config), None)),
-            extension_tasks: Tasks::default(),
-            _lock: Some(lock),
-        })
+    /// The URL of the console, the metrics and the health checks, if `http.listen` is set.
+    #[must_use]
+    pub fn http_url(&self) -> Option<&str> {
+        self.http_url.as_deref()
     }
 
     /// How clients reach the node.
@@ -290,6 +244,7 @@ impl Node {
         tokio::select! {
             error = log => NodeEnd::Failed(error),
             end = work => end,
+            error = self.tasks.failed() => NodeEnd::Failed(error),
             error = self.extension_tasks.failed() => NodeEnd::Failed(error),
             ended = steward => match ended {
                 Ok(error) => NodeEnd::Refused(error),
@@ -316,7 +271,9 @@ impl Node {
         if let Some(steward) = &self.steward {
             steward.abort();
         }
-        set_not_serving(&self.health).await;
+        self.health
+            .update(|readiness| readiness.is_stopping = true)
+            .await;
         let own = async {
             if let Some(serving) = &self.serving {
                 serving.begin_stop();
@@ -331,6 +288,7 @@ impl Node {
         };
         // Side by side: a supervisor waits for one drain, not for two.
         tokio::join!(own, of_others);
+        self.tasks.abort().await;
         // A member hears of entries through the listener, so that its batches need it to the end.
         if let Some(stop) = self.stop_listening.take() {
             // The server may have failed; then there is nothing to stop.
@@ -350,45 +308,13 @@ impl Node {
     }
 }
 
-/// Holds the directory of a node without the log, as that of one with it: what lies there is of one process.
-fn hold(data: &Path, waits: bool) -> Result<DirectoryLock> {
-    let directory = data.join(RAFT_DIRECTORY);
-    std::fs::create_dir_all(&directory).map_err(|e| Error::io(directory.display(), e))?;
-    DirectoryLock::acquire(&directory, waits)
-}
-
-/// The work of a node without the log.
-fn work_alone(
-    config: &Config,
-    options: &OpenOptions,
-    channels: &Channels,
-    endpoint: String,
-) -> Result<NodeWork> {
-    let options = OpenOptions {
-        lake: config.lake.clone().or_else(|| options.lake.clone()),
-        ..options.clone()
-    };
-    let lake = lake_of(&config.data, &options)?.shared();
-    let node = node_without_log(&config.data, options.random.as_ref())?;
-    let threads = Arc::new(WorkThreads::start()?);
-    let seat = (node, endpoint);
-    Ok(NodeWork::new(
-        config,
-        &options,
-        (Arc::new(lake), channels),
-        seat,
-        threads,
-    ))
-}
-
 /// Takes connections until it is told to stop.
 fn serve(
     router: Router,
-    listener: TcpListener,
-    limits: ConnectionLimits,
+    incoming: BoxStream<'static, Connection>,
 ) -> (oneshot::Sender<()>, JoinHandle<Result<()>>) {
     let (stop_listening, stops) = oneshot::channel();
-    let incoming = connections(listener, limits);
+    let incoming = incoming.map(Ok::<_, std::io::Error>);
     let server = tokio::spawn(async move {
         let stopped = async {
             // A sender that is gone says the same as one that sends.
@@ -404,21 +330,20 @@ fn serve(
     (stop_listening, server)
 }
 
-fn steward_of(
-    serving: &Serving,
-    random: Arc<dyn tidegate_change::Random>,
-    health: HealthReporter,
-) -> JoinHandle<Error> {
+fn steward_of(serving: &Serving) -> JoinHandle<Error> {
+    let health = Arc::clone(&serving.health);
     let cluster = &serving.config.cluster;
     let steward = Steward::new(StewardParts {
         embedded: Arc::clone(&serving.embedded),
         channels: serving.elsewhere.channels.clone(),
-        random,
+        random: Arc::clone(&serving.embedded.options.random),
         endpoint: serving.endpoint.clone(),
         peers: cluster.peers.clone(),
         gone_after: cluster.gone_after.duration(),
     });
-    tokio::spawn(steward.run(async move || set_serving(&health).await))
+    tokio::spawn(
+        steward.run(async move || health.update(|readiness| readiness.has_joined = true).await),
+    )
 }
 
 /// Another node leads sooner when it is asked to than when it misses this one.
@@ -451,12 +376,4 @@ async fn drain(serving: &Serving, extension_tasks: &mut Tasks) {
             tracing::warn!("a batch is still running; it will be recovered at the next start");
         }
     }
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a supervisor waits only so long; what is not done then is taken up at the next start"
-)]
-async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
-    tokio::time::timeout(limit, work).await.ok()
 }

@@ -6,13 +6,15 @@
 //! - `lifecycle`: start, and a stop that lets running work end.
 
 mod lifecycle;
-mod listener;
+pub(crate) mod listener;
 mod reflection;
 mod router;
 mod serving;
+mod startup;
 mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
 
 pub use lifecycle::{Node, NodeEnd};
 pub(crate) use serving::Serving;
+pub(crate) use tasks::Tasks;

@@ -1,12 +1,9 @@
 //! The services of a node, with their limits.
 
-use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use arrow_flight::flight_service_server::FlightServiceServer;
-use tidegate_change::clock::Clock;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::Result;
 use tidegate_cluster::metadata::replicated::transport::grpc::peer_service;
 use tidegate_cluster::worker::grpc::{placement_service, work_flight};
 use tidegate_rpc::peers::Peers;
@@ -14,18 +11,20 @@ use tidegate_rpc::v1::batch_service_server::BatchServiceServer;
 use tidegate_rpc::v1::cluster_service_server::ClusterServiceServer;
 use tidegate_rpc::v1::maintenance_service_server::MaintenanceServiceServer;
 use tidegate_rpc::v1::table_service_server::TableServiceServer;
-use tonic::service::interceptor::InterceptedService;
+use tonic::service::Routes;
+use tonic::transport::Server;
 use tonic::transport::server::Router;
-use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
-use tonic_health::server::HealthReporter;
+use tonic_health::pb::health_server::HealthServer;
+use tonic_health::server::HealthService;
 
 use super::reflection::with_reflection;
 use super::serving::Serving;
-use crate::access::Caller;
-use crate::config::{Config, Tls};
+use crate::access::{Gate, guard_grpc};
+use crate::config::Config;
 use crate::extension::Extensions;
 use crate::flight::FlightEndpoint;
 use crate::group::{Outside, group_service};
+use crate::monitoring::Health;
 use crate::services::{BatchApi, ClusterApi, MaintenanceApi, TableApi};
 use crate::work::NodeWork;
 
@@ -38,11 +37,8 @@ const CONNECTION_WINDOW_BYTES_MAX: u32 = i32::MAX.unsigned_abs();
 /// heartbeats of that time, and no attack.
 const RESETS_MAX: usize = 1_024;
 
-/// All services, and what says that they serve.
-pub(super) fn router(
-    serving: &Serving,
-    extensions: &Extensions,
-) -> Result<(Router, HealthReporter)> {
+/// The services of a metadata node.
+pub(super) fn metadata_routes(serving: &Serving, extensions: &Extensions) -> Routes {
     let limits = &serving.config.limits;
     let (message, flight) = (
         limits.message_bytes.as_length(),
@@ -58,150 +54,64 @@ pub(super) fn router(
         .max_decoding_message_size(message);
     let flights = FlightServiceServer::new(FlightEndpoint::new(serving.clone()))
         .max_decoding_message_size(flight);
-    let (reporter, health) = tonic_health::server::health_reporter();
-    let routes = with_reflection(extensions.services.clone().routes())?
+    let routes = extensions
+        .services
+        .clone()
+        .routes()
         .add_service(batches)
         .add_service(tables)
         .add_service(maintenance)
         .add_service(cluster)
-        .add_service(flights)
-        .add_service(health);
-    let routes = routes
-        .into_axum_router()
-        .layer(axum::Extension(Caller::unrestricted()));
-    let router = server(&serving.config)?.add_routes(routes.into());
-    if !serving.config.is_clustered() {
-        return Ok((router, reporter));
-    }
+        .add_service(flights);
+    let Some(work) = &serving.work else {
+        return routes;
+    };
     let peers = &serving.peers;
-    let admission = serving.elsewhere.admission.clone();
-    let log = peer_service(serving.embedded.member().inbox());
-    let group = group_service(admission, serving.embedded.lake().clone(), peers.clone());
-    let mut router = router
-        .add_service(InterceptedService::new(log, peers.clone()))
-        .add_service(InterceptedService::new(group, peers.clone()));
-    if let Some(work) = &serving.work {
-        let placement = placement_service(Arc::clone(&work.keeper), peers.clone());
-        let work = work.own.service();
-        router = router
-            .add_service(InterceptedService::new(work, peers.clone()))
-            .add_service(InterceptedService::new(placement, peers.clone()));
-    }
-    Ok((router, reporter))
+    routes
+        .add_service(peer_service(serving.embedded.member().inbox()))
+        .add_service(group_service(
+            serving.elsewhere.admission.clone(),
+            serving.embedded.lake().clone(),
+            peers.clone(),
+        ))
+        .add_service(placement_service(Arc::clone(&work.keeper), peers.clone()))
+        .add_service(work.own.service())
 }
 
-/// Services of a node without the log: whoever calls another service is sent to a node that has it.
-pub(super) fn outside_router(
-    config: &Config,
-    outside: &Outside,
-    work: &NodeWork,
-    peers: &Peers,
-) -> Result<(Router, HealthReporter)> {
-    let (reporter, health) = tonic_health::server::health_reporter();
+/// The services of a worker. Calls to any other service are redirected to a metadata node.
+pub(super) fn worker_routes(outside: &Outside, work: &NodeWork, peers: &Peers) -> Routes {
     let worker = Arc::clone(&work.worker);
     let flights = work_flight(worker, work.handle(), outside.redirector(), peers.clone());
-    let work = work.service();
-    let router = server(config)?
-        .add_routes(with_reflection(outside.routes())?)
-        .add_service(InterceptedService::new(work, peers.clone()))
+    outside
+        .routes()
+        .add_service(work.service())
         .add_service(flights)
-        .add_service(health);
-    Ok((router, reporter))
 }
 
-/// Says that everything serves.
-pub(super) async fn set_serving(reporter: &HealthReporter) {
-    let whole = tonic_health::ServingStatus::Serving;
-    reporter.set_service_status("", whole).await;
-    reporter.set_serving::<BatchServiceServer<BatchApi>>().await;
-    reporter.set_serving::<TableServiceServer<TableApi>>().await;
-    reporter
-        .set_serving::<MaintenanceServiceServer<MaintenanceApi>>()
-        .await;
-    reporter
-        .set_serving::<ClusterServiceServer<ClusterApi>>()
-        .await;
-    reporter
-        .set_serving::<FlightServiceServer<FlightEndpoint>>()
-        .await;
+/// Adds health and reflection, and puts the gate in front of everything.
+pub(super) fn router(
+    config: &Config,
+    routes: Routes,
+    health: &Health,
+    gate: Arc<Gate>,
+) -> Result<Router> {
+    let health = HealthServer::new(HealthService::from_health_reporter(health.reporter.clone()));
+    let routes = with_reflection(routes.add_service(health))?.into_axum_router();
+    let guarded = routes.layer(axum::middleware::from_fn_with_state(gate, guard_grpc));
+    Ok(server(config).add_routes(guarded.into()))
 }
 
-/// Says that nothing serves, not yet or no more.
-pub(super) async fn set_not_serving(reporter: &HealthReporter) {
-    reporter
-        .set_not_serving::<BatchServiceServer<BatchApi>>()
-        .await;
-    reporter
-        .set_not_serving::<TableServiceServer<TableApi>>()
-        .await;
-    reporter
-        .set_not_serving::<MaintenanceServiceServer<MaintenanceApi>>()
-        .await;
-    reporter
-        .set_not_serving::<ClusterServiceServer<ClusterApi>>()
-        .await;
-    reporter
-        .set_not_serving::<FlightServiceServer<FlightEndpoint>>()
-        .await;
-    let whole = tonic_health::ServingStatus::NotServing;
-    reporter.set_service_status("", whole).await;
-}
-
-fn server(config: &Config) -> Result<Server> {
+fn server(config: &Config) -> Server {
     let limits = &config.limits;
     let headers = u32::try_from(limits.header_bytes.0).unwrap_or(u32::MAX);
     // Room for all streams: puts that wait for their turn may not take it from the one that they wait for.
     let connection_window = STREAM_WINDOW_BYTES.saturating_mul(limits.streams);
-    let server = Server::builder()
+    Server::builder()
         .max_concurrent_streams(limits.streams)
         .http2_max_pending_accept_reset_streams(Some(RESETS_MAX))
         .http2_max_header_list_size(headers)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(connection_window.min(CONNECTION_WINDOW_BYTES_MAX))
         .http2_keepalive_interval(Some(config.keep_alive.interval.duration()))
-        .http2_keepalive_timeout(Some(config.keep_alive.timeout.duration()));
-    match tls_of(&config.tls, config.keep_alive.timeout.duration())? {
-        None => Ok(server),
-        Some(tls) => server.tls_config(tls).map_err(|e| {
-            let message = "tls: the certificate or the key cannot be used";
-            Error::new(Code::InvalidArgument, message).with_source(e)
-        }),
-    }
-}
-
-/// Who is taken for a node of the cluster.
-pub(super) fn peers_of(tls: &Tls, clock: &Arc<dyn Clock>) -> Result<Peers> {
-    match &tls.peer_authority {
-        Some(authority) => Peers::signed_by(&read(authority)?, Arc::clone(clock))
-            .map_err(|e| e.context("tls.peer_authority")),
-        None => Ok(Peers::anybody()),
-    }
-}
-
-fn read(path: &Path) -> Result<Vec<u8>> {
-    std::fs::read(path).map_err(|e| Error::io(format!("tls file {}", path.display()), e))
-}
-
-fn tls_of(tls: &Tls, patience: Duration) -> Result<Option<ServerTlsConfig>> {
-    let (Some(certificate), Some(key)) = (&tls.certificate, &tls.key) else {
-        return Ok(None);
-    };
-    let identity = Identity::from_pem(read(certificate)?, read(key)?);
-    let config = ServerTlsConfig::new().identity(identity).timeout(patience);
-    // The handshake lets in clients and nodes; which of them may call a service is asked there.
-    let mut authorities = Vec::new();
-    for path in [&tls.client_authority, &tls.peer_authority]
-        .into_iter()
-        .flatten()
-    {
-        authorities.extend(read(path)?);
-        authorities.push(b'\n');
-    }
-    if authorities.is_empty() {
-        return Ok(Some(config));
-    }
-    let config = config.client_ca_root(Certificate::from_pem(authorities));
-    Ok(Some(
-        config.client_auth_optional(tls.client_authority.is_none()),
-    ))
+        .http2_keepalive_timeout(Some(config.keep_alive.timeout.duration()))
 }

@@ -12,11 +12,12 @@ use tidegate_cluster::placement::PlacementKeeper;
 use tidegate_rpc::peers::Peers;
 use tokio::sync::{Semaphore, watch};
 
-use super::router::peers_of;
+use super::startup::Startup;
 use crate::batches::Batches;
 use crate::config::Config;
 use crate::embedded::{Embedded, OpenOptions};
 use crate::group::{Admission, Channels, Elsewhere};
+use crate::monitoring::Health;
 use crate::spool::Spool;
 use crate::threads::WorkThreads;
 use crate::work::{LateWorkers, NodeWork, keeper_of};
@@ -44,6 +45,7 @@ pub(crate) struct Parts {
     pub(crate) elsewhere: Elsewhere,
     /// Who is a node of the cluster.
     pub(crate) peers: Peers,
+    pub(crate) health: Arc<Health>,
     /// Parts of batches that it does, its own and those of others; none where no other node is.
     pub(crate) work: Option<ServedWork>,
     stops: watch::Sender<bool>,
@@ -64,18 +66,10 @@ impl fmt::Debug for Serving {
 }
 
 impl Serving {
-    pub(super) async fn open(
-        config: Config,
-        options: OpenOptions,
-        endpoint: String,
-        channels: Channels,
-    ) -> Result<Self> {
-        let options = OpenOptions {
-            lake: config.lake.clone().or(options.lake),
-            ..options
-        };
+    pub(super) async fn open(startup: &Startup) -> Result<Self> {
+        let (config, options) = (Arc::clone(&startup.config), startup.options.clone());
+        let (endpoint, channels) = (startup.endpoint.clone(), startup.channels.clone());
         let threads = Arc::new(WorkThreads::start()?);
-        let peers = peers_of(&config.tls, &options.clock)?;
         let (embedded, work) = match config.is_clustered() {
             false => (Embedded::open(&config.data, options).await?, None),
             true => {
@@ -100,10 +94,11 @@ impl Serving {
             puts: Arc::new(Semaphore::new(config.limits.puts)),
             embedded,
             threads,
-            config: Arc::new(config),
+            config,
             endpoint,
             elsewhere,
-            peers,
+            peers: startup.peers.clone(),
+            health: Arc::clone(&startup.health),
             work,
             stops: watch::Sender::default(),
         };

@@ -5,10 +5,10 @@ use tokio::task::JoinSet;
 
 /// A set of tasks. Dropping it aborts them.
 #[derive(Debug, Default)]
-pub(super) struct Tasks(JoinSet<Result<()>>);
+pub(crate) struct Tasks(JoinSet<Result<()>>);
 
 impl Tasks {
-    pub(super) fn spawn(&mut self, task: impl Future<Output = Result<()>> + Send + 'static) {
+    pub(crate) fn spawn(&mut self, task: impl Future<Output = Result<()>> + Send + 'static) {
         self.0.spawn(task);
     }
 

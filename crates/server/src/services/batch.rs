@@ -374,7 +374,7 @@ impl BatchService for BatchApi {
         &self,
         request: Request<v1::ListBatchesRequest>,
     ) -> Result<Response<v1::ListBatchesResponse>, Status> {
-        let work = list_batches(&self.serving, request.get_ref());
+        let work = list_batches(&self.serving, &request);
         let page = deadline::bounded(request.metadata(), work).await;
         page.map(Response::new).map_err(|e| status_of(&e))
     }

@@ -10,6 +10,7 @@ use tidegate_rpc::v1;
 
 use super::batch::batch_message;
 use super::page;
+use crate::access::{Caller, Permission};
 use crate::batches::BatchStatus;
 use crate::node::Serving;
 use crate::reader::Reader;
@@ -29,24 +30,29 @@ enum Place {
 /// A page of batches.
 pub(super) async fn list_batches(
     serving: &Serving,
-    asked: &v1::ListBatchesRequest,
+    request: &tonic::Request<v1::ListBatchesRequest>,
 ) -> Result<v1::ListBatchesResponse> {
+    let (caller, asked) = (Caller::of(request.extensions())?, request.get_ref());
     let place: Option<Place> = page::place(&asked.page_token)?;
     let size = page::size(asked.page_size);
     let coordinator = &serving.embedded.coordinator;
     let only = match asked.table.as_str() {
         "" => None,
-        table => Some(coordinator.table_named(table).await?.0),
+        table => {
+            caller.require(Permission::Inspect(table))?;
+            Some(coordinator.table_named(table).await?.0)
+        }
     };
     // What has no version stands before all that has one: on the first page, whole.
     let mut batches = match place {
         None => without_version(serving, only.as_ref()),
         Some(_) => Vec::new(),
     };
+    batches.retain(|batch| caller.allows(Permission::Inspect(&batch.table)));
     let room = size.saturating_sub(batches.len()).max(1);
     let (with_version, next) = match &only {
         Some(_) => of_table(serving, &asked.table, place, room).await?,
-        None => of_all(serving, &*coordinator.state().await?, place, room).await?,
+        None => of_all(serving, &caller, &*coordinator.state().await?, place, room).await?,
     };
     batches.extend(with_version);
     let next_page_token = next.map_or_else(|| Ok(String::new()), |place| page::token(&place))?;
@@ -127,6 +133,7 @@ async fn of_table(
 /// The batches that the state remembers of all tables.
 async fn of_all(
     serving: &Serving,
+    caller: &Caller,
     state: &State,
     place: Option<Place>,
     room: usize,
@@ -134,6 +141,7 @@ async fn of_all(
     let mut marks: Vec<_> = state
         .tables
         .values()
+        .filter(|table| caller.allows(Permission::Inspect(&table.name)))
         .flat_map(|table| table.marks.iter().map(|mark| (table.name.as_str(), mark)))
         .map(|(table, mark)| ((mark.time_ms, table, mark.version.0), mark))
         .collect();

@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status};
 
 use super::deadline;
 use crate::group::{Elsewhere, is_forwarded};
+use crate::monitoring::probes::has_quorum;
 use crate::node::Serving;
 
 /// How long the leader may take to say which nodes live.
@@ -32,7 +33,7 @@ impl ClusterApi {
     }
 
     /// What this node knows, without asking anybody: it must answer when nobody leads.
-    fn status(&self) -> v1::GetClusterStatusResponse {
+    pub(crate) fn status(&self) -> v1::GetClusterStatusResponse {
         let member = self.serving.embedded.member();
         let (status, state) = (member.status(), member.state());
         let gone_after = self.serving.config.cluster.gone_after.duration();
@@ -59,7 +60,33 @@ impl ClusterApi {
             placement_epoch: state.placement.epoch,
             node_id: status.node.0,
             program_version: env!("CARGO_PKG_VERSION").to_owned(),
+            problems: Vec::new(),
         }
+    }
+
+    /// The status with the leader's view of the nodes, and the reasons why this node is not ready.
+    pub(crate) async fn checked_status(
+        &self,
+        metadata: &MetadataMap,
+    ) -> v1::GetClusterStatusResponse {
+        let mut status = self.status();
+        if is_forwarded(metadata) {
+            return status;
+        }
+        let mut readiness = self.serving.health.readiness().await;
+        // The background probe can lag behind an election that has just ended.
+        readiness.has_quorum = status.leader_node_id.is_some()
+            && (readiness.has_quorum || has_quorum(&self.serving.embedded, ASK_LEADER).await);
+        readiness.has_joined |= readiness.has_quorum;
+        status.problems = readiness
+            .problems()
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
+        if let Some(nodes) = self.nodes_by_leader(metadata).await {
+            status.nodes = nodes;
+        }
+        status
     }
 
     /// The nodes as the leader sees them, which is the only one to know who lives.
@@ -136,6 +163,13 @@ fn with_workers(mut nodes: Vec<v1::Node>, placement: &Placement) -> Vec<v1::Node
             }
         }
     }
+    nodes.extend(placement.dead.iter().map(|(node, endpoint)| v1::Node {
+        node_id: node.0,
+        endpoint: endpoint.clone(),
+        roles: vec!["worker".to_owned()],
+        state: "dead".to_owned(),
+        ..v1::Node::default()
+    }));
     nodes
 }
 
@@ -157,15 +191,7 @@ impl ClusterService for ClusterApi {
         &self,
         request: Request<v1::GetClusterStatusRequest>,
     ) -> Result<Response<v1::GetClusterStatusResponse>, Status> {
-        let mut answer = self.status();
-        let leads = answer.leader_node_id == Some(answer.node_id);
-        if !leads
-            && !is_forwarded(request.metadata())
-            && let Some(nodes) = self.nodes_by_leader(request.metadata()).await
-        {
-            answer.nodes = nodes;
-        }
-        Ok(Response::new(answer))
+        Ok(Response::new(self.checked_status(request.metadata()).await))
     }
 
     async fn add_node(
@@ -189,7 +215,20 @@ impl ClusterService for ClusterApi {
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
         let node = request.get_ref().node_id;
         self.require_cluster(&format!("remove {node}"))?;
-        let work = self.serving.elsewhere.admission.remove(NodeId(node));
+        let (node, serving) = (NodeId(node), &self.serving);
+        let work = async {
+            let is_dead_worker = serving
+                .embedded
+                .member()
+                .state()
+                .placement
+                .dead
+                .contains_key(&node);
+            match &serving.work {
+                Some(work) if is_dead_worker => work.keeper.drain(node).await,
+                _ => serving.elsewhere.admission.remove(node).await,
+            }
+        };
         let removed = deadline::bounded(request.metadata(), work).await;
         self.changed(removed, v1::RemoveNodeResponse {})
     }

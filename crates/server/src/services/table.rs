@@ -15,6 +15,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::{Answers, deadline, page, rows};
+use crate::access::{Caller, Permission};
 use crate::description::{HistoryLine, TableDescription};
 use crate::embedded::Embedded;
 use crate::node::Serving;
@@ -142,7 +143,7 @@ impl TableService for TableApi {
         &self,
         request: Request<v1::ListTablesRequest>,
     ) -> Result<Response<v1::ListTablesResponse>, Status> {
-        let work = list_tables(&self.serving.embedded, request.get_ref());
+        let work = list_tables(&self.serving.embedded, &request);
         let page = deadline::bounded(request.metadata(), work).await;
         page.map(Response::new).map_err(|e| status_of(&e))
     }
@@ -252,12 +253,15 @@ fn changes_ticket(asked: &v1::ReadChangesRequest) -> ChangesTicket {
 
 async fn list_tables(
     embedded: &Embedded,
-    asked: &v1::ListTablesRequest,
+    request: &Request<v1::ListTablesRequest>,
 ) -> Result<v1::ListTablesResponse> {
+    let (caller, asked) = (Caller::of(request.extensions())?, request.get_ref());
     let after: Option<String> = page::place(&asked.page_token)?;
     let size = page::size(asked.page_size);
     let reader = embedded.current_reader().await?;
-    let mut names = reader.names_after(after.as_deref());
+    let mut names = reader
+        .names_after(after.as_deref())
+        .filter(|name| caller.allows(Permission::Inspect(name)));
     let listed: Vec<&str> = names.by_ref().take(size).collect();
     let next_page_token = match (names.next(), listed.last()) {
         (Some(_), Some(last)) => page::token(last)?,

@@ -4,13 +4,17 @@
 //! - [`RemoteStores`]: opens them, each bucket once.
 //!
 //! What a store answers with "slow down" or an error of its own is repeated by its client, with growing
-//! pauses that differ by chance, as long as `stores.patience` says. Such a repeated create may meet its own
+//! pauses that differ by chance, as long as `stores.retry_timeout` says. Such a repeated create may meet its own
 //! success; whoever writes commits looks at the slot and never at the answer.
 
 mod address;
+mod aws_profile;
+mod endpoint;
+mod metered;
 mod objects;
 mod remote;
 
 pub use address::Address;
+pub(crate) use metered::metered;
 pub(crate) use objects::fetch;
 pub use remote::RemoteStores;

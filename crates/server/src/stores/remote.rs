@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{ClientOptions, ObjectStore, RetryConfig};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::store::CheckedStore;
 
 use super::address::{Address, Provider};
+use super::aws_profile::with_profile;
+use super::{endpoint, metered};
 use crate::config::{SecretPlace, Stores};
 
 /// Object stores that are open, by bucket. Clones are one and the same; the default is reached by the usual
@@ -56,7 +58,7 @@ impl RemoteStores {
             Provider::Gcs => self.gcs(address)?,
             Provider::Azure => self.azure(address)?,
         };
-        let store: Arc<dyn ObjectStore> = Arc::new(CheckedStore::new(built));
+        let store: Arc<dyn ObjectStore> = Arc::new(CheckedStore::new(metered(built)));
         open.insert(root, Arc::clone(&store));
         Ok(store)
     }
@@ -75,7 +77,7 @@ impl RemoteStores {
             .with_bucket_name(&address.bucket)
             .with_retry(self.retry());
         if let Some(endpoint) = &options.endpoint {
-            builder = builder.with_endpoint(endpoint);
+            builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
         }
         if let Some(region) = &options.region {
             builder = builder.with_region(region);
@@ -95,6 +97,7 @@ impl RemoteStores {
         if let Some(token) = secret(options.session_token.as_ref())? {
             builder = builder.with_token(token);
         }
+        let builder = with_bucket_endpoint(with_profile(builder, options)?, &address.bucket)?;
         Ok(Arc::new(builder.build().map_err(|e| unusable(address, e))?))
     }
 
@@ -132,6 +135,16 @@ impl RemoteStores {
         if let Some(endpoint) = &options.endpoint {
             builder = builder.with_endpoint(endpoint.clone());
         }
+        if builder
+            .get_config_value(&AzureConfigKey::Endpoint)
+            .is_none()
+            && let Some(endpoint) = host.and_then(endpoint::azure_blob)
+        {
+            builder = builder.with_endpoint(endpoint);
+        }
+        if options.use_emulator {
+            builder = builder.with_use_emulator(true);
+        }
         if options.allow_http {
             builder = builder.with_allow_http(true);
         }
@@ -140,6 +153,23 @@ impl RemoteStores {
         }
         Ok(Arc::new(builder.build().map_err(|e| unusable(address, e))?))
     }
+}
+
+/// With virtual-hosted addressing, `object_store` expects a custom endpoint to name the bucket already.
+fn with_bucket_endpoint(builder: AmazonS3Builder, bucket: &str) -> Result<AmazonS3Builder> {
+    let get = |key| builder.get_config_value(&key);
+    let style = get(AmazonS3ConfigKey::VirtualHostedStyleRequest).unwrap_or_default();
+    let is_virtual = matches!(
+        style.to_ascii_lowercase().as_str(),
+        "1" | "true" | "on" | "yes" | "y"
+    );
+    let custom = get(AmazonS3ConfigKey::S3Endpoint).or_else(|| get(AmazonS3ConfigKey::Endpoint));
+    let Some(custom) = custom.filter(|_| is_virtual) else {
+        return Ok(builder);
+    };
+    let invalid = || Error::new(Code::InvalidArgument, "stores.s3.endpoint: expected a URL");
+    let url = endpoint::virtual_hosted(&custom, bucket).ok_or_else(invalid)?;
+    Ok(builder.with_config(AmazonS3ConfigKey::S3Endpoint, url))
 }
 
 fn secret(place: Option<&SecretPlace>) -> Result<Option<String>> {

@@ -1,7 +1,7 @@
 //! The calling side.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -16,7 +16,7 @@ use tidegate_rpc::internal::{
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
+use tonic::transport::{Channel, Endpoint};
 
 use super::refusal::from_status;
 use super::to_proto;
@@ -30,11 +30,17 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Bytes of all answers of a connection that another node may send ahead.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
+/// Encrypts connections with the node's current certificate.
+pub trait TlsDialer: std::fmt::Debug + Send + Sync {
+    /// A lazy channel whose connector performs the TLS handshake.
+    fn channel(&self, endpoint: Endpoint) -> Channel;
+}
+
 /// How to call other members.
 #[derive(Clone, Debug)]
 pub struct GrpcOptions {
     /// TLS, with the identity of this node; plain text without it.
-    pub tls: Option<ClientTlsConfig>,
+    pub tls: Option<Arc<dyn TlsDialer>>,
     /// How long a connection may take to be made.
     pub connect_timeout: Duration,
     /// How often an open connection is probed. Without probes a connection that a partition has cut is
@@ -134,7 +140,12 @@ impl GrpcOptions {
     }
 
     fn channel_to(&self, endpoint: &str) -> Result<Channel, tonic::transport::Error> {
-        let mut endpoint = Endpoint::from_shared(endpoint.to_owned())?
+        // With an https URI, tonic would attempt a handshake of its own.
+        let uri = match self.tls {
+            Some(_) => endpoint.replacen("https://", "http://", 1),
+            None => endpoint.to_owned(),
+        };
+        let endpoint = Endpoint::from_shared(uri)?
             .connect_timeout(self.connect_timeout)
             .tcp_nodelay(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -143,7 +154,7 @@ impl GrpcOptions {
             .keep_alive_timeout(self.keep_alive_timeout)
             .keep_alive_while_idle(true);
         if let Some(tls) = &self.tls {
-            endpoint = endpoint.tls_config(tls.clone())?;
+            return Ok(tls.channel(endpoint));
         }
         Ok(endpoint.connect_lazy())
     }

@@ -10,7 +10,7 @@ use tidegate_rpc::internal;
 use super::Address;
 use crate::metadata::NodeId;
 
-pub use self::client::{GrpcOptions, GrpcTransport};
+pub use self::client::{GrpcOptions, GrpcTransport, TlsDialer};
 pub use self::service::{PeerService, peer_service};
 
 fn to_proto(address: Address) -> internal::Address {

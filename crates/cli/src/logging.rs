@@ -1,0 +1,38 @@
+//! The process log on stderr, controlled by `TIDEGATE_LOG` and `TIDEGATE_LOG_FORMAT`.
+
+use std::io::IsTerminal;
+
+use tidegate_change::{Code, Error, Result};
+use tracing_subscriber::EnvFilter;
+
+/// openraft warns during every ordinary election.
+const NODE_FILTER: &str = "warn,openraft=error,tidegate::commit=info,tidegate::node=info";
+/// Stays on at any level, unless `TIDEGATE_LOG` names this target.
+const AUDIT_FILTER: &str = "tidegate::audit=info";
+
+/// Nodes always log; other commands only if `TIDEGATE_LOG` is set.
+pub(crate) fn start(is_node: bool) -> Result<()> {
+    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let Some(filter) = variable("TIDEGATE_LOG").or_else(|| is_node.then(|| NODE_FILTER.to_owned()))
+    else {
+        return Ok(());
+    };
+    let log = tracing_subscriber::fmt()
+        .with_env_filter(EnvFilter::new(format!("{AUDIT_FILTER},{filter}")))
+        .with_writer(std::io::stderr)
+        .with_ansi(std::io::stderr().is_terminal() && variable("NO_COLOR").is_none())
+        // Otherwise a node would panic once its stderr is closed.
+        .log_internal_errors(false);
+    let started = match variable("TIDEGATE_LOG_FORMAT").as_deref() {
+        None | Some("text") => log.try_init(),
+        Some("json") => log.json().flatten_event(true).try_init(),
+        Some(other) => {
+            let message = format!("TIDEGATE_LOG_FORMAT: expected text or json, found {other:?}");
+            return Err(Error::new(Code::InvalidArgument, message));
+        }
+    };
+    if started.is_err() {
+        tracing::debug!("logging is already set up");
+    }
+    Ok(())
+}

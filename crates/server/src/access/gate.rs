@@ -1,0 +1,122 @@
+//! The admission steps that gRPC and HTTP share: authenticate, open the audit trail, and count the call.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use axum::http::request::Parts;
+use tidegate_change::{Code, Error, Random, Result};
+use tidegate_rpc::peers::{Origin, Peers};
+
+use super::audit::{AuditLog, Trail};
+use super::authenticator::{ANONYMOUS, Authenticator, NODE};
+use super::caller::{Caller, Principal};
+use super::quota::{Quotas, Slot};
+use crate::config::{Bytes, Config};
+use crate::embedded::OpenOptions;
+use crate::node::Tasks;
+use crate::tls::NodeTls;
+
+/// Decides which requests reach a node's handlers.
+#[derive(Debug)]
+pub(crate) struct Gate {
+    authenticator: Authenticator,
+    peers: Peers,
+    audit: Arc<AuditLog>,
+    quotas: Quotas,
+    random: Arc<dyn Random>,
+    pub(super) message_bytes: Bytes,
+}
+
+impl Gate {
+    /// Loads the credentials, and spawns the tasks that reload them.
+    pub(crate) fn start(
+        config: &Config,
+        options: &OpenOptions,
+        tls: &NodeTls,
+        tasks: &mut Tasks,
+    ) -> Result<Arc<Self>> {
+        Ok(Arc::new(Self {
+            authenticator: Authenticator::start(config, tls.clone(), &options.clock, tasks)?,
+            peers: tls.peers.clone(),
+            audit: Arc::new(AuditLog::open(
+                config.auth.audit_log.clone(),
+                Arc::clone(&options.clock),
+            )?),
+            quotas: Quotas::new(&config.limits),
+            random: Arc::clone(&options.random),
+            message_bytes: config.limits.message_bytes,
+        }))
+    }
+
+    /// Identifies the caller, and attaches it to the request for the handler.
+    pub(super) async fn authenticate(&self, request: &mut Parts) -> Result<Caller> {
+        let principal = self.authenticator.authenticate(request).await;
+        let caller = self.caller(
+            principal.map_err(|error| self.deny_unknown(request, error))?,
+            request,
+        );
+        request.extensions.insert(caller.clone());
+        Ok(caller)
+    }
+
+    pub(super) fn require_peer(&self, request: &Parts) -> Result<()> {
+        self.peers
+            .require(&request.extensions)
+            .map_err(|error| self.deny_unknown(request, error))
+    }
+
+    /// Decides a request that has no rule.
+    pub(super) fn deny_by_default(&self, caller: &Caller) -> Result<()> {
+        if !self.authenticator.is_enabled() {
+            return Ok(());
+        }
+        Err(caller.deny(
+            "",
+            Error::new(
+                Code::PermissionDenied,
+                "no access rule allows this operation",
+            ),
+        ))
+    }
+
+    /// Counts a call against its client's limit. Nodes are not limited, nor is anyone without authentication.
+    pub(super) fn begin_call(&self, caller: &Caller, request: &Parts) -> Result<Option<Slot>> {
+        if !self.authenticator.is_enabled() || caller.name() == NODE {
+            return Ok(None);
+        }
+        let slot = match address_of(request) {
+            Some(address) if caller.name() == ANONYMOUS => {
+                self.quotas.begin_call(&address.ip().to_string())
+            }
+            _ => self.quotas.begin_call(caller.name()),
+        };
+        slot.map(Some).map_err(|error| caller.deny("", error))
+    }
+
+    fn deny_unknown(&self, request: &Parts, error: Error) -> Error {
+        let unknown = Principal {
+            name: ANONYMOUS.to_owned(),
+            roles: Vec::new(),
+        };
+        self.caller(unknown, request).deny("", error)
+    }
+
+    fn caller(&self, principal: Principal, request: &Parts) -> Caller {
+        let trail = Trail {
+            log: Arc::clone(&self.audit),
+            request: format!("{:016x}", self.random.next_u64()),
+            principal: principal.name.clone(),
+            address: address_of(request),
+            operation: request.uri.path().to_owned(),
+            changing: Mutex::default(),
+        };
+        Caller::new(principal, trail)
+    }
+}
+
+fn address_of(request: &Parts) -> Option<SocketAddr> {
+    request
+        .extensions
+        .get::<Origin>()
+        .map(|origin| origin.address)
+}

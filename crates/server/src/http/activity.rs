@@ -1,0 +1,73 @@
+//! The recent commits of each table, cached so that refreshing a chart reads only the new ones.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use serde::Serialize;
+use tidegate_change::{Result, TableVersion};
+use tidegate_cluster::metadata::{State, TableId};
+use tidegate_delta::DeltaLog;
+
+/// Commits read for a table in one request.
+const READ_MAX: usize = 60;
+/// Commits cached for a table.
+const CACHED_MAX: usize = 300;
+
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Commit {
+    version: u64,
+    time_ms: i64,
+    /// `None` if the commit is not a batch.
+    events: Option<u64>,
+    quarantined: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Activity(Mutex<BTreeMap<TableId, Vec<Commit>>>);
+
+impl Activity {
+    /// Consecutive commits up to `head`, latest first.
+    pub(super) async fn recent(
+        &self,
+        id: &TableId,
+        log: &DeltaLog,
+        head: TableVersion,
+    ) -> Result<Vec<Commit>> {
+        let cached = self.tables().get(id).cloned().unwrap_or_default();
+        let missing = head
+            .next()
+            .0
+            .saturating_sub(cached.first().map_or(0, |latest| latest.version + 1));
+        let missing = usize::try_from(missing).unwrap_or(usize::MAX);
+        if missing == 0 {
+            return Ok(cached);
+        }
+        let mut commits = Vec::new();
+        for entry in log
+            .history_below(Some(head.next()), Some(missing.min(READ_MAX)))
+            .await?
+        {
+            let counters = entry.info.batch_result()?.map(|result| result.counters);
+            commits.push(Commit {
+                version: entry.version.0,
+                time_ms: entry.timestamp_ms,
+                events: counters.map(|counters| counters.events),
+                quarantined: counters.map_or(0, |counters| counters.quarantined),
+            });
+        }
+        if commits.len() == missing {
+            commits.extend(cached);
+            commits.truncate(CACHED_MAX);
+        }
+        self.tables().insert(id.clone(), commits.clone());
+        Ok(commits)
+    }
+
+    pub(super) fn forget_dropped(&self, state: &State) {
+        self.tables().retain(|id, _| state.tables.contains_key(id));
+    }
+
+    fn tables(&self) -> MutexGuard<'_, BTreeMap<TableId, Vec<Commit>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

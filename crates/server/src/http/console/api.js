@@ -1,0 +1,27 @@
+// Calls to the node. The token is kept for this tab only, and is never put in a URL or a cookie.
+
+const TOKEN = "tidegate.token";
+
+export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
+export const setToken = (token) => sessionStorage.setItem(TOKEN, token);
+export const clearToken = () => sessionStorage.removeItem(TOKEN);
+
+async function request(path, options = {}) {
+  const headers = { ...options.headers };
+  if (hasToken()) headers.authorization = `Bearer ${sessionStorage.getItem(TOKEN)}`;
+  const response = await fetch(`api/${path}`, { ...options, headers }).catch((cause) => {
+    throw new Error("The node is unreachable.", { cause });
+  });
+  if (response.ok) return response.json();
+  const details = await response.json().catch(() => ({ message: `HTTP status ${response.status}` }));
+  throw Object.assign(new Error(), details, { status: response.status });
+}
+
+export function get(path, parameters = {}) {
+  const defined = Object.entries(parameters).filter(([, value]) => value !== undefined);
+  return request(`${path}?${new URLSearchParams(defined)}`);
+}
+
+export function post(path, body) {
+  return request(path, { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(body) });
+}

@@ -1,0 +1,96 @@
+// Routing, sign-in and periodic refresh. A page fills its element, and may return a function that refreshes it.
+
+import { clearToken, get, hasToken, setToken } from "./api.js";
+import { nodesPage, pipelinesPage } from "./cluster.js";
+import { code, empty, failure, fill, heading, html, link } from "./elements.js";
+import { sqlPage } from "./sql.js";
+import { tablePage, tablesPage } from "./tables.js";
+
+const REFRESH_MS = 3000;
+const PAGES = new Map([
+  ["tables", (page, ...path) => (path.length ? tablePage(page, ...path) : tablesPage(page))],
+  ["pipelines", pipelinesPage],
+  ["nodes", nodesPage],
+  ["sql", sqlPage],
+]);
+const [root, banner, footer, menu] = ["#page", "#banner", "#session", "aside nav"].map((id) =>
+  document.querySelector(id),
+);
+
+function signIn(error) {
+  const input = html("input", { type: "password", required: true, pattern: "[ -~]+", autocomplete: "off" });
+  const submit = (event) => {
+    event.preventDefault();
+    setToken(input.value.trim());
+    navigate();
+  };
+  const form = html(
+    "form",
+    { class: "card sign-in", submit },
+    heading("Sign in", ["Use a token from ", code("tidegate token create"), " or from your identity provider."]),
+    error && failure(error),
+    html("label", {}, "Access token", input),
+    html("button", { class: "primary" }, "Sign in"),
+  );
+  clearToken();
+  menu.hidden = true;
+  fill(banner);
+  fill(footer);
+  fill(root, form);
+  input.focus();
+}
+
+function signOut() {
+  clearToken();
+  location.reload();
+}
+
+function showSession(session) {
+  menu.hidden = false;
+  for (const item of menu.querySelectorAll("[data-monitor]")) item.hidden = !session.can_monitor;
+  const [label, click] = hasToken() ? ["Sign out", signOut] : ["Sign in", () => signIn()];
+  const account = session.authenticates
+    ? [html("strong", {}, session.name), html("button", { click }, label)]
+    : "Authentication is off";
+  fill(footer, account, html("span", {}, `Version ${session.version}`));
+}
+
+function notFound(page) {
+  fill(page, empty("This page does not exist. ", link("Show the tables", "tables")));
+}
+
+/** Loads the page's data. Results that arrive after the user has left the page are ignored. */
+async function update(page, refresh) {
+  try {
+    const session = await get("session");
+    if (!page.isConnected) return;
+    if (menu.hidden) showSession(session);
+    await refresh?.();
+    const message = `This node is not ready, so its data may be stale: ${session.problems.join("; ")}.`;
+    if (page.isConnected) fill(banner, session.problems.length > 0 && failure({ message }));
+  } catch (error) {
+    if (!page.isConnected) return;
+    if (error.status === 401) signIn(hasToken() && error);
+    else fill(banner, failure(error));
+  }
+}
+
+async function navigate() {
+  const [section = "tables", ...path] = location.hash.split("/").slice(1).filter(Boolean).map(decodeURIComponent);
+  for (const item of menu.children) item.ariaCurrent = item.hash === `#/${section}` ? "page" : null;
+  document.title = `${path[0] ?? menu.querySelector("[aria-current]")?.textContent ?? "Not found"} · Tidegate`;
+  const page = html("div");
+  fill(banner);
+  fill(root, page);
+  const refresh = (PAGES.get(section) ?? notFound)(page, ...path);
+  await update(page, refresh);
+  while (page.isConnected) {
+    await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
+    // Redrawing would clear a selection, or take the keyboard focus from a link.
+    const isInUse = !getSelection().isCollapsed || page.querySelector("a:focus-visible");
+    if (page.isConnected && !document.hidden && !isInUse) await update(page, refresh);
+  }
+}
+
+addEventListener("hashchange", navigate);
+navigate();

@@ -1,0 +1,77 @@
+// Building blocks. Strings always become text nodes; the content security policy forbids parsing them as HTML.
+
+import { count, plural } from "./format.js";
+
+const TONES = {
+  good: ["active", "live", "running", "ready", "insert"],
+  bad: ["quarantined", "unreadable", "dead", "gone", "failed", "not ready", "delete"],
+  warning: ["paused", "draining", "dropping", "unknown", "degraded"],
+  accent: ["leader", "key", "update_postimage"],
+};
+
+/** Replaces the children of an element. Lists are flattened, and `null` and `false` are skipped. */
+export function fill(element, ...children) {
+  element.replaceChildren(...children.flat(Infinity).filter((child) => child != null && child !== false));
+  return element;
+}
+
+function build(element, attributes, children) {
+  for (const [name, value] of Object.entries(attributes)) {
+    if (typeof value === "function") element.addEventListener(name, value);
+    else if (value != null && value !== false) element.setAttribute(name, value);
+  }
+  return fill(element, children);
+}
+
+export const html = (tag, attributes = {}, ...children) => build(document.createElement(tag), attributes, children);
+export const svg = (tag, attributes = {}, ...children) =>
+  build(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+
+export const href = (...path) => `#/${path.map(encodeURIComponent).join("/")}`;
+export const link = (text, ...path) => html("a", { href: href(...path) }, text);
+export const code = (text) => html("code", {}, text);
+export const muted = (...text) => html("span", { class: "muted" }, text);
+export const empty = (...text) => html("p", { class: "empty" }, text);
+
+export function badge(text) {
+  const tone = Object.keys(TONES).find((tone) => TONES[tone].includes(text)) ?? "";
+  return html("span", { class: `badge ${tone}` }, text);
+}
+
+export const heading = (title, subtitle) => html("header", {}, html("h1", {}, title), muted(subtitle));
+
+export const card = (title, note, ...content) =>
+  html("section", { class: "card" }, html("header", {}, html("h2", {}, title), muted(note)), content);
+
+export function stats(values) {
+  const stat = ([name, value]) => html("div", { class: "card" }, html("dt", {}, name), html("dd", {}, value));
+  return html("dl", { class: "stats" }, Object.entries(values).map(stat));
+}
+
+export function failure(error) {
+  const details = [error.hint, ...(error.causes ?? [])].filter(Boolean).map((text) => html("div", {}, text));
+  const label = error.code && html("strong", {}, `${error.code}: `);
+  return html("div", { class: "failure", role: "alert" }, label, error.message, details);
+}
+
+/** A table. Each column is `[title, row => content, class]`. */
+export function grid(columns, rows) {
+  const titles = columns.map(([title, , kind]) => html("th", { class: kind, scope: "col" }, title));
+  const cells = (row) => columns.map(([, content, kind]) => html("td", { class: kind }, content(row)));
+  const lines = rows.map((row) => html("tr", {}, cells(row)));
+  const table = html("table", {}, html("thead", {}, html("tr", {}, titles)), html("tbody", {}, lines));
+  return html("div", { class: "scroll" }, table);
+}
+
+/** Rows returned by the node. */
+export function resultGrid(result) {
+  const columns = result.columns.map(({ name, is_numeric }, index) => {
+    const show = name === "_change_type" ? badge : (text) => html("div", { class: "value" }, text);
+    const content = (row) => (row[index] === null ? html("i", { class: "muted" }, "NULL") : show(row[index]));
+    return [name, content, is_numeric && "number"];
+  });
+  return html("div", { class: "result" }, grid(columns, result.rows));
+}
+
+export const rowCount = ({ rows, is_truncated }) =>
+  is_truncated ? `first ${count(rows.length)} rows` : plural(rows.length, "row");

@@ -1,0 +1,44 @@
+// Numbers, sizes and times as text.
+
+const MISSING = "–";
+const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+
+export const count = (value) => value?.toLocaleString("en") ?? MISSING;
+export const compact = (value) => COMPACT.format(value);
+export const plural = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+export const timestamp = (ms) => new Date(ms).toISOString().slice(0, 19).replace("T", " ");
+
+export function bytes(value) {
+  if (value == null) return MISSING;
+  const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+  const power = Math.floor(Math.log2(Math.max(value, 1)) / 10);
+  return `${(value / 1024 ** power).toFixed(power ? 1 : 0)} ${units[power]}`;
+}
+
+export function duration(seconds) {
+  if (seconds == null) return MISSING;
+  const units = [
+    [86400, "d"],
+    [3600, "h"],
+    [60, "min"],
+  ];
+  const [size, unit] = units.find(([size]) => seconds >= size) ?? [1, "s"];
+  const value = Math.max(seconds, 0) / size;
+  return `${Number(value.toFixed(value < 10 ? 1 : 0))} ${unit}`;
+}
+
+export const ago = (ms, now) => (ms == null ? "never" : `${duration((now - ms) / 1000)} ago`);
+
+/** A type of the Delta schema, in SQL notation. */
+export function dataType(type) {
+  switch (type.type) {
+    case "struct":
+      return `struct<${type.fields.map((field) => `${field.name}: ${dataType(field.type)}`).join(", ")}>`;
+    case "array":
+      return `array<${dataType(type.elementType)}>`;
+    case "map":
+      return `map<${dataType(type.keyType)}, ${dataType(type.valueType)}>`;
+    default:
+      return type;
+  }
+}

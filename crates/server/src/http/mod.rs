@@ -1,0 +1,97 @@
+//! The HTTP listener: health checks, metrics, and the console with its read-only JSON API.
+
+mod activity;
+mod assets;
+mod failure;
+mod rows;
+mod server;
+mod status;
+mod tables;
+
+use std::sync::Arc;
+
+use axum::extract::Query;
+use axum::http::Uri;
+use axum::routing::{MethodRouter, get, post};
+use serde::Deserialize;
+use tidegate_change::{Code, Error, Result};
+
+use self::activity::Activity;
+pub(crate) use self::failure::Failure;
+pub(crate) use self::server::start;
+use crate::extension::{Extensions, PipelineMonitor, ReadOnlySql};
+use crate::monitoring::Health;
+use crate::node::Serving;
+
+/// Every route. Each needs an entry in the access rules.
+pub(crate) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Site>>)> {
+    vec![
+        ("/", get(assets::index)),
+        ("/favicon.ico", get(assets::icon)),
+        ("/assets/{name}", get(assets::file)),
+        ("/healthz", get("ok\n")),
+        ("/readyz", get(status::ready)),
+        ("/metrics", get(status::metrics)),
+        ("/api/session", get(status::session)),
+        ("/api/nodes", get(status::nodes)),
+        ("/api/pipelines", get(status::pipelines)),
+        ("/api/tables", get(tables::list)),
+        ("/api/table", get(tables::describe)),
+        ("/api/history", get(tables::history)),
+        ("/api/changes", get(rows::changes)),
+        ("/api/rejects", get(rows::rejects)),
+        ("/api/sql", post(rows::sql)),
+    ]
+}
+
+/// The state of the handlers.
+pub(crate) struct Site {
+    health: Arc<Health>,
+    serving: Option<Serving>,
+    pipelines: Option<Arc<dyn PipelineMonitor>>,
+    queries: Option<Arc<dyn ReadOnlySql>>,
+    activity: Activity,
+}
+
+impl Site {
+    pub(crate) fn new(
+        health: Arc<Health>,
+        serving: Option<Serving>,
+        extensions: &Extensions,
+    ) -> Self {
+        let (pipelines, queries) = (extensions.pipelines.clone(), extensions.queries.clone());
+        Self {
+            health,
+            serving,
+            pipelines,
+            queries,
+            activity: Activity::default(),
+        }
+    }
+
+    fn serving(&self) -> Result<&Serving> {
+        let worker = || {
+            Error::new(
+                Code::Unsupported,
+                "this node is a worker; open the console of a metadata node",
+            )
+        };
+        self.serving.as_ref().ok_or_else(worker)
+    }
+}
+
+/// The query string of the routes about one table. Handlers get it from the gate, which has authorized it.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct TableQuery {
+    pub(crate) table: String,
+    version: Option<u64>,
+}
+
+impl TableQuery {
+    pub(crate) fn parse(uri: &Uri) -> Result<Self> {
+        let invalid = |e| {
+            Error::new(Code::InvalidArgument, "expected ?table=NAME[&version=N]").with_source(e)
+        };
+        Ok(Query::try_from_uri(uri).map_err(invalid)?.0)
+    }
+}

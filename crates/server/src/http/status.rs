@@ -1,0 +1,86 @@
+//! Handlers for readiness, metrics, nodes and pipelines. Node ids are strings, as JavaScript would round them.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use serde_json::json;
+use tonic::metadata::MetadataMap;
+
+use super::Site;
+use super::failure::{Failure, Reply};
+use crate::access::{Caller, Permission};
+use crate::monitoring::scrape;
+use crate::services::ClusterApi;
+
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+pub(super) async fn ready(State(site): State<Arc<Site>>) -> (StatusCode, String) {
+    match site.health.readiness().await.problems().as_slice() {
+        [] => (StatusCode::OK, "ok\n".to_owned()),
+        problems => (StatusCode::SERVICE_UNAVAILABLE, problems.join("\n") + "\n"),
+    }
+}
+
+pub(super) async fn metrics(State(site): State<Arc<Site>>) -> Result<Response, Failure> {
+    let readiness = site.health.readiness().await;
+    let text = scrape(readiness, site.serving.as_ref(), site.pipelines.as_deref()).await?;
+    Ok(([(CONTENT_TYPE, OPEN_METRICS)], text).into_response())
+}
+
+pub(super) async fn session(
+    State(site): State<Arc<Site>>,
+    Extension(caller): Extension<Caller>,
+) -> Reply {
+    let problems = site.health.readiness().await.problems();
+    Ok(Json(json!({
+        "name": caller.name(),
+        "authenticates": site.serving()?.config.auth.is_enabled(),
+        "can_monitor": caller.allows(Permission::Monitor),
+        "version": env!("CARGO_PKG_VERSION"),
+        "problems": problems,
+    })))
+}
+
+pub(super) async fn nodes(State(site): State<Arc<Site>>) -> Reply {
+    let status = ClusterApi::new(site.serving()?.clone())
+        .checked_status(&MetadataMap::new())
+        .await;
+    let nodes = status.nodes.iter().map(|node| {
+        json!({
+            "id": node.node_id.to_string(),
+            "endpoint": node.endpoint,
+            "roles": node.roles,
+            "state": node.state,
+            "is_leader": status.leader_node_id == Some(node.node_id),
+        })
+    });
+    Ok(Json(json!({
+        "cluster_id": status.cluster_id,
+        "term": status.term,
+        "applied_index": status.applied_index,
+        "problems": status.problems,
+        "nodes": nodes.collect::<Vec<_>>(),
+    })))
+}
+
+pub(super) async fn pipelines(State(site): State<Arc<Site>>) -> Reply {
+    let views = match &site.pipelines {
+        Some(monitor) => monitor.pipelines().await?,
+        None => Vec::new(),
+    };
+    let pipelines = views.iter().map(|view| {
+        json!({
+            "name": view.name,
+            "source": view.source,
+            "state": view.state,
+            "owner": view.owner.map(|id| id.to_string()),
+            "error": view.error,
+            "tables": view.tables,
+        })
+    });
+    Ok(Json(pipelines.collect()))
+}

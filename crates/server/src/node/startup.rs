@@ -1,0 +1,160 @@
+//! Assembles the parts of a metadata node or of a worker.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tidegate_change::{Error, Result};
+use tidegate_cluster::metadata::replicated::DirectoryLock;
+use tidegate_rpc::peers::Peers;
+use tonic::service::Routes;
+
+use super::reflection::public_services;
+use super::router::{metadata_routes, worker_routes};
+use super::serving::Serving;
+use super::tasks::Tasks;
+use crate::config::{Config, NodeRole};
+use crate::embedded::{OpenOptions, RAFT_DIRECTORY, lake_of};
+use crate::extension::{Extensions, Install, NodeHandle};
+use crate::group::{Channels, Outside};
+use crate::monitoring::{Health, Readiness, probes};
+use crate::threads::WorkThreads;
+use crate::tls::NodeTls;
+use crate::work::{NodeWork, node_without_log};
+
+/// What both kinds of node are built from.
+pub(super) struct Startup {
+    pub(super) config: Arc<Config>,
+    pub(super) options: OpenOptions,
+    pub(super) endpoint: String,
+    pub(super) channels: Channels,
+    pub(super) peers: Peers,
+    pub(super) health: Arc<Health>,
+}
+
+/// The parts that differ between the kinds of node.
+pub(super) struct Assembly {
+    pub(super) routes: Routes,
+    pub(super) serving: Option<Serving>,
+    pub(super) extensions: Extensions,
+    pub(super) work: Option<NodeWork>,
+    pub(super) lock: Option<DirectoryLock>,
+}
+
+impl Startup {
+    pub(super) async fn new(
+        config: Config,
+        options: OpenOptions,
+        endpoint: String,
+        tls: &NodeTls,
+    ) -> Result<Self> {
+        let (is_alone, is_meta) = (!config.is_clustered(), config.has_role(NodeRole::Meta));
+        // A metadata node does not start without its lake.
+        let readiness = Readiness {
+            has_joined: is_alone || !is_meta,
+            has_quorum: is_alone,
+            reaches_lake: is_meta,
+            is_stopping: false,
+        };
+        let mut services = Vec::new();
+        if is_meta {
+            services = public_services()?;
+            services.push("arrow.flight.protocol.FlightService".to_owned());
+        }
+        let health = Health::new(readiness, services).await;
+        Ok(Self {
+            config: Arc::new(config),
+            options,
+            endpoint,
+            channels: Channels::new(tls.dialer()),
+            peers: tls.peers.clone(),
+            health,
+        })
+    }
+
+    pub(super) async fn metadata_node(
+        &self,
+        installers: &[Install],
+        tasks: &mut Tasks,
+    ) -> Result<Assembly> {
+        let serving = Serving::open(self).await?;
+        let extensions = Extensions::install(
+            &NodeHandle {
+                serving: serving.clone(),
+            },
+            installers,
+        )?;
+        let embedded = &serving.embedded;
+        if self.config.is_clustered() {
+            tasks.spawn(probes::watch_quorum(
+                Arc::clone(&self.health),
+                Arc::clone(embedded),
+            ));
+        }
+        let member = Arc::clone(embedded.member());
+        let has_tables = move || {
+            member
+                .state()
+                .tables
+                .values()
+                .any(|table| table.head.is_some())
+        };
+        tasks.spawn(probes::watch_lake(
+            Arc::clone(&self.health),
+            embedded.lake().clone(),
+            has_tables,
+        ));
+        Ok(Assembly {
+            routes: metadata_routes(&serving, &extensions),
+            work: serving.work.as_ref().map(|work| work.own.clone()),
+            serving: Some(serving),
+            extensions,
+            lock: None,
+        })
+    }
+
+    pub(super) fn worker(&self, tasks: &mut Tasks) -> Result<Assembly> {
+        let Self {
+            config,
+            options,
+            channels,
+            ..
+        } = self;
+        let lock = hold(&config.data, options.wait_lock)?;
+        let lake = lake_of(&config.data, options)?.shared();
+        let seat = (
+            node_without_log(&config.data, options.random.as_ref())?,
+            self.endpoint.clone(),
+        );
+        let threads = Arc::new(WorkThreads::start()?);
+        let work = NodeWork::new(
+            config,
+            options,
+            (Arc::new(lake.clone()), channels),
+            seat,
+            threads,
+        );
+        let peers = config
+            .cluster
+            .peers
+            .iter()
+            .map(|peer| channels.to(peer))
+            .collect::<Result<_>>()?;
+        tasks.spawn(probes::watch_peers(Arc::clone(&self.health), peers));
+        tasks.spawn(probes::watch_lake(Arc::clone(&self.health), lake, || false));
+        let outside = Outside::new(config.cluster.peers.clone(), channels.clone());
+        Ok(Assembly {
+            routes: worker_routes(&outside, &work, &self.peers),
+            serving: None,
+            extensions: Extensions::default(),
+            work: Some(work),
+            lock: Some(lock),
+        })
+    }
+}
+
+/// Locks a worker's data directory, as opening the log does for a metadata node.
+fn hold(data: &Path, waits: bool) -> Result<DirectoryLock> {
+    let directory = data.join(RAFT_DIRECTORY);
+    std::fs::create_dir_all(&directory).map_err(|e| Error::io(directory.display(), e))?;
+    DirectoryLock::acquire(&directory, waits)
+}

@@ -1,0 +1,192 @@
+//! Profiles in the shared AWS credentials and config files.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{fmt, fs, io};
+
+use async_trait::async_trait;
+use object_store::CredentialProvider;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential};
+use tidegate_change::{Code, Error, Result};
+
+use crate::config::S3;
+
+const DEFAULT: &str = "default";
+/// Ignoring one of these would silently use another identity.
+const UNSUPPORTED: [&str; 4] = [
+    "role_arn",
+    "sso_session",
+    "sso_start_url",
+    "credential_process",
+];
+
+type Settings = BTreeMap<String, String>;
+
+/// Takes from the profile what the configuration and the environment leave open.
+pub(super) fn with_profile(mut builder: AmazonS3Builder, options: &S3) -> Result<AmazonS3Builder> {
+    let named = options.profile.clone().or_else(|| variable("AWS_PROFILE"));
+    let has = |key| builder.get_config_value(&key).is_some();
+    let has_credentials = match (&options.profile, &named) {
+        (Some(_), _) => options.access_key_id.is_some(),
+        (None, Some(_)) => has(Key::AccessKeyId),
+        (None, None) => has(Key::AccessKeyId) || has(Key::WebIdentityTokenFile),
+    };
+    if has_credentials && named.is_none() {
+        return Ok(builder);
+    }
+    let is_required = named.is_some() && !has_credentials;
+    let name = named.unwrap_or_else(|| DEFAULT.to_owned());
+    let settings = match load(&name) {
+        // A service account may have no readable home directory.
+        Err(error) if !is_required && error.code() == Code::PermissionDenied => return Ok(builder),
+        loaded => loaded?,
+    };
+    if is_required {
+        check(&name, &settings)?;
+    }
+    for (key, setting) in [(Key::Region, "region"), (Key::Endpoint, "endpoint_url")] {
+        if let (None, Some(value)) = (builder.get_config_value(&key), settings.get(setting)) {
+            builder = builder.with_config(key, value);
+        }
+    }
+    Ok(
+        match credential_of(&settings).filter(|_| !has_credentials) {
+            Some(credential) => builder.with_credentials(Arc::new(Profile {
+                name,
+                latest: Mutex::new(credential),
+            })),
+            None => builder,
+        },
+    )
+}
+
+fn check(name: &str, settings: &Settings) -> Result<()> {
+    let invalid = |why| Error::new(Code::InvalidArgument, format!("AWS profile {name}: {why}"));
+    if settings.is_empty() {
+        return Err(invalid(
+            "not found in the shared credentials or config file",
+        ));
+    }
+    if settings.contains_key("aws_access_key_id") != settings.contains_key("aws_secret_access_key")
+    {
+        return Err(invalid(
+            "expected both aws_access_key_id and aws_secret_access_key",
+        ));
+    }
+    match UNSUPPORTED.iter().find(|key| settings.contains_key(**key)) {
+        Some(key) => Err(Error::new(
+            Code::Unsupported,
+            format!("AWS profile {name}: {key} is not supported"),
+        )
+        .with_hint("export its credentials with `aws configure export-credentials --format env`")),
+        None => Ok(()),
+    }
+}
+
+/// Rereads the files for each request, because other tools rotate temporary credentials in them.
+struct Profile {
+    name: String,
+    latest: Mutex<Arc<AwsCredential>>,
+}
+
+impl fmt::Debug for Profile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Profile").field(&self.name).finish()
+    }
+}
+
+#[async_trait]
+impl CredentialProvider for Profile {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        // While a file is being rewritten, the previous credentials stay in use.
+        let current = load(&self.name).ok().as_ref().and_then(credential_of);
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(current) = current {
+            *latest = current;
+        }
+        Ok(Arc::clone(&latest))
+    }
+}
+
+fn credential_of(settings: &Settings) -> Option<Arc<AwsCredential>> {
+    Some(Arc::new(AwsCredential {
+        key_id: settings.get("aws_access_key_id")?.clone(),
+        secret_key: settings.get("aws_secret_access_key")?.clone(),
+        token: settings.get("aws_session_token").cloned(),
+    }))
+}
+
+/// The credentials file takes precedence over the config file.
+fn load(name: &str) -> Result<Settings> {
+    let config = read("AWS_CONFIG_FILE", "config")?;
+    let mut settings = if name == DEFAULT {
+        section(&config, DEFAULT)
+    } else {
+        Settings::new()
+    };
+    settings.extend(section(&config, &format!("profile {name}")));
+    settings.extend(section(
+        &read("AWS_SHARED_CREDENTIALS_FILE", "credentials")?,
+        name,
+    ));
+    Ok(settings)
+}
+
+/// A missing file is empty.
+fn read(path_variable: &str, file: &str) -> Result<String> {
+    let in_home = || Some(std::env::home_dir()?.join(".aws").join(file));
+    let Some(path) = variable(path_variable).map(PathBuf::from).or_else(in_home) else {
+        return Ok(String::new());
+    };
+    match fs::read_to_string(&path) {
+        Err(e)
+            if matches!(
+                e.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
+            Ok(String::new())
+        }
+        text => text.map_err(|e| Error::io(path.display(), e)),
+    }
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// One section of AWS's INI dialect. Indented lines after a key without a value are nested settings, and skipped.
+fn section(text: &str, name: &str) -> Settings {
+    let (mut settings, mut is_inside, mut is_nested) = (Settings::new(), false, false);
+    for raw in text.lines() {
+        let line = raw.trim();
+        if line.starts_with(['#', ';']) || (is_nested && raw.starts_with([' ', '\t'])) {
+            continue;
+        }
+        if let Some((header, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            (is_inside, is_nested) = (header.split_whitespace().eq(name.split_whitespace()), false);
+        } else if is_inside && let Some((key, value)) = line.split_once('=') {
+            // None of the values used here holds a space, so anything after one is a comment.
+            let value = value.split_whitespace().next();
+            is_nested = value.is_none();
+            settings.extend(value.map(|value| (key.trim().to_ascii_lowercase(), value.to_owned())));
+        }
+    }
+    settings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_section_skips_comments_and_nested_settings() {
+        let text = "[a]\nregion=x\n[ profile  b ] ; note\r\nRegion = y # note\n#key=1\ns3 =\n  region = z\ntoken=t==\n[c]\nother=1";
+        let expected = [("region", "y"), ("token", "t==")]
+            .map(|(key, value)| (key.to_owned(), value.to_owned()));
+        assert_eq!(section(text, "profile b"), Settings::from(expected));
+    }
+}
