@@ -1,0 +1,185 @@
+"""Every RPC and HTTP route against every role. A new one fails here until it is listed."""
+
+import json
+import re
+
+import grpc
+import pytest
+from operations_rig import EVENT, ROLES, TOKENS, Rig, acting_as, spec
+from pyarrow import flight
+
+CALLERS = TOKENS | {"nobody": None, "impostor": "planted-wrong-token"}
+PUBLIC, SIGNED_IN, ADMIN = set(CALLERS), set(ROLES), {"admin"}
+WRITE, OPERATE = ADMIN | {"writer"}, ADMIN | {"operator"}
+READ, MAINTAIN, MONITOR = WRITE | {"reader"}, WRITE | OPERATE, OPERATE | {"monitor"}
+INSPECT = READ | OPERATE
+
+
+def field(number, value):
+    """A length-delimited protobuf field of less than 16 KiB."""
+    value = value.encode() if isinstance(value, str) else value
+    return bytes([number << 3 | 2, len(value) & 0x7F | 0x80, len(value) >> 7]) + value
+
+
+# The table does not exist, which only an authorized caller may find out.
+TABLE, DESCRIPTOR, NODE = field(1, "shop.absent"), field(3, "shop.absent"), b"\x08\x07"
+RPCS = [
+    ("ListTables ListBatches", b"", SIGNED_IN),
+    ("DescribeTable ListTableHistory GetBatch WatchBatch ListBatches", TABLE, INSPECT),
+    ("ReadTable ReadChanges ReadRejects ExplainKey", TABLE, READ),
+    ("AlterTable SubmitBatch ReplayRejects", TABLE, WRITE),
+    ("CreateTable", field(1, json.dumps(spec("shop.new"))), WRITE),
+    ("CreateTable", field(1, json.dumps(spec("shop.placed", location="hr.future"))), ADMIN),
+    ("CancelBatch Optimize Vacuum Verify", TABLE, MAINTAIN),
+    ("ReleaseTable", TABLE, OPERATE),
+    ("DropTable AdoptTable Restore", TABLE, ADMIN),
+    ("RecoverLake", b"", ADMIN),
+    ("ListPipelines GetPipeline", b"", MONITOR),
+    ("PausePipeline ResumePipeline", field(1, "absent"), OPERATE),
+    ("CreatePipeline RunPipeline DiscoverPipeline DropPipeline", field(1, "absent"), ADMIN),
+    ("GetClusterStatus", b"", MONITOR),
+    ("DrainNode", NODE, OPERATE),
+    ("AddNode RemoveNode", NODE, ADMIN),
+    ("DoGet", field(1, '{"read": {"table": "shop.absent"}}'), READ),
+    ("DoGet", field(1, '{"changes": {"table": "shop.absent"}}'), READ),
+    ("DoGet", field(1, '{"stream": {"table": "shop.absent"}}'), READ),
+    ("DoGet", field(1, '{"rejects": {"table": "shop.absent"}}'), READ),
+    ("GetFlightInfo GetSchema", DESCRIPTOR, READ),
+    ("DoPut", field(1, DESCRIPTOR), WRITE),
+    ("ListFlights Handshake PollFlightInfo DoExchange DoAction ListActions ServerReflectionInfo", b"", SIGNED_IN),
+    ("Check Watch", b"", PUBLIC),
+    ("Unlisted", b"", set()),
+]
+OTHER_SERVICES = {
+    "arrow.flight.protocol.FlightService": (
+        "DoGet DoPut GetFlightInfo GetSchema ListFlights Handshake PollFlightInfo DoExchange DoAction ListActions"
+    ),
+    "grpc.health.v1.Health": "Check Watch",
+    "grpc.reflection.v1.ServerReflection": "ServerReflectionInfo",
+    "grpc.reflection.v1alpha.ServerReflection": "ServerReflectionInfo",
+    "tidegate.v1.TableService": "Unlisted",
+}
+ROUTES = [
+    ("/ /favicon.ico /assets/{name} /healthz /readyz", PUBLIC),
+    ("/metrics /api/nodes /api/pipelines", MONITOR),
+    ("/api/session /api/tables", SIGNED_IN),
+    ("/api/table /api/history", INSPECT),
+    ("/api/changes /api/rejects /api/sql", READ),
+    ("/unlisted", set()),
+]
+
+
+@pytest.fixture
+def rig(request):
+    return Rig(request)
+
+
+def all_rpcs(repo):
+    for service, methods in OTHER_SERVICES.items():
+        yield from ((service, method) for method in methods.split())
+    for file in (repo / "proto/tidegate").rglob("*.proto"):
+        for kind, name in re.findall(r"^\s*(package|service|rpc) ([\w.]+)", file.read_text(), re.M):
+            if kind == "package":
+                package = name
+            elif kind == "service":
+                service = f"{package}.{name}"
+            else:
+                yield service, name
+
+
+def status_of(channel, path, message, token):
+    metadata = [("authorization", f"Bearer {token}")] if token else []
+    call = channel.unary_stream(path)(message, metadata=metadata)
+    try:
+        next(call, None)
+        return "OK"
+    except grpc.RpcError as error:
+        return error.code().name
+    finally:
+        call.cancel()
+
+
+def test_every_rpc_admits_exactly_its_roles(rig, repo):
+    [node] = rig.cluster(voters=1)
+    trust, denials = grpc.ssl_channel_credentials(rig.authority.path.read_bytes()), 0
+    with grpc.secure_channel(f"127.0.0.1:{node.port}", trust) as channel:
+        for service, method in all_rpcs(repo):
+            is_internal = ".internal." in service
+            cases = [(b"", set())] if is_internal else [case for names, *case in RPCS if method in names.split()]
+            assert cases, f"{service}/{method} is not listed"
+            for message, allowed in cases:
+                for caller, token in CALLERS.items():
+                    found = status_of(channel, f"/{service}/{method}", message, token)
+                    if caller in allowed:
+                        assert found not in ("PERMISSION_DENIED", "UNAUTHENTICATED"), (method, caller)
+                    else:
+                        expected = "PERMISSION_DENIED" if is_internal or caller in SIGNED_IN else "UNAUTHENTICATED"
+                        assert found == expected, (method, caller)
+                        denials += 1
+    assert sum(record["event"] == "denied" for record in rig.audit()) == denials
+
+
+def test_every_route_admits_exactly_its_roles_and_leaks_no_secret(rig, repo):
+    stores = {"s3": {"secret_access_key": "env:STORE_KEY"}}
+    env = {"TIDEGATE_LOG": "trace,openraft=warn", "STORE_KEY": "planted-store-key"}
+    node = rig.node(auth=rig.auth, tls=rig.tls, stores=stores, env=env)
+    node.create(spec("shop.orders"))
+    node.apply("shop.orders", [EVENT])
+    routes = {path: allowed for paths, allowed in ROUTES for path in paths.split()}
+    served = re.findall(r'\("(/[^"]*)",', (repo / "crates/server/src/http/mod.rs").read_text())
+    assert {*served, "/unlisted"} == set(routes)
+    texts = []
+    for path, allowed in routes.items():
+        body = {"sql": "SELECT * FROM shop.orders"} if path == "/api/sql" else None
+        for caller, token in CALLERS.items():
+            code, text = rig.fetch(node, path.format(name="app.js") + "?table=shop.orders", token, body)
+            assert code == (200 if caller in allowed else 403 if caller in SIGNED_IN else 401), (path, caller, text)
+            texts.append(text.replace(EVENT["note"], "") if code == 200 and allowed == READ else text)
+    texts.append(node.fails("table", "list", env=env | {"TIDEGATE_TOKEN": CALLERS["impostor"]}))
+    texts.append(node.run("config", "show", "--config", f"node-{node.port}.json", env=env).stdout)
+    texts += [node.run("--help").stdout, node.log.read_text(), json.dumps(rig.audit())]
+    private_key = rig.tls["key"].read_text().splitlines()[-3]
+    assert [line for text in texts for line in text.splitlines() if "planted" in line or private_key in line] == []
+
+
+def test_listings_show_only_the_callers_tables(rig):
+    node = rig.node(auth=rig.auth)
+    for table in ("hr.salaries", "shop.orders"):
+        node.create(spec(table))
+        node.apply(table, [EVENT])
+    node.env |= acting_as("reader")
+    options = flight.FlightCallOptions(headers=[(b"authorization", f"Bearer {TOKENS['reader']}".encode())])
+    with flight.connect(f"grpc://127.0.0.1:{node.port}") as client:
+        listings = [str([info.descriptor.path for info in client.list_flights(options=options)])]
+    listings += [node.run(*command).stdout for command in [("table", "list"), ("batch", "list"), ("sql", "SHOW TABLES")]]
+    for listing in [*listings, rig.fetch(node, "/api/tables", TOKENS["reader"])[1]]:
+        assert "orders" in listing and "salaries" not in listing
+
+
+def test_sql_follows_the_same_roles_and_is_read_only_in_the_console(rig):
+    node = rig.node(auth=rig.auth)
+    for table in ("hr.salaries", "shop.orders"):
+        node.create(spec(table))
+        node.apply(table, [EVENT])
+    changes = [
+        ("INSERT INTO shop.orders SELECT 2, seq, note FROM hr.salaries", ADMIN),
+        ("DELETE FROM shop.orders WHERE id = 2", WRITE),
+        ("OPTIMIZE shop.orders", MAINTAIN),
+        ("DROP TABLE shop.orders", ADMIN),
+    ]
+    for statement, _ in changes:
+        assert rig.fetch(node, "/api/sql", body={"sql": statement})[0] in (400, 403), statement
+    assert node.rows("shop.orders") == [EVENT]
+    queries = [
+        ("SELECT * FROM table_changes('shop.orders', 1)", READ),
+        ("SELECT * FROM shop.orders VERSION AS OF 1", READ),
+        ("SELECT * FROM shop.orders WHERE id IN (SELECT id FROM hr.salaries)", ADMIN),
+        ("DESCRIBE HISTORY shop.orders", INSPECT),
+    ]
+    for statement, allowed in queries + changes:
+        for caller in ROLES:
+            done = node.run("sql", statement, env=acting_as(caller), code=None)
+            holds = done.returncode == 0 if caller in allowed else "PERMISSION_DENIED" in done.stderr
+            assert holds, (statement, caller, done.stderr)
+    last = rig.audit()[-1]
+    assert (last["principal"], last["object"], last["event"]) == ("token:admin", "shop.orders", "finished")

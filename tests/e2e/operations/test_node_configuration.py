@@ -1,0 +1,60 @@
+"""Renamed settings, and warnings about unsafe ones."""
+
+import json
+
+import pytest
+
+TLS = {"certificate": "node.pem", "key": "node.key"}
+AUTH = {"tokens_file": "tokens.json"}
+
+
+def config(cli, settings):
+    return "--config", cli.write("node.json", json.dumps(settings))
+
+
+@pytest.mark.parametrize(
+    "section, name, former",
+    [
+        ("cluster", "node_timeout", "gone_after"),
+        ("limits", "put_idle_timeout", "put_silence"),
+        ("stores", "retry_timeout", "patience"),
+        ("tls", "client_ca", "client_authority"),
+        ("tls", "peer_ca", "peer_authority"),
+    ],
+)
+def test_a_setting_works_under_both_names(cli, section, name, former):
+    def show(settings, env=None):
+        return cli.json("config", "show", *config(cli, settings), env=env)["node"]
+
+    base = {section: {}} | {"tls": TLS}
+    for spelling in (name, former):
+        shown = show(base, {f"TIDEGATE_{section}_{spelling}".upper(): "7s"})
+        assert shown[section][name] == shown[section][former] == "7s"
+        for original in (base, show(base), shown):
+            assert show(original | {section: original[section] | {spelling: "7s"}}) == shown
+    shown[section][name] = "8s"
+    assert "conflicts" in cli.fails("config", "validate", *config(cli, shown), code=2)
+
+
+def test_sizes_may_be_fractional(cli):
+    assert cli.json("config", "show", *config(cli, {"cache_memory": "1.5GiB"}))["node"]["cache_memory"] == "1536MiB"
+
+
+@pytest.mark.parametrize(
+    "settings, code, text",
+    [
+        ({}, 0, ""),
+        ({"listen": "0.0.0.0:7420", "tls": TLS, "auth": AUTH}, 0, ""),
+        ({"listen": "0.0.0.0:7420", "tls": TLS}, 0, "WARNING: listen 0.0.0.0:7420 has no authentication"),
+        ({"http": {"listen": "0.0.0.0:7480"}, "tls": TLS}, 0, "WARNING: http.listen 0.0.0.0:7480 has no auth"),
+        ({"listen": "0.0.0.0:7420", "insecure_dev": True, "auth": AUTH}, 0, "has no TLS"),
+        ({"http": {"listen": "0.0.0.0:7480"}}, 2, "requires TLS"),
+        ({"auth": AUTH, "lake": "lake", "cluster": {"peers": ["http://127.0.0.1:7420"]}}, 2, "requires TLS"),
+        ({"auth": {"oidc": {"audience": "tidegate"}}}, 2, "issuer and audience"),
+        ({"auth": {"oidc": {"audience": "tidegate", "issuer": "http://login.example"}}}, 2, "https://"),
+        ({"auth": {"anonymous_roles": ["admin:shop.*"]}}, 2, "invalid role"),
+    ],
+)
+def test_validate_reports_unsafe_settings(cli, settings, code, text):
+    printed = cli.run("--quiet", "config", "validate", *config(cli, settings), code=code).stderr
+    assert text in printed if text else printed == ""
