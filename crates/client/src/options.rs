@@ -77,11 +77,13 @@ impl ClientOptions {
     pub(crate) fn endpoint(&self, address: &str) -> Result<Endpoint> {
         let is_encrypted = address.starts_with("https://");
         if !is_encrypted && !address.starts_with("http://") {
-            let message = format!("endpoint {address}: is no http://host:port");
+            let message = format!(
+                "invalid endpoint {address}: expected http://host:port or https://host:port"
+            );
             return Err(Error::new(Code::InvalidArgument, message));
         }
         let invalid = |e: tonic::transport::Error| {
-            let message = format!("endpoint {address}: cannot be used");
+            let message = format!("endpoint {address}: invalid URL or TLS settings");
             Error::new(Code::InvalidArgument, message).with_source(e)
         };
         let endpoint = Endpoint::from_shared(address.to_owned())
@@ -119,7 +121,7 @@ impl TlsOptions {
             (None, None) => Ok(config),
             _ => Err(Error::new(
                 Code::InvalidArgument,
-                "tls: certificate and key go together",
+                "tls: the client certificate and its key must be set together",
             )),
         }
     }

@@ -113,13 +113,16 @@ impl<'a> Tries<'a> {
 /// The error of a failed call to a node.
 pub(crate) fn error_at(address: &str, status: &Status) -> Error {
     if has_expired(status) {
-        return Error::new(Code::TimedOut, format!("{address} did not answer in time"));
+        return Error::new(
+            Code::TimedOut,
+            format!("the request to {address} timed out"),
+        );
     }
     if let Some(error) = handshake_error(address, status) {
         return error;
     }
     if is_lost(status) {
-        let message = format!("{address} does not answer");
+        let message = format!("{address} is unreachable");
         let reason = std::io::Error::other(status.message().to_owned());
         return Error::new(Code::Unavailable, message)
             .with_hint("is `tidegate serve` running there?")
@@ -190,7 +193,7 @@ mod tests {
         let lost = Status::unavailable("connection reset");
         assert!(matches!(next(Repeat::Always, &lost), Next::Again(_)));
         assert_eq!(next(Repeat::WhenNotDone, &lost), Next::GiveUp);
-        let stops = status_of(&Error::new(Code::Unavailable, "the node stops"));
+        let stops = status_of(&Error::new(Code::Unavailable, "the node is shutting down"));
         assert!(matches!(next(Repeat::WhenNotDone, &stops), Next::Again(_)));
     }
 

@@ -160,7 +160,7 @@ impl Client {
             })
             .await?;
         let described = answer.into_inner().table;
-        described.ok_or_else(|| Error::internal("an answer without a table"))
+        described.ok_or_else(|| Error::internal("the response has no table"))
     }
 
     /// A page of the versions of a table.

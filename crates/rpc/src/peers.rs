@@ -132,7 +132,7 @@ impl Peers {
                 Code::PermissionDenied,
                 "only nodes of the cluster may call this service",
             )
-            .with_hint("their certificates come from tls.peer_authority")),
+            .with_hint("nodes need a certificate signed by tls.peer_ca")),
         }
     }
 
@@ -145,7 +145,8 @@ impl Peers {
         if self.authority.is_none() || is_for(certificates(caller), endpoint) {
             return Ok(());
         }
-        let message = format!("endpoint {endpoint}: the node's certificate is not for that host");
+        let message =
+            format!("endpoint {endpoint}: the node's certificate is not valid for this host");
         Err(Error::new(Code::PermissionDenied, message))
     }
 }

@@ -50,7 +50,7 @@ pub fn status_of_field(field: &str, error: &Error) -> Status {
 /// The status of a call that only the leader can answer.
 #[must_use]
 pub fn not_leader(leader_endpoint: Option<&str>) -> Status {
-    let error = Error::new(Code::NotLeader, "this node does not lead the cluster");
+    let error = Error::new(Code::NotLeader, "this node is not the leader");
     let mut details = ErrorDetails::new();
     let metadata = leader_endpoint.map(|endpoint| (LEADER.to_owned(), endpoint.to_owned()));
     details.set_error_info(

@@ -35,9 +35,9 @@ impl Places<'_> {
                 return Ok(address);
             }
         }
-        let message = format!("source {address}: lies outside the prefixes of sources");
+        let message = format!("source {address} is outside the allowed prefixes");
         Err(Error::new(Code::PermissionDenied, message)
-            .with_hint("name its bucket or prefix in sources.prefixes of the node's configuration"))
+            .with_hint("add its bucket or prefix to sources.prefixes in the node's configuration"))
     }
 }
 
@@ -71,7 +71,7 @@ impl SourceSet {
             }
         }
         if set.files.is_empty() {
-            let message = "a batch has at least one source";
+            let message = "a batch requires at least one source";
             return Err(Error::new(Code::InvalidArgument, message));
         }
         Ok(set)
@@ -86,16 +86,17 @@ pub(crate) fn gate_of(sources: &Sources) -> SourceGate {
 
 fn path_of(url: &str) -> Result<PathBuf> {
     let Some((scheme, rest)) = url.split_once("://") else {
-        let message = format!("source {url}: is no address");
+        let message = format!("source {url}: expected a URL");
         return Err(Error::new(Code::InvalidArgument, message)
-            .with_hint("a local path is sent up by the client, by Flight DoPut"));
+            .with_hint("upload local files with `tidegate apply` or Flight DoPut"));
     };
     if scheme != "file" {
         let message = format!("source {url}: store {scheme} is not configured");
         return Err(Error::new(Code::Unsupported, message));
     }
     if !rest.starts_with('/') || rest.contains(['%', '*', '?']) {
-        let message = format!("source {url}: is no file:///path without escapes and patterns");
+        let message =
+            format!("source {url}: expected file:///path without percent-encoding or wildcards");
         return Err(Error::new(Code::InvalidArgument, message));
     }
     Ok(PathBuf::from(rest))
@@ -104,9 +105,9 @@ fn path_of(url: &str) -> Result<PathBuf> {
 /// The path without links, if it lies below a directory.
 fn confined(url: &str, path: &Path, directories: &[PathBuf]) -> Result<PathBuf> {
     let refused = || {
-        let message = format!("source {url}: lies outside the directories of sources");
+        let message = format!("source {url} is outside the allowed directories");
         Error::new(Code::PermissionDenied, message)
-            .with_hint("name its directory in sources.directories of the node's configuration")
+            .with_hint("add its directory to sources.directories in the node's configuration")
     };
     // Where a path is outside, nothing is said of what is there.
     let real = path

@@ -193,12 +193,12 @@ impl TableDescription {
 pub(crate) fn resolved_spec(name: &str, snapshot: &TableSnapshot) -> Result<ResolvedSpec> {
     let text = snapshot.domains.get(SPEC_DOMAIN).ok_or_else(|| {
         Error::corrupt(format!(
-            "table {name}: version {} holds no spec",
+            "table {name}: version {} has no spec",
             snapshot.version
         ))
     })?;
     serde_json::from_str(text)
-        .map_err(|e| Error::corrupt(format!("table {name}: the stored spec")).with_source(e))
+        .map_err(|e| Error::corrupt(format!("table {name}: invalid stored spec")).with_source(e))
 }
 
 fn watermark_of(snapshot: &TableSnapshot) -> Result<Value> {
@@ -206,7 +206,7 @@ fn watermark_of(snapshot: &TableSnapshot) -> Result<Value> {
         return Ok(Value::Null);
     };
     let progress: Value = serde_json::from_str(text).map_err(|e| {
-        Error::corrupt(format!("domain {PROGRESS_DOMAIN} cannot be read")).with_source(e)
+        Error::corrupt(format!("failed to parse domain {PROGRESS_DOMAIN}")).with_source(e)
     })?;
     Ok(progress.get("watermark").cloned().unwrap_or_default())
 }

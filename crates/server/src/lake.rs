@@ -113,11 +113,11 @@ impl Lake {
         };
         let other = |lake: &str| {
             let message = format!(
-                "directory {}: its tables lie in {lake}",
+                "directory {}: its tables are stored in {lake}",
                 directory.display()
             );
             Error::new(Code::InvalidArgument, message)
-                .with_hint("use another directory for another lake")
+                .with_hint("use a separate data directory for each lake")
         };
         let (address, is_known) = match (known, asked) {
             (Some(known), asked)
@@ -207,29 +207,29 @@ impl Lake {
         let refused = |why: &str| {
             let message = format!("location {location}: {why}");
             Error::new(Code::InvalidLocation, message)
-                .with_hint(format!("tables lie below {}", self.shown_root()))
+                .with_hint(format!("tables must be stored under {}", self.shown_root()))
         };
         let path = self.path_of(location)?;
         let below = match (&self.place, path.is_absolute()) {
             (Place::Local { root, .. }, true) => path
                 .strip_prefix(root)
-                .map_err(|_| refused("lies outside the lake"))?,
-            (Place::Remote { .. }, true) => return Err(refused("lies outside the lake")),
+                .map_err(|_| refused("is outside the lake"))?,
+            (Place::Remote { .. }, true) => return Err(refused("is outside the lake")),
             (_, false) => path.as_path(),
         };
         let mut parts = Vec::new();
         for component in below.components() {
             match component {
                 Component::Normal(name) => {
-                    let name = name.to_str().ok_or_else(|| refused("is no text"))?;
+                    let name = name.to_str().ok_or_else(|| refused("is not valid UTF-8"))?;
                     parts.push(check_part(name).map_err(&refused)?);
                 }
                 Component::CurDir => {}
-                _ => return Err(refused("leaves the lake")),
+                _ => return Err(refused("must not contain `..`")),
             }
         }
         if parts.is_empty() {
-            return Err(refused("is the lake itself"));
+            return Err(refused("must be a subdirectory of the lake"));
         }
         if let Place::Local { root, .. } = &self.place {
             check_links(root, &parts).map_err(|why| refused(&why))?;
@@ -264,22 +264,22 @@ impl Lake {
             return match address.below(&asked) {
                 Some(below) => Ok(PathBuf::from(below)),
                 None => {
-                    let message = format!("location {asked}: lies outside the lake");
+                    let message = format!("location {asked}: is outside the lake");
                     Err(Error::new(Code::InvalidLocation, message)
-                        .with_hint(format!("tables lie below {address}")))
+                        .with_hint(format!("tables must be stored under {address}")))
                 }
             };
         }
         if scheme == "file" {
             if rest.contains('%') {
-                let message = format!("location {location}: escapes are not taken");
+                let message = format!("location {location}: percent-encoding is not supported");
                 return Err(Error::new(Code::InvalidLocation, message));
             }
             return Ok(PathBuf::from(rest));
         }
         let message = format!("location {location}: store {scheme} is not configured");
         Err(Error::new(Code::Unsupported, message)
-            .with_hint("a directory has one lake, given by --lake when it is first used"))
+            .with_hint("a data directory has one lake, set by --lake on first use"))
     }
 }
 
@@ -306,7 +306,7 @@ fn check_links(root: &Path, parts: &[&str]) -> std::result::Result<(), String> {
             }
             Ok(_) => {}
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(_) => return Err("cannot be looked up".into()),
+            Err(_) => return Err("is not accessible".into()),
         }
     }
     Ok(())
@@ -315,16 +315,16 @@ fn check_links(root: &Path, parts: &[&str]) -> std::result::Result<(), String> {
 /// A part of a location that means the same to every store and every reader.
 fn check_part(name: &str) -> std::result::Result<&str, &'static str> {
     if name.contains('%') {
-        return Err("holds an escape");
+        return Err("must not contain `%`");
     }
     if name.starts_with('.') {
-        return Err("holds a hidden directory");
+        return Err("must not contain a hidden directory");
     }
     if name
         .chars()
         .any(|c| c.is_control() || "\\:*?\"<>|#{}^[]`~".contains(c))
     {
-        return Err("holds a character that not every store takes");
+        return Err("contains a character that some stores do not support");
     }
     Ok(name)
 }
@@ -334,7 +334,7 @@ impl Stores for Lake {
         self.require_confirmed()?;
         let confined = self.confine(location)?;
         let invalid = |e: object_store::path::Error| {
-            let message = format!("location {location}: is no path");
+            let message = format!("location {location}: invalid path");
             Error::new(Code::InvalidLocation, message).with_source(e)
         };
         let below = StorePath::parse(&confined).map_err(invalid)?;
@@ -361,7 +361,7 @@ impl Stores for Lake {
         };
         let root = self.open(location)?;
         store.remove_temporaries(root.path()).map_err(|e| {
-            Error::new(Code::Io, format!("location {location}: cannot be swept")).with_source(e)
+            Error::new(Code::Io, format!("location {location}: cleanup failed")).with_source(e)
         })
     }
 
@@ -372,7 +372,7 @@ impl Stores for Lake {
         let root = self.open(location)?;
         let removed = store.remove_empty_directories(root.path());
         removed.map_err(|e| {
-            let message = format!("location {location}: an empty directory cannot be removed");
+            let message = format!("location {location}: failed to remove an empty directory");
             Error::new(Code::Io, message).with_source(e)
         })
     }

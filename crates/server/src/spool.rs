@@ -68,9 +68,9 @@ impl SpoolDirectory {
         let held = self.spool.held.fetch_add(bytes, Ordering::Relaxed);
         self.bytes += bytes;
         if held.saturating_add(bytes) > self.spool.bytes_max {
-            let message = "input of other batches fills the node's spool";
+            let message = "the node's spool is full";
             return Err(Error::new(Code::ResourceExhausted, message)
-                .with_hint("try again when they are done, or raise limits.spool_bytes"));
+                .with_hint("retry when other batches have finished, or raise limits.spool_bytes"));
         }
         Ok(())
     }
@@ -80,7 +80,7 @@ impl Drop for SpoolDirectory {
     fn drop(&mut self) {
         self.spool.held.fetch_sub(self.bytes, Ordering::Relaxed);
         if let Err(e) = fs::remove_dir_all(&self.path) {
-            tracing::warn!(directory = %self.path.display(), error = %e, "spooled input stays");
+            tracing::warn!(directory = %self.path.display(), error = %e, "failed to delete spooled input");
         }
     }
 }

@@ -34,7 +34,7 @@ impl WorkThreads {
             .on_thread_start(at_start)
             .enable_all()
             .build()
-            .map_err(|e| Error::io("the threads of the process", e))?;
+            .map_err(|e| Error::io("the thread pool", e))?;
         Ok(Self {
             runtime: Some(runtime),
             running: Arc::default(),
@@ -58,7 +58,7 @@ impl WorkThreads {
         let work = async move {
             let done = AssertUnwindSafe(work).catch_unwind().await;
             drop(counted);
-            done.unwrap_or_else(|_| Err(Error::internal("the work of a call panicked")))
+            done.unwrap_or_else(|_| Err(Error::internal("the request's task panicked")))
         };
         match &self.runtime {
             Some(runtime) => runtime.spawn(work),
@@ -72,7 +72,7 @@ impl WorkThreads {
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
         let joined = self.spawn(work).await;
-        joined.map_err(|e| Error::internal("the work of a call was dropped").with_source(e))?
+        joined.map_err(|e| Error::internal("the request's task was aborted").with_source(e))?
     }
 
     /// Waits until nothing runs.
@@ -100,7 +100,7 @@ const STEPS_BACK: i32 = 10;
 fn let_others_go_first() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(STEPS_BACK) {
-        tracing::warn!(%error, "work behind the batches has the priority of batches");
+        tracing::warn!(%error, "failed to lower the priority of maintenance threads");
     }
 }
 

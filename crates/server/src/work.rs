@@ -187,7 +187,7 @@ impl NodeWork {
         };
         let drained = futures::future::select(Box::pin(told), Box::pin(idle_without_leader));
         if within(limit, drained).await.is_none() {
-            tracing::warn!("parts of batches are dropped, the drain is over");
+            tracing::warn!("the drain timed out; other workers will redo the unfinished work");
         }
     }
 }
@@ -205,7 +205,7 @@ impl Beats {
             match within(self.pause, self.client.beat(false)).await {
                 Some(Ok(epoch)) => self.worker.learn_epoch(epoch),
                 Some(Err(error)) if error.code() == Code::InvalidArgument => return error,
-                Some(Err(error)) => tracing::debug!(%error, "the leader was not told"),
+                Some(Err(error)) => tracing::debug!(%error, "failed to send a heartbeat"),
                 None => self.client.give_up(),
             }
             pause(self.pause).await;
@@ -234,7 +234,7 @@ pub(crate) fn start_keeping(keeper: Arc<PlacementKeeper>, config: &Config) -> Jo
     tokio::spawn(async move {
         loop {
             if let Err(error) = keeper.tick().await {
-                tracing::debug!(%error, "the placement was not kept");
+                tracing::debug!(%error, "failed to update the worker placement");
             }
             pause(every).await;
         }
@@ -251,7 +251,7 @@ pub(crate) fn node_without_log(data: &Path, random: &dyn Random) -> Result<NodeI
     match fs::read(&path) {
         Ok(bytes) => {
             let file: NodeFile = serde_json::from_slice(&bytes).map_err(|e| {
-                Error::corrupt(format!("{}: holds no node id", path.display())).with_source(e)
+                Error::corrupt(format!("{}: invalid node id", path.display())).with_source(e)
             })?;
             return Ok(NodeId(file.node_id));
         }
@@ -262,7 +262,7 @@ pub(crate) fn node_without_log(data: &Path, random: &dyn Random) -> Result<NodeI
         node_id: random.next_u64(),
     };
     let bytes = serde_json::to_vec(&node)
-        .map_err(|e| Error::internal("a node id cannot be written").with_source(e))?;
+        .map_err(|e| Error::internal("failed to serialize the node id").with_source(e))?;
     fs::create_dir_all(data).map_err(failed)?;
     let new = data.join(format!("{NODE_FILE}.new"));
     fs::write(&new, bytes).map_err(failed)?;
@@ -278,7 +278,7 @@ fn clear(directory: &Path) {
         && e.kind() != std::io::ErrorKind::NotFound
     {
         let error = Error::io(directory.display(), e);
-        tracing::warn!(%error, "temporary files were not removed");
+        tracing::warn!(%error, "failed to delete temporary files");
     }
 }
 

@@ -14,13 +14,13 @@ use crate::render;
 /// What can be done with a cluster.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Noun {
-    /// Show what a node knows of the cluster.
+    /// List the nodes. Exits with 4 if there is no quorum or the lake is unreachable.
     Status,
     /// Add a metadata node.
     Add(AddArguments),
-    /// Remove a metadata node for ever.
+    /// Permanently remove a metadata node, or forget a dead worker.
     Remove(NodeArguments),
-    /// Take all work from a worker, so that it can be stopped.
+    /// Stop assigning work to a worker, so that it can be shut down.
     Drain(NodeArguments),
 }
 
@@ -29,7 +29,7 @@ pub(crate) enum Noun {
 pub(crate) struct AddArguments {
     /// The node's id.
     node_id: u64,
-    /// Where it is reached, http://HOST:PORT.
+    /// The node's URL, such as http://HOST:PORT.
     address: String,
 }
 

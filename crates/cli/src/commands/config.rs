@@ -13,7 +13,7 @@ use crate::render;
 /// What can be asked about the configuration.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Noun {
-    /// Show what is in effect, from file, environment, flags and defaults.
+    /// Show the effective configuration: defaults, overridden by the file, the environment and flags.
     Show(Arguments),
     /// Check a node's configuration.
     Validate(Arguments),

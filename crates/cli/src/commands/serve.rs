@@ -25,23 +25,22 @@ pub(crate) struct Arguments {
 /// Values of the configuration that have a flag.
 #[derive(Debug, Default, Args)]
 pub(crate) struct NodeOptions {
-    /// Where to listen, HOST:PORT; port 0 takes a free one.
+    /// IP:PORT for gRPC and Flight. Port 0 picks a free port.
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) listen: Option<SocketAddr>,
     /// Serve the console, /metrics, /healthz and /readyz on this IP:PORT.
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) http: Option<SocketAddr>,
-    /// How others reach the node, http://HOST:PORT; by default where it listens.
+    /// URL that clients and other nodes use to reach this node. Defaults to the listen address.
     #[arg(long, value_name = "URL")]
     pub(crate) advertise: Option<String>,
-    /// How the metadata nodes of the cluster are reached, this one included, http://HOST:PORT; the same on
-    /// every node.
+    /// URLs of all metadata nodes, comma-separated. Use the same list on every node.
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     pub(crate) peers: Option<Vec<String>>,
-    /// What the node does; by default everything.
+    /// Roles of the node, comma-separated. Defaults to all.
     #[arg(long, value_name = "ROLE", value_delimiter = ',')]
     pub(crate) roles: Option<Vec<RoleWord>>,
-    /// Let others in without encryption.
+    /// Allow a non-loopback listener without TLS.
     #[arg(long)]
     pub(crate) insecure_dev: bool,
 }
@@ -49,9 +48,9 @@ pub(crate) struct NodeOptions {
 /// Roles, as words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RoleWord {
-    /// Votes on the metadata log.
+    /// Replicates the metadata log.
     Meta,
-    /// Drives batches.
+    /// Coordinates and commits batches.
     Coordinator,
     /// Executes parts of batches.
     Worker,

@@ -54,18 +54,18 @@ impl Config {
 
     pub(super) fn check_roles(&self) -> Result<()> {
         if self.roles.is_empty() {
-            return Err(invalid("roles", "names none"));
+            return Err(invalid("roles", "expected at least one role"));
         }
         let [meta, coordinator] = [NodeRole::Meta, NodeRole::Coordinator].map(|r| self.has_role(r));
         if meta != coordinator {
-            let message = "roles: a node votes on the log and drives batches, or does neither";
+            let message = "roles: meta and coordinator cannot be used separately";
             return Err(Error::new(Code::Unsupported, message)
-                .with_hint("name meta and coordinator together, or worker alone"));
+                .with_hint("specify both meta and coordinator, or only worker"));
         }
         if !meta && !self.is_clustered() {
             return Err(invalid(
                 "roles",
-                "a worker alone needs cluster.peers, the nodes that it works for",
+                "a worker-only node requires cluster.peers",
             ));
         }
         Ok(())
@@ -82,18 +82,18 @@ impl Config {
         if let Some(wrong) = cluster.peers.iter().find(|peer| !is_address(peer)) {
             return Err(invalid(
                 "cluster.peers",
-                &format!("{wrong:?} is no http://host:port"),
+                &format!("expected http://host:port, found {wrong:?}"),
             ));
         }
         if cluster.heartbeat.ms() == 0
             || cluster.election.ms() < HEARTBEATS_MIN * cluster.heartbeat.ms()
         {
-            let why = "must be at least six times cluster.heartbeat, which is above zero";
+            let why = "must be at least six times cluster.heartbeat, which must be positive";
             return Err(invalid("cluster.election", why));
         }
         if cluster.gone_after.ms() < 2 * cluster.election.ms() {
             return Err(invalid(
-                "cluster.gone_after",
+                "cluster.node_timeout",
                 "must be at least twice cluster.election",
             ));
         }
@@ -104,13 +104,13 @@ impl Config {
         if self.lake.is_none() {
             return Err(invalid(
                 "lake",
-                "the nodes of a cluster share their tables; say where they lie",
+                "is required in a cluster, and must be shared by all nodes",
             ));
         }
         if self.advertise.is_none() && self.listen.ip().is_unspecified() {
             return Err(invalid(
                 "advertise",
-                "other nodes cannot call the node at the address that it listens on",
+                "is required when listening on a wildcard address",
             ));
         }
         Ok(())
@@ -124,16 +124,18 @@ impl Config {
         };
         let is_other = |endpoint: &&String| !endpoint.starts_with(scheme);
         if let Some(wrong) = self.cluster.peers.iter().find(is_other) {
-            let why = format!("{wrong:?} is no {scheme}host:port, which follows from tls");
+            let why =
+                format!("expected {scheme}host:port to match the tls settings, found {wrong:?}");
             return Err(invalid("cluster.peers", &why));
         }
         if let Some(wrong) = self.advertise.iter().find(is_other) {
-            let why = format!("{wrong:?} is no {scheme}host:port, which follows from tls");
+            let why =
+                format!("expected {scheme}host:port to match the tls settings, found {wrong:?}");
             return Err(invalid("advertise", &why));
         }
         if self.is_encrypted() && self.tls.peer_authority.is_none() {
-            let why = "the nodes of a cluster know each other's certificates by it";
-            return Err(invalid("tls.peer_authority", why));
+            let why = "is required in a cluster with TLS, to verify the other nodes";
+            return Err(invalid("tls.peer_ca", why));
         }
         Ok(())
     }

@@ -103,7 +103,7 @@ struct Leaf {
 fn read_file(path: &Path) -> Result<Config> {
     let what = format!("configuration {}", path.display());
     let text = std::fs::read_to_string(path).map_err(|e| {
-        Error::new(Code::InvalidArgument, format!("{what}: cannot be opened")).with_source(e)
+        Error::new(Code::InvalidArgument, format!("failed to read {what}")).with_source(e)
     })?;
     // Normally the original text is parsed, so that errors have its line numbers.
     if let Ok(mut settings) = yaml::read(&what, Code::InvalidArgument, &text)
@@ -140,7 +140,7 @@ fn with_environment(
 
 fn tree(config: &Config) -> Result<Value> {
     serde_json::to_value(config)
-        .map_err(|e| Error::internal("the configuration cannot be written").with_source(e))
+        .map_err(|e| Error::internal("failed to serialize the configuration").with_source(e))
 }
 
 fn leaves(tree: &Value) -> Vec<Leaf> {

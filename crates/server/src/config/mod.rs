@@ -259,13 +259,16 @@ impl Config {
             ("keep_alive.timeout", self.keep_alive.timeout.ms()),
         ];
         if let Some((name, _)) = positive.iter().find(|(_, value)| *value == 0) {
-            return Err(invalid(name, "must be above zero"));
+            return Err(invalid(name, "must be greater than zero"));
         }
         if u32::try_from(limits.header_bytes.0).is_err() {
             return Err(invalid("limits.header_bytes", "must be below 4GiB"));
         }
         if limits.put_bytes.0 > limits.spool_bytes.0 {
-            return Err(invalid("limits.put_bytes", "is above limits.spool_bytes"));
+            return Err(invalid(
+                "limits.put_bytes",
+                "must not exceed limits.spool_bytes",
+            ));
         }
         if self.drain.ms() > DRAIN_MS_MAX {
             return Err(invalid("drain", "must be at most 9s"));
@@ -279,7 +282,10 @@ impl Config {
         }
         match &self.advertise {
             Some(text) if !text.starts_with("http://") && !text.starts_with("https://") => {
-                Err(invalid("advertise", "is no http://host:port"))
+                Err(invalid(
+                    "advertise",
+                    "expected http://host:port or https://host:port",
+                ))
             }
             _ => Ok(()),
         }
@@ -294,17 +300,23 @@ impl Config {
     fn check_exposure(&self) -> Result<()> {
         let tls = &self.tls;
         if tls.certificate.is_some() != tls.key.is_some() {
-            return Err(invalid("tls", "certificate and key go together"));
+            return Err(invalid("tls", "certificate and key must be set together"));
         }
         if tls.client_authority.is_some() && tls.certificate.is_none() {
-            return Err(invalid("tls.client_authority", "needs certificate and key"));
+            return Err(invalid(
+                "tls.client_ca",
+                "requires tls.certificate and tls.key",
+            ));
         }
         if tls.peer_authority.is_some() && tls.certificate.is_none() {
-            return Err(invalid("tls.peer_authority", "needs certificate and key"));
+            return Err(invalid(
+                "tls.peer_ca",
+                "requires tls.certificate and tls.key",
+            ));
         }
         if tls.peer_authority.is_some() && tls.peer_authority == tls.client_authority {
-            let why = "is that of clients: every client would be taken for a node";
-            return Err(invalid("tls.peer_authority", why));
+            let why = "must differ from tls.client_ca, or every client would be trusted as a node";
+            return Err(invalid("tls.peer_ca", why));
         }
         if let Some((name, address)) = self.exposed_listeners().next()
             && !self.is_encrypted()
@@ -313,7 +325,7 @@ impl Config {
             let message =
                 format!("{name} {address}: a non-loopback listener requires TLS encryption");
             return Err(Error::new(Code::InvalidArgument, message).with_hint(
-                "give tls.certificate and tls.key, or --insecure-dev on a network that you trust",
+                "set tls.certificate and tls.key, or use --insecure-dev on a trusted network",
             ));
         }
         Ok(())

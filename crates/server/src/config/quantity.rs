@@ -55,9 +55,8 @@ impl<'de> Deserialize<'de> for Bytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match Written::deserialize(deserializer)? {
             Written::Number(number) => Ok(Self(number)),
-            Written::Text(text) => Self::parse(&text).ok_or_else(|| {
-                D::Error::custom("bytes are a number, or one with a unit such as MiB")
-            }),
+            Written::Text(text) => Self::parse(&text)
+                .ok_or_else(|| D::Error::custom("expected a size such as 512MiB or 1.5GiB")),
         }
     }
 }
@@ -108,7 +107,7 @@ impl<'de> Deserialize<'de> for Span {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
         Self::parse(&text)
-            .ok_or_else(|| D::Error::custom("a span is a number with ms, s, m, h, d or w"))
+            .ok_or_else(|| D::Error::custom("expected a duration such as 500ms or 1h30m"))
     }
 }
 

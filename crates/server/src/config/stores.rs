@@ -105,7 +105,7 @@ impl SecretPlace {
             true => Ok(Self(text.to_owned())),
             false => Err(Error::new(
                 Code::InvalidArgument,
-                "a secret is named by env:NAME or file:PATH, and never written down",
+                "expected env:NAME or file:PATH; secrets cannot be written inline",
             )),
         }
     }
@@ -115,7 +115,12 @@ impl SecretPlace {
     /// # Errors
     /// `INVALID_ARGUMENT` when there is none, or an I/O error; neither shows it.
     pub fn read(&self) -> Result<String> {
-        let missing = || Error::new(Code::InvalidArgument, format!("{self}: holds no secret"));
+        let missing = || {
+            Error::new(
+                Code::InvalidArgument,
+                format!("secret {self} is empty or not set"),
+            )
+        };
         let secret = match self.0.split_once(':') {
             Some(("env", name)) => std::env::var(name).map_err(|_| missing())?,
             Some((_, path)) => {

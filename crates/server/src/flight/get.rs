@@ -69,7 +69,7 @@ async fn info(serving: &Serving, descriptor: &FlightDescriptor) -> Result<Flight
             info.with_descriptor(descriptor.clone())
                 .with_endpoint(FlightEndpoint::new().with_ticket(ticket))
         })
-        .map_err(|e| Error::internal("a schema cannot be sent").with_source(e))
+        .map_err(|e| Error::internal("failed to encode the schema").with_source(e))
 }
 
 /// The columns of a table, or of what a ticket in a command asks for.
@@ -87,7 +87,7 @@ pub(super) async fn schema(
     SchemaAsIpc::new(opened.rows.schema(), &options)
         .try_into()
         .map_err(|e: arrow::error::ArrowError| {
-            Error::internal("a schema cannot be sent").with_source(e)
+            Error::internal("failed to encode the schema").with_source(e)
         })
 }
 

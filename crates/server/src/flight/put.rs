@@ -79,7 +79,7 @@ impl Put {
             .first()
             .and_then(|first| first.flight_descriptor.as_ref());
         let descriptor = descriptor.ok_or_else(|| {
-            let message = "descriptor: the first message names the table";
+            let message = "descriptor: the first message must specify the table";
             Error::new(Code::InvalidArgument, message)
         })?;
         let table = table_of(descriptor)?;
@@ -121,7 +121,7 @@ impl Put {
         // While a put waits for its turn the caller's stream fills and stops.
         let _turn = tokio::select! {
             turn = self.serving.puts.acquire() => {
-                turn.map_err(|e| Error::internal("the turns of puts").with_source(e))?
+                turn.map_err(|e| Error::internal("the upload queue is closed").with_source(e))?
             }
             () = self.serving.stopped() => return Err(Serving::stopping()),
         };
@@ -156,9 +156,9 @@ impl Put {
             let message = message.map_err(|status| receive_error(&status))?;
             bytes += (message.data_body.len() + message.data_header.len()) as u64;
             if bytes > limits.put_bytes.0 {
-                let message = format!("the put is larger than {}", limits.put_bytes);
+                let message = format!("the upload is larger than {}", limits.put_bytes);
                 return Err(Error::new(Code::ResourceExhausted, message)
-                    .with_hint("cut it into several batches, or raise limits.put_bytes"));
+                    .with_hint("split it into several batches, or raise limits.put_bytes"));
             }
             // What holds metadata alone is no Arrow message.
             if message.data_header.is_empty() {
@@ -176,8 +176,7 @@ impl Put {
         drop(pieces);
         let received = writing.await.map_err(|panic| {
             // Bytes of others that no reader of Arrow expected: a fault of theirs or of the reader's.
-            Error::new(Code::InvalidRecord, "the put's Arrow data cannot be read")
-                .with_source(panic)
+            Error::new(Code::InvalidRecord, "the upload is not valid Arrow data").with_source(panic)
         })??;
         mention(&self.answers, &PutAnswer::Received { bytes });
         Ok(received)
@@ -207,7 +206,7 @@ impl Put {
             }
             tokio::select! {
                 changed = changes.changed() => {
-                    changed.map_err(|e| Error::internal("a batch is forgotten").with_source(e))?;
+                    changed.map_err(|e| Error::internal("the batch status was lost").with_source(e))?;
                 }
                 () = self.serving.stopped() => return Err(Serving::stopping()),
             }
@@ -227,7 +226,7 @@ fn mention(answers: &mpsc::Sender<Answer>, answer: &PutAnswer) {
 }
 
 fn message_of(answer: &PutAnswer) -> Answer {
-    let text = to_json("an answer", answer).map_err(|error| status_of(&error))?;
+    let text = to_json("a response", answer).map_err(|error| status_of(&error))?;
     Ok(PutResult {
         app_metadata: text.into(),
     })
@@ -240,8 +239,11 @@ async fn next_of(
 ) -> Result<Option<Result<FlightData, Status>>> {
     let next = deadline::within(Some(silence), messages.next()).await;
     next.ok_or_else(|| {
-        Error::new(Code::TimedOut, "the put stands still: no message came")
-            .with_hint("send it again without pauses, or raise limits.put_silence")
+        Error::new(
+            Code::TimedOut,
+            "the upload timed out waiting for the next message",
+        )
+        .with_hint("retry the upload, or raise limits.put_idle_timeout")
     })
 }
 
@@ -282,7 +284,7 @@ async fn head_of(
         }
     }
     match head.is_empty() {
-        true => Err(Error::new(Code::InvalidArgument, "the put is empty")),
+        true => Err(Error::new(Code::InvalidArgument, "the upload is empty")),
         false => Ok(head),
     }
 }

@@ -86,7 +86,7 @@ impl Working {
         match futures::future::select_all(&mut self.tasks).await.0 {
             Ok(error) => NodeEnd::Refused(error),
             Err(panic) => {
-                let error = Error::internal("what tells others of the node's work panicked");
+                let error = Error::internal("the worker heartbeat task panicked");
                 NodeEnd::Failed(error.with_source(panic))
             }
         }
@@ -249,13 +249,13 @@ impl Node {
             ended = steward => match ended {
                 Ok(error) => NodeEnd::Refused(error),
                 Err(panic) => {
-                    let error = Error::internal("the node's watch over its cluster panicked");
+                    let error = Error::internal("the cluster membership task panicked");
                     NodeEnd::Failed(error.with_source(panic))
                 }
             },
             ended = &mut self.server => NodeEnd::Failed(match ended {
                 Ok(Err(error)) => error,
-                Ok(Ok(())) => Error::internal("the listener ended"),
+                Ok(Ok(())) => Error::internal("the listener stopped unexpectedly"),
                 Err(panic) => Error::internal("the server panicked").with_source(panic),
             }),
         }
@@ -350,8 +350,8 @@ fn steward_of(serving: &Serving) -> JoinHandle<Error> {
 async fn hand_over(serving: &Serving) {
     match within(HAND_OVER, serving.embedded.member().step_aside()).await {
         Some(Ok(())) => {}
-        Some(Err(error)) => tracing::warn!(%error, "leadership was not handed over"),
-        None => tracing::warn!("leadership was not handed over in time"),
+        Some(Err(error)) => tracing::warn!(%error, "failed to transfer leadership"),
+        None => tracing::warn!("the leadership transfer timed out"),
     }
 }
 

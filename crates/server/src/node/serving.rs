@@ -120,7 +120,7 @@ impl Serving {
 
     /// What those hear who wait while the node stops.
     pub(crate) fn stopping() -> Error {
-        Error::new(Code::Unavailable, "the node stops")
+        Error::new(Code::Unavailable, "the node is shutting down")
     }
 }
 

@@ -103,7 +103,7 @@ impl ClusterApi {
         if self.serving.config.is_clustered() {
             return Ok(());
         }
-        let message = format!("{what}: this node is a cluster of its own, it has no cluster.peers");
+        let message = format!("{what}: this is a standalone node without cluster.peers");
         Err(status_of(&Error::new(Code::Unsupported, message)))
     }
 
@@ -241,7 +241,7 @@ impl ClusterService for ClusterApi {
         self.require_cluster(&format!("drain {node}"))?;
         let Some(work) = &self.serving.work else {
             return Err(status_of(&Error::internal(
-                "a node without work in a cluster",
+                "the node has no worker registry",
             )));
         };
         let drained = deadline::bounded(request.metadata(), work.keeper.drain(NodeId(node))).await;

@@ -55,8 +55,8 @@ pub(crate) async fn bounded<T>(
 ) -> Result<T> {
     match within(remaining(metadata), work).await {
         Some(done) => done,
-        None => Err(Error::new(Code::TimedOut, "the call's deadline is over")
-            .with_hint("what it asked for may still be done; ask for the state")),
+        None => Err(Error::new(Code::TimedOut, "deadline exceeded")
+            .with_hint("the operation may still complete; check its status before retrying")),
     }
 }
 

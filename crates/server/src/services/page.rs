@@ -23,7 +23,7 @@ pub(super) fn size(asked: u32) -> usize {
 /// The token of a place in a list.
 pub(super) fn token<T: Serialize>(place: &T) -> Result<String> {
     let text = serde_json::to_vec(place)
-        .map_err(|e| Error::internal("a page token cannot be written").with_source(e))?;
+        .map_err(|e| Error::internal("failed to encode the page token").with_source(e))?;
     Ok(URL_SAFE_NO_PAD.encode(text))
 }
 
@@ -43,7 +43,7 @@ pub(super) fn place<T: DeserializeOwned>(token: &str) -> Result<Option<T>> {
         Some(place) => Ok(Some(place)),
         None => Err(Error::new(
             Code::InvalidArgument,
-            "page_token: is none of this list",
+            "page_token: invalid for this listing",
         )),
     }
 }

@@ -38,7 +38,7 @@ fn objects(batch: &arrow::array::RecordBatch) -> Result<Vec<String>> {
     let mut text = Vec::new();
     json::write_rows(batch, &mut text)?;
     let text = String::from_utf8(text)
-        .map_err(|e| Error::internal("rows are written as UTF-8").with_source(e))?;
+        .map_err(|e| Error::internal("the encoded rows are not valid UTF-8").with_source(e))?;
     Ok(text.lines().map(str::to_owned).collect())
 }
 

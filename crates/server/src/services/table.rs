@@ -330,7 +330,7 @@ fn version_line(line: HistoryLine) -> v1::TableVersion {
 
 fn table_message(table: TableDescription) -> Result<v1::Table> {
     let spec = serde_json::to_string(&table.spec)
-        .map_err(|e| Error::internal("a spec cannot be written").with_source(e))?;
+        .map_err(|e| Error::internal("failed to serialize the spec").with_source(e))?;
     let condition = table.condition;
     Ok(v1::Table {
         name: table.name,

@@ -59,7 +59,7 @@ impl Address {
         };
         let (scheme, rest) = text
             .split_once("://")
-            .ok_or_else(|| refused("is no address"))?;
+            .ok_or_else(|| refused("expected a URL such as s3://bucket/prefix"))?;
         let (scheme, provider) = *SCHEMES
             .iter()
             .find(|(known, _)| *known == scheme)
@@ -69,7 +69,7 @@ impl Address {
                     .with_hint("use s3://, gs://, az:// or abfss://")
             })?;
         if rest.contains(['?', '#']) {
-            return Err(refused("holds more than a bucket and a path"));
+            return Err(refused("must not contain a query or a fragment"));
         }
         let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
         let takes_account = scheme.starts_with("abfs");
@@ -78,27 +78,27 @@ impl Address {
                 !(c.is_ascii_alphanumeric() || "-_.".contains(c) || (takes_account && c == '@'))
             })
         {
-            return Err(refused("names no bucket"));
+            return Err(refused("missing or invalid bucket name"));
         }
         let is_prefix = path.is_empty() || path.ends_with('/');
         let trimmed = path.strip_suffix('/').unwrap_or(path);
         for part in trimmed.split('/') {
             if part.is_empty() && !trimmed.is_empty() {
-                return Err(refused("holds an empty name"));
+                return Err(refused("contains an empty path segment"));
             }
             if part == ".." || part == "." {
-                return Err(refused("leaves its bucket"));
+                return Err(refused("must not contain `.` or `..` segments"));
             }
             if part
                 .chars()
                 .any(|c| c.is_control() || "%\\*?\"<>|#{}^[]`~".contains(c))
             {
                 return Err(refused(
-                    "holds an escape, or a character that not every store takes",
+                    "contains `%` or a character that some stores do not support",
                 ));
             }
         }
-        let path = StorePath::parse(trimmed).map_err(|_| refused("is no path"))?;
+        let path = StorePath::parse(trimmed).map_err(|_| refused("invalid path"))?;
         Ok(Self {
             provider,
             scheme,

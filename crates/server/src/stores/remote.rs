@@ -177,6 +177,6 @@ fn secret(place: Option<&SecretPlace>) -> Result<Option<String>> {
 }
 
 fn unusable(address: &Address, error: object_store::Error) -> Error {
-    let message = format!("store {}: cannot be used as configured", address.root());
+    let message = format!("store {}: invalid configuration", address.root());
     Error::new(Code::InvalidArgument, message).with_source(error)
 }

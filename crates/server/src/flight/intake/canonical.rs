@@ -81,7 +81,7 @@ fn append_nested(array: &dyn Array, data_type: &DataType, bytes: &mut Vec<u8>) -
                 )?;
             }
             other => {
-                let message = format!("the put has a column of type {other}, which no source has");
+                let message = format!("the upload has a column of unsupported type {other}");
                 return Err(Error::new(Code::Unsupported, message));
             }
         }

@@ -47,7 +47,7 @@ impl Columns {
             .with_skip_arrow_metadata(true);
         let writer = ArrowWriter::try_new_with_options(file, Arc::clone(&schema), options)
             .map_err(|e| {
-                let message = "the put has a column of a type that no source has";
+                let message = "the upload has a column of an unsupported type";
                 Error::new(Code::Unsupported, message).with_source(e)
             })?;
         let hasher = || blake3::Hasher::new_derive_key(DIGEST_CONTEXT);
@@ -61,11 +61,7 @@ impl Columns {
     }
 
     fn failed(&self, error: parquet::errors::ParquetError) -> Error {
-        Error::new(
-            Code::Io,
-            format!("{}: cannot be written", self.path.display()),
-        )
-        .with_source(error)
+        Error::new(Code::Io, format!("failed to write {}", self.path.display())).with_source(error)
     }
 }
 
@@ -84,7 +80,7 @@ impl Content for Columns {
             bytes.clear();
         }
         let batch = RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(|e| {
-            let message = "the put's columns are not those of its schema";
+            let message = "the uploaded columns do not match their schema";
             Error::new(Code::InvalidArgument, message).with_source(e)
         })?;
         let before = self.writer.bytes_written() + self.writer.in_progress_size();
@@ -132,7 +128,7 @@ fn in_type(column: &ArrayRef, field: &Field) -> Result<ArrayRef> {
         return Ok(Arc::clone(column));
     }
     arrow::compute::cast(column, field.data_type()).map_err(|e| {
-        let message = format!("the put's column {} cannot be read", field.name());
+        let message = format!("failed to read uploaded column {}", field.name());
         Error::new(Code::InvalidArgument, message).with_source(e)
     })
 }

@@ -82,9 +82,9 @@ impl Files {
     fn begin(&mut self, name: &str, number: Option<i64>) -> Result<()> {
         check_name(name)?;
         if self.files.len() >= self.limits.files_max {
-            let message = format!("the put has more than {} files", self.limits.files_max);
+            let message = format!("the upload has more than {} files", self.limits.files_max);
             return Err(Error::new(Code::ResourceExhausted, message)
-                .with_hint("limits.put_files bounds them"));
+                .with_hint("send fewer files, or raise limits.put_files"));
         }
         let path = self.directory.join(self.files.len().to_string());
         let file = File::create(&path).map_err(|e| Error::io(path.display(), e))?;
@@ -123,7 +123,7 @@ impl Content for Files {
         spool.reserve(chunks.value_data().len() as u64)?;
         for row in 0..batch.num_rows() {
             if names.is_null(row) || chunks.is_null(row) {
-                return Err(invalid("a piece without file or chunk"));
+                return Err(invalid("a row with a NULL file or chunk"));
             }
             let number = numbers.as_ref().map(|numbers| {
                 let numbers = numbers.as_primitive::<Int64Type>();
@@ -148,7 +148,10 @@ impl Content for Files {
 
 fn check_name(name: &str) -> Result<()> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
-        let message = format!("the put has a file name that is none: {} bytes", name.len());
+        let message = format!(
+            "the upload has an invalid file name of {} bytes",
+            name.len()
+        );
         return Err(Error::new(Code::InvalidArgument, message));
     }
     Ok(())
