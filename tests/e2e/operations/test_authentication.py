@@ -23,7 +23,11 @@ def test_tokens_are_created_and_revoked_without_a_restart(rig, cli, eventually):
     token = cli.run(*create, "etl").stdout.strip()
     assert token not in file.read_text()
     assert "already exists" in cli.fails(*create, "etl", code=2)
-    assert cli.json("token", "list", "--file", file)[-1] == {"name": "etl", "roles": ["writer:shop.*"], "expires_at": None}
+    assert cli.json("token", "list", "--file", file)[-1] == {
+        "name": "etl",
+        "roles": ["writer:shop.*"],
+        "expires_at": None,
+    }
 
     eventually(lambda: rig.fetch(node, "/api/session", token)[0] == 200)
     assert "expired" in node.fails("table", "list", env={"TIDEGATE_TOKEN": expired})
@@ -74,7 +78,9 @@ def test_jwts_are_verified(rig, eventually):
     def token(algorithm="RS256", key=None, **changes):
         claims = {"iss": issuer, "aud": "tidegate", "sub": "etl", "exp": time.time() + 600, "roles": ["monitor"]}
         claims = {name: value for name, value in (claims | changes).items() if value is not None}
-        return jwt.encode(claims, key or keys.get(algorithm), algorithm, {"kid": algorithm if algorithm in keys else "RS256"})
+        return jwt.encode(
+            claims, key or keys.get(algorithm), algorithm, {"kid": algorithm if algorithm in keys else "RS256"}
+        )
 
     with http_stub(respond) as issuer:
         oidc = {"issuer": issuer, "audience": "tidegate"}

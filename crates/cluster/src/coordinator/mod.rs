@@ -68,9 +68,9 @@ use crate::workers::{Stores, Workers};
 
 pub use compaction::{Compacted, CompactionJob};
 pub use integration::ConflictCounts;
+pub use observer::CommitObserver;
 pub use replay::CommittedBatch;
 pub use restore::Restored;
-pub use observer::CommitObserver;
 pub(crate) use snapshots::SnapshotCache;
 pub use submit::BatchRequest;
 pub use take_over::Watch;

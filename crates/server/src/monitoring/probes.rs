@@ -43,12 +43,19 @@ pub(crate) async fn watch_quorum(health: Arc<Health>, embedded: Arc<Embedded>) -
 }
 
 /// A worker has no metadata log, so it asks whether any metadata node is ready.
-pub(crate) async fn watch_peers(health: Arc<Health>, peers: Vec<Channel>) -> Result<()> {
+pub(crate) async fn watch_peers(
+    health: Arc<Health>,
+    peers: Vec<Channel>,
+    lake: Lake,
+) -> Result<()> {
     loop {
         let checks: FuturesUnordered<_> = peers.iter().cloned().map(is_serving).collect();
         let found = within(PEER_TIMEOUT, checks.any(std::future::ready)).await == Some(true);
         health
-            .update(|readiness| readiness.has_quorum = found)
+            .update(|readiness| {
+                readiness.has_quorum = found;
+                readiness.has_joined = lake.is_confirmed();
+            })
             .await;
         pause(QUORUM_INTERVAL).await;
     }

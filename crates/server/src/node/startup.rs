@@ -50,7 +50,7 @@ impl Startup {
         let (is_alone, is_meta) = (!config.is_clustered(), config.has_role(NodeRole::Meta));
         // A metadata node does not start without its lake.
         let readiness = Readiness {
-            has_joined: is_alone || !is_meta,
+            has_joined: is_alone,
             has_quorum: is_alone,
             reaches_lake: is_meta,
             is_stopping: false,
@@ -139,7 +139,11 @@ impl Startup {
             .iter()
             .map(|peer| channels.to(peer))
             .collect::<Result<_>>()?;
-        tasks.spawn(probes::watch_peers(Arc::clone(&self.health), peers));
+        tasks.spawn(probes::watch_peers(
+            Arc::clone(&self.health),
+            peers,
+            lake.clone(),
+        ));
         tasks.spawn(probes::watch_lake(Arc::clone(&self.health), lake, || false));
         let outside = Outside::new(config.cluster.peers.clone(), channels.clone());
         Ok(Assembly {

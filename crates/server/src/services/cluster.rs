@@ -77,7 +77,7 @@ impl ClusterApi {
         // The background probe can lag behind an election that has just ended.
         readiness.has_quorum = status.leader_node_id.is_some()
             && (readiness.has_quorum || has_quorum(&self.serving.embedded, ASK_LEADER).await);
-        readiness.has_joined |= readiness.has_quorum;
+        readiness.has_joined |= readiness.has_quorum && self.serving.embedded.lake().is_confirmed();
         status.problems = readiness
             .problems()
             .into_iter()
