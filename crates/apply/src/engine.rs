@@ -69,16 +69,7 @@ fn read_all(work: &Work, mut spec: ReadSpec, means: &PhaseMeans) -> Result<(Read
 /// # Errors
 /// `UNSUPPORTED` for a mode or a source format that this build does not have.
 pub fn check_supported(spec: &TableSpec) -> Result<()> {
-    if spec
-        .history_columns
-        .as_ref()
-        .is_some_and(|own| own.start_time.is_some())
-    {
-        return Err(tidegate_change::Error::new(
-            Code::Unsupported,
-            "history_columns.start_time is not supported",
-        ));
-    }
+    crate::timing::check_horizon(spec)?;
     tidegate_decode::check_options(&ResolvedSpec::declared(spec.clone()))?;
     match DecodePlan::new(&ResolvedSpec::declared(spec.clone())) {
         Err(e) if e.code() == Code::Unsupported => Err(e),

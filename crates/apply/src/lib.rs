@@ -38,6 +38,7 @@ mod snapshot;
 mod spill;
 mod table;
 mod tasks;
+mod timing;
 mod verify;
 mod writing;
 

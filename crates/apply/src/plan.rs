@@ -19,6 +19,7 @@ use crate::read::settle::{Settled, known_or_empty};
 use crate::spill::SpillDirectory;
 use crate::table::progress::{sequence_from_json, sequence_to_json};
 use crate::table::{Attempt, TableView, retention};
+use crate::timing::SourceTimes;
 use crate::work::{PhaseMeans, Work};
 
 /// Number of the owner that composes, and of the only one of an embedded batch.
@@ -182,6 +183,8 @@ pub(crate) struct Numbers {
     pub max_truncate: Option<SequenceBytes>,
     /// Commit times of truncates in microseconds, for SCD 2 tables with timestamp bounds.
     pub truncate_times: BTreeMap<SequenceBytes, i64>,
+    /// The source times after the batch.
+    pub times: SourceTimes,
     /// The sequence of the batch's rows if it is a snapshot.
     pub snapshot: Option<SequenceBytes>,
 }
@@ -196,9 +199,11 @@ impl Numbers {
         let mut own = sequences(encoder, own)?;
         own.sort();
         own.dedup();
+        let (times, truncate_times) = source_times(table, &plan.settled)?;
         Ok(Self {
             horizon: sequence_from_json(encoder, &plan.horizon)?,
-            truncate_times: BTreeMap::new(),
+            truncate_times,
+            times,
             snapshot: sequence_from_json(encoder, &plan.settled.snapshot)?,
             max_truncate: own.last().cloned(),
             new_truncates: own
@@ -248,6 +253,35 @@ impl Numbers {
             .map(|sequence| sequence_to_json(&table.encoder, Some(sequence)))
             .collect()
     }
+}
+
+/// The source times after a batch, and the commit time of each truncate.
+fn source_times(
+    table: &TableView,
+    settled: &Settled,
+) -> Result<(SourceTimes, BTreeMap<SequenceBytes, i64>)> {
+    let (mut times, own) = (table.progress.times.clone(), &settled.counts.timing);
+    let mut by_sequence = BTreeMap::new();
+    if table.layout.has_commit_times() {
+        // The truncate of a snapshot has no event of its own.
+        let snapshot = own
+            .copied
+            .unwrap_or_else(|| times.snapshot_time(table.now_ms));
+        let stated = times.truncates.iter().chain(&own.times.truncates);
+        for (text, time) in stated.chain(settled.truncates.iter().map(|text| (text, &snapshot))) {
+            let value = serde_json::from_str(text)
+                .map_err(|e| Error::corrupt("invalid sequence of a truncate").with_source(e))?;
+            if let Some(sequence) = sequence_from_json(&table.encoder, &value)? {
+                by_sequence.entry(sequence).or_insert(*time);
+            }
+        }
+    }
+    times.latest = times.latest.max(own.times.latest);
+    for (sequence, time) in &by_sequence {
+        let text = sequence_to_json(&table.encoder, Some(sequence))?.to_string();
+        times.truncates.insert(text, *time);
+    }
+    Ok((times, by_sequence))
 }
 
 fn sequences(

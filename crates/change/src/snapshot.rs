@@ -76,17 +76,17 @@ impl Snapshot {
             TableMode::Snapshot => ("--snapshot-version", &self.version),
             _ => ("--snapshot-position", &self.position),
         };
-        let given = parse_sequence(option, data_type, text.as_deref().unwrap_or_default())?;
+        let given = parse_sequence(spec, option, data_type, text.as_deref().unwrap_or_default())?;
         let DataType::Struct(fields) = data_type else {
             return Ok(given.value);
         };
         let mut value = json::value_at(&given.value, 0)?;
         for field in fields.iter().skip(given.members) {
-            let is_rank = field.name() == "rank" && spec.sequence_by.is_none();
-            let filler = if is_rank {
-                Some(0.into())
-            } else {
-                greatest(field.data_type())
+            let filler = match field.name().as_str() {
+                "rank" if is_log_position(spec) => Some(0.into()),
+                // These only order streamed changes at one position, which all rank above the snapshot.
+                "stream_file" | "stream_offset" | "record_lsn" if is_log_position(spec) => continue,
+                _ => greatest(field.data_type()),
             };
             value[field.name()] = filler.ok_or_else(|| {
                 Error::new(
@@ -124,6 +124,7 @@ pub(crate) struct GivenSequence {
 
 /// Parses plain text or JSON. For a struct, a scalar is its first member.
 pub(crate) fn parse_sequence(
+    spec: &TableSpec,
     option: &str,
     data_type: &DataType,
     text: &str,
@@ -132,11 +133,9 @@ pub(crate) fn parse_sequence(
         .into_iter()
         .chain([text.into()]);
     let mut parsed = candidates.filter_map(|value| match (data_type, value) {
-        (DataType::Struct(fields), Value::Object(members)) => leading_members(fields, &members),
-        (DataType::Struct(fields), value) => leading_members(
-            fields,
-            &Map::from_iter([(fields.first()?.name().clone(), value)]),
-        ),
+        (DataType::Struct(fields), value) => {
+            leading_members(fields, &named_members(spec, fields, value)?)
+        }
         (DataType::Utf8, value) if !value.is_string() => None,
         (_, value) => {
             typed_value(data_type, &value).map(|value| GivenSequence { value, members: 0 })
@@ -148,6 +147,36 @@ pub(crate) fn parse_sequence(
         Error::new(Code::InvalidArgument, message)
             .with_hint("write it like the watermark in `tidegate table describe`")
     })
+}
+
+fn is_log_position(spec: &TableSpec) -> bool {
+    spec.sequence_by.is_none() && spec.has_derived_sequence()
+}
+
+/// The members by name. Like the watermark, a log position may omit unused members; its epoch is then the current one.
+fn named_members(spec: &TableSpec, fields: &Fields, value: Value) -> Option<Map<String, Value>> {
+    let mut names = fields.iter().map(|field| field.name());
+    let mut members = match value {
+        Value::Object(members) => members,
+        scalar => {
+            let first = names.find(|name| *name != "epoch" || !is_log_position(spec))?;
+            Map::from_iter([(first.clone(), scalar)])
+        }
+    };
+    if is_log_position(spec) {
+        let last = fields
+            .iter()
+            .rposition(|field| members.contains_key(field.name()))?;
+        for field in fields.iter().take(last) {
+            let epoch = spec.source.epoch.filter(|_| field.name() == "epoch");
+            members.entry(field.name()).or_insert_with(|| epoch.into());
+        }
+        // The first epoch is stored as NULL.
+        if let Some(epoch) = members.get_mut("epoch").filter(|epoch| **epoch == 0) {
+            *epoch = Value::Null;
+        }
+    }
+    Some(members)
 }
 
 fn leading_members(fields: &Fields, given: &Map<String, Value>) -> Option<GivenSequence> {

@@ -10,6 +10,7 @@ mod floors;
 mod foreign;
 mod foreign_model;
 mod foreign_races;
+mod history_captures;
 mod interop;
 mod invalid_sources;
 mod memory;

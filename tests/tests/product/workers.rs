@@ -12,7 +12,7 @@ use serde_json::json;
 use tidegate_server::{Reader, VerifyOptions};
 use tidegate_simulation::drivers::check;
 use tidegate_simulation::drivers::embedded::EmbeddedDriver;
-use tidegate_simulation::histories::random_history;
+use tidegate_simulation::histories::{Family, random_history};
 use tidegate_tests::capture::{Capture, LARGE_PG, PG_DEFAULT};
 use tidegate_tests::case;
 use tidegate_tests::difference;
@@ -180,6 +180,14 @@ fn buckets_double_under_a_table_with_rows() -> Result<()> {
     Ok(())
 }
 
+const FAMILIES: [Family; 5] = [
+    Family::Current,
+    Family::History,
+    Family::Current,
+    Family::Snapshots,
+    Family::Current,
+];
+
 #[test]
 fn histories_agree_with_the_model_on_workers() -> Result<()> {
     let histories = match std::env::var("TIDEGATE_WORKERS_HISTORIES") {
@@ -188,7 +196,7 @@ fn histories_agree_with_the_model_on_workers() -> Result<()> {
     };
     all_of(usize::try_from(histories)?, |number| {
         let seed = number as u64;
-        let history = random_history(seed);
+        let history = random_history(FAMILIES[number % FAMILIES.len()].seeds(0).start + seed);
         let workers = 1 + u32::try_from(seed % 4)?;
         let memory = seed.is_multiple_of(3).then_some(LITTLE_MEMORY);
         let driver = EmbeddedDriver::with_workers(&history, 7, memory, |data| {

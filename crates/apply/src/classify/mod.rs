@@ -54,6 +54,8 @@ pub(crate) struct Classified {
     pub events: u64,
     /// Truncates that the policy ignores (R-X6), and deletes where rows are only inserted (R-I1).
     pub ignored: u64,
+    /// Event times or commit times, if the table keeps them.
+    pub timing: crate::timing::Timing,
 }
 
 /// The compiled conditions of a spec.
@@ -124,10 +126,7 @@ impl Classifier {
     /// `TRUNCATE_REFUSED` under `on_truncate: fail`; failures of an expression.
     pub(crate) fn classify(&self, batch: &SourceBatch) -> Result<Classified> {
         let source = self.source_columns(batch)?;
-        let sequence = match &self.batch.sequence {
-            Some(sequence) => repeated(sequence, batch.len())?,
-            None => self.sequence(batch, &source)?,
-        };
+        let sequence = self.sequences(batch, &source)?;
         let null_sequence = null_sequences(
             &sequence,
             self.layout.sequence_by == SequenceSource::Position,
@@ -174,6 +173,7 @@ impl Classifier {
             _ => None,
         };
         Ok(Classified {
+            timing: self.timing(batch, &source, &sequence, &classes)?,
             keys: keys
                 .iter()
                 .map(|k| gather(k).map(|k| normalize_floats(&k)))

@@ -23,6 +23,9 @@ impl Classifier {
         self.layout
             .payload_columns()
             .map(|column| {
+                if column.name == tidegate_change::hidden::COMMIT_TIME {
+                    return self.commit_time_column(batch, changes);
+                }
                 let carried = batch.columns.schema_ref().index_of(&column.name).ok();
                 if carried.is_none() && self.default_of(&column.name)?.is_none() {
                     return Ok(PayloadColumn {

@@ -337,7 +337,7 @@ fn crowded_states(
     let classes: Vec<u32> = states
         .files
         .iter()
-        .map(|file| class_of(file.bytes, STATE_BYTES))
+        .map(|file| class_of(file.planned_bytes(), STATE_BYTES))
         .collect();
     let files_due = match scope {
         CompactionScope::Due | CompactionScope::Young => files_due,
@@ -348,8 +348,13 @@ fn crowded_states(
         return Vec::new();
     };
     let all = states.files.iter().zip(classes);
+    let mut bytes = 0;
     all.filter(|(_, class)| *class >= crowded)
         .map(|(file, _)| file.clone())
+        .take_while(|file| {
+            bytes += file.planned_bytes();
+            file.decoded_bytes.is_none() || bytes <= STATE_BYTES
+        })
         .collect()
 }
 
@@ -361,7 +366,7 @@ fn unwritten_states(states: &StateManifest, since: Option<AttemptId>) -> Vec<Sta
     let mut bytes = 0;
     let fits = |file: &&StateFile| {
         let is_first = bytes == 0;
-        bytes += file.bytes;
+        bytes += file.planned_bytes();
         is_first || bytes <= STATE_BYTES
     };
     states

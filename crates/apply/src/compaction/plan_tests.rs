@@ -184,6 +184,7 @@ fn files_of_tombstones_are_merged_once_they_are_many() {
     let states = |count: u64| StateManifest {
         files: (0..count)
             .map(|n| StateFile {
+                decoded_bytes: None,
                 path: n.to_string(),
                 rows: 10,
                 bytes: 1000,

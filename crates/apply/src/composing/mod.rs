@@ -29,7 +29,7 @@ use crate::merging::part::{MergePart, PartBatch, PartKind, PartialManifest};
 use crate::merging::slice::SliceMeans;
 use crate::plan::{BatchTable, MergePlan, Numbers};
 use crate::reject;
-use crate::snapshot::missing;
+use crate::snapshot::{self, missing};
 use crate::spill::SpillDirectory;
 use crate::table::progress::{
     Progress, RejectsFile, StateManifest, sequence_from_json, sequence_to_json,
@@ -128,6 +128,13 @@ impl Composer {
         let (table, output) = (&means.table, &mut self.merged.output);
         if let Some(sequence) = &numbers.snapshot {
             missing::check_rejects(table, &self.merged.rejects, self.plan.settled.counts.events)?;
+            if numbers.truncates.iter().any(|own| own >= sequence) {
+                self.plan
+                    .settled
+                    .counts
+                    .warnings
+                    .push(snapshot::stale_position());
+            }
             missing::check_fraction(table, sequence, &output.seen).await?;
             if table.resolved.spec.mode == TableMode::Snapshot {
                 return Box::pin(missing::delete(means, sequence, output)).await;
@@ -204,12 +211,14 @@ impl Composer {
         counters.unrepresentable = settled.counts.unrepresentable;
         counters.unresolved = self.merged.unresolved;
         caveats::check_truncated_sequence(&settled, counters, self.merged.tie_example.as_deref())?;
-        let warnings = warnings::of_batch(
+        let mut warnings = warnings::of_batch(
             &table.layout,
             &settled.counts,
             counters,
             self.merged.tie_example,
         );
+        let timing = &settled.counts.timing;
+        timing.report(&table.resolved.spec, counters, &mut warnings);
         Ok(Manifest {
             actions,
             counters: *counters,
@@ -272,6 +281,7 @@ impl Composer {
             source: self.plan.settled.source.clone(),
             truncates: numbers.remembered(table, self.means.rules.mode())?,
             horizon: sequence_to_json(encoder, numbers.horizon.as_ref())?,
+            times: numbers.times.clone(),
             purged_before_ms: table.purged_before_ms,
         })
     }

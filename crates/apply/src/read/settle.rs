@@ -164,6 +164,7 @@ fn conclude(
         counts: ReadCounts {
             events: all.events,
             ignored: all.ignored,
+            timing: all.timing,
             absent: all.absent,
             unrepresentable: all.unrepresentable,
             other: all.other,

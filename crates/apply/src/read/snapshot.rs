@@ -16,8 +16,8 @@ use crate::work::Work;
 pub struct SnapshotRead {
     /// Its version or position.
     pub given: Snapshot,
-    /// The batch's clock in milliseconds, which stands in for the commit time.
-    pub now_ms: i64,
+    /// The commit time of its rows, in microseconds.
+    pub time: i64,
 }
 
 impl ReadSpec {
@@ -28,8 +28,9 @@ impl ReadSpec {
     pub fn for_batch(mut self, work: &Work) -> Result<Self> {
         let (spec, snapshot) = (&work.resolved.spec, work.source_snapshot.as_ref());
         Snapshot::check(snapshot, spec)?;
+        let progress: Progress = work.snapshot.domain(progress::PROGRESS)?;
+        self.latest_time = progress.times.latest;
         if let Some(snapshot) = snapshot.filter(|_| spec.mode == TableMode::Snapshot) {
-            let progress: Progress = work.snapshot.domain(progress::PROGRESS)?;
             let encoder = SequenceEncoder::new(&spec.version_type()?)?;
             let version = snapshot.sequence(spec, encoder.data_type())?;
             let bytes = SequenceBytes::from_row(encoder.encode(&version)?.row(0));
@@ -48,7 +49,7 @@ impl ReadSpec {
         }
         self.snapshot = snapshot.map(|given| SnapshotRead {
             given: given.clone(),
-            now_ms: work.now_ms,
+            time: progress.times.snapshot_time(work.now_ms),
         });
         Ok(self)
     }
@@ -100,6 +101,13 @@ impl Settled {
             return Ok(self);
         };
         let table = &self.resolved.spec;
+        if self.counts.events == 0 && self.counts.other.contains_key("other_table") {
+            let message = format!(
+                "table {}: the snapshot has only rows of other tables",
+                table.name
+            );
+            return Err(Error::new(Code::InvalidRecord, message).with_hint("check `source.table`"));
+        }
         let layout = match table.mode {
             TableMode::Snapshot => known_or_empty(&self.resolved, self.resolved.layout())?,
             _ => self.resolved.layout()?,
@@ -113,6 +121,7 @@ impl Settled {
                 .with_hint("apply some change events first; the result is the same in either order")
         })?;
         let sequence = json::value_at(&snapshot.given.sequence(table, &data_type)?, 0)?;
+        self.truncates.clear();
         if table.mode == TableMode::Cdc {
             self.truncates.insert(sequence.to_string());
         }

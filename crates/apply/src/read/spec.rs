@@ -28,6 +28,8 @@ pub struct ReadSpec {
     pub(crate) deliveries: Deliveries,
     /// How often they were read before.
     pub round: u32,
+    /// The table's latest event time before the batch, in microseconds.
+    pub latest_time: Option<i64>,
     /// Whether earlier rounds changed the spec.
     pub evolved: bool,
     /// Whether a reader may leave events out that will be read again.
@@ -66,6 +68,7 @@ impl ReadSpec {
             first,
             snapshot: None,
             round: 0,
+            latest_time: None,
             evolved: false,
             may_skip: true,
             without_order: false,
@@ -80,6 +83,9 @@ pub struct ReadCounts {
     pub events: u64,
     /// Truncates that the policy ignores (R-X6).
     pub ignored: u64,
+    /// Event times or commit times, if the table keeps them.
+    #[serde(default)]
+    pub timing: crate::timing::Timing,
     /// Fields that JSON events lacked (R-N5).
     pub absent: u64,
     /// Values that Delta cannot hold (R-K9).

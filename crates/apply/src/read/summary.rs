@@ -39,6 +39,9 @@ pub struct ReadSummary {
     pub unread: u64,
     /// Truncates that the policy ignores (R-X6).
     pub ignored: u64,
+    /// Event times or commit times, if the table keeps them.
+    #[serde(default)]
+    pub timing: crate::timing::Timing,
     /// Fields that JSON events lacked (R-N5).
     pub absent: u64,
     /// Values that Delta cannot hold (R-K9).
@@ -138,6 +141,7 @@ impl ReadSummary {
     ) -> Result<()> {
         self.events += classified.events;
         self.ignored += classified.ignored;
+        self.timing.add(&classified.timing);
         self.valid += classified
             .events
             .saturating_sub(classified.rejects.len() as u64);
@@ -189,6 +193,7 @@ impl ReadSummary {
         self.valid += other.valid;
         self.format_hint = self.format_hint.take().or(other.format_hint);
         self.ignored += other.ignored;
+        self.timing.add(&other.timing);
         self.absent += other.absent;
         self.warnings.add(&other.warnings);
         self.unrepresentable += other.unrepresentable;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::spec::TableMode;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, Warning};
 use tidegate_merge::{Grouped, group};
 
 use crate::events::event_part::Places;
@@ -91,6 +91,15 @@ pub(crate) fn duplicate_key(table: &TableView, records: impl Iterator<Item = (u3
         format!("table {name}: {records} have the same key"),
     )
     .with_hint("a snapshot must have one row per key; check `keys` and the export")
+}
+
+/// The warning for a resync that an earlier resync or truncate outranks.
+pub(crate) fn stale_position() -> Warning {
+    Warning::new(
+        "STALE_SNAPSHOT_POSITION",
+        "the table was already resynced or truncated at or after this position, so its current rows were kept; \
+         use a greater position to replace them",
+    )
 }
 
 /// The columns of data files with these names.

@@ -35,6 +35,9 @@ pub struct Progress {
     pub truncates: Vec<Value>,
     /// Greatest sequence of a purged delete (R-G4).
     pub horizon: Value,
+    /// Event times or commit times, if the table keeps them.
+    #[serde(skip_serializing_if = "crate::timing::SourceTimes::is_empty")]
+    pub times: crate::timing::SourceTimes,
     /// Tombstones that arrived before this moment, ms, are purged (R-G2).
     pub purged_before_ms: Option<i64>,
     /// What is known about the source's log (R-T6).
@@ -62,6 +65,16 @@ pub struct StateFile {
     pub arrived_min_ms: i64,
     /// Last arrival of a deciding delete, ms.
     pub arrived_max_ms: i64,
+    /// Bytes in memory of SCD 2 records, which repeat values and so compress far better than tombstones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub decoded_bytes: Option<u64>,
+}
+
+impl StateFile {
+    /// The size by which merges, which hold their files in memory, are planned.
+    pub(crate) fn planned_bytes(&self) -> u64 {
+        self.bytes.max(self.decoded_bytes.unwrap_or(0) / 4)
+    }
 }
 
 /// Rejects files of some versions, oldest first.

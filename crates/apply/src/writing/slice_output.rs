@@ -12,6 +12,7 @@ use tidegate_delta::actions::AddFile;
 use tidegate_delta::{PartitionValues, names, split_by_partition};
 use tidegate_index::IndexHash;
 
+use crate::allocated::allocated_bytes;
 use crate::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
 use crate::table::progress::StateFile;
@@ -157,6 +158,9 @@ impl Output {
             path: path.clone(),
             rows: tombstones.num_rows() as u64,
             bytes,
+            decoded_bytes: tombstones
+                .column_by_name(tidegate_change::hidden::FLAGS)
+                .map(|_| allocated_bytes(tombstones.columns()) as u64),
             arrived_min_ms: min(arrived).unwrap_or_default(),
             arrived_max_ms: max(arrived).unwrap_or_default(),
         });

@@ -34,7 +34,7 @@ pub fn as_of_filter(resolved: &ResolvedSpec, text: &str) -> Result<String> {
         _ => (
             &history.start,
             &history.end,
-            parse_sequence("--as-of", &sequence, text)?,
+            parse_sequence(&resolved.spec, "--as-of", &sequence, text)?,
         ),
     };
     let is_open = is_open(&history, &sequence)?;

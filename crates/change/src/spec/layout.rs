@@ -369,6 +369,12 @@ impl TableLayout {
         Arc::new(Schema::new(fields))
     }
 
+    /// Whether versions are also bounded by commit timestamps.
+    #[must_use]
+    pub fn has_commit_times(&self) -> bool {
+        self.history.as_ref().is_some_and(|own| own.times.is_some())
+    }
+
     /// Types of the key columns, in key order.
     #[must_use]
     pub fn key_types(&self) -> Vec<DataType> {

@@ -18,6 +18,7 @@ pub struct Changes {
     grouped: Grouped,
     page: Arc<Page>,
     leaves: usize,
+    authors_future: bool,
     sequences: Rows,
     times: Option<TimestampMicrosecondArray>,
 }
@@ -62,6 +63,7 @@ impl Changes {
         Ok(Self {
             page: Page::new(leaves.collect()),
             leaves: rules.leaves.len(),
+            authors_future: rules.merge.layout.authors_future_columns,
             sequences: rules.merge.encoder.encode(&grouped.events.sequence)?,
             times: times.and_then(|times| times.as_primitive_opt().cloned()),
             grouped,
@@ -86,7 +88,7 @@ impl Changes {
                     time: times.map(|times| times.value(at)),
                 },
                 image: (self.grouped.events.kinds[at] == EventKind::Upsert)
-                    .then(|| Image::new(&self.page, at, self.inherited(row))),
+                    .then(|| Image::new(&self.page, at, self.inherited(row), self.authors_future)),
                 is_copy: self.grouped.instants.is_copy(row),
             }
         })

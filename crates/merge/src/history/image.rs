@@ -54,14 +54,22 @@ pub(super) struct Image {
     values: Values,
     /// The leaves that the upsert does not author, ascending (R-H11).
     pub(super) inherited: Vec<usize>,
+    /// Whether the upsert authors NULL for columns that are added later (R-N5).
+    pub(super) authors_future: bool,
 }
 
 impl Image {
-    pub(super) fn new(page: &Arc<Page>, row: usize, inherited: Vec<usize>) -> Self {
+    pub(super) fn new(
+        page: &Arc<Page>,
+        row: usize,
+        inherited: Vec<usize>,
+        authors_future: bool,
+    ) -> Self {
         let page = Arc::clone(page);
         Self {
             values: Values::Whole(PageRow { page, row }),
             inherited,
+            authors_future,
         }
     }
 
@@ -114,11 +122,13 @@ impl Image {
     /// Resolves a tie between two upserts (R-T2, R-T3).
     pub(super) fn join(self, rules: &HistoryRules, other: Self) -> Result<Self> {
         let leaves = 0..rules.leaves.len();
+        let authors_future = self.authors_future || other.authors_future;
         if rules.merge.row_mode && self.inherited.is_empty() && other.inherited.is_empty() {
-            return Ok(if self.compare(&other, leaves)?.is_lt() {
-                other
-            } else {
-                self
+            let loses = self.compare(&other, leaves)?.is_lt();
+            let winner = if loses { other } else { self };
+            return Ok(Self {
+                authors_future,
+                ..winner
             });
         }
         let sources = leaves.map(|leaf| {
@@ -129,7 +139,11 @@ impl Image {
         let values = Values::Mixed(sources.collect::<Result<_>>()?);
         let mut inherited = self.inherited;
         inherited.retain(|leaf| !other.authors(*leaf));
-        Ok(Self { values, inherited })
+        Ok(Self {
+            values,
+            inherited,
+            authors_future,
+        })
     }
 
     /// Fills the leaves that are not authored from the previous state, or with NULL.

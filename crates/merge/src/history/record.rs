@@ -112,11 +112,13 @@ impl Record {
         let arrivals = arrivals.map(|column| column.as_primitive::<Int64Type>());
         let record = |row: usize| {
             let has = |flag| common.flags.value(row) & flag != 0;
+            let authors_future = common.schemas.value(row) == hidden::EVERY_SCHEMA;
             let inherited = || common.inherited(rules, row, |leaf| leaves[leaf].is_null(row));
             Self {
                 at: common.instants.get(row),
                 deletes: has(flags::DELETE),
-                image: has(flags::UPSERT).then(|| Image::new(&page, row, inherited())),
+                image: has(flags::UPSERT)
+                    .then(|| Image::new(&page, row, inherited(), authors_future)),
                 span: has(flags::VISIBLE).then(|| Span {
                     start: common.starts.get(row),
                     end: (!has(flags::CURRENT)).then(|| ends.get(row)),
@@ -218,7 +220,11 @@ impl Record {
 
     /// Whether both records are also equal in their hidden columns.
     pub(super) fn equals(&self, rules: &HistoryRules, other: &Self) -> Result<bool> {
-        let inherited = [self, other].map(|own| own.image.as_ref().map(|image| &image.inherited));
+        let inherited = [self, other].map(|own| {
+            own.image
+                .as_ref()
+                .map(|image| (&image.inherited, image.authors_future))
+        });
         Ok(
             (&self.at, self.deletes, &self.slot) == (&other.at, other.deletes, &other.slot)
                 && inherited[0] == inherited[1]
@@ -311,11 +317,10 @@ impl<'a> OutlineColumns<'a> {
             leaves.extend(paths.filter_map(|path| rules.merge.leaves.position(path)));
         }
         let schema = schema_number(self.schemas.value(row));
-        if schema < rules.merge.layout.schema_number {
-            // A struct field has no schema number of its own, but a nested leaf is never authored as NULL (R-N2).
+        if rules.merge.layout.schema_number > 0 {
             let added = rules.leaves.iter().enumerate();
             let added = added.filter(|(at, leaf)| {
-                leaf.since > schema || (!leaf.steps.is_empty() && may_be_null(*at))
+                leaf.since > schema || (leaf.is_open_if_null && may_be_null(*at))
             });
             leaves.extend(added.map(|(at, _)| at));
         }

@@ -229,8 +229,9 @@ impl<'a> Columns<'a> {
         self.add_bound(hidden::SEQUENCE, time, |own| Some(&own.at))?;
         let floors = self.each().map(|own| own.key_state()?.floor.as_ref());
         self.set(hidden::FLOOR, rules.merge.encoder.decode_bytes(floors)?);
-        self.add_integers(hidden::SCHEMA, |_| {
-            rules.merge.layout.schema_number.cast_signed()
+        self.add_integers(hidden::SCHEMA, |own| match &own.image {
+            Some(image) if image.authors_future => hidden::EVERY_SCHEMA,
+            Some(_) | None => rules.merge.layout.schema_number.cast_signed(),
         });
         self.add_integers(hidden::SLOT, Record::slot_number);
         self.add_integers(hidden::SLOTS, Record::slots);

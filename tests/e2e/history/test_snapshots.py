@@ -1,0 +1,75 @@
+"""Snapshots as input, and resyncs of streamed tables."""
+
+import pyarrow
+import pyarrow.parquet
+import pytest
+
+
+def spec(*extra_columns, **fields):
+    types = [("id", "long"), ("v", "string"), *extra_columns]
+    schema = [{"name": name, "type": kind} for name, kind in types]
+    return {"name": "t", "schema": schema, "keys": ["id"], "mode": "snapshot"} | fields
+
+
+def rows(values):
+    return [{"id": key, "v": v} for key, v in enumerate(values) if v != "-"]
+
+
+def counts(result):
+    return tuple(result[name] for name in ("inserted", "updated", "deleted", "unchanged"))
+
+
+def test_unchanged_rows_are_not_rewritten_and_a_retry_applies_once(any_cli):
+    any_cli.create(spec(snapshot_version_type="date"))
+    path = any_cli.write("export.csv", "id,v\n1,a\n2,\n")
+    any_cli.apply("t", path, "--snapshot-version", "2026-01-01")
+    second = any_cli.apply("t", path, "--snapshot-version", "2026-01-02")
+    assert counts(second) == (0, 0, 0, 2)
+    assert (second["files_written"], second["files_touched"], second["watermark"]) == (0, 0, "2026-01-02")
+    assert any_cli.apply("t", path, "--snapshot-version", "2026-01-02")["version"] == second["version"] == 2
+
+
+def test_rejected_snapshots_change_nothing(cli):
+    cli.create(spec(("n", "long"), max_delete_fraction=0.25, on_invalid="quarantine", stored_as_scd_type=2))
+    cli.apply("t", rows("abcd"), "--snapshot-version", 4)
+    cli.apply("t", rows("efgh"), "--snapshot-version", 5)
+    for content, flags, message in [
+        (rows("abcd"), [], "NULL_SNAPSHOT_VERSION"),
+        (rows("abcd"), ["--snapshot-version", 5], "greater than 5, found 5"),
+        (rows("abcd") + rows("a"), ["--snapshot-version", 6], "record 1 and bad.jsonl record 5 have the same key"),
+        (rows("a") * 9000, ["--snapshot-version", 6, "--memory", "1MiB"], "DUPLICATE_KEY"),
+        (rows("ab"), ["--snapshot-version", 6], "would delete 2 of 4 rows"),
+        (rows("abc") + [{"id": 3, "n": "x"}], ["--snapshot-version", 6], "would delete its key"),
+    ]:
+        assert message in cli.fails("apply", "t", cli.write("bad.jsonl", content), *flags)
+    result = cli.apply("t", rows("efg") + [{"id": None}], "--snapshot-version", 6)
+    assert (result["version"], result["quarantined"], counts(result)) == (3, 1, (0, 1, 0, 3))
+
+
+@pytest.mark.parametrize("scd, expected", [(1, (5, 30, 5, 29965)), (2, (35, 35, 0, 29965))])
+def test_parquet_snapshots_larger_than_memory(cli, scd, expected):
+    cli.create({"name": "t", "keys": ["id"], "mode": "snapshot", "stored_as_scd_type": scd})
+    first = [{"id": f"k{key:05}", "v": key} for key in range(30000)]
+    second = [{"id": f"k{key:05}", "v": key + (key % 1000 == 9)} for key in range(5, 30005)]
+    for version, content in enumerate([first, second]):
+        pyarrow.parquet.write_table(pyarrow.Table.from_pylist(content), cli.cwd / "export.parquet")
+        result = cli.apply("t", "export.parquet", "--snapshot-version", version, "--memory", "2MiB")
+    assert counts(result) == expected
+    assert cli.rows("t", "--columns", "id,v", *(["--as-of", 1] if scd == 2 else [])) == second
+
+
+@pytest.mark.parametrize("fields", [{}, {"stored_as_scd_type": 2}, {"delete_mode": "soft"}])
+def test_a_resync_replaces_only_what_is_older_than_its_position(cli, fields):
+    streamed = {"mode": "cdc", "sequence_by": "seq", "except_column_list": ["seq"], "max_delete_fraction": 0.2}
+    cli.create(spec(("seq", "long"), ("extra", "string"), **streamed, **fields))
+    sequences = [10, 10, 10, 50, 60, 60]
+    cli.apply("t", [{"id": key, "v": "a", "seq": seq, "extra": "x"} for key, seq in enumerate(sequences)])
+    dump = cli.write("dump.csv", "id,v\n0,a\n1,z\n3,z\n4,z\n6,z\n")
+    assert "NO_SNAPSHOT_POSITION" in cli.fails("apply", "t", dump, "--snapshot")
+    assert "TOO_MANY_DELETES" in cli.fails("apply", "t", dump, "--snapshot-position", 70)
+    assert cli.apply("t", dump, "--snapshot", "--snapshot-position", 50)["watermark"] == 60
+    cli.apply("t", [{"id": key, "v": "late", "seq": 40} for key in (0, 2, 7)])
+    current = [row for row in cli.rows("t") if row.get("__END_AT") is None and not row.get("is_deleted")]
+    assert {row["id"]: row["v"] for row in current} == {0: "a", 1: "z", 3: "a", 4: "a", 5: "a", 6: "z"}
+    assert [row["extra"] for row in current] == ["x"] * 5 + [None]
+    cli.run("verify", "t", "--index")
