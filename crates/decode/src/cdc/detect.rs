@@ -1,5 +1,6 @@
 //! Recognizes the change format of a file from its first records.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use tidegate_change::source::SourceOperation;
@@ -46,8 +47,8 @@ pub enum Sample<'a> {
 pub struct Detection {
     /// The format and its options; `flat` if no change format was recognized.
     pub source: SourceSpec,
-    /// The key columns of the first table, if the source names them.
-    pub keys: Vec<String>,
+    /// The key columns by table, where the source names them. An unnamed table is the empty string.
+    pub keys: BTreeMap<String, Vec<String>>,
     /// The source tables, in order of appearance, as `source.table` takes them.
     pub tables: Vec<String>,
     /// The stream's order, for change events that have no usable position.
@@ -105,7 +106,9 @@ pub fn detect_input(name: &str, input: Input, scratch: Option<&Path>) -> Result<
     let plan = DecodePlan::new(&ResolvedSpec::declared(TableSpec::from_yaml(
         "{name: sample, mode: append}",
     )?))?;
-    let chunk = match open(&plan, None, name, input, scratch)?.next().transpose() {
+    let chunk = match open(&plan, None, name, input, scratch)
+        .and_then(|mut chunks| chunks.next().transpose())
+    {
         Ok(Some(chunk)) => chunk,
         Ok(None) => return Ok(detect_format(name, Sample::Columns(&[]))),
         // DMS writes no header by default, and a first row with equal cells is invalid as one.
@@ -156,7 +159,7 @@ impl Detection {
             SourceFormat::Debezium => {
                 record.source = message
                     .get("source")
-                    .and_then(|block| SourceBlock::parse(block).ok())
+                    .and_then(|block| SourceBlock::parse(block).ok());
             }
             SourceFormat::DebeziumFlat => flattened::restore(message, &mut record),
             SourceFormat::SqlServerCdc => return,
@@ -166,9 +169,8 @@ impl Detection {
             let qualifier = text(source.schema.or(source.db)).map(|name| format!("{name}."));
             Some(qualifier.unwrap_or_default() + &text(source.table)?)
         });
-        let is_first = self.tables.is_empty() || self.tables.first() == table.as_ref();
         self.tables
-            .extend(table.filter(|table| !self.tables.contains(table)));
+            .extend(table.clone().filter(|table| !self.tables.contains(table)));
         let is_debezium = matches!(
             self.source.format,
             SourceFormat::Debezium | SourceFormat::DebeziumFlat
@@ -185,9 +187,13 @@ impl Detection {
             };
             self.sequence_by = names.iter().map(|name| (*name).to_owned()).collect();
         }
-        if is_first && self.keys.is_empty() {
-            self.keys =
-                keys_of(message, outer.get("key").filter(|_| is_debezium)).unwrap_or_default();
+        let table = table.unwrap_or_default();
+        if !self.keys.contains_key(&table) {
+            let keys = keys_of(message, outer.get("key").filter(|_| is_debezium));
+            self.keys.extend(
+                keys.filter(|keys| !keys.is_empty())
+                    .map(|keys| (table, keys)),
+            );
         }
     }
 }

@@ -1,10 +1,12 @@
 //! The files that AWS DMS writes to S3.
 
 use tidegate_change::source::SourceOperation;
-use tidegate_change::spec::SourceSpec;
+use tidegate_change::spec::{SourceSpec, TableSpec};
 
 use super::object::Object;
 use super::{operation_named, parse_micros};
+use crate::DecodePlan;
+use crate::names::same_name;
 use crate::order::{LogEntry, Member, PositionKind};
 
 /// The name of a file without its directories.
@@ -53,6 +55,47 @@ pub(super) fn control_columns(source: &SourceSpec) -> Vec<String> {
         .cloned()
         .chain([op_column(source).to_owned()])
         .collect()
+}
+
+/// The cells of a change file without a header, by their source names.
+pub(super) fn cells(spec: &TableSpec) -> Vec<String> {
+    let source = &spec.source;
+    let controls = control_columns(source);
+    let declared = spec.schema.iter().flatten().map(|column| &column.name);
+    let columns = declared
+        .filter(|name| !source.metadata_columns.values().any(|own| own == *name))
+        .map(|name| {
+            source
+                .columns
+                .iter()
+                .find(|(_, to)| *to == name)
+                .map_or(name, |(from, _)| from)
+        })
+        .filter(|name| !controls.iter().any(|control| same_name(control, name)));
+    let rest = source
+        .commit_time_column
+        .iter()
+        .chain(columns)
+        .chain(&source.change_seq_column);
+    std::iter::once(op_column(source).to_owned())
+        .chain(rest.cloned())
+        .collect()
+}
+
+/// The field names of a DMS file whose first record is data. Full-load files may lack the operation.
+pub(crate) fn headerless_names(plan: &DecodePlan, first: &[String]) -> Option<Vec<String>> {
+    let cells = &plan.change.dms_cells;
+    let (_, without_op) = cells.split_first()?;
+    if first.len() == cells.len() && matches!(first.first()?.as_str(), "I" | "U" | "D") {
+        return Some(cells.clone());
+    }
+    let named: Vec<&usize> = first
+        .iter()
+        .filter_map(|cell| plan.names.get(cell))
+        .collect();
+    let is_header = !named.is_empty() && plan.keys.iter().all(|key| named.contains(&key));
+    (first.len() == without_op.len() && (!is_header || plan.files.headerless.is_some()))
+        .then(|| without_op.to_vec())
 }
 
 /// The operation and position of a row. `text` holds the position's text member.

@@ -15,7 +15,7 @@ impl Decoder<'_> {
     /// Adds a line of any JSON format but Debezium's envelope.
     pub(crate) fn add_message(&mut self, line: &str, mut place: Place) -> Result<()> {
         let Ok(outer) = Object::parse(line) else {
-            self.rows.refuse(place, "expected a JSON object");
+            self.rows.refuse_json(place, line);
             return Ok(());
         };
         let value = outer.as_ref().and_then(Object::record_value);
@@ -82,12 +82,9 @@ impl Decoder<'_> {
     pub(super) fn row<'a>(&self, object: &Object<'a>) -> RowFields<'a> {
         let mut row = RowFields::new(self.plan.columns.len());
         row.text = Raw(object.text.trim());
-        for (name, value) in &object.fields {
-            match self
-                .fields
-                .column(name)
-                .and_then(|column| row.slots.get_mut(column))
-            {
+        let names: Vec<_> = object.fields.iter().map(|(name, _)| name).collect();
+        for ((name, value), column) in object.fields.iter().zip(self.plan.names.bind(&names)) {
+            match column.and_then(|column| row.slots.get_mut(column)) {
                 Some(slot) => *slot = Some(*value),
                 None if self.plan.change.is_control(name) => {}
                 None => row.unknown.push(((**name).into(), *value)),

@@ -17,6 +17,7 @@ use tidegate_change::spec::{ResolvedSpec, SourceFormat, SourceSpec};
 use tidegate_change::text::time;
 
 pub use detect::{Detection, Sample, detect_format, detect_input};
+pub(crate) use dms::headerless_names;
 pub use table_filter::TableFilter;
 pub(crate) use tabular::Tabular;
 
@@ -30,6 +31,8 @@ pub(crate) struct ChangeFormat {
     pub(crate) rules: OrderRules,
     /// The spec's `sequence_by`; empty if the source position is the sequence.
     pub(crate) sequence_by: Vec<String>,
+    /// The cells of a DMS change file without a header; empty for other formats.
+    dms_cells: Vec<String>,
 }
 
 impl ChangeFormat {
@@ -41,6 +44,7 @@ impl ChangeFormat {
                 .table
                 .as_ref()
                 .map(|tables| TableFilter::new(tables.names())),
+            dms_cells: Vec::new(),
             rules: OrderRules::default(),
             sequence_by: spec
                 .spec

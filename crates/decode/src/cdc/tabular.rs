@@ -91,10 +91,14 @@ impl Tabular {
             .into_iter()
             .map(|name| Ok((name.clone(), add_control(&mut flat, &name)?)));
         let controls = controls.collect::<Result<_>>()?;
-        Ok(Some(Box::new(Self {
-            flat: DecodePlan::new(&flat)?,
-            controls,
-        })))
+        let mut flat = DecodePlan::new(&flat)?;
+        if source.format == SourceFormat::Dms && source.header != Some(true) {
+            flat.change.dms_cells = dms::cells(&spec.spec);
+            if let Some(names) = &mut flat.files.headerless {
+                names.clone_from(&flat.change.dms_cells);
+            }
+        }
+        Ok(Some(Box::new(Self { flat, controls })))
     }
 
     pub(crate) fn decode(&self, plan: &DecodePlan, chunk: &Chunk) -> Result<Decoded> {

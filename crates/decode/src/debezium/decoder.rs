@@ -20,6 +20,7 @@ use super::tables::{Selection, Tables};
 use crate::chunk::Chunk;
 use crate::findings::FieldOrder;
 use crate::order::{LogEntry, Position, StreamFile, Tracker};
+use crate::paths::PathValue;
 use crate::plan::{DecodePlan, Decoded};
 use crate::records::LineRecords;
 use crate::rows::{BATCH_EVENTS, Cell, Event, Rows};
@@ -45,10 +46,17 @@ fn lines_of(bytes: &[u8]) -> Box<dyn Iterator<Item = Option<&str>> + '_> {
 pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> Result<Decoded> {
     let source = LineRecords::of(chunk, bytes, true);
     let format = plan.change.source.format;
+    // Directories supply columns only to plain rows.
+    let path: &[PathValue] = if format.has_envelope() {
+        &[]
+    } else {
+        &chunk.path
+    };
     let file = StreamFile::new(&chunk.name);
     let mut decoder = Decoder {
         plan,
-        rows: Rows::new(plan, &source)?,
+        path,
+        rows: Rows::new(plan, &source)?.with_path(path),
         fields: FieldOrder::new(plan, &chunk.name),
         key_fields: FieldOrder::new(plan, &chunk.name),
         values: Schemas::new(match format {
@@ -66,11 +74,10 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
         has_checked_key: false,
     };
     let mut batches = Vec::new();
-    for (place, line) in lines_of(bytes.strip_suffix(b"\n").unwrap_or(bytes)).enumerate() {
-        let place = u64::try_from(place).unwrap_or(u64::MAX);
-        let line_number = chunk.first_line + place;
+    let lines = lines_of(bytes.strip_suffix(b"\n").unwrap_or(bytes));
+    for ((row, line_number), line) in (chunk.first_row..).zip(chunk.lines()).zip(lines) {
         let place = Place {
-            row: chunk.first_row + place,
+            row,
             line: Some(line_number),
             ..Place::default()
         };
@@ -85,7 +92,16 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
         }
     }
     batches.push(decoder.take_batch()?);
+    if format == SourceFormat::Flat {
+        let has_known = batches.iter().any(|batch| batch.columns.num_columns() > 0);
+        decoder
+            .fields
+            .require_known(has_known, path)
+            .map_err(|e| e.context(&chunk.name))?;
+        decoder.fields.observe_path(path);
+    }
     let mut findings = decoder.fields.findings();
+    findings.has_fixed_fields |= format == SourceFormat::Flat;
     findings.order = decoder.tracker.finish();
     decoder
         .tables
@@ -103,6 +119,7 @@ pub(crate) struct Decoder<'p> {
     pub(crate) values: Schemas,
     pub(super) keys: Schemas,
     shapes: Shapes,
+    path: &'p [PathValue],
     first_half: Option<FirstHalf>,
     /// Topic, partition and next offset.
     offsets: Vec<(String, i64, i64)>,
@@ -126,7 +143,7 @@ struct Context<'r, 'a> {
 
 impl<'p> Decoder<'p> {
     fn take_batch(&mut self) -> Result<tidegate_change::SourceBatch> {
-        let next = Rows::new(self.plan, &self.rows.source())?;
+        let next = Rows::new(self.plan, &self.rows.source())?.with_path(self.path);
         let mut full = std::mem::replace(&mut self.rows, next);
         for (topic, partition, next) in self.offsets.drain(..) {
             full.next_offsets

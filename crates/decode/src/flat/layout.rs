@@ -267,6 +267,7 @@ fn given_names(plan: &DecodePlan, first: &[String]) -> Option<Vec<String>> {
         .headerless
         .clone()
         .filter(|names| names.len() == first.len())
+        .or_else(|| crate::cdc::headerless_names(plan, first))
 }
 
 /// The dialect for a delimiter, and the records after `source.skip_rows`.

@@ -244,12 +244,14 @@ impl<'p> Tracker<'p> {
                 None => StreamPlace(Some(Arc::clone(&self.file.sortable)), record),
             },
         };
-        // Both halves of a key change need one sequence for values to be carried over (R-K6). A tombstone may
-        // separate them.
+        // Both halves of a key change need one sequence for LOB values to be carried over (R-K6). In the stream, a
+        // tombstone may separate them.
+        let has_lobs = matches!(entry.kind, PositionKind::Oracle | PositionKind::SqlServer);
+        let distance = 1 + i64::from(has_lobs && entry.ordinal.is_none());
         if let Some(last) = self.observed.deliveries.last()
             && last.is_first_half_of(&delivery)
             && last.partition == delivery.partition
-            && delivery.place.1.saturating_sub(last.place.1) <= 2
+            && delivery.place.1.saturating_sub(last.place.1) <= distance
         {
             delivery.place = last.place.clone();
         }
