@@ -187,6 +187,8 @@ impl From<Form> for OutputFormat {
 pub(crate) enum Command {
     /// Run an example: two days of changes to a customers table.
     Demo(demo::Arguments),
+    /// Detect the format of a file, and print a table spec for it.
+    Init(crate::commands::init::Arguments),
     /// Create, list, describe, alter and drop tables.
     #[command(subcommand)]
     Table(table::Noun),
@@ -208,7 +210,7 @@ pub(crate) enum Command {
     Restore(crate::commands::recovery::RestoreArguments),
     /// Register all tables of the lake after metadata was lost or restored from a backup.
     Recover,
-    /// Compare a table with its files and its key index.
+    /// Check a table's files and key index, or compare it with a dump of its source.
     Verify(maintenance::VerifyArguments),
     /// List, show, wait for and cancel batches.
     #[command(subcommand)]

@@ -13,6 +13,7 @@ mod logging;
 mod position;
 mod progress;
 mod render;
+mod sampling;
 mod terminal;
 
 use std::ffi::OsString;
@@ -59,6 +60,7 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
                 return commands::serve::run(context, arguments).await;
             }
             Command::Demo(arguments) => commands::demo::run(context, &arguments).await,
+            Command::Init(arguments) => commands::init::run(context, &arguments),
             Command::Table(noun) => commands::table::run(context, noun).await,
             Command::Apply(arguments) => commands::apply::run(context, arguments).await,
             Command::Read(arguments) => commands::read::run(context, arguments).await,

@@ -22,7 +22,11 @@ def test_explain_finds_the_writing_batch_after_compaction(any_cli, scd):
     any_cli.run("optimize", "t", "--full")
     found = [any_cli.json("explain", "t", "--key", key) for key in ('{"id": 1}', "[2]", "3", "4")]
     assert [(key["state"], key["sequence"], key["version"], key["batch_id"]) for key in found] == [
-        ("row", 1, 1, "load"), ("row", 5, 2, "update"), ("tombstone", 6, 3, "delete"), ("absent", None, None, None)]
+        ("row", 1, 1, "load"),
+        ("row", 5, 2, "update"),
+        ("tombstone", 6, 3, "delete"),
+        ("absent", None, None, None),
+    ]
     assert found[1]["row"]["v"] == 2
     assert "values for id" in any_cli.fails("explain", "t", "--key", '{"di": 1}', code=2)
 

@@ -34,6 +34,12 @@ pub(crate) struct VerifyArguments {
     /// Also check the key index. Reads every key of the table.
     #[arg(long)]
     index: bool,
+    /// Compare the rows with a dump of the source, and list missing, extra and different keys.
+    #[arg(long, value_name = "SOURCE", num_args = 1..)]
+    against: Vec<String>,
+    /// Maximum number of differences that --against lists; all are counted.
+    #[arg(long, value_name = "N", default_value_t = 100, requires = "against")]
+    limit: usize,
 }
 
 pub(crate) async fn optimize(context: &Context, arguments: OptimizeArguments) -> Result<()> {
@@ -54,6 +60,15 @@ pub(crate) async fn vacuum(context: &Context, arguments: VacuumArguments) -> Res
 pub(crate) async fn verify(context: &Context, arguments: VerifyArguments) -> Result<()> {
     let table = &arguments.table;
     let check = context.backend().verify(table, arguments.index).await?;
+    if !arguments.against.is_empty() && check.differences_count == 0 {
+        return Box::pin(super::compare::run(
+            context,
+            table,
+            &arguments.against,
+            arguments.limit,
+        ))
+        .await;
+    }
     render::object(context, &check)?;
     check
         .require_agreement(table)

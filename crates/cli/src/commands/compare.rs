@@ -1,0 +1,215 @@
+//! `tidegate verify --against`
+//!
+//! The dump is loaded into a temporary table with the same column types, so it is read exactly as `apply` would
+//! read it.
+
+use std::collections::BTreeSet;
+
+use arrow::array::Array;
+use serde::Serialize;
+use tidegate_change::history::current_filter;
+use tidegate_change::spec::{ResolvedSpec, SchemaEvolution};
+use tidegate_change::{Code, Error, Result, TableSpec, TableVersion};
+use tidegate_client::flight::{ReadTicket, Ticket};
+use tidegate_query::Rows;
+use tidegate_query::compare::{Comparison, compare};
+use tidegate_query::output::OutputFormat;
+use tidegate_server::{ApplyOptions, Embedded, OpenOptions, SourceArgument, open_ticket};
+
+use crate::context::Context;
+use crate::{render, sampling};
+
+#[derive(Serialize)]
+struct Report<'a> {
+    table: &'a str,
+    version: TableVersion,
+    not_compared: Vec<String>,
+    #[serde(flatten)]
+    comparison: Comparison,
+}
+
+pub(crate) async fn run(
+    context: &Context,
+    table: &str,
+    sources: &[String],
+    limit: usize,
+) -> Result<()> {
+    let described = context.backend().describe_table(table).await?;
+    let keys = &described.spec.spec.keys;
+    let spec = dump_spec(&described.spec)?;
+    let directory = tempfile::tempdir().map_err(|e| Error::io("temporary directory", e))?;
+    let scratch = Embedded::open(
+        directory.path(),
+        OpenOptions {
+            lake: None,
+            ..context.open_options()
+        },
+    )
+    .await?;
+    let present = load(context, &scratch, &spec, sources).await?;
+
+    let names = spec
+        .schema
+        .iter()
+        .flatten()
+        .map(|column| column.name.clone());
+    let (values, not_compared): (Vec<_>, Vec<_>) =
+        names.partition(|name| present.is_empty() || present.contains(&folded(name)));
+    if let Some(key) = keys.iter().find(|key| not_compared.contains(key)) {
+        return Err(Error::new(
+            Code::UnknownColumn,
+            format!("the dump lacks the key column {key}"),
+        ));
+    }
+    let columns: Vec<String> = keys
+        .iter()
+        .chain(values.iter().filter(|name| !keys.contains(name)))
+        .cloned()
+        .collect();
+    let ticket = ReadTicket {
+        table: table.to_owned(),
+        version: i64::try_from(described.version.0).ok(),
+        columns: Some(columns.clone()),
+        filter: live_filter(&described.spec)?,
+        ..ReadTicket::default()
+    };
+    let stored = context.backend().rows(Ticket::Read(ticket)).await?.rows;
+    let dump = read(&scratch, &spec).await?.select(&columns)?;
+    let comparison = compare(stored, dump, keys.len(), limit).await?;
+    print(
+        context,
+        &Report {
+            table,
+            version: described.version,
+            not_compared,
+            comparison,
+        },
+    )
+}
+
+/// A table without a key that has the stored columns of `resolved`.
+fn dump_spec(resolved: &ResolvedSpec) -> Result<TableSpec> {
+    let layout = resolved.layout()?;
+    let columns = resolved.columns.iter().map(|own| own.column.clone());
+    let mut columns: Vec<_> = columns
+        .filter(|column| layout.columns.iter().any(|own| own.name == column.name))
+        .collect();
+    let mut spec = TableSpec {
+        name: "dump".to_owned(),
+        schema_evolution: SchemaEvolution::None,
+        ..sampling::blank_spec()?
+    };
+    let source = &resolved.spec.source;
+    if source.format.has_envelope() {
+        // The connector's encodings do not apply to a dump.
+        spec.source.columns.clone_from(&source.columns);
+        for column in &mut columns {
+            (column.encoding, column.scale) = (None, None);
+        }
+    } else {
+        spec.source = source.clone();
+    }
+    for column in columns
+        .iter_mut()
+        .filter(|column| !resolved.spec.keys.contains(&column.name))
+    {
+        column.default = None;
+    }
+    spec.schema = Some(columns);
+    Ok(spec)
+}
+
+/// Loads the dump, and returns the folded names of the columns that it has.
+async fn load(
+    context: &Context,
+    scratch: &Embedded,
+    spec: &TableSpec,
+    sources: &[String],
+) -> Result<BTreeSet<String>> {
+    scratch.create_table(spec.clone()).await?;
+    let arguments: Vec<_> = sources
+        .iter()
+        .map(|text| SourceArgument::parse(text))
+        .collect();
+    let loaded = Box::pin(scratch.apply(&spec.name, &arguments, &ApplyOptions::default())).await?;
+    for warning in &loaded.warnings {
+        context.say(&warning.to_string());
+    }
+    let mut present = BTreeSet::new();
+    let mut rows = read(scratch, spec).await?;
+    while let Some(batch) = rows.next_batch().await? {
+        let columns = batch.schema_ref().fields().iter().zip(batch.columns());
+        present.extend(
+            columns
+                .filter(|(_, values)| values.null_count() < values.len())
+                .map(|(field, _)| folded(field.name())),
+        );
+    }
+    // Only the files themselves distinguish a column of NULLs from a missing one.
+    let is_local =
+        |source: &String| std::fs::metadata(source).is_ok_and(|own| own.is_file() || own.is_dir());
+    if sources.iter().all(is_local) {
+        let findings = sampling::findings(
+            &TableSpec {
+                schema: None,
+                ..spec.clone()
+            },
+            &sampling::files(sources)?,
+        )?;
+        present.extend(findings.fields.iter().map(|field| folded(&field.name)));
+    }
+    Ok(present)
+}
+
+async fn read(scratch: &Embedded, spec: &TableSpec) -> Result<Rows> {
+    let ticket = ReadTicket {
+        table: spec.name.clone(),
+        ..ReadTicket::default()
+    };
+    Ok(open_ticket(&scratch.reader(), Ticket::Read(ticket))
+        .await?
+        .rows)
+}
+
+fn folded(name: &str) -> String {
+    name.trim().to_lowercase()
+}
+
+/// Selects the rows that the source should still have.
+fn live_filter(resolved: &ResolvedSpec) -> Result<Option<String>> {
+    if resolved.spec.is_soft_delete() {
+        return Ok(Some("NOT is_deleted".to_owned()));
+    }
+    current_filter(resolved)
+}
+
+fn print(context: &Context, report: &Report<'_>) -> Result<()> {
+    let Comparison {
+        equal,
+        missing,
+        extra,
+        different,
+        differences,
+    } = &report.comparison;
+    let summary = format!(
+        "table {}: {equal} equal, {missing} missing, {extra} extra, {different} different",
+        report.table
+    );
+    match context.format {
+        OutputFormat::Json | OutputFormat::JsonLines => render::object(context, report)?,
+        OutputFormat::Table if differences.is_empty() => {}
+        _ => render::objects(context, differences, &["kind", "key", "columns"])?,
+    }
+    if !report.not_compared.is_empty() {
+        context.say(&format!(
+            "not in the dump, so not compared: {}",
+            report.not_compared.join(", ")
+        ));
+    }
+    if missing + extra + different > 0 {
+        return Err(Error::new(Code::TableDiffers, summary)
+            .with_hint("`tidegate explain TABLE --key JSON` shows which batch wrote a key"));
+    }
+    context.say(&summary);
+    Ok(())
+}
