@@ -93,7 +93,8 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
     }
     batches.push(decoder.take_batch()?);
     if format == SourceFormat::Flat {
-        let has_known = batches.iter().any(|batch| batch.columns.num_columns() > 0);
+        let has_known = !decoder.fields.has_unknown()
+            || batches.iter().any(|batch| batch.columns.num_columns() > 0);
         decoder
             .fields
             .require_known(has_known, path)
@@ -101,7 +102,6 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
         decoder.fields.observe_path(path);
     }
     let mut findings = decoder.fields.findings();
-    findings.has_fixed_fields |= format == SourceFormat::Flat;
     findings.order = decoder.tracker.finish();
     decoder
         .tables
