@@ -16,6 +16,7 @@
 //! How the phases go to several machines: `docs/architecture.md`.
 
 pub mod compaction;
+pub mod edit;
 pub mod limits;
 pub mod observer;
 pub mod work;

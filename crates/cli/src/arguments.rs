@@ -196,6 +196,8 @@ pub(crate) enum Command {
     Apply(apply::Arguments),
     /// Print the rows of a table.
     Read(read::Arguments),
+    /// Run SQL: queries, MERGE, AUTO CDC flows and table definitions.
+    Sql(crate::commands::sql::Arguments),
     /// Print the changes of a table.
     Changes(changes::Arguments),
     /// List or replay quarantined events.
@@ -250,7 +252,7 @@ impl Command {
             | Self::Config(_)
             | Self::Serve(_)
             | Self::Later(_) => Role::Definition,
-            Self::Read(_) => Role::Query,
+            Self::Read(_) | Self::Sql(_) => Role::Query,
             _ => Role::Data,
         }
     }

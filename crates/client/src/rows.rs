@@ -42,10 +42,14 @@ impl Client {
     /// # Errors
     /// What refuses the ticket; failures of reading come with the rows.
     pub async fn rows(&self, ticket: &Ticket) -> Result<RowStream> {
-        let ticket = to_json("a ticket", ticket)?;
+        self.fetch(&to_json("a ticket", ticket)?, Repeat::Always)
+            .await
+    }
+
+    pub(crate) async fn fetch(&self, ticket: &[u8], repeat: Repeat) -> Result<RowStream> {
         let answer = self
-            .call(Repeat::Always, |channel| {
-                let ticket = arrow_flight::Ticket::new(ticket.clone());
+            .call(repeat, |channel| {
+                let ticket = arrow_flight::Ticket::new(ticket.to_vec());
                 async move {
                     let mut service = FlightServiceClient::new(channel)
                         .max_decoding_message_size(ANSWER_BYTES_MAX);
@@ -59,10 +63,10 @@ impl Client {
             .try_next()
             .await
             .map_err(|e| self.unreadable(e))?
-            .ok_or_else(|| Error::internal("an answer without columns"))?;
+            .ok_or_else(|| Error::internal("the response has no schema"))?;
         let DecodedPayload::Schema(schema) = &first.payload else {
             return Err(Error::internal(
-                "an answer that does not begin with its columns",
+                "the response does not start with its schema",
             ));
         };
         let until = match first.inner.app_metadata.as_ref() {
@@ -90,7 +94,7 @@ impl Client {
     fn unreadable(&self, error: FlightError) -> Error {
         match error {
             FlightError::Tonic(status) => self.broken(&status),
-            other => Error::internal("an answer is no Arrow data").with_source(other),
+            other => Error::internal("the response is not valid Arrow data").with_source(other),
         }
     }
 }

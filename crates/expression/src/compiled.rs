@@ -94,6 +94,12 @@ impl Compiled {
         &self.sql
     }
 
+    /// The physical expression, and the schema that its columns refer to.
+    #[must_use]
+    pub fn physical(&self) -> (&Arc<dyn PhysicalExpr>, &SchemaRef) {
+        (&self.physical, &self.input)
+    }
+
     /// The type of the values.
     #[must_use]
     pub fn data_type(&self) -> &DataType {

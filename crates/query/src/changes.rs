@@ -103,16 +103,17 @@ fn no_rows(latest: &TableSnapshot) -> Rows {
 
 /// A checkpoint beyond the newest version is one of another table, or of a restored one.
 fn beyond(seen: TableVersion, latest: TableVersion) -> Error {
-    let message = format!("checkpoint {seen} lies after the newest version, {latest}");
+    let message = format!("checkpoint {seen} is after the latest version, {latest}");
     Error::new(Code::StartAfterLatest, message)
 }
 
 fn with_way_out(error: Error) -> Error {
     match error.code() {
         Code::StartAfterLatest | Code::EndAfterLatest => {
-            error.with_hint("--allow-out-of-range reads such a range as far as it goes")
+            error.with_hint("use --allow-out-of-range to read the part of the range that exists")
         }
-        Code::NoStart => error.with_hint("give --from or --from-timestamp, or --stream for all"),
+        Code::NoStart => error
+            .with_hint("specify --from or --from-timestamp, or use --stream to read everything"),
         _ => error,
     }
 }

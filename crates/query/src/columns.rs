@@ -9,7 +9,7 @@ pub(crate) fn positions(schema: &Schema, names: &[String]) -> Result<Vec<usize>>
     for name in names {
         let position = position(schema, name)?;
         if positions.contains(&position) {
-            let message = format!("column {name} is asked for twice");
+            let message = format!("column {name} is selected twice");
             return Err(Error::new(Code::InvalidArgument, message));
         }
         positions.push(position);

@@ -1,6 +1,7 @@
 //! Reading tables and their feeds, as streams of batches with visible columns only.
 //!
 //! - [`read`]: a version of a table, with chosen columns, a condition, key order and a limit.
+//! - [`Scan`]: the pruned, parallel scan behind it and behind SQL.
 //! - [`changes`], [`stream_changes`]: the feed over a range of versions, and as a stream reader sees it
 //!   (R-F1 to R-F11).
 //! - [`rejects`]: quarantined events.
@@ -22,10 +23,12 @@ mod read;
 mod rejects;
 pub mod replayable;
 mod rows;
+mod scan;
 
 pub use batches::batches;
 pub use changes::{ChangesStart, StreamedChanges, changes, stream_changes};
 pub use read::{ReadOptions, read};
 pub use rejects::{rejects, rejects_at};
 pub use rows::Rows;
+pub use scan::{Scan, ScanPlan, ScanUnit};
 pub use tidegate_delta::feed::FeedBounds;

@@ -99,7 +99,7 @@ impl KeyEncoder {
             .map(|field| SortField::new(field.data_type().clone()))
             .collect();
         let converter = RowConverter::new(fields).map_err(|e| {
-            Error::new(Code::Unsupported, "the key's type has no order").with_source(e)
+            Error::new(Code::Unsupported, "the key's type cannot be sorted").with_source(e)
         })?;
         Ok(Self {
             converter,

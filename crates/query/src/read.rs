@@ -5,18 +5,14 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use futures::{StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_change::position::POSITION_TYPE;
-use tidegate_change::{Code, Error, Result, TableVersion, hidden};
-use tidegate_delta::actions::AddFile;
-use tidegate_delta::data::{self, read_file};
-use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
+use tidegate_change::{Code, Error, Result, hidden};
+use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_expression::Compiled;
 
-use crate::{Rows, columns, order};
-
-/// Rows of a batch where few rows are asked for.
-const FEW_ROWS: u64 = 8192;
+use crate::rows::read_ahead;
+use crate::{Rows, Scan, columns, order};
 
 /// What is read of a version.
 #[derive(Clone, Debug, Default)]
@@ -46,6 +42,10 @@ pub fn read(root: &TableRoot, snapshot: &TableSnapshot, options: &ReadOptions) -
         .as_ref()
         .map(|sql| Compiled::condition(sql, table))
         .transpose()?;
+    if table.fields().is_empty() {
+        // The first batch has yet to define the columns, the key included.
+        return Ok(Rows::empty(Arc::clone(table)));
+    }
     let table = &with_position(table);
     let order_by = match &options.order_by {
         Some(names) if names.is_empty() => {
@@ -74,10 +74,15 @@ pub fn read(root: &TableRoot, snapshot: &TableSnapshot, options: &ReadOptions) -
         return Ok(Rows::empty(visible));
     }
 
-    let mut rows = scan(root, snapshot, &projection, options);
-    if let Some(filter) = filter {
-        rows = filtered_by(rows, filter);
-    }
+    let at_once = match (&options.order_by, &filter, options.limit) {
+        (None, None, Some(_)) => 1,
+        _ => std::thread::available_parallelism().map_or(1, usize::from),
+    };
+    let scan = Scan {
+        root: root.clone(),
+        snapshot: Arc::new(snapshot.clone()),
+    };
+    let mut rows = scanned(scan, &projection, filter, at_once);
     rows = match &options.order_by {
         Some(_) => {
             let keys: Vec<usize> = order_by
@@ -99,71 +104,29 @@ fn with_position(table: &SchemaRef) -> Schema {
     Schema::new(fields)
 }
 
-/// All live rows, file by file; a file is opened when the rows before it were taken.
-fn scan(
-    root: &TableRoot,
-    snapshot: &TableSnapshot,
-    projection: &SchemaRef,
-    options: &ReadOptions,
-) -> Rows {
-    let files: Vec<Arc<AddFile>> = snapshot.files.iter().map(Arc::clone).collect();
-    let (root, schema) = (root.clone(), snapshot.schema().clone());
-    let mut reading = data::ReadOptions::live(Arc::clone(projection));
-    if let (None, None, Some(limit)) = (&options.order_by, &options.filter, options.limit) {
-        reading.batch_rows = usize::try_from(limit.min(FEW_ROWS)).unwrap_or(reading.batch_rows);
-    }
-    let reading = Arc::new(reading);
-    let version = snapshot.version;
-    let stream = futures::stream::iter(files)
-        .then(move |file| {
-            let (root, schema, reading) = (root.clone(), schema.clone(), Arc::clone(&reading));
-            async move {
-                let opened = match read_file(&root, &schema, &file, &reading).await {
-                    Ok(opened) => opened,
-                    Err(error) => return Err(told(&root, version, &file, error).await),
-                };
-                // A file may also go while it is read.
-                Ok(opened
-                    .into_stream()
-                    .map_ok(|batch| batch.rows)
-                    .or_else(move |error| {
-                        let (root, file) = (root.clone(), Arc::clone(&file));
-                        async move { Err(told(&root, version, &file, error).await) }
-                    }))
-            }
-        })
-        .try_flatten();
-    Rows::new(Arc::clone(projection), stream)
+/// The live rows that pass the filter, in the order of the files. Up to `at_once` units are read ahead.
+fn scanned(scan: Scan, projection: &SchemaRef, filter: Option<Compiled>, at_once: usize) -> Rows {
+    let columns = Arc::clone(projection);
+    let planned = async move {
+        let plan = scan.plan(filter.as_ref().map(Compiled::physical)).await?;
+        let units = stream::iter(plan.units).map(move |unit| {
+            let filter = filter.clone();
+            let rows = scan
+                .read(&unit, &columns)
+                .map(move |batch| filtered(batch?.rows, filter.as_ref()));
+            std::future::ready(read_ahead(rows.boxed()))
+        });
+        Ok::<_, Error>(units.buffered(at_once).flatten().boxed())
+    };
+    Rows::new(Arc::clone(projection), stream::once(planned).try_flatten())
 }
 
-/// What a failure to read a file of a version means: where it is gone, its retention is over, unless the newest
-/// version needs it too.
-async fn told(root: &TableRoot, version: TableVersion, file: &AddFile, error: Error) -> Error {
-    if error.code() != Code::NotFound {
-        return error;
-    }
-    let Ok(newest) = DeltaLog::new(root.clone()).snapshot(None).await else {
-        return error;
+fn filtered(rows: RecordBatch, filter: Option<&Compiled>) -> Result<RecordBatch> {
+    let Some(filter) = filter else {
+        return Ok(rows);
     };
-    let live = newest.files.get(&file.path);
-    if live.is_some_and(|live| live.deletion_vector == file.deletion_vector) {
-        return error;
-    }
-    let message = format!("version {version}: its files are gone, their retention is over");
-    Error::new(Code::Expired, message).with_source(error)
-}
-
-fn filtered_by(rows: Rows, filter: Compiled) -> Rows {
-    let schema = Arc::clone(rows.schema());
-    let keep = move |batch: RecordBatch| {
-        let mask = filter.predicate(&batch)?;
-        filter_record_batch(&batch, &mask)
-            .map_err(|e| Error::internal("rows cannot be filtered").with_source(e))
-    };
-    let stream = rows
-        .into_stream()
-        .and_then(move |batch| std::future::ready(keep(batch)));
-    Rows::new(schema, stream)
+    filter_record_batch(&rows, &filter.predicate(&rows)?)
+        .map_err(|e| Error::internal("failed to filter rows").with_source(e))
 }
 
 fn cut(rows: Rows, visible: SchemaRef) -> Rows {

@@ -7,8 +7,13 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use futures::stream::{BoxStream, Stream, StreamExt, TryStreamExt};
 use tidegate_change::{Error, Result};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
 use crate::columns;
+
+/// Batches that [`read_ahead`] buffers.
+const BATCHES_AHEAD: usize = 2;
 
 /// Rows that are read as they are asked for. Dropping them stops the reading.
 pub struct Rows {
@@ -101,6 +106,33 @@ impl Rows {
         });
         Self::new(self.schema, stream)
     }
+}
+
+/// Polls a stream in a task of the current runtime, a few batches ahead. Dropping the result stops the task.
+pub(crate) fn read_ahead(
+    mut batches: BoxStream<'static, Result<RecordBatch>>,
+) -> BoxStream<'static, Result<RecordBatch>> {
+    let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        while let Some(batch) = batches.try_next().await? {
+            if batch.num_rows() > 0 && sender.send(batch).await.is_err() {
+                break;
+            }
+        }
+        Ok::<_, Error>(())
+    });
+    let received =
+        futures::stream::try_unfold((receiver, task), |(mut receiver, mut task)| async move {
+            if let Some(batch) = receiver.recv().await {
+                return Ok(Some((batch, (receiver, task))));
+            }
+            while let Some(ended) = task.join_next().await {
+                ended.map_err(|e| Error::internal("a read task failed").with_source(e))??;
+            }
+            Ok(None)
+        });
+    received.boxed()
 }
 
 impl fmt::Debug for Rows {

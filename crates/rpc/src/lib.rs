@@ -11,6 +11,7 @@
 pub mod batch;
 pub mod flight;
 pub mod peers;
+pub mod sql;
 pub mod status;
 pub mod time;
 

@@ -151,6 +151,7 @@ impl Embedded {
             dry_run: submission.options.dry_run,
             observer: submission.options.observer,
             cancellation: Cancellation::default(),
+            editor: None,
         };
         Ok(IdentifiedBatch {
             table_id,

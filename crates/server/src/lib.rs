@@ -37,6 +37,7 @@ mod repair;
 mod services;
 mod source;
 mod spool;
+pub mod statements;
 pub mod stores;
 mod threads;
 mod tls;

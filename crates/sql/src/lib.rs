@@ -1,1 +1,30 @@
-//! SQL statements over Tidegate tables.
+//! Databricks SQL on Tidegate's tables: queries, DML, DDL and AUTO CDC flows.
+//!
+//! - `syntax` parses scripts; `engine` runs their statements in a `session` on a `host`.
+//! - `plan` turns queries into DataFusion plans over `sources`, with Spark's semantics for `functions`.
+//! - `dml` computes row edits, `ddl` manages tables, `inspect` describes them, `flows` become pipelines.
+//! - `flight` serves all of this as Flight SQL.
+//!
+//! DataFusion only ever plans queries, and only sees relations that `plan` has resolved and authorized, so none of
+//! its own statements or file readers is reachable.
+
+mod ddl;
+mod dml;
+mod engine;
+mod error;
+mod execution;
+mod flight;
+mod flows;
+mod functions;
+mod host;
+mod inspect;
+mod outcome;
+mod plan;
+mod session;
+mod sources;
+mod syntax;
+
+pub use engine::{Engine, split};
+pub use flight::install;
+pub use outcome::Outcome;
+pub use syntax::{ScriptPart, is_complete};

@@ -225,6 +225,9 @@ pub struct TableSpec {
     /// When the log is checkpointed.
     #[serde(default)]
     pub checkpoint: CheckpointSpec,
+    /// Free-form metadata. SQL stores comments, `NOT NULL` and user `TBLPROPERTIES` here.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub properties: std::collections::BTreeMap<String, String>,
     /// Where the events come from.
     #[serde(default)]
     pub source: SourceSpec,

@@ -15,6 +15,7 @@ pub(crate) mod read;
 pub(crate) mod recovery;
 pub(crate) mod rejects;
 pub(crate) mod serve;
+pub(crate) mod sql;
 pub(crate) mod table;
 pub(crate) mod token;
 

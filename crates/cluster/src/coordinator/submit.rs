@@ -44,6 +44,8 @@ pub struct BatchRequest {
     pub dry_run: bool,
     /// Ends the batch with `CANCELLED`, unless it is prepared.
     pub cancellation: Cancellation,
+    /// Computes row edits that take the place of the sources. Edits always run on this node.
+    pub editor: Option<Arc<dyn tidegate_apply::edit::RowEditor>>,
     /// Who sees how far the batch is.
     pub observer: Option<Arc<dyn BatchObserver>>,
 }
@@ -300,7 +302,7 @@ impl Coordinator {
             kind: CommitKind::Batch,
             batches: std::slice::from_ref(&request.key),
             sources: &request.sources,
-            operation: "MERGE",
+            operation: request.editor.as_ref().map_or("MERGE", |e| e.operation()),
             result: Some(&result),
             offsets: &offsets,
             actions: manifest.actions,
@@ -393,6 +395,9 @@ impl Coordinator {
             indexes: self.indexes.clone(),
             observer: request.observer.clone(),
         };
+        if let Some(editor) = &request.editor {
+            return Box::pin(tidegate_apply::edit::edit(&work, editor.as_ref())).await;
+        }
         let manifest = self.parts.workers.execute(work);
         request.cancellation.guard(manifest).await
     }

@@ -6,32 +6,16 @@ mod views;
 use std::fmt;
 use std::sync::Arc;
 
-use arrow_flight::flight_service_server::FlightService;
-use arrow_flight::{ActionType, FlightData, FlightInfo, HandshakeResponse, PutResult};
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
 use tidegate_change::Result;
-use tonic::Status;
 use tonic::service::RoutesBuilder;
 
+pub use crate::flight::sql::{FlightMessages, FlightSql, SqlCall, is_sql_command};
 pub use handle::NodeHandle;
 pub use views::{PipelineMonitor, PipelineTableView, PipelineView, ReadOnlySql};
 
 /// Installs an extension. Runs once on each metadata node, before it serves and before a leader is known.
 pub type Install = fn(&NodeHandle, &mut Extensions) -> Result<()>;
-
-/// Handles the Flight calls that carry Flight SQL commands.
-pub type FlightSql = Arc<
-    dyn FlightService<
-            HandshakeStream = BoxStream<'static, Result<HandshakeResponse, Status>>,
-            ListFlightsStream = BoxStream<'static, Result<FlightInfo, Status>>,
-            DoGetStream = BoxStream<'static, Result<FlightData, Status>>,
-            DoPutStream = BoxStream<'static, Result<PutResult, Status>>,
-            DoActionStream = BoxStream<'static, Result<arrow_flight::Result, Status>>,
-            ListActionsStream = BoxStream<'static, Result<ActionType, Status>>,
-            DoExchangeStream = BoxStream<'static, Result<FlightData, Status>>,
-        >,
->;
 
 /// What extensions add to a node.
 #[derive(Default)]
@@ -41,7 +25,7 @@ pub struct Extensions {
     /// Background tasks. Each returns soon after [`NodeHandle::stopped`]; an error or a panic ends the node.
     pub tasks: Vec<BoxFuture<'static, Result<()>>>,
     /// The Flight SQL handler.
-    pub flight_sql: Option<FlightSql>,
+    pub flight_sql: Option<Arc<dyn FlightSql>>,
     /// Pipeline status, for metrics and the console.
     pub pipelines: Option<Arc<dyn PipelineMonitor>>,
     /// Runs the console's queries.

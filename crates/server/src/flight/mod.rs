@@ -2,19 +2,24 @@
 //!
 //! - `get`: `DoGet`, `GetFlightInfo`, `GetSchema`.
 //! - `put`: `DoPut`, from the first message to the result.
+//! - `sql`: calls that carry SQL, which an extension handles.
 //! - `intake`: what a put holds, on its way to disk.
 
 mod get;
 mod intake;
 mod put;
+pub(crate) mod sql;
 #[cfg(test)]
 mod tests;
+
+use std::sync::Arc;
 
 use arrow_flight::flight_service_server::FlightService;
 use arrow_flight::{
     Action, ActionType, Criteria, Empty, FlightData, FlightDescriptor, FlightInfo,
     HandshakeRequest, HandshakeResponse, PollInfo, PutResult, SchemaResult, Ticket,
 };
+use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::shuffle::fetch_of;
 use tidegate_cluster::worker::grpc::fetched;
@@ -23,16 +28,55 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::node::Serving;
 use crate::services::Answers;
+use sql::{FlightMessages, FlightSql, SqlCall, is_sql_command, is_sql_ticket};
 
 /// Flight over the tables of a node.
 #[derive(Clone, Debug)]
 pub(crate) struct FlightEndpoint {
     serving: Serving,
+    sql: Option<Arc<dyn FlightSql>>,
 }
 
 impl FlightEndpoint {
-    pub(crate) fn new(serving: Serving) -> Self {
-        Self { serving }
+    pub(crate) fn new(serving: Serving, sql: Option<Arc<dyn FlightSql>>) -> Self {
+        Self { serving, sql }
+    }
+
+    fn sql<T>(&self, request: &Request<T>) -> Result<(&dyn FlightSql, SqlCall), Status> {
+        let sql = self.sql.as_deref().ok_or_else(|| without("SQL"))?;
+        Ok((
+            sql,
+            SqlCall::of(&self.serving, request).map_err(|e| status_of(&e))?,
+        ))
+    }
+
+    /// Only the first message shows whether a put is a batch or SQL.
+    async fn put(self, mut request: Request<FlightMessages>) -> Result<Answers<PutResult>, Status> {
+        let limits = &self.serving.config.limits;
+        let first = put::next_of(request.get_mut(), limits.put_silence.duration())
+            .await
+            .map_err(|e| status_of(&e))?;
+        let descriptor = first
+            .iter()
+            .flatten()
+            .find_map(|first| first.flight_descriptor.as_ref());
+        let command = descriptor
+            .map(|descriptor| descriptor.cmd.clone())
+            .unwrap_or_default();
+        let request = request.map(|rest| stream::iter(first).chain(rest).boxed());
+        if !is_sql_command(&command) {
+            return Ok(put::take(self.serving.clone(), request));
+        }
+        let ((sql, call), bytes_max) = (self.sql(&request)?, limits.flight_message_bytes.0);
+        let checked = request.into_inner().map(move |message| {
+            let message = message?;
+            if !message.data_header.is_empty() {
+                intake::guard::check_message(&message, bytes_max).map_err(|e| status_of(&e))?;
+            }
+            Ok(message)
+        });
+        let result = sql.put(call, &command, checked.boxed()).await;
+        Ok(stream::iter([result.map_err(|e| status_of(&e))]).boxed())
     }
 }
 
@@ -42,13 +86,13 @@ fn table_of(descriptor: &FlightDescriptor) -> Result<String> {
         [table] => Ok(table.clone()),
         _ => Err(Error::new(
             Code::InvalidArgument,
-            "descriptor: its path names one table",
+            "descriptor: expected a path with one table name",
         )),
     }
 }
 
 fn without(what: &str) -> Status {
-    let message = format!("Flight {what}: is not offered");
+    let message = format!("Flight {what} is not supported");
     status_of(&Error::new(Code::Unsupported, message))
 }
 
@@ -66,6 +110,14 @@ impl FlightService for FlightEndpoint {
         &self,
         request: Request<Ticket>,
     ) -> Result<Response<Self::DoGetStream>, Status> {
+        if is_sql_ticket(&request.get_ref().ticket) {
+            let (sql, call) = self.sql(&request)?;
+            return sql
+                .get(call, &request.get_ref().ticket)
+                .await
+                .map(Response::new)
+                .map_err(|e| status_of(&e));
+        }
         if let Some(work) = &self.serving.work {
             let fetch = fetch_of(&request.get_ref().ticket).map_err(|e| status_of(&e))?;
             if let Some(fetch) = fetch {
@@ -83,6 +135,14 @@ impl FlightService for FlightEndpoint {
         &self,
         request: Request<FlightDescriptor>,
     ) -> Result<Response<FlightInfo>, Status> {
+        if is_sql_command(&request.get_ref().cmd) {
+            let (sql, call) = self.sql(&request)?;
+            return sql
+                .info(call, request.into_inner())
+                .await
+                .map(Response::new)
+                .map_err(|e| status_of(&e));
+        }
         let info = get::flight_info(&self.serving, &request).await;
         info.map(Response::new).map_err(|e| status_of(&e))
     }
@@ -91,6 +151,14 @@ impl FlightService for FlightEndpoint {
         &self,
         request: Request<FlightDescriptor>,
     ) -> Result<Response<SchemaResult>, Status> {
+        if is_sql_command(&request.get_ref().cmd) {
+            let (sql, call) = self.sql(&request)?;
+            return sql
+                .schema(call, &request.get_ref().cmd)
+                .await
+                .map(Response::new)
+                .map_err(|e| status_of(&e));
+        }
         let schema = get::schema(&self.serving, &request).await;
         schema.map(Response::new).map_err(|e| status_of(&e))
     }
@@ -107,7 +175,9 @@ impl FlightService for FlightEndpoint {
         &self,
         request: Request<Streaming<FlightData>>,
     ) -> Result<Response<Self::DoPutStream>, Status> {
-        let answers = put::take(self.serving.clone(), request);
+        let answers = stream::once(self.clone().put(request.map(StreamExt::boxed)))
+            .try_flatten()
+            .boxed();
         Ok(Response::new(answers))
     }
 
@@ -134,9 +204,14 @@ impl FlightService for FlightEndpoint {
 
     async fn do_action(
         &self,
-        _request: Request<Action>,
+        request: Request<Action>,
     ) -> Result<Response<Self::DoActionStream>, Status> {
-        Err(without("DoAction"))
+        let (sql, call) = self.sql(&request)?;
+        let result = sql
+            .action(call, request.into_inner())
+            .await
+            .map_err(|e| status_of(&e))?;
+        Ok(Response::new(stream::iter(result.map(Ok)).boxed()))
     }
 
     async fn list_actions(

@@ -19,7 +19,7 @@ use tidegate_rpc::flight::{PutAnswer, PutRequest, from_json, to_json};
 use tidegate_rpc::status::{error_of, status_of};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Status, Streaming};
+use tonic::{Request, Status};
 
 use super::intake::{Intake, IntakeLimits, Received};
 use super::table_of;
@@ -46,10 +46,7 @@ const RECEIVED_STEP_BYTES: u64 = 8 << 20;
 type Answer = Result<PutResult, Status>;
 
 /// Takes a put; the answers come while it goes on.
-pub(super) fn take(
-    serving: Serving,
-    messages: Request<Streaming<FlightData>>,
-) -> Answers<PutResult> {
+pub(super) fn take(serving: Serving, messages: Request<Answers<FlightData>>) -> Answers<PutResult> {
     let (answers, stream) = mpsc::channel::<Answer>(ANSWERS_WAITING);
     tokio::spawn(async move {
         let mut put = Put {
@@ -70,9 +67,9 @@ struct Put {
 }
 
 impl Put {
-    async fn run(&mut self, messages: Request<Streaming<FlightData>>) -> Result<()> {
+    async fn run(&mut self, messages: Request<Answers<FlightData>>) -> Result<()> {
         let caller = Caller::of(messages.extensions())?;
-        let mut messages = messages.into_inner().boxed();
+        let mut messages = messages.into_inner();
         let silence = self.serving.config.limits.put_silence.duration();
         let head = head_of(&mut messages, silence).await?;
         let descriptor = head
@@ -233,7 +230,7 @@ fn message_of(answer: &PutAnswer) -> Answer {
 }
 
 /// The next message of a caller, who may be silent only so long: others wait for the turn.
-async fn next_of(
+pub(super) async fn next_of(
     messages: &mut BoxStream<'static, Result<FlightData, Status>>,
     silence: Duration,
 ) -> Result<Option<Result<FlightData, Status>>> {

@@ -52,8 +52,11 @@ pub(super) fn metadata_routes(serving: &Serving, extensions: &Extensions) -> Rou
         .max_decoding_message_size(message);
     let cluster = ClusterServiceServer::new(ClusterApi::new(serving.clone()))
         .max_decoding_message_size(message);
-    let flights = FlightServiceServer::new(FlightEndpoint::new(serving.clone()))
-        .max_decoding_message_size(flight);
+    let flights = FlightServiceServer::new(FlightEndpoint::new(
+        serving.clone(),
+        extensions.flight_sql.clone(),
+    ))
+    .max_decoding_message_size(flight);
     let routes = extensions
         .services
         .clone()

@@ -90,6 +90,7 @@ impl Raise {
             offsets: range.map(|range| (partition, range)).into_iter().collect(),
             dry_run: false,
             cancellation: Cancellation::default(),
+            editor: None,
             observer: None,
         })
     }

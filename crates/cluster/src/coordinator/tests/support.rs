@@ -116,6 +116,7 @@ pub(super) fn request(id: &str, content: &str) -> BatchRequest {
         offsets: BTreeMap::new(),
         dry_run: false,
         cancellation: Cancellation::default(),
+        editor: None,
         observer: None,
     }
 }

@@ -20,7 +20,7 @@ const NOT_COMPRESSED: i64 = -1;
 ///
 /// # Errors
 /// `RESOURCE_EXHAUSTED`, or `INVALID_ARGUMENT` for what is no message.
-pub(super) fn check_message(message: &FlightData, bytes_max: u64) -> Result<()> {
+pub(crate) fn check_message(message: &FlightData, bytes_max: u64) -> Result<()> {
     let header = root_as_message(&message.data_header).map_err(|e| {
         let text = "the put's Arrow data cannot be read";
         Error::new(Code::InvalidArgument, text).with_source(e.to_string())

@@ -7,7 +7,7 @@
 mod canonical;
 mod columns;
 mod files;
-mod guard;
+pub(super) mod guard;
 mod records;
 
 use std::path::PathBuf;

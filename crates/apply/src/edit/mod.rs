@@ -1,0 +1,207 @@
+//! Row-level edits (SQL `INSERT`, `UPDATE`, `DELETE` and `MERGE`) as the actions of one commit.
+//!
+//! A [`RowEditor`] computes the edits from the version that the attempt builds on, so an edit is serialized with
+//! batches and is computed again if another commit wins. Edited rows get their hidden state by the rules for other
+//! writers' rows (`tidegate_merge::foreign`). What would quarantine the table there fails the statement here.
+//!
+//! Updates that keep their key are written as they arrive (`updates`). Rows that take or release a key wait until
+//! all edits are known (`keys`), because one statement may move a key from one row to another.
+
+mod keys;
+mod rules;
+mod updates;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, StringArray};
+use arrow::error::ArrowError;
+use futures::TryStreamExt;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use tidegate_change::spec::FeedMode;
+use tidegate_change::{Error, Result};
+use tidegate_delta::actions::{Action, DomainMetadata};
+use tidegate_delta::cdc::CHANGE_TYPE;
+use tidegate_delta::{TableRoot, TableSnapshot};
+
+use crate::index_rebuild;
+use crate::spill::SpillDirectory;
+use crate::spill::kept_batches::KeptBatches;
+use crate::table::progress::{self, StateManifest};
+use crate::table::{Attempt, TableView};
+use crate::work::{Manifest, Work};
+use crate::writing::attempt_output::AttemptOutput;
+use crate::writing::feed_decision::{FeedDecision, FeedOutline, decide_feed};
+use crate::writing::open_files::OpenFiles;
+use crate::writing::slice_output::Output;
+
+/// Computes the edits of one statement.
+pub trait RowEditor: Debug + Send + Sync {
+    /// The operation that the table's history shows.
+    fn operation(&self) -> &'static str;
+
+    /// The edits of a version. Each stored row appears at most once.
+    fn edits<'a>(
+        &'a self,
+        root: &'a TableRoot,
+        snapshot: &'a Arc<TableSnapshot>,
+    ) -> BoxFuture<'a, Result<RowEdits>>;
+}
+
+/// The edits of a statement, in any order.
+pub type RowEdits = BoxStream<'static, Result<RowEdit>>;
+
+/// An edit of some rows. New values have the table's visible columns.
+#[derive(Debug)]
+pub enum RowEdit {
+    /// Adds rows.
+    Insert(RecordBatch),
+    /// Replaces stored rows with new values, row by row.
+    Update(TargetRows, RecordBatch),
+    /// Removes stored rows.
+    Delete(TargetRows),
+}
+
+/// Live rows of the edited version.
+#[derive(Debug)]
+pub struct TargetRows {
+    /// The rows with their hidden columns, in `TableLayout::file_schema()`.
+    pub rows: RecordBatch,
+    /// The data file and position of each row.
+    pub addresses: Vec<(Arc<str>, u32)>,
+}
+
+/// Applies the edits and returns the content of their commit. The sources of `work` are not read.
+///
+/// # Errors
+/// `NULL_KEY` and `DUPLICATE_KEY` for a violated primary key; `FOREIGN_DUPLICATE` and `FOREIGN_REWRITE` for an edit
+/// that the table's sequencing cannot represent; errors of the editor and of storage.
+pub async fn edit(work: &Work, editor: &dyn RowEditor) -> Result<Manifest> {
+    let layout = rules::editable_layout(&work.resolved)?;
+    let attempt = Attempt {
+        id: work.attempt,
+        now_ms: work.now_ms,
+        sources: Vec::new(),
+        first_file: 0,
+        indexes: work.indexes.clone(),
+    };
+    let (schema, spec) = (
+        work.snapshot.schema().clone(),
+        (work.resolved.clone(), layout),
+    );
+    let mut table = TableView::open(&work.root, &work.snapshot, schema, spec, attempt)?;
+    let directory = SpillDirectory::new(&work.limits, work.attempt);
+    if work.rebuild_index {
+        index_rebuild::rebuild(&mut table, &work.limits, &directory).await?;
+    }
+    let mut pass = Pass {
+        table: &table,
+        output: AttemptOutput::new(&work.limits, &directory)?,
+        files: OpenFiles::within(&work.limits),
+        arrivals: KeptBatches::new(&directory, work.limits.list_bytes()),
+        departures: KeptBatches::new(&directory, work.limits.list_bytes()),
+        released: keys::Released::default(),
+        appended: 0,
+    };
+    let mut edits = editor.edits(&work.root, &work.snapshot).await?;
+    let applied = async {
+        while let Some(edit) = edits.try_next().await? {
+            pass.take(edit).await?;
+        }
+        pass.settle_keys().await?;
+        pass.finish().await
+    };
+    Box::pin(applied)
+        .await
+        .map_err(|e| rules::explained(&table, e))
+}
+
+/// The state of one edit.
+struct Pass<'a> {
+    table: &'a TableView,
+    output: AttemptOutput,
+    files: OpenFiles,
+    /// New values of rows that take a key.
+    arrivals: KeptBatches,
+    /// Stored rows that release their key.
+    departures: KeptBatches,
+    released: keys::Released,
+    /// Rows written to a table without a key.
+    appended: u64,
+}
+
+impl Pass<'_> {
+    async fn take(&mut self, edit: RowEdit) -> Result<()> {
+        let counters = &mut self.output.counters;
+        match edit {
+            RowEdit::Insert(rows) => {
+                counters.inserted += rows.num_rows() as u64;
+                self.arrivals.push(rows)
+            }
+            RowEdit::Delete(old) => {
+                counters.deleted += old.rows.num_rows() as u64;
+                self.release(old)
+            }
+            RowEdit::Update(old, new) => self.update(&old, &new).await,
+        }
+    }
+
+    fn writes_feed(&self) -> bool {
+        self.table.resolved.spec.change_data_feed == FeedMode::True
+    }
+
+    /// Adds rows, whose first columns are the visible ones, to the change feed.
+    fn record(&mut self, rows: &RecordBatch, change_type: &str) -> Result<()> {
+        if !self.writes_feed() || rows.num_rows() == 0 {
+            return Ok(());
+        }
+        let types = std::iter::repeat_n(change_type, rows.num_rows());
+        let types: ArrayRef = Arc::new(StringArray::from_iter_values(types));
+        let schema = self.table.layout.table_schema();
+        let visible = schema.fields().iter().zip(rows.columns());
+        let columns =
+            visible.map(|(field, column)| (field.name().as_str(), Arc::clone(column), true));
+        let changes =
+            RecordBatch::try_from_iter_with_nullable(columns.chain([(CHANGE_TYPE, types, true)]));
+        self.output.feed.push(changes.map_err(failed)?)
+    }
+
+    async fn finish(mut self) -> Result<Manifest> {
+        let table = self.table;
+        let mut last = Output::default();
+        last.take_files(self.files.finish().await?)?;
+        self.output.take(last).await?;
+        let decision = decide_feed(&[FeedOutline {
+            is_wanted: self.writes_feed(),
+            has_dead: self.output.has_dead(),
+            has_adds: self.output.has_adds(),
+            has_changes: self.output.has_feed(),
+        }]);
+        let mut output = self.output;
+        output.finish_feed(table, decision).await?;
+        let mut actions = output
+            .file_actions(table, decision != FeedDecision::Invisible)
+            .await?;
+        actions.extend(output.write_index(table).await?);
+        if !output.states.is_empty() {
+            let mut files = table.states.files.clone();
+            files.append(&mut output.states);
+            let domain = DomainMetadata::of(progress::STATE, &StateManifest { files })?;
+            actions.push(Action::Domain(domain));
+        }
+        let mut counters = output.counters;
+        counters.events =
+            counters.inserted + counters.updated + counters.unchanged + counters.deleted;
+        Ok(Manifest {
+            actions,
+            counters,
+            watermark: table.progress.watermark.clone(),
+            ..Manifest::default()
+        })
+    }
+}
+
+fn failed(error: ArrowError) -> Error {
+    Error::internal("failed to assemble edited rows").with_source(error)
+}

@@ -1,0 +1,150 @@
+//! Updated rows, and how new values are written.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, BinaryArray, BooleanArray, RecordBatch, make_comparator};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::{SortOptions, filter_record_batch};
+use tidegate_change::Result;
+use tidegate_change::spec::TableLayout;
+use tidegate_delta::cdc::change_type::{UPDATE_POSTIMAGE, UPDATE_PREIMAGE};
+use tidegate_merge::foreign::{ForeignRows, adopt};
+
+use super::{Pass, TargetRows, failed};
+use crate::writing::slice_output::Output;
+
+/// First byte of the position of a row that a statement wrote; sources use lower ones (`tidegate_change::position`).
+const STATEMENT_POSITION: u8 = 0x80;
+
+impl Pass<'_> {
+    pub(super) async fn update(&mut self, old: &TargetRows, new: &RecordBatch) -> Result<()> {
+        let changed = differing(old.rows.columns(), new.columns(), new.num_rows())?;
+        let count = changed.count_set_bits();
+        self.output.counters.updated += count as u64;
+        self.output.counters.unchanged += (new.num_rows() - count) as u64;
+        let table = self.table;
+        if table.layout.position.is_some() {
+            let (old, new) = (old.select(&changed)?, select(new, &changed)?);
+            self.remove(&old)?;
+            self.forget(&old.rows).await?;
+            self.record_updates(&old.rows, &new)?;
+            return self.write(&new, None).await;
+        }
+        let moved = differing(
+            &table.keys_of(&old.rows)?,
+            &table.keys_of(new)?,
+            new.num_rows(),
+        )?;
+        if moved.count_set_bits() > 0 {
+            self.release(old.select(&moved)?)?;
+            self.arrivals.push(select(new, &moved)?)?;
+        }
+        let in_place = &changed & &!&moved;
+        let (old, new) = (old.select(&in_place)?, select(new, &in_place)?);
+        self.remove(&old)?;
+        self.record_updates(&old.rows, &new)?;
+        self.write(&new, Some(&old.rows)).await
+    }
+
+    /// Marks rows as deleted in their files.
+    pub(super) fn remove(&mut self, old: &TargetRows) -> Result<()> {
+        for (path, positions) in old.by_file() {
+            self.output.dead.add(path, positions)?;
+        }
+        Ok(())
+    }
+
+    /// Adds both images of the rows whose visible values change to the feed (R-C2).
+    pub(super) fn record_updates(&mut self, old: &RecordBatch, new: &RecordBatch) -> Result<()> {
+        if !self.writes_feed() {
+            return Ok(());
+        }
+        let changed = differing(old.columns(), new.columns(), new.num_rows())?;
+        self.record(&select(old, &changed)?, UPDATE_PREIMAGE)?;
+        self.record(&select(new, &changed)?, UPDATE_POSTIMAGE)
+    }
+
+    /// Writes rows with the hidden state of the rows that they replace, or with the lowest sequence.
+    pub(super) async fn write(
+        &mut self,
+        rows: &RecordBatch,
+        replaced: Option<&RecordBatch>,
+    ) -> Result<()> {
+        if rows.num_rows() == 0 {
+            return Ok(());
+        }
+        let table = self.table;
+        let none = RecordBatch::new_empty(Arc::clone(&table.file_schema));
+        let predecessors: Vec<_> = (0..)
+            .take(rows.num_rows())
+            .map(|row| replaced.map(|_| row))
+            .collect();
+        let foreign = ForeignRows {
+            rows,
+            stored: replaced.unwrap_or(&none),
+            predecessors: &predecessors,
+        };
+        let layout = TableLayout {
+            position: None,
+            ..table.layout.clone()
+        };
+        let mut columns = adopt(&layout, foreign)?.rows.columns().to_vec();
+        if table.layout.position.is_some() {
+            columns.push(self.next_positions(rows.num_rows()));
+        }
+        let rows = RecordBatch::try_new(Arc::clone(&table.file_schema), columns).map_err(failed)?;
+        let mut output = Output::default();
+        output
+            .write_rows(table, &self.files, &[(&rows, self.hashes(&rows)?)])
+            .await?;
+        self.output.take(output).await
+    }
+
+    /// Unique identities for rows of a table without a key: the edited version and a counter.
+    fn next_positions(&mut self, count: usize) -> ArrayRef {
+        let version = self.table.snapshot.version.0.to_be_bytes();
+        let numbers = self.appended..self.appended + count as u64;
+        self.appended = numbers.end;
+        let position =
+            |number: u64| [&[STATEMENT_POSITION][..], &version, &number.to_be_bytes()].concat();
+        Arc::new(BinaryArray::from_iter_values(numbers.map(position)))
+    }
+}
+
+impl TargetRows {
+    fn select(&self, mask: &BooleanBuffer) -> Result<Self> {
+        let addresses = mask.set_indices().filter_map(|row| self.addresses.get(row));
+        Ok(Self {
+            rows: select(&self.rows, mask)?,
+            addresses: addresses.cloned().collect(),
+        })
+    }
+
+    /// The positions, in runs of one file.
+    pub(super) fn by_file(&self) -> impl Iterator<Item = (Arc<str>, Vec<u32>)> {
+        self.addresses
+            .chunk_by(|a, b| a.0 == b.0)
+            .filter_map(|run| {
+                Some((
+                    Arc::clone(&run.first()?.0),
+                    run.iter().map(|(_, row)| *row).collect(),
+                ))
+            })
+    }
+}
+
+pub(super) fn select(rows: &RecordBatch, mask: &BooleanBuffer) -> Result<RecordBatch> {
+    filter_record_batch(rows, &BooleanArray::new(mask.clone(), None)).map_err(failed)
+}
+
+/// The rows that differ in any of the columns that both sides have.
+fn differing(old: &[ArrayRef], new: &[ArrayRef], rows: usize) -> Result<BooleanBuffer> {
+    let comparators = old
+        .iter()
+        .zip(new)
+        .map(|(old, new)| make_comparator(old, new, SortOptions::default()));
+    let comparators = comparators.collect::<Result<Vec<_>, _>>().map_err(failed)?;
+    Ok(BooleanBuffer::collect_bool(rows, |row| {
+        comparators.iter().any(|compare| compare(row, row).is_ne())
+    }))
+}

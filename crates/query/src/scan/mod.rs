@@ -1,0 +1,195 @@
+//! The scan that `read` and SQL share: which rows of which files may satisfy a predicate, in independent units.
+//!
+//! `pruning` skips files by partition values and statistics, and `lookup` finds rows through the key index. Both
+//! return a superset of the matching rows, so the caller still applies the predicate.
+
+mod lookup;
+mod pruning;
+
+use std::sync::Arc;
+
+use arrow::array::ArrayRef;
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion_physical_expr::PhysicalExpr;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use tidegate_change::{Code, Error, Result, hidden};
+use tidegate_delta::actions::AddFile;
+use tidegate_delta::data::{FileBatch, ReadOptions, RowSelection, read_file};
+use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
+
+/// Larger files are split into units of this many rows, a multiple of the row group size.
+const UNIT_ROWS: u32 = 1 << 20;
+
+/// A version of a table to scan.
+#[derive(Clone, Debug)]
+pub struct Scan {
+    /// The table's location.
+    pub root: TableRoot,
+    /// The version.
+    pub snapshot: Arc<TableSnapshot>,
+}
+
+/// The rows to read.
+#[derive(Clone, Debug)]
+pub struct ScanPlan {
+    /// Parts that can be read in parallel.
+    pub units: Vec<ScanUnit>,
+    /// Whether the key index selected the rows.
+    pub uses_index: bool,
+}
+
+/// Some rows of one data file.
+#[derive(Clone, Debug)]
+pub struct ScanUnit {
+    /// The file.
+    pub file: Arc<AddFile>,
+    /// An estimate of the number of rows.
+    pub rows: u64,
+    selection: RowSelection,
+}
+
+impl Scan {
+    /// Plans a scan for a predicate, which is given with the schema that it was compiled for.
+    ///
+    /// # Errors
+    /// Storage errors while reading the key index.
+    pub async fn plan(
+        &self,
+        predicate: Option<(&Arc<dyn PhysicalExpr>, &SchemaRef)>,
+    ) -> Result<ScanPlan> {
+        let mut files: Vec<_> = self.snapshot.files.iter().cloned().collect();
+        if let Some((predicate, schema)) = predicate {
+            if let Some(keys) = lookup::required_keys(&self.indexed_keys()?, predicate)
+                && let Some(plan) = self.plan_keys(&keys).await?
+            {
+                return Ok(plan);
+            }
+            files = pruning::matching(files, self.snapshot.schema(), predicate, schema);
+        }
+        Ok(ScanPlan {
+            units: files.iter().flat_map(units_of).collect(),
+            uses_index: false,
+        })
+    }
+
+    /// Plans a lookup of keys, one array for each of [`Self::indexed_keys`]; None if the index cannot be used.
+    ///
+    /// # Errors
+    /// Storage errors.
+    pub async fn plan_keys(&self, keys: &[ArrayRef]) -> Result<Option<ScanPlan>> {
+        let units = Box::pin(lookup::locate(self, keys)).await?;
+        Ok(units.map(|units| ScanPlan {
+            units,
+            uses_index: true,
+        }))
+    }
+
+    /// Reads the live rows of a unit. The projection may name hidden columns.
+    #[must_use]
+    pub fn read(
+        &self,
+        unit: &ScanUnit,
+        projection: &SchemaRef,
+    ) -> BoxStream<'static, Result<FileBatch>> {
+        let mut fields = projection.fields().to_vec();
+        let wanted: Vec<usize> = (0..fields.len()).collect();
+        let schema = self.snapshot.schema();
+        if matches!(unit.selection, RowSelection::Positions(_))
+            && fields
+                .iter()
+                .all(|field| schema.is_partition_column(field.name()))
+        {
+            // Selecting rows by position needs a column that is stored in the file.
+            fields.push(Arc::new(Field::new(hidden::SCHEMA, DataType::Int32, true)));
+        }
+        let options = ReadOptions {
+            rows: unit.selection.clone(),
+            ..ReadOptions::live(Arc::new(Schema::new(fields)))
+        };
+        let (scan, file) = (self.clone(), Arc::clone(&unit.file));
+        let opened = async move {
+            let rows = read_file(&scan.root, scan.snapshot.schema(), &file, &options).await;
+            rows.map(|rows| rows.into_stream())
+        };
+        let (scan, file) = (self.clone(), Arc::clone(&unit.file));
+        stream::once(opened)
+            .try_flatten()
+            .or_else(move |error| {
+                let (scan, file) = (scan.clone(), Arc::clone(&file));
+                async move { Err(scan.explained(&file, error).await) }
+            })
+            .map(move |batch: Result<FileBatch>| {
+                let FileBatch { rows, positions } = batch?;
+                let rows = rows
+                    .project(&wanted)
+                    .map_err(|e| Error::internal("failed to project rows").with_source(e))?;
+                Ok(FileBatch { rows, positions })
+            })
+            .boxed()
+    }
+
+    /// A missing file has expired, unless the latest version needs it too.
+    async fn explained(&self, file: &AddFile, error: Error) -> Error {
+        if error.code() != Code::NotFound {
+            return error;
+        }
+        let Ok(latest) = DeltaLog::new(self.root.clone()).snapshot(None).await else {
+            return error;
+        };
+        let live = latest.files.get(&file.path);
+        if live.is_some_and(|live| live.deletion_vector == file.deletion_vector) {
+            return error;
+        }
+        let message = format!(
+            "version {}: its files were deleted after their retention period",
+            self.snapshot.version
+        );
+        Error::new(Code::Expired, message).with_source(error)
+    }
+}
+
+fn units_of(file: &Arc<AddFile>) -> Vec<ScanUnit> {
+    let unit = |selection, rows: u32| ScanUnit {
+        file: Arc::clone(file),
+        rows: rows.into(),
+        selection,
+    };
+    // Other engines need not write statistics.
+    let rows = file
+        .num_records()
+        .ok()
+        .and_then(|rows| u32::try_from(rows).ok())
+        .unwrap_or(UNIT_ROWS);
+    if rows <= UNIT_ROWS {
+        return vec![unit(RowSelection::All, rows)];
+    }
+    let range = |start: u32| {
+        let count = UNIT_ROWS.min(rows - start);
+        unit(RowSelection::Range(start..start + count), count)
+    };
+    (0..rows).step_by(UNIT_ROWS as usize).map(range).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn units_cover_a_large_file_exactly() {
+        let stats = Some(format!("{{\"numRecords\":{}}}", 2 * UNIT_ROWS + 5));
+        let units = units_of(&Arc::new(AddFile {
+            stats,
+            ..AddFile::default()
+        }));
+        let mut next = 0;
+        for unit in &units {
+            let RowSelection::Range(range) = &unit.selection else {
+                panic!("expected a range")
+            };
+            assert_eq!(range.start, next);
+            next = range.end;
+        }
+        assert_eq!((units.len(), next), (3, 2 * UNIT_ROWS + 5));
+    }
+}

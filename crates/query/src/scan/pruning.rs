@@ -1,0 +1,130 @@
+//! File skipping by partition values and statistics. A value that is missing or unreadable excludes nothing.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, BooleanArray, StringArray, UInt64Array};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, SchemaRef, TimestampMicrosecondType};
+use datafusion_common::{Column, ScalarValue};
+use datafusion_physical_expr::PhysicalExpr;
+use datafusion_pruning::{PruningPredicateBuilder, PruningStatistics};
+use serde_json::Value;
+use tidegate_delta::TableSchema;
+use tidegate_delta::actions::AddFile;
+
+/// The files that may hold rows that satisfy the predicate.
+pub(super) fn matching(
+    files: Vec<Arc<AddFile>>,
+    table: &TableSchema,
+    predicate: &Arc<dyn PhysicalExpr>,
+    schema: &SchemaRef,
+) -> Vec<Arc<AddFile>> {
+    let builder = PruningPredicateBuilder::new().with_file_schema(Arc::clone(schema));
+    let Some(pruning) = builder.build(Arc::clone(predicate)) else {
+        return files;
+    };
+    let parse = |file: &AddFile| serde_json::from_str(file.stats.as_deref()?).ok();
+    let statistics = FileStatistics {
+        table,
+        files: files
+            .iter()
+            .map(|file| (file.as_ref(), parse(file).unwrap_or(Value::Null)))
+            .collect(),
+    };
+    match pruning.prune(&statistics) {
+        Ok(keep) => files
+            .iter()
+            .zip(keep)
+            .filter(|(_, keep)| *keep)
+            .map(|(file, _)| Arc::clone(file))
+            .collect(),
+        Err(error) => {
+            tracing::debug!(%error, "failed to evaluate a predicate on statistics; reading all files");
+            files
+        }
+    }
+}
+
+struct FileStatistics<'a> {
+    table: &'a TableSchema,
+    files: Vec<(&'a AddFile, Value)>,
+}
+
+impl FileStatistics<'_> {
+    fn bounds(&self, column: &str, side: &str) -> Option<ArrayRef> {
+        let data_type = self.table.arrow().field_with_name(column).ok()?.data_type();
+        // Writers differ in how they bound NaN and encode bytes.
+        if data_type.is_floating() || data_type.is_nested() || *data_type == DataType::Binary {
+            return None;
+        }
+        let name = self.table.physical_name(column);
+        let is_partition = self.table.is_partition_column(column);
+        // Other writers may truncate strings and round decimals.
+        let may_be_lossy = matches!(data_type, DataType::Utf8 | DataType::Decimal128(..));
+        let texts = self
+            .files
+            .iter()
+            .map(|(file, stats)| match &stats[side][name] {
+                _ if is_partition => partition_value(file, name).map(str::to_owned),
+                _ if may_be_lossy && !file.is_own() => None,
+                Value::String(text) => Some(text.clone()),
+                Value::Number(number) => Some(number.to_string()),
+                _ => None,
+            });
+        cast(&texts.collect::<StringArray>(), data_type).ok()
+    }
+}
+
+fn partition_value<'a>(file: &'a AddFile, name: &str) -> Option<&'a str> {
+    file.partition_values
+        .get(name)?
+        .as_deref()
+        .filter(|text| !text.is_empty())
+}
+
+impl PruningStatistics for FileStatistics<'_> {
+    fn min_values(&self, column: &Column) -> Option<ArrayRef> {
+        self.bounds(&column.name, "minValues")
+    }
+
+    fn max_values(&self, column: &Column) -> Option<ArrayRef> {
+        let bounds = self.bounds(&column.name, "maxValues")?;
+        let Some(times) = bounds.as_primitive_opt::<TimestampMicrosecondType>() else {
+            return Some(bounds);
+        };
+        // Delta truncates timestamp statistics to milliseconds.
+        let widened =
+            times.unary::<_, TimestampMicrosecondType>(|micros| micros.saturating_add(999));
+        Some(Arc::new(widened.with_data_type(bounds.data_type().clone())))
+    }
+
+    fn num_containers(&self) -> usize {
+        self.files.len()
+    }
+
+    fn null_counts(&self, column: &Column) -> Option<ArrayRef> {
+        let name = self.table.physical_name(&column.name);
+        let is_partition = self.table.is_partition_column(&column.name);
+        let counts = self.files.iter().map(|(file, stats)| {
+            match (is_partition, partition_value(file, name)) {
+                (true, Some(_)) => Some(0),
+                (true, None) => stats["numRecords"].as_u64(),
+                (false, _) => stats["nullCount"][name].as_u64(),
+            }
+        });
+        Some(Arc::new(counts.collect::<UInt64Array>()))
+    }
+
+    fn row_counts(&self) -> Option<ArrayRef> {
+        let counts = self
+            .files
+            .iter()
+            .map(|(_, stats)| stats["numRecords"].as_u64());
+        Some(Arc::new(counts.collect::<UInt64Array>()))
+    }
+
+    fn contained(&self, _: &Column, _: &HashSet<ScalarValue>) -> Option<BooleanArray> {
+        None
+    }
+}

@@ -1,0 +1,264 @@
+//! Statements that create, alter, maintain and drop tables.
+
+mod spec;
+
+use arrow::datatypes::DataType::Utf8;
+use futures::FutureExt;
+use serde_json::json;
+use tidegate_change::spec::alter::alter;
+use tidegate_change::{Code, Error, Result, TableSpec, TableVersion};
+use tidegate_server::access::Permission;
+use tidegate_server::{Embedded, Reader};
+
+use crate::dml;
+use crate::engine::Context;
+use crate::error::{invalid, unsupported};
+use crate::outcome::{Outcome, rows_of};
+use crate::plan::Planner;
+use crate::session::exists;
+use crate::syntax::statement::{
+    Action, CreateTable, Dml, DmlKind, InsertColumns, Name, TableCommand, TableDefinition,
+};
+pub(crate) use spec::{column_comment, columns_of, find_column, is_not_null, parse_spec};
+
+const HOUR_MS: i128 = 3_600_000;
+
+pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<Outcome> {
+    let (writer, reader) = (
+        context.engine.host.writer().await?,
+        context.engine.host.reader().await?,
+    );
+    let table = context.session.namespace.table(&statement.name, &reader);
+    context.caller.require(Permission::Write(&table))?;
+    if statement.definition.location.is_some() {
+        context.caller.require_on(Permission::Admin, &table)?;
+    }
+    if exists(&reader, &table) && statement.if_not_exists {
+        return Outcome::status(format!("table {table} already exists"));
+    }
+    let spec = context
+        .deadline
+        .bound(new_spec(context, &table, &statement).boxed())
+        .await?;
+    let overwrite = statement.replace && exists(&reader, &table);
+    let fill = statement.query.map(|query| DmlKind::Insert {
+        overwrite,
+        columns: InsertColumns::ByPosition,
+        query,
+    });
+    let write = |kind| {
+        dml::run(
+            context,
+            Dml {
+                table: statement.name.clone(),
+                alias: None,
+                kind,
+            },
+        )
+        .boxed()
+    };
+    if overwrite {
+        let stored = reader.resolved(&table).boxed().await?;
+        if !alter(&stored, spec.clone())
+            .is_ok_and(|new| new.columns == stored.columns && new.spec.schema == stored.spec.schema)
+        {
+            return Err(
+                unsupported("replacing a table with other columns, keys or partitions")
+                    .with_hint("use DROP TABLE, then CREATE TABLE"),
+            );
+        }
+        let outcome = write(fill.unwrap_or(DmlKind::Modify {
+            action: Action::Delete,
+            filter: None,
+        }))
+        .await?;
+        writer.alter_table(&table, spec).boxed().await?;
+        return Ok(outcome);
+    }
+    writer.create_table(spec).boxed().await?;
+    let Some(fill) = fill else {
+        let note = if statement.definition.cluster_by.is_empty() {
+            ""
+        } else {
+            " (CLUSTER BY is recorded, but does not order files)"
+        };
+        return Outcome::status(format!("created table {table}{note}"));
+    };
+    let filled = write(fill).await;
+    if filled.is_err() && writer.newest_version(&table).await? == Some(TableVersion(0)) {
+        writer.drop_table(&table, false).boxed().await?;
+    }
+    filled
+}
+
+/// A table without a sequence: unique by its primary key, or without any key.
+async fn new_spec(context: &Context, table: &str, statement: &CreateTable) -> Result<TableSpec> {
+    let mut definition = statement.definition.clone();
+    if definition.columns.is_empty() {
+        let query = statement
+            .query
+            .as_ref()
+            .ok_or_else(|| invalid("CREATE TABLE expects columns or AS SELECT"))?;
+        let mut planner = Planner::open(context).await?;
+        let plan = planner.query(query).await?;
+        definition.columns = columns_of(&*planner.result_schema(&plan)?)?;
+    }
+    let mode = match (
+        definition.primary_key.is_empty(),
+        definition.properties.contains_key("tidegate.sequence_by"),
+    ) {
+        (true, _) => "append",
+        (false, false) => "insert_only",
+        (false, true) => "cdc",
+    };
+    definition.apply_to(parse_spec(&json!({"name": table, "mode": mode}))?)
+}
+
+pub(crate) async fn manage(
+    context: &Context,
+    name: Name,
+    command: TableCommand,
+) -> Result<Outcome> {
+    if let Some((view, _)) = context.session.view(&name) {
+        return Err(invalid(format!("expected a table, but {view} is a view")));
+    }
+    let (writer, reader) = (
+        context.engine.host.writer().await?,
+        context.engine.host.reader().await?,
+    );
+    let table = context.session.namespace.table(&name, &reader);
+    let permission = match command {
+        TableCommand::Alter(_) => Permission::Write(&table),
+        TableCommand::Optimize { .. } | TableCommand::Vacuum { .. } => Permission::Maintain(&table),
+        TableCommand::Drop { .. }
+        | TableCommand::RestoreVersion(_)
+        | TableCommand::RestoreTimestamp(_) => Permission::Admin,
+    };
+    context.caller.require_on(permission, &table)?;
+    match command {
+        TableCommand::Alter(changes) => alter_table(&writer, &reader, &table, &changes).await,
+        TableCommand::Drop { if_exists: true } if !exists(&reader, &table) => {
+            Outcome::status(format!("table {table} does not exist"))
+        }
+        TableCommand::Drop { .. } => {
+            // As in Databricks, a table with a location of its own is external and keeps its files.
+            let is_external = reader
+                .resolved(&table)
+                .boxed()
+                .await?
+                .spec
+                .location
+                .is_some();
+            writer.drop_table(&table, is_external).boxed().await?;
+            Outcome::status(format!(
+                "dropped table {table}{}",
+                if is_external {
+                    "; its files were kept"
+                } else {
+                    ""
+                }
+            ))
+        }
+        TableCommand::Optimize { full } => {
+            let done = writer.optimize(&table, full).boxed().await?;
+            Outcome::status(format!(
+                "optimized table {table}: {} files removed, {} added",
+                done.files_removed, done.files_added
+            ))
+        }
+        TableCommand::Vacuum {
+            retain_hours,
+            dry_run,
+        } => {
+            check_retention(&reader.resolved(&table).boxed().await?.spec, retain_hours)?;
+            let done = writer.vacuum(&table, dry_run).boxed().await?;
+            if dry_run {
+                return rows_of(
+                    &[("path", Utf8)],
+                    &done
+                        .paths
+                        .iter()
+                        .map(|path| json!([path]))
+                        .collect::<Vec<_>>(),
+                )
+                .map(Outcome::query);
+            }
+            let rest = if done.has_more {
+                "; more remain for the next run"
+            } else {
+                ""
+            };
+            Outcome::status(format!(
+                "vacuumed table {table}: {} files deleted{rest}",
+                done.files
+            ))
+        }
+        TableCommand::RestoreVersion(version) => {
+            restore(&writer, &table, TableVersion(version)).await
+        }
+        TableCommand::RestoreTimestamp(time) => {
+            let mut planner = Planner::open(context).await?;
+            let version = context
+                .deadline
+                .bound(planner.version_at(&table, time.expression()?).boxed())
+                .await?;
+            restore(&writer, &table, version).await
+        }
+    }
+}
+
+pub(crate) async fn alter_table(
+    writer: &Embedded,
+    reader: &Reader,
+    table: &str,
+    changes: &TableDefinition,
+) -> Result<Outcome> {
+    let stored = reader.resolved(table).boxed().await?;
+    let mut spec = stored.spec;
+    if !changes.columns.is_empty() {
+        spec.schema = Some(
+            stored
+                .columns
+                .into_iter()
+                .map(|known| known.column)
+                .collect(),
+        );
+        if let Some(kept) = &mut spec.column_list {
+            kept.extend(changes.columns.iter().map(|column| column.name.clone()));
+        }
+    }
+    let version = writer
+        .alter_table(table, changes.apply_to(spec)?)
+        .boxed()
+        .await?;
+    Outcome::status(format!("table {table} is at version {version}"))
+}
+
+async fn restore(writer: &Embedded, table: &str, version: TableVersion) -> Result<Outcome> {
+    let restored = writer.restore(table, version).boxed().await?;
+    Outcome::status(format!(
+        "{table} version {}: restored version {version}",
+        restored.version
+    ))
+}
+
+/// Readers and automatic maintenance rely on the table's retention, so one statement cannot override it.
+fn check_retention(spec: &TableSpec, hours: Option<u64>) -> Result<()> {
+    match hours {
+        Some(hours)
+            if spec.deleted_file_retention.ms().map(i128::from)
+                != Some(i128::from(hours) * HOUR_MS) =>
+        {
+            let hint = format!(
+                "first run ALTER TABLE {} SET TBLPROPERTIES (delta.deletedFileRetentionDuration = '{hours} hours')",
+                spec.name
+            );
+            Err(Error::new(
+                Code::InvalidArgument,
+                format!("RETAIN {hours} HOURS differs from the table's retention"),
+            )
+            .with_hint(hint))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,238 @@
+//! `INSERT`, `UPDATE`, `DELETE` and `MERGE`: a query whose rows are edits, run while the table is locked.
+//!
+//! `target` knows the columns and builds assignments, `merge` builds the join, and `edits` converts result rows.
+
+mod edits;
+mod merge;
+mod target;
+
+use std::sync::Arc;
+
+use arrow::datatypes::DataType::Int64;
+use datafusion::logical_expr::{Expr, LogicalPlanBuilder, lit};
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
+use serde_json::json;
+use tidegate_apply::edit::{RowEdit, RowEditor, RowEdits};
+use tidegate_change::Result;
+use tidegate_delta::{TableRoot, TableSnapshot};
+use tidegate_query::Scan;
+use tidegate_server::access::Permission;
+
+use crate::engine::Context;
+use crate::error::{from_datafusion, invalid};
+use crate::execution::spawn;
+use crate::outcome::{Outcome, rows_of};
+use crate::plan::Planner;
+use crate::syntax::Fragment;
+use crate::syntax::statement::{Action, Dml, DmlKind, InsertColumns};
+use edits::{EditQuery, Matches};
+use target::Target;
+
+/// The column of a DML result that counts all changed rows.
+pub(crate) const AFFECTED_ROWS: &str = "num_affected_rows";
+
+pub(crate) async fn run(context: &Context, statement: Dml) -> Result<Outcome> {
+    let (host, operation) = (&context.engine.host, operation(&statement.kind));
+    let table = context
+        .session
+        .namespace
+        .table(&statement.table, &host.reader().await?);
+    if let Some((view, _)) = context.session.view(&statement.table) {
+        return Err(invalid(format!(
+            "{operation} expects a table, but {view} is a view"
+        )));
+    }
+    context.caller.require(Permission::Write(&table))?;
+    if !matches!(statement.kind, DmlKind::Insert { .. }) {
+        context.caller.require(Permission::Read(&table))?;
+    }
+    let editor = Arc::new(Editor {
+        context: context.clone(),
+        table: table.clone(),
+        statement,
+    });
+    let writer = host.writer().await?;
+    let result = writer
+        .edit(&table, editor, context.retry_key.clone())
+        .boxed()
+        .await?;
+    writer.maintain(&table).boxed().await;
+    let (counts, version) = (result.counters, result.version);
+    let (inserted, updated, deleted) = (
+        counts.inserted,
+        counts.updated + counts.unchanged,
+        counts.deleted,
+    );
+    let columns = [
+        AFFECTED_ROWS,
+        "num_updated_rows",
+        "num_deleted_rows",
+        "num_inserted_rows",
+        "version",
+    ]
+    .map(|name| (name, Int64));
+    let rows = rows_of(
+        &columns,
+        &[json!([counts.events, updated, deleted, inserted, version])],
+    )?;
+    Ok(Outcome::summary(
+        rows,
+        format!(
+            "{table} version {version}: {inserted} inserted, {updated} updated, {deleted} deleted"
+        ),
+    ))
+}
+
+/// The name in Delta's history.
+fn operation(kind: &DmlKind) -> &'static str {
+    match kind {
+        DmlKind::Insert { .. } => "WRITE",
+        DmlKind::Modify {
+            action: Action::Delete,
+            ..
+        } => "DELETE",
+        DmlKind::Modify { .. } => "UPDATE",
+        DmlKind::Merge(_) => "MERGE",
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Editor {
+    context: Context,
+    table: String,
+    statement: Dml,
+}
+
+impl RowEditor for Editor {
+    fn operation(&self) -> &'static str {
+        operation(&self.statement.kind)
+    }
+
+    fn edits<'a>(
+        &'a self,
+        root: &'a TableRoot,
+        snapshot: &'a Arc<TableSnapshot>,
+    ) -> BoxFuture<'a, Result<RowEdits>> {
+        let scan = Scan {
+            root: root.clone(),
+            snapshot: Arc::clone(snapshot),
+        };
+        // In a task of its own, a panic of the planner is an error that closes the attempt.
+        spawn(
+            self.context
+                .deadline
+                .bound(self.clone().plan(scan).boxed())
+                .boxed(),
+        )
+    }
+}
+
+impl Editor {
+    async fn plan(self, scan: Scan) -> Result<RowEdits> {
+        let mut planner = Planner::open(&self.context).await?;
+        planner.pinned.insert(self.table.clone(), scan.clone());
+        let target = Arc::new(Target::new(
+            &self.table,
+            &self.statement,
+            scan,
+            self.context.deadline,
+        )?);
+        match &self.statement.kind {
+            DmlKind::Merge(statement) => {
+                merge::edits(&mut planner, &target, statement).boxed().await
+            }
+            DmlKind::Modify { action, filter } => {
+                modify(&mut planner, &target, action, filter.as_ref())
+                    .boxed()
+                    .await
+            }
+            DmlKind::Insert {
+                overwrite,
+                columns,
+                query,
+            } => {
+                let inserts = insert(&mut planner, &target, columns, query)
+                    .boxed()
+                    .await?;
+                if !overwrite {
+                    return Ok(inserts);
+                }
+                Ok(inserts
+                    .chain(
+                        modify(&mut planner, &target, &Action::Delete, None)
+                            .boxed()
+                            .await?,
+                    )
+                    .boxed())
+            }
+        }
+    }
+}
+
+async fn modify(
+    planner: &mut Planner<'_>,
+    target: &Arc<Target>,
+    action: &Action,
+    filter: Option<&Fragment>,
+) -> Result<RowEdits> {
+    let mut rows = target.rows(None)?;
+    let schema = Arc::clone(rows.schema());
+    if let Some(filter) = filter {
+        rows = rows
+            .filter(planner.expression(filter, &schema).await?)
+            .map_err(from_datafusion)?;
+    }
+    let values = target.values(planner, action, &schema, &schema).await?;
+    let query = EditQuery {
+        rows,
+        clause: lit(0_i64),
+        clauses: vec![(action.clone(), values)],
+        matches: Matches::Distinct,
+    };
+    query.run(planner, target).await
+}
+
+async fn insert(
+    planner: &mut Planner<'_>,
+    target: &Arc<Target>,
+    columns: &InsertColumns,
+    query: &Fragment,
+) -> Result<RowEdits> {
+    let source = planner.query(query).await?;
+    let given = source.schema().columns();
+    let names: Vec<&String> = match columns {
+        InsertColumns::ByPosition => target
+            .visible
+            .fields()
+            .iter()
+            .map(|field| field.name())
+            .collect(),
+        InsertColumns::ByName => given.iter().map(|column| &column.name).collect(),
+        InsertColumns::Listed(names) => names.iter().collect(),
+    };
+    if names.len() != given.len() {
+        return Err(invalid(format!(
+            "INSERT expects {} columns, found {}",
+            names.len(),
+            given.len()
+        )));
+    }
+    let assigned = names
+        .into_iter()
+        .cloned()
+        .zip(given.iter().cloned().map(Expr::Column))
+        .collect();
+    let plan = edits::project(
+        LogicalPlanBuilder::from(source),
+        target.assign(assigned, false)?,
+    )?;
+    let (rows, target) = (
+        target.deadline.stream(planner.execute(&plan).await?),
+        Arc::clone(target),
+    );
+    Ok(rows
+        .into_stream()
+        .map(move |batch| target.new_rows(batch?.columns()).map(RowEdit::Insert))
+        .boxed())
+}

@@ -1,0 +1,114 @@
+//! Errors with positions, and the conversion between DataFusion's errors and ours.
+
+use std::error::Error as StdError;
+
+use arrow::error::ArrowError;
+use datafusion::common::{DataFusionError, SchemaError};
+use datafusion::sql::sqlparser::tokenizer::Location;
+use tidegate_change::{Code, Error, HIDDEN_PREFIX};
+use tidegate_rpc::status::{causes_of, error_from};
+
+pub(crate) fn invalid(message: impl Into<String>) -> Error {
+    Error::new(Code::InvalidExpression, message)
+}
+
+pub(crate) fn unsupported(what: &str) -> Error {
+    Error::new(Code::Unsupported, format!("{what} is not supported"))
+}
+
+/// Adds a position, unless the error has a more exact one.
+pub(crate) fn at(location: Location, error: Error) -> Error {
+    if location.line == 0 || error.to_string().starts_with("line ") {
+        return error;
+    }
+    error.context(format!(
+        "line {}, column {}",
+        location.line, location.column
+    ))
+}
+
+pub(crate) fn to_datafusion(error: Error) -> DataFusionError {
+    DataFusionError::External(Box::new(error))
+}
+
+pub(crate) fn from_arrow(error: ArrowError) -> Error {
+    from_datafusion(error.into())
+}
+
+pub(crate) fn from_datafusion(error: DataFusionError) -> Error {
+    let first: &(dyn StdError + 'static) = &error;
+    let mut chain = std::iter::successors(Some(first), |error| (*error).source());
+    if let Some(own) = chain.find_map(|error| error.downcast_ref::<Error>()) {
+        // DataFusion shares one error between partitions, so it cannot be moved out.
+        return error_from(
+            own.code().as_str(),
+            &own.to_string(),
+            own.hint().unwrap_or_default(),
+            causes_of(own),
+        );
+    }
+    let error = error.iter().next().unwrap_or(&error);
+    let converted = match error.find_root() {
+        DataFusionError::SchemaError(cause, _) => schema_error(cause),
+        DataFusionError::NotImplemented(text) => Error::new(Code::Unsupported, sentence(text)),
+        DataFusionError::ResourcesExhausted(text) => Error::new(
+            Code::ResourceExhausted,
+            "the statement exceeded its memory limit",
+        )
+        .with_hint("raise --memory, or limits.query_memory on a node")
+        .with_source(sentence(text)),
+        DataFusionError::IoError(cause) => Error::io(
+            "temporary files of the statement",
+            std::io::Error::new(cause.kind(), cause.to_string()),
+        ),
+        cause @ (DataFusionError::ArrowError(..) | DataFusionError::Execution(_)) => {
+            Error::new(Code::InvalidValue, sentence(&cause.message()))
+        }
+        cause => invalid(sentence(&cause.message())),
+    };
+    match error.diagnostic().and_then(|diagnostic| diagnostic.span) {
+        Some(span) => at(Location::new(span.start.line, span.start.column), converted),
+        None => converted,
+    }
+}
+
+fn schema_error(error: &SchemaError) -> Error {
+    match error {
+        SchemaError::FieldNotFound {
+            field,
+            valid_fields,
+        } => {
+            let names: Vec<_> = valid_fields
+                .iter()
+                .map(|column| column.flat_name())
+                .collect();
+            unknown_column(&field.flat_name(), &names)
+        }
+        other => invalid(sentence(&other.to_string())),
+    }
+}
+
+pub(crate) fn unknown_column(name: &str, known: &[String]) -> Error {
+    let error = Error::new(Code::UnknownColumn, format!("unknown column {name}"));
+    let known: Vec<_> = known
+        .iter()
+        .map(String::as_str)
+        .filter(|name| !name.contains(HIDDEN_PREFIX))
+        .collect();
+    if known.is_empty() {
+        error
+    } else {
+        error.with_hint(format!("available columns: {}", known.join(", ")))
+    }
+}
+
+/// The first line of a message, which may go on with a dump of the syntax tree.
+fn sentence(text: &str) -> String {
+    text.lines()
+        .next()
+        .unwrap_or_default()
+        .trim_end_matches('.')
+        .chars()
+        .take(400)
+        .collect()
+}

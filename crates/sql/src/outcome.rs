@@ -1,0 +1,68 @@
+//! The result of a statement.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::{DataType, Field, Schema};
+use serde_json::Value;
+use tidegate_change::{Error, Result, json};
+use tidegate_query::Rows;
+
+use crate::error::from_arrow;
+
+/// The result of a statement.
+#[derive(Debug)]
+pub struct Outcome {
+    /// The rows of a query, or a summary of any other statement.
+    pub rows: Rows,
+    /// What the statement did; None for a query.
+    pub message: Option<String>,
+    /// The session to run the next statement in.
+    pub session: Option<String>,
+}
+
+impl Outcome {
+    pub(crate) fn query(rows: Rows) -> Self {
+        Self {
+            rows,
+            message: None,
+            session: None,
+        }
+    }
+
+    pub(crate) fn summary(rows: Rows, message: String) -> Self {
+        Self {
+            rows,
+            message: Some(message),
+            session: None,
+        }
+    }
+
+    pub(crate) fn status(message: String) -> Result<Self> {
+        let rows = rows_of(
+            &[("result", DataType::Utf8)],
+            &[serde_json::json!([message])],
+        )?;
+        Ok(Self::summary(rows, message))
+    }
+}
+
+/// A small result; each row is a JSON array.
+pub(crate) fn rows_of(columns: &[(&str, DataType)], rows: &[Value]) -> Result<Rows> {
+    let (mut fields, mut arrays) = (Vec::new(), Vec::new());
+    for (position, (name, data_type)) in columns.iter().enumerate() {
+        let values: Vec<_> = rows.iter().map(|row| row.get(position)).collect();
+        let array = json::array(data_type, &values);
+        arrays.push(
+            array.map_err(|_| Error::internal(format!("invalid value in result column {name}")))?,
+        );
+        fields.push(Field::new(*name, data_type.clone(), true));
+    }
+    RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)
+        .map(single)
+        .map_err(from_arrow)
+}
+
+pub(crate) fn single(batch: RecordBatch) -> Rows {
+    Rows::new(batch.schema(), futures::stream::iter([Ok(batch)]))
+}

@@ -1,0 +1,149 @@
+//! The relations, functions and types that DataFusion's SQL planner sees.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::catalog::TableProvider;
+use datafusion::common::{
+    DFSchema, Result as PlanResult, ScalarValue, TableReference, plan_datafusion_err,
+};
+use datafusion::config::ConfigOptions;
+use datafusion::datasource::provider_as_source;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::planner::{ContextProvider, ExprPlanner, TypePlanner};
+use datafusion::logical_expr::{
+    AggregateUDF, Expr, HigherOrderUDF, LogicalPlan, ScalarUDF, TableSource, WindowUDF,
+};
+use datafusion::sql::planner::{NullOrdering, ParserOptions, PlannerContext, SqlToRel};
+use datafusion::sql::sqlparser::ast;
+use tidegate_change::{Error, Result};
+
+use super::operators::SparkOperators;
+use crate::error::from_datafusion;
+use crate::functions::Function;
+use crate::syntax::types::arrow_type;
+
+pub(super) struct Catalog<'a> {
+    state: &'a SessionState,
+    tables: HashMap<String, Arc<dyn TableProvider>>,
+    parameters: &'a [ScalarValue],
+    planners: Vec<Arc<dyn ExprPlanner>>,
+}
+
+impl<'a> Catalog<'a> {
+    pub(super) fn new(
+        state: &'a SessionState,
+        tables: HashMap<String, Arc<dyn TableProvider>>,
+        parameters: &'a [ScalarValue],
+    ) -> Self {
+        let mut planners = state.expr_planners().to_vec();
+        planners.insert(0, Arc::new(SparkOperators));
+        Self {
+            state,
+            tables,
+            parameters,
+            planners,
+        }
+    }
+
+    fn planner(&self) -> SqlToRel<'_, Self> {
+        let options = ParserOptions::new()
+            .with_parse_float_as_decimal(true)
+            .with_map_string_types_to_utf8view(false)
+            .with_collect_spans(true)
+            .with_default_null_ordering(NullOrdering::NullsMin);
+        SqlToRel::new_with_options(self, options)
+    }
+
+    pub(super) fn subquery(&self, tree: ast::Expr) -> Result<LogicalPlan> {
+        let ast::Expr::Subquery(query) = tree else {
+            return Err(Error::internal("expected a query"));
+        };
+        self.planner()
+            .sql_statement_to_plan(ast::Statement::Query(query))
+            .map_err(from_datafusion)
+    }
+
+    pub(super) fn expression(&self, tree: ast::Expr, schema: &DFSchema) -> Result<Expr> {
+        self.planner()
+            .sql_to_expr(tree, schema, &mut PlannerContext::new())
+            .map_err(from_datafusion)
+    }
+}
+
+impl ContextProvider for Catalog<'_> {
+    fn get_table_source(&self, name: TableReference) -> PlanResult<Arc<dyn TableSource>> {
+        let table = self.tables.get(&name.to_string()).cloned();
+        table
+            .map(provider_as_source)
+            .ok_or_else(|| plan_datafusion_err!("table {name} does not exist"))
+    }
+
+    fn get_expr_planners(&self) -> &[Arc<dyn ExprPlanner>] {
+        &self.planners
+    }
+
+    fn get_type_planner(&self) -> Option<Arc<dyn TypePlanner>> {
+        Some(Arc::new(TableTypes))
+    }
+
+    fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
+        match Function::named(name, self.parameters) {
+            Some(function) => Some(Arc::new(function.udf())),
+            None => self.state.scalar_functions().get(name).cloned(),
+        }
+    }
+
+    fn get_higher_order_meta(&self, name: &str) -> Option<Arc<HigherOrderUDF>> {
+        self.state.higher_order_functions().get(name).cloned()
+    }
+
+    fn get_aggregate_meta(&self, name: &str) -> Option<Arc<AggregateUDF>> {
+        self.state.aggregate_functions().get(name).cloned()
+    }
+
+    fn get_window_meta(&self, name: &str) -> Option<Arc<WindowUDF>> {
+        self.state.window_functions().get(name).cloned()
+    }
+
+    fn get_variable_type(&self, _: &[String]) -> Option<DataType> {
+        None
+    }
+
+    fn options(&self) -> &ConfigOptions {
+        self.state.config_options()
+    }
+
+    fn udf_names(&self) -> Vec<String> {
+        self.state.scalar_functions().keys().cloned().collect()
+    }
+
+    fn higher_order_function_names(&self) -> Vec<String> {
+        self.state
+            .higher_order_functions()
+            .keys()
+            .cloned()
+            .collect()
+    }
+
+    fn udaf_names(&self) -> Vec<String> {
+        self.state.aggregate_functions().keys().cloned().collect()
+    }
+
+    fn udwf_names(&self) -> Vec<String> {
+        self.state.window_functions().keys().cloned().collect()
+    }
+}
+
+/// Typed literals such as `TIMESTAMP '...'` have the types of table columns.
+#[derive(Debug)]
+struct TableTypes;
+
+impl TypePlanner for TableTypes {
+    fn plan_type_field(&self, sql: &ast::DataType) -> PlanResult<Option<FieldRef>> {
+        Ok(arrow_type(sql)
+            .ok()
+            .map(|data_type| Arc::new(Field::new("", data_type, true))))
+    }
+}

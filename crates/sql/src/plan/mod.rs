@@ -1,0 +1,161 @@
+//! Queries to DataFusion plans.
+//!
+//! `rewrite` walks the syntax tree: it collects the relations and rejects the `clauses` that DataFusion would drop.
+//! `relations` authorizes and opens them, `catalog` hands them to DataFusion, and `results` runs the plan.
+//!
+//! Names are case-insensitive: plans use lowercase names, and results get the original spelling back.
+
+mod catalog;
+mod clauses;
+mod columns;
+mod operators;
+mod relations;
+mod results;
+mod rewrite;
+pub(crate) mod streams;
+mod table_functions;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use datafusion::catalog::TableProvider;
+use datafusion::common::DFSchema;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::sql::sqlparser::ast;
+use futures::future::BoxFuture;
+use tidegate_change::{Code, Result};
+use tidegate_query::Scan;
+use tidegate_server::Reader;
+
+use crate::engine::Context;
+use crate::error::invalid;
+use crate::session::{Namespace, View};
+use crate::syntax::Fragment;
+use catalog::Catalog;
+pub(crate) use columns::first_column;
+use rewrite::Rewriter;
+use streams::Streams;
+
+/// Views that may be nested in each other.
+const VIEW_DEPTH_MAX: usize = 32;
+
+/// Plans the queries and expressions of one statement.
+pub(crate) struct Planner<'a> {
+    context: &'a Context,
+    pub(crate) reader: Reader,
+    pub(crate) state: Box<SessionState>,
+    /// The version of each table that the statement reads, so that it reads only one.
+    pub(crate) pinned: HashMap<String, Scan>,
+    /// Table functions without arguments that the statement provides.
+    pub(crate) provided: HashMap<&'static str, Arc<dyn TableProvider>>,
+    pub(crate) streams: Streams,
+    pub(crate) used_views: BTreeSet<String>,
+    namespace: &'a Namespace,
+    open_views: Vec<String>,
+    relations: usize,
+    /// The spelling of result columns, by lowercase name.
+    spellings: HashMap<String, String>,
+}
+
+impl<'a> Planner<'a> {
+    pub(crate) async fn open(context: &'a Context) -> Result<Self> {
+        let reader = context.engine.host.reader().await?;
+        let mut state = Box::new(context.engine.state.as_ref().clone());
+        state.mark_start_execution();
+        Ok(Self {
+            context,
+            reader,
+            state,
+            pinned: HashMap::new(),
+            provided: HashMap::new(),
+            streams: Streams::default(),
+            used_views: BTreeSet::new(),
+            namespace: &context.session.namespace,
+            open_views: Vec::new(),
+            relations: 0,
+            spellings: HashMap::new(),
+        })
+    }
+
+    pub(crate) fn query<'b>(
+        &'b mut self,
+        query: &'b Fragment,
+    ) -> BoxFuture<'b, Result<LogicalPlan>> {
+        Box::pin(async move {
+            self.streams.note(query);
+            let mut tree = ast::Expr::Subquery(query.query()?);
+            self.prepare(&mut tree).await?.subquery(tree)
+        })
+    }
+
+    pub(crate) async fn expression(
+        &mut self,
+        expression: &Fragment,
+        schema: &DFSchema,
+    ) -> Result<Expr> {
+        self.parsed_expression(expression.expression()?, schema)
+            .await
+    }
+
+    fn parsed_expression<'b>(
+        &'b mut self,
+        mut tree: ast::Expr,
+        schema: &'b DFSchema,
+    ) -> BoxFuture<'b, Result<Expr>> {
+        Box::pin(async move { self.prepare(&mut tree).await?.expression(tree, schema) })
+    }
+
+    /// Rewrites a syntax tree for DataFusion and opens its relations.
+    async fn prepare(&mut self, tree: &mut ast::Expr) -> Result<Catalog<'_>> {
+        let found = Rewriter::collect(tree, self.context.parameters.len())?;
+        let mut tables = HashMap::new();
+        for relation in found.relations {
+            tables.insert(relation.key.clone(), self.relation(relation).await?);
+        }
+        self.spellings.extend(
+            found
+                .aliases
+                .into_iter()
+                .rev()
+                .map(|alias| (alias.to_ascii_lowercase(), alias)),
+        );
+        let catalog = Catalog::new(&self.state, tables, &self.context.parameters);
+        if found.has_struct_wildcards {
+            let fields = Rewriter::expand_structs(tree, &catalog)?;
+            self.spellings.extend(
+                fields
+                    .into_iter()
+                    .map(|field| (field.to_ascii_lowercase(), field)),
+            );
+        }
+        Ok(catalog)
+    }
+
+    pub(crate) async fn view(&mut self, name: &str, view: &'a View) -> Result<LogicalPlan> {
+        if self.open_views.iter().any(|open| open == name)
+            || self.open_views.len() >= VIEW_DEPTH_MAX
+        {
+            return Err(invalid(format!(
+                "view {name} is recursive or nested too deeply"
+            )));
+        }
+        let query = Fragment::of(&view.sql)?;
+        self.used_views.insert(name.to_owned());
+        self.open_views.push(name.to_owned());
+        let outer = std::mem::replace(&mut self.namespace, &view.namespace);
+        let plan = self.query(&query).await;
+        self.namespace = outer;
+        self.open_views.pop();
+        plan.map_err(|error| error.context(format!("view {name}")))
+    }
+
+    /// Reports the errors of a view when it is defined. Its files need not have arrived yet.
+    pub(crate) async fn check_view(&mut self, name: &str, query: &Fragment) -> Result<()> {
+        self.open_views.push(name.to_ascii_lowercase());
+        match self.query(query).await {
+            Err(error) if error.code() == Code::NotFound && self.streams.source.is_some() => Ok(()),
+            planned => planned.map(drop),
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Opens the relations of a query. Every table is authorized here, before it is looked up.
+
+use std::sync::Arc;
+
+use arrow::datatypes::Schema;
+use datafusion::catalog::TableProvider;
+use datafusion::common::ScalarValue;
+use datafusion::datasource::ViewTable;
+use datafusion::sql::sqlparser::ast::{Expr, TableVersion as AsOf};
+use futures::future::BoxFuture;
+use tidegate_change::{Code, Error, Result, TableVersion, types};
+use tidegate_query::Scan;
+use tidegate_server::access::Permission;
+
+use super::Planner;
+use super::rewrite::Relation;
+use crate::error::{at, from_datafusion, invalid, unsupported};
+use crate::sources::TableRows;
+
+/// Relations of one statement, those of its views included.
+const RELATIONS_MAX: usize = 500;
+
+pub(super) type Provider = Arc<dyn TableProvider>;
+
+impl Planner<'_> {
+    pub(super) fn relation(&mut self, relation: Relation) -> BoxFuture<'_, Result<Provider>> {
+        Box::pin(async move {
+            let start = relation.start;
+            self.open_relation(relation)
+                .await
+                .map_err(|error| at(start, error))
+        })
+    }
+
+    async fn open_relation(&mut self, relation: Relation) -> Result<Provider> {
+        self.relations += 1;
+        if self.relations > RELATIONS_MAX {
+            return Err(invalid(format!(
+                "the statement reads more than {RELATIONS_MAX} relations"
+            )));
+        }
+        let view = self
+            .context
+            .session
+            .view(&relation.name)
+            .filter(|_| relation.arguments.is_none());
+        let is_stream = view.is_none() && self.streams.selects(&relation);
+        let is_table = view.is_none() && relation.arguments.is_none();
+        if relation.version.is_some() && (!is_table || is_stream) {
+            return Err(unsupported("time travel on a view, a function or a stream"));
+        }
+        if !relation.options.is_empty() && !(is_table && is_stream) {
+            return Err(unsupported("WITH (...) on anything but STREAM(table)"));
+        }
+        if let Some((name, view)) = view {
+            self.streams.takes_next |= relation.is_stream && self.streams.is_implicit;
+            return Ok(Arc::new(ViewTable::new(self.view(name, view).await?, None)));
+        }
+        if is_stream {
+            return self.stream(relation).await;
+        }
+        if let Some(arguments) = relation.arguments {
+            return self
+                .table_function(&relation.name.join("."), arguments)
+                .await;
+        }
+        let table = self.readable(&relation.name)?;
+        let scan = match relation.version {
+            None => self.latest(&table).await?,
+            Some(as_of) => {
+                let version = self.version(&table, as_of).await?;
+                self.scan(&table, Some(version)).await?
+            }
+        };
+        self.remember(scan.snapshot.schema().arrow());
+        Ok(Arc::new(TableRows::visible(table, scan)))
+    }
+
+    /// The name of a table that the caller may read.
+    pub(super) fn readable(&self, name: &[String]) -> Result<String> {
+        let table = self.namespace.table(name, &self.reader);
+        self.context.caller.require(Permission::Read(&table))?;
+        Ok(table)
+    }
+
+    pub(super) async fn latest(&mut self, table: &str) -> Result<Scan> {
+        if let Some(scan) = self.pinned.get(table) {
+            return Ok(scan.clone());
+        }
+        let scan = self.scan(table, None).await?;
+        self.pinned.insert(table.to_owned(), scan.clone());
+        Ok(scan)
+    }
+
+    async fn scan(&self, table: &str, version: Option<TableVersion>) -> Result<Scan> {
+        let snapshot = Box::pin(self.reader.snapshot(table, version)).await?;
+        Ok(Scan {
+            root: self.reader.root(table)?,
+            snapshot: Arc::new(snapshot),
+        })
+    }
+
+    async fn version(&mut self, table: &str, as_of: AsOf) -> Result<TableVersion> {
+        match as_of {
+            AsOf::VersionAsOf(version) => {
+                let number = version.to_string().parse().map(TableVersion);
+                number.map_err(|_| {
+                    Error::new(
+                        Code::InvalidVersion,
+                        format!("expected a version number, found {version}"),
+                    )
+                })
+            }
+            AsOf::TimestampAsOf(time) | AsOf::ForSystemTimeAsOf(time) => {
+                self.version_at(table, time).await
+            }
+            _ => Err(unsupported("this form of time travel")),
+        }
+    }
+
+    pub(crate) async fn version_at(&mut self, table: &str, time: Expr) -> Result<TableVersion> {
+        let time_ms = milliseconds(&self.constant(time).await?)?;
+        let version = self.reader.log(table)?.version_at(time_ms).await;
+        version.map_err(|error| error.context(format!("table {table}")))
+    }
+
+    /// Notes how a relation spells its columns.
+    pub(super) fn remember(&mut self, schema: &Schema) {
+        for field in schema.fields() {
+            self.spellings
+                .entry(field.name().to_ascii_lowercase())
+                .or_insert_with(|| field.name().clone());
+        }
+    }
+}
+
+/// A timestamp, a date or their text, as milliseconds since the epoch.
+pub(super) fn milliseconds(value: &ScalarValue) -> Result<i64> {
+    match value
+        .cast_to(&types::timestamp_utc())
+        .map_err(from_datafusion)?
+    {
+        ScalarValue::TimestampMicrosecond(Some(micros), _) if !value.data_type().is_numeric() => {
+            Ok(micros.div_euclid(1000))
+        }
+        _ => Err(Error::new(
+            Code::InvalidVersion,
+            format!("expected a timestamp, found {value}"),
+        )),
+    }
+}

@@ -1,0 +1,138 @@
+//! Runs plans.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arrow::array::{RecordBatch, RecordBatchOptions};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::physical_plan::{ExecutionPlan, displayable, execute_stream};
+use datafusion::sql::sqlparser::ast;
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt};
+use serde_json::json;
+use tidegate_change::{Error, Result};
+use tidegate_expression::expanded_size;
+use tidegate_query::Rows;
+
+use super::Planner;
+use super::columns::unique;
+use crate::error::{from_arrow, from_datafusion, unsupported};
+use crate::functions::{convert, table_type};
+use crate::outcome::rows_of;
+
+impl Planner<'_> {
+    fn physical<'b>(
+        &'b self,
+        plan: &'b LogicalPlan,
+    ) -> BoxFuture<'b, Result<Arc<dyn ExecutionPlan>>> {
+        Box::pin(async move {
+            check_size(plan)?;
+            self.state
+                .create_physical_plan(plan)
+                .await
+                .map_err(from_datafusion)
+        })
+    }
+
+    /// The rows of a plan, with DataFusion's names and types.
+    pub(crate) async fn execute(&self, plan: &LogicalPlan) -> Result<Rows> {
+        if self.streams.source.is_some() && self.streams.input.is_none() {
+            return Err(unsupported("STREAM outside of a continuous flow")
+                .with_hint("remove STREAM to read what exists now"));
+        }
+        self.rows(plan).await
+    }
+
+    async fn rows(&self, plan: &LogicalPlan) -> Result<Rows> {
+        let batches = execute_stream(self.physical(plan).await?, self.state.task_ctx())
+            .map_err(from_datafusion)?;
+        Ok(Rows::new(
+            batches.schema(),
+            batches.map_err(from_datafusion),
+        ))
+    }
+
+    /// The plan with its final types: those of `UNION` and `CASE` are only known after type coercion.
+    pub(crate) fn coerced(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
+        self.state
+            .analyzer()
+            .execute_and_check(plan, self.state.config_options(), |_, _| {})
+            .map_err(from_datafusion)
+    }
+
+    /// The columns that users see: unique names in their original spelling, and the types that tables have.
+    pub(crate) fn result_schema(&self, plan: &LogicalPlan) -> Result<SchemaRef> {
+        let (plan, mut taken) = (self.coerced(plan.clone())?, HashSet::new());
+        let fields = plan.schema().fields().iter().map(|field| {
+            let name = self
+                .spellings
+                .get(field.name())
+                .unwrap_or_else(|| field.name());
+            Field::new(
+                unique(name, &mut taken),
+                table_type(field.data_type()),
+                true,
+            )
+        });
+        Ok(Arc::new(Schema::new(fields.collect::<Vec<_>>())))
+    }
+
+    pub(crate) async fn result(&self, plan: LogicalPlan) -> Result<Rows> {
+        let schema = self.result_schema(&plan)?;
+        let own = Arc::clone(&schema);
+        let batches = self.execute(&plan).await?.into_stream().map(move |batch| {
+            let batch = batch?;
+            let columns = batch
+                .columns()
+                .iter()
+                .zip(own.fields())
+                .map(|(column, field)| convert(column, field.data_type(), false));
+            let columns = columns.collect::<Result<_, _>>().map_err(from_arrow)?;
+            let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+            RecordBatch::try_new_with_options(Arc::clone(&own), columns, &options)
+                .map_err(from_arrow)
+        });
+        Ok(Rows::new(schema, batches))
+    }
+
+    pub(crate) async fn explain(&self, plan: &LogicalPlan) -> Result<Rows> {
+        let text = displayable(self.physical(plan).await?.as_ref())
+            .indent(false)
+            .to_string();
+        rows_of(
+            &[("plan", DataType::Utf8)],
+            &text.lines().map(|line| json!([line])).collect::<Vec<_>>(),
+        )
+    }
+
+    /// Evaluates an expression without columns.
+    pub(super) async fn constant(&mut self, expression: ast::Expr) -> Result<ScalarValue> {
+        let value = self
+            .parsed_expression(expression, &DFSchema::empty())
+            .await?;
+        if let Some(literal) = value.as_literal() {
+            return Ok(literal.clone());
+        }
+        let plan = LogicalPlanBuilder::empty(true)
+            .project([value])
+            .and_then(LogicalPlanBuilder::build);
+        let row = self
+            .rows(&plan.map_err(from_datafusion)?)
+            .await?
+            .next_batch()
+            .await?;
+        let row = row.ok_or_else(|| Error::internal("a constant has no value"))?;
+        ScalarValue::try_from_array(row.column(0), 0).map_err(from_datafusion)
+    }
+}
+
+/// Rejects expressions that grow exponentially when the optimizer rewrites them.
+fn check_size(plan: &LogicalPlan) -> Result<()> {
+    let check = |expression: &Expr| expanded_size(expression).map(|_| TreeNodeRecursion::Continue);
+    plan.apply_with_subqueries(|node| node.apply_expressions(check))
+        .map(drop)
+        .map_err(from_datafusion)
+}

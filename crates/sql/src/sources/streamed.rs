@@ -1,0 +1,130 @@
+//! Relations that are read whole: change feeds, files, and the batch of a pipeline.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arrow::array::{AsArray, RecordBatch};
+use arrow::datatypes::SchemaRef;
+use async_trait::async_trait;
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::Result as PlanResult;
+use datafusion::logical_expr::{Expr, TableType};
+use datafusion::physical_plan::ExecutionPlan;
+use futures::{StreamExt, stream};
+use tidegate_change::{Code, Error, Result};
+use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
+use tidegate_delta::feed::{COMMIT_TIMESTAMP, COMMIT_VERSION};
+use tidegate_query::Rows;
+
+use super::lowercase;
+use super::partitions::{Part, Partitions};
+use crate::error::from_arrow;
+
+/// The last columns of a change feed.
+pub(crate) const FEED_COLUMNS: [&str; 3] = [CHANGE_TYPE, COMMIT_VERSION, COMMIT_TIMESTAMP];
+
+type Step = Arc<dyn Fn(RecordBatch) -> Result<RecordBatch> + Send + Sync>;
+
+#[derive(Clone)]
+pub(crate) struct StreamedRows {
+    description: String,
+    /// The columns in their original spelling.
+    pub(crate) columns: SchemaRef,
+    parts: Vec<Part>,
+}
+
+impl StreamedRows {
+    pub(crate) fn new(description: String, columns: &SchemaRef, parts: Vec<Part>) -> Self {
+        Self {
+            description,
+            columns: Arc::clone(columns),
+            parts,
+        }
+    }
+
+    /// Rows that can be scanned only once.
+    pub(crate) fn once(description: String, rows: Rows) -> Self {
+        let columns = Arc::clone(rows.schema());
+        let rows = Mutex::new(Some(rows.into_stream()));
+        let open = move || {
+            let rows = rows.lock().unwrap_or_else(PoisonError::into_inner).take();
+            rows.unwrap_or_else(|| {
+                stream::iter([Err(Error::internal("a stream was scanned twice"))]).boxed()
+            })
+        };
+        Self::new(description, &columns, vec![Arc::new(open)])
+    }
+
+    fn mapped(&self, step: Step) -> Vec<Part> {
+        let map = |part: &Part| -> Part {
+            let (part, step) = (Arc::clone(part), Arc::clone(&step));
+            Arc::new(move || {
+                let step = Arc::clone(&step);
+                part().map(move |batch| step(batch?)).boxed()
+            })
+        };
+        self.parts.iter().map(map).collect()
+    }
+}
+
+/// The rows of a feed that may only hold inserts, without the feed's columns.
+pub(crate) fn inserts_only(table: &str, feed: &StreamedRows) -> Result<StreamedRows> {
+    let kept: Vec<usize> = (0..feed.columns.fields().len())
+        .filter(|n| !FEED_COLUMNS.contains(&feed.columns.field(*n).name().as_str()))
+        .collect();
+    let columns = Arc::new(feed.columns.project(&kept).map_err(from_arrow)?);
+    let table = table.to_owned();
+    let parts = feed.mapped(Arc::new(move |batch| {
+        let types = batch
+            .column_by_name(CHANGE_TYPE)
+            .and_then(|types| types.as_string_opt::<i32>());
+        if !types.is_some_and(|types| types.iter().all(|own| own == Some(change_type::INSERT))) {
+            let message =
+                format!("STREAM({table}) expects only inserts, found an update or a delete");
+            return Err(Error::new(Code::AppendOnly, message).with_hint(format!(
+                "read the change feed: STREAM table_changes('{table}')"
+            )));
+        }
+        batch.project(&kept).map_err(from_arrow)
+    }));
+    Ok(StreamedRows::new(feed.description.clone(), &columns, parts))
+}
+
+impl fmt::Debug for StreamedRows {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.description)
+    }
+}
+
+#[async_trait]
+impl TableProvider for StreamedRows {
+    fn schema(&self) -> SchemaRef {
+        lowercase(&self.columns)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Temporary
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        _: &[Expr],
+        _: Option<usize>,
+    ) -> PlanResult<Arc<dyn ExecutionPlan>> {
+        let kept = projection
+            .cloned()
+            .unwrap_or_else(|| (0..self.columns.fields().len()).collect());
+        let partitions = Partitions {
+            description: self.description.clone(),
+            schema: lowercase(&self.columns.project(&kept)?),
+            parts: self.mapped(Arc::new(move |batch| {
+                batch.project(&kept).map_err(from_arrow)
+            })),
+            count: state.config().target_partitions(),
+            rows: None,
+        };
+        Ok(partitions.into_plan())
+    }
+}

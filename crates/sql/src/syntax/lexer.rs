@@ -1,0 +1,158 @@
+//! Text to tokens. Forms that sqlparser cannot parse inside a query are replaced by equivalents that it can.
+
+use std::collections::VecDeque;
+
+use datafusion::sql::sqlparser::keywords::{Keyword, RESERVED_FOR_TABLE_ALIAS};
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
+use tidegate_change::Result;
+
+use super::dialect::Databricks;
+use crate::error::{at, invalid};
+
+/// `STREAM(name)` and `STREAM name` become `__stream__.name`.
+pub(crate) const STREAM: &str = "__stream__";
+
+/// Planning recurses over expressions and plans, so their depth is bounded: tokens of one operator chain, and
+/// queries and joins of one statement.
+const CHAIN_TOKENS_MAX: usize = 2_000;
+const QUERIES_MAX: usize = 500;
+
+pub(super) fn raw_tokens(text: &str) -> Result<Vec<TokenWithSpan>> {
+    let tokens = Tokenizer::new(&Databricks, text).tokenize_with_location();
+    tokens.map_err(|error| at(error.location, invalid(error.message.to_lowercase())))
+}
+
+pub(super) fn tokenize(text: &str, line_offset: u64) -> Result<Vec<TokenWithSpan>> {
+    let mut rest = VecDeque::from(raw_tokens(text)?);
+    let mut tokens = Vec::with_capacity(rest.len());
+    let (mut parameters, mut expects_table) = (0, false);
+    while let Some(TokenWithSpan { token, mut span }) = rest.pop_front() {
+        span.start.line = span.start.line.saturating_add(line_offset);
+        span.end.line = span.end.line.saturating_add(line_offset);
+        let mut push = |token| tokens.push(TokenWithSpan::new(token, span));
+        if matches!(token, Token::Whitespace(_)) {
+            push(Token::Whitespace(Whitespace::Space));
+            continue;
+        }
+        let is_table = std::mem::replace(
+            &mut expects_table,
+            is_word(&token, "FROM") || is_word(&token, "JOIN"),
+        );
+        match token {
+            Token::DoubleQuotedString(text) => push(Token::SingleQuotedString(text)),
+            Token::Placeholder(text) if text == "?" => {
+                parameters += 1;
+                push(Token::Placeholder(format!("${parameters}")));
+            }
+            Token::AtSign => match take_version(&mut rest) {
+                Some(version) => raw_tokens(&format!(" VERSION AS OF {version}"))?
+                    .into_iter()
+                    .for_each(|t| push(t.token)),
+                None => push(token),
+            },
+            _ if is_table && is_word(&token, "STREAM") && open_stream(&mut rest) => {
+                push(Token::make_word(STREAM, None));
+                push(Token::Period);
+            }
+            _ => push(token),
+        }
+    }
+    check_depth(&tokens)?;
+    Ok(tokens)
+}
+
+pub(super) fn is_word(token: &Token, word: &str) -> bool {
+    matches!(token, Token::Word(own) if own.quote_style.is_none() && own.value.eq_ignore_ascii_case(word))
+}
+
+/// The number of `table@v12`.
+fn take_version(rest: &mut VecDeque<TokenWithSpan>) -> Option<u64> {
+    let version = rest
+        .front()?
+        .token
+        .to_string()
+        .strip_prefix(['v', 'V'])?
+        .parse()
+        .ok()?;
+    rest.pop_front();
+    Some(version)
+}
+
+/// Removes what separates `STREAM` from its relation. Returns false if `stream` is itself the table's name.
+fn open_stream(rest: &mut VecDeque<TokenWithSpan>) -> bool {
+    let is_space = |token: &TokenWithSpan| matches!(token.token, Token::Whitespace(_));
+    let Some(first) = rest.iter().position(|token| !is_space(token)) else {
+        return false;
+    };
+    match &rest[first].token {
+        Token::Word(word)
+            if word.keyword != Keyword::AS && !RESERVED_FOR_TABLE_ALIAS.contains(&word.keyword) => {
+        }
+        Token::LParen => {
+            let mut depth = 0;
+            let close = rest.iter_mut().skip(first).find(|token| {
+                depth += nesting(&token.token);
+                depth == 0
+            });
+            let Some(close) = close else { return false };
+            close.token = Token::Whitespace(Whitespace::Space);
+            rest.remove(first);
+        }
+        _ => return false,
+    }
+    while rest.front().is_some_and(is_space) {
+        rest.pop_front();
+    }
+    true
+}
+
+pub(super) fn nesting(token: &Token) -> i32 {
+    match token {
+        Token::LParen | Token::LBracket | Token::LBrace => 1,
+        Token::RParen | Token::RBracket | Token::RBrace => -1,
+        _ => 0,
+    }
+}
+
+/// An upper bound of the depth of the expressions between one pair of brackets.
+#[derive(Default)]
+struct Depth {
+    chain: usize,
+    inner: usize,
+    deepest: usize,
+}
+
+fn check_depth(tokens: &[TokenWithSpan]) -> Result<()> {
+    let (mut outer, mut depth, mut queries) = (Vec::<Depth>::new(), Depth::default(), 0);
+    let mut follows_type = false;
+    for TokenWithSpan { token, span } in tokens {
+        let is_any = |words: &[&str]| words.iter().any(|word| is_word(token, word));
+        queries += usize::from(is_any(&["SELECT", "VALUES", "TABLE", "JOIN"]));
+        // A comma in `MAP<K, V>` looks like the end of a chain, so such types have the same budget.
+        queries += usize::from(follows_type && *token == Token::Lt);
+        if !matches!(token, Token::Whitespace(_)) {
+            follows_type = is_any(&["MAP", "STRUCT"]);
+        }
+        match token {
+            Token::Whitespace(_) => {}
+            Token::SemiColon => (outer, depth, queries) = Default::default(),
+            _ if nesting(token) > 0 || is_any(&["CASE"]) => outer.push(std::mem::take(&mut depth)),
+            _ if (nesting(token) < 0 || is_any(&["END"])) && !outer.is_empty() => {
+                let inner = depth.deepest;
+                depth = outer.pop().unwrap_or_default();
+                (depth.chain, depth.inner) = (depth.chain + 1, depth.inner.max(inner));
+            }
+            _ if *token == Token::Comma || is_any(&["WHEN", "SELECT"]) => {
+                (depth.chain, depth.inner) = (0, 0)
+            }
+            _ => depth.chain += 1,
+        }
+        depth.deepest = depth.deepest.max(depth.chain + depth.inner);
+        if depth.deepest > CHAIN_TOKENS_MAX || queries > QUERIES_MAX {
+            let error = invalid("the statement is too complex")
+                .with_hint("use IN (...) or VALUES instead of long OR or UNION chains");
+            return Err(at(span.start, error));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,10 @@
+CREATE TABLE t (id INT PRIMARY KEY, v STRING);
+INSERT INTO t VALUES (1, 'a'), (2, 'b');
+DELETE FROM t WHERE id = 1;
+INSERT INTO t VALUES (3, 'c');
+RESTORE TABLE t TO VERSION AS OF 1;
+INSERT INTO t VALUES (3, 'new');
+SELECT * FROM t WHERE id IN (1, 3) ORDER BY id;
+--> id,v
+--> 1,a
+--> 3,new

@@ -1,0 +1,83 @@
+"""Runs each script of `scripts/`; its `-->` lines are the expected output. Also the command line itself."""
+
+import io
+import os
+import pty
+import subprocess
+from pathlib import Path
+
+import pyarrow.parquet
+import pytest
+
+SCRIPTS = sorted(Path(__file__).with_name("scripts").glob("*.sql"))
+
+
+@pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.stem)
+def test_script(any_cli, script):
+    expected = [line[4:] for line in script.read_text().splitlines() if line.startswith("--> ")]
+    assert any_cli.run("sql", "-f", script, "-o", "csv").stdout.splitlines() == expected
+    for table in any_cli.json("table", "list"):
+        any_cli.run("verify", table["name"], "--index")
+
+
+def test_only_rows_go_to_stdout_in_every_format(any_cli):
+    done = any_cli.run("sql", "-o", "jsonl", stdin="CREATE TABLE t AS SELECT 7 AS n; SELECT * FROM t")
+    assert (done.stdout, done.stderr) == ('{"n":7}\n', "t version 1: 1 inserted, 0 updated, 0 deleted\n")
+    assert any_cli.json("sql", "-- a comment\nSELECT * FROM t") == [{"n": 7}]
+    assert "7" in any_cli.run("sql", "SELECT * FROM t").stdout.split()
+    data = subprocess.check_output([any_cli.binary, "sql", "SELECT * FROM t", "-o", "parquet"], env=any_cli.env)
+    assert pyarrow.parquet.read_table(io.BytesIO(data)).to_pylist() == [{"n": 7}]
+    assert "one query" in any_cli.fails("sql", "SELECT 1; SELECT 2", "-o", "parquet", code=2)
+
+
+def test_a_script_is_parsed_first_and_stops_at_an_error(any_cli):
+    assert "line 2, column 11" in any_cli.fails("sql", "CREATE TABLE a (n INT);\nUPDATE a n", code=2)
+    error = any_cli.fails("sql", "CREATE TABLE b (n INT);\n\n  SELECT m FROM b; DROP TABLE b", code=2)
+    assert "error[UNKNOWN_COLUMN]: line 3, column 10: unknown column m" in error
+    assert [table["name"] for table in any_cli.json("table", "list")] == ["b"]
+
+
+def test_the_prompt_keeps_its_session_after_an_error(cli):
+    keyboard, terminal = pty.openpty()
+    typed = b"CREATE TEMP VIEW v AS\nSELECT 42 AS n;\nSELECT oops;\nCREATE TABLE t (n INT);\n"
+    os.write(keyboard, typed + b"INSERT INTO t SELECT * FROM v;\nexit\n")
+    env = cli.env | {"TERM": "dumb"}
+    done = subprocess.run([cli.binary, "sql"], stdin=terminal, env=env, capture_output=True, text=True, check=True)
+    os.close(keyboard)
+    os.close(terminal)
+    assert "unknown column oops" in done.stderr
+    assert cli.rows("t") == [{"n": 42}], done.stderr
+
+
+UNSUPPORTED = [
+    "SELECT * FROM ^t TABLESAMPLE (10 PERCENT)",
+    "^SELECT * FROM t FOR UPDATE",
+    "^SELECT * INTO u FROM t",
+    "SELECT * FROM ^t WITH (NOLOCK)",
+    "SELECT ^v COLLATE UTF8_LCASE FROM t",
+    "WITH c AS (SELECT 1) SELECT * FROM ^c VERSION AS OF 1",
+    "SELECT * FROM ^read_files('x', multiLine => true)",
+    "^SELECT * FROM STREAM t",
+    "^WITH c AS (SELECT 1) DELETE FROM t",
+    "^COPY t TO 'out.csv'",
+    "CREATE ^EXTERNAL TABLE u STORED AS CSV LOCATION 'x'",
+    "CREATE ^MATERIALIZED VIEW u AS SELECT 1",
+    "CREATE TABLE u (n INT ^GENERATED ALWAYS AS IDENTITY)",
+    "CREATE TABLE u (n INT) USING ^PARQUET",
+    "^ALTER TABLE t SET TBLPROPERTIES (delta.appendOnly = true)",
+    "^CREATE OR REPLACE TABLE t (other INT)",
+    "DELETE FROM t WHERE id = 1 ^LIMIT 1",
+    "INSERT OVERWRITE t ^PARTITION (id = 1) VALUES ('x')",
+    "MERGE ^WITH SCHEMA EVOLUTION INTO t USING t s ON true WHEN MATCHED THEN DELETE",
+    "OPTIMIZE t ^ZORDER BY (id)",
+    "CREATE OR REFRESH STREAMING TABLE u (CONSTRAINT c ^EXPECT (id > 0))",
+    "APPLY CHANGES INTO u FROM STREAM t KEYS (id) SEQUENCE BY v ^STORED AS BITEMPORAL",
+]
+
+
+def test_an_unsupported_clause_is_an_error_with_its_position(cli):
+    cli.run("sql", "CREATE TABLE t AS SELECT 1 AS id, 'a' AS v")
+    for marked in UNSUPPORTED:
+        error = cli.fails("sql", marked.replace("^", ""))
+        assert f"error[UNSUPPORTED]: line 1, column {marked.index('^') + 1}:" in error, marked
+    assert [(table["name"], table["version"]) for table in cli.json("table", "list")] == [("t", 1)]
