@@ -6,7 +6,8 @@ use std::{env, fs};
 
 use prost::Message;
 
-const FILES: [&str; 7] = [
+const FILES: [&str; 8] = [
+    "tidegate/v1/pipeline.proto",
     "tidegate/v1/batch.proto",
     "tidegate/v1/table.proto",
     "tidegate/v1/cluster.proto",

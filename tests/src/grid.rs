@@ -279,7 +279,14 @@ fn hand(
         .add_service(work_service(
             Arc::clone(&worker),
             runtime.handle().clone(),
-            Arc::new(|path| Ok(path.to_owned())),
+            (
+                Arc::new(|path| Ok(path.to_owned())),
+                Arc::new(|_| {
+                    Err(tidegate_change::Error::internal(
+                        "the grid has no object store",
+                    ))
+                }),
+            ),
         ))
         .add_service(work_flight(
             Arc::clone(&worker),

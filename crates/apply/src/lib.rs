@@ -35,6 +35,7 @@ mod merging;
 mod plan;
 mod read;
 mod reject;
+mod remote_object;
 mod snapshot;
 mod spill;
 mod table;
@@ -71,6 +72,7 @@ pub use limits::Limits;
 pub use lookup::key_state::{KeyState, key_state};
 pub use observer::{BatchObserver, BatchPhase, BatchProgress};
 pub use reject::reject_schema;
+pub use remote_object::{ObjectVersion, RemoteObject};
 pub use table::progress;
 pub use tidegate_index::{
     LARGE_ENTRIES as LARGE_RUN_ENTRIES, OpenIndexes, is_damage as is_index_damage,

@@ -25,6 +25,8 @@ pub enum SourceInput {
     Shared(PathBuf),
     /// Bytes in memory.
     Bytes(Bytes),
+    /// An object that any node can download.
+    Object(Arc<dyn crate::RemoteObject>),
 }
 
 /// What tells whether a file is the one that was submitted.

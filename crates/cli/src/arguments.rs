@@ -217,6 +217,9 @@ pub(crate) enum Command {
     /// List, show, wait for and cancel batches.
     #[command(subcommand)]
     Batch(batch::Noun),
+    /// Keep many tables in sync with Kafka, a landing zone or a Delta table.
+    #[command(subcommand)]
+    Pipeline(crate::commands::pipeline::Noun),
     /// Run a server node.
     Serve(serve::Arguments),
     /// Show and change the members of a cluster.
@@ -253,6 +256,7 @@ impl Command {
             | Self::Serve(_)
             | Self::Later(_) => Role::Definition,
             Self::Read(_) | Self::Sql(_) => Role::Query,
+            Self::Pipeline(noun) if noun.is_definition() => Role::Definition,
             _ => Role::Data,
         }
     }

@@ -15,6 +15,7 @@ mod handshake;
 mod maintenance;
 mod options;
 mod pause;
+mod pipelines;
 mod put;
 mod repair;
 mod repeat;

@@ -21,6 +21,7 @@ mod evolve;
 mod findings;
 mod flat;
 mod input;
+mod lines;
 mod members;
 mod metadata;
 mod names;
@@ -43,6 +44,7 @@ pub use chunk::{Chunk, Chunks, open, open_path};
 pub use evolve::evolve;
 pub use findings::{Findings, FoundAt, SeenField};
 pub use input::{FileFormat, Input};
+pub use lines::json_lines;
 pub use metadata::metadata_columns;
 pub use options::check_options;
 pub use order::{

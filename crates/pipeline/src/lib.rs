@@ -1,1 +1,32 @@
-//! Pipelines: continuous ingestion from Kafka, directories and Delta tables.
+//! Pipelines: continuous ingestion from Kafka, directories and Delta tables into many tables.
+//!
+//! - `spec` parses the pipeline file, and `routing` finds the table of a record.
+//! - `kafka`, `files` and `delta` are the sources. Each cuts batches and hands them to a `session`, which creates
+//!   tables and commits rows together with source positions, under a fenced epoch.
+//! - `checkpoint` is the pipeline's own progress; `status` and `report` present it.
+//! - `node` runs stored pipelines on a cluster.
+
+mod checkpoint;
+mod delta;
+mod discover;
+mod files;
+mod host;
+mod kafka;
+mod manage;
+mod node;
+mod report;
+mod routing;
+mod run;
+mod session;
+mod spec;
+mod staging;
+mod status;
+
+pub use discover::discover;
+pub use host::{Host, TransformInput, Transformer};
+pub use manage::{create, create_caught_up, names, remove};
+pub use node::install;
+pub use report::{Failure, Report, TableReport};
+pub use run::{Event, Observer, RunOptions, run, run_once};
+pub use spec::PipelineSpec;
+pub use status::local_pipelines;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tidegate_apply::{FileStamp, SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::worker::grpc::SourceGate;
+use tidegate_cluster::worker::grpc::{ObjectGate, SourceGate};
 use tidegate_decode::FileFormat;
 
 use crate::config::Sources;
@@ -25,11 +25,11 @@ pub(crate) struct Places<'a> {
     pub(crate) spool: &'a Spool,
 }
 
-impl Places<'_> {
+impl Sources {
     /// The address, if it lies below a configured prefix.
-    fn confined(&self, url: &str) -> Result<Address> {
+    pub(crate) fn confined(&self, url: &str) -> Result<Address> {
         let address = Address::parse(url)?;
-        for prefix in &self.sources.prefixes {
+        for prefix in &self.prefixes {
             let prefix = Address::parse(prefix)?;
             if prefix.holds(&address) {
                 return Ok(address);
@@ -52,7 +52,7 @@ impl SourceSet {
         let directories = &places.sources.directories;
         for (url, format) in addresses {
             if Address::is_one(url) {
-                let address = places.confined(url)?;
+                let address = places.sources.confined(url)?;
                 set.fetch(&address, *format, places.spool, places.stores)
                     .await?;
                 continue;
@@ -84,6 +84,19 @@ pub(crate) fn gate_of(sources: &Sources) -> SourceGate {
     Arc::new(move |path| confined(&path.to_string_lossy(), path, &directories))
 }
 
+/// The same for objects below the prefixes, which are downloaded to `directory`.
+pub(crate) fn object_gate_of(
+    sources: &Sources,
+    stores: &RemoteStores,
+    directory: &Path,
+) -> ObjectGate {
+    let (sources, stores, directory) = (sources.clone(), stores.clone(), directory.to_owned());
+    Arc::new(move |version| {
+        sources.confined(&version.source)?;
+        stores.object(version, &directory)
+    })
+}
+
 fn path_of(url: &str) -> Result<PathBuf> {
     let Some((scheme, rest)) = url.split_once("://") else {
         let message = format!("source {url}: expected a URL");
@@ -103,7 +116,7 @@ fn path_of(url: &str) -> Result<PathBuf> {
 }
 
 /// The path without links, if it lies below a directory.
-fn confined(url: &str, path: &Path, directories: &[PathBuf]) -> Result<PathBuf> {
+pub(crate) fn confined(url: &str, path: &Path, directories: &[PathBuf]) -> Result<PathBuf> {
     let refused = || {
         let message = format!("source {url} is outside the allowed directories");
         Error::new(Code::PermissionDenied, message)

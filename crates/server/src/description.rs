@@ -40,6 +40,8 @@ pub struct TableDescription {
     pub version: TableVersion,
     /// Greatest sequence of any accepted event.
     pub watermark: Value,
+    /// The next offset by `topic/partition`.
+    pub offsets: BTreeMap<String, i64>,
     /// Visible rows.
     pub rows: u64,
     /// Live data files.
@@ -180,6 +182,7 @@ impl TableDescription {
             location,
             version: snapshot.version,
             watermark: watermark_of(snapshot)?,
+            offsets: offsets_of(snapshot),
             rows,
             files: snapshot.files.len() as u64,
             bytes,
@@ -187,6 +190,19 @@ impl TableDescription {
             spec: resolved_spec(name, snapshot)?,
         })
     }
+}
+
+/// Source offsets, without pipelines' internal positions and those that a restore removed.
+fn offsets_of(snapshot: &TableSnapshot) -> BTreeMap<String, i64> {
+    let prefix = format!("{}/", snapshot.metadata.id);
+    snapshot
+        .transactions
+        .iter()
+        .filter_map(|(app, txn)| Some((app.strip_prefix(&prefix)?.to_owned(), txn.version)))
+        .filter(|(name, next)| {
+            *next >= 0 && !name.starts_with(tidegate_cluster::metadata::PIPELINE_PREFIX)
+        })
+        .collect()
 }
 
 /// The spec that a version of a table stores.

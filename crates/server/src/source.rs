@@ -201,10 +201,15 @@ impl SourceSet {
             Some(directory) => directory,
             None => spool.open()?,
         };
-        let fetched = stores::fetch(stores, address, &mut directory, self.files.len()).await;
+        let fetched = stores::fetch(stores, address, &mut directory).await;
         self.spool = Some(directory);
-        for (name, path) in fetched? {
-            self.push(name, path, format);
+        for (name, object) in fetched? {
+            self.files.push(SourceFile {
+                name,
+                input: SourceInput::Object(object),
+                format,
+                stamp: None,
+            });
         }
         Ok(())
     }
@@ -227,6 +232,9 @@ impl SourceSet {
             digest.begin(&file.name);
             match &file.input {
                 SourceInput::Bytes(bytes) => digest.update(bytes),
+                SourceInput::Object(object) => digest
+                    .update_from(&object.fetch()?, &mut buffer)
+                    .map_err(|e| Error::io(&file.name, e))?,
                 SourceInput::Path(path) | SourceInput::Shared(path) => digest
                     .update_from(path, &mut buffer)
                     .map_err(|e| Error::io(path.display(), e))?,

@@ -24,7 +24,7 @@ use tidegate_rpc::internal::work_service_server::WorkServiceServer;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use crate::addresses::gate_of;
+use crate::addresses::{gate_of, object_gate_of};
 use crate::config::{Config, NodeRole, Sources};
 use crate::embedded::OpenOptions;
 use crate::group::{Channels, LakeCheck, pause, within};
@@ -52,6 +52,8 @@ pub(crate) struct NodeWork {
     lake_check: LakeCheck,
     /// Files that other nodes may name.
     sources: Sources,
+    source_stores: crate::RemoteStores,
+    downloads: std::path::PathBuf,
 }
 
 /// Who a node without the log is.
@@ -100,13 +102,16 @@ impl NodeWork {
             bytes_per_worker: config.cluster.bytes_per_worker.0,
             lake_check,
             sources: config.sources.clone(),
+            source_stores: options.stores.clone(),
+            downloads: config.data.join(SPILL_DIRECTORY),
         }
     }
 
     /// What other nodes ask this one to do.
     pub(crate) fn service(&self) -> WorkServiceServer<WorkEndpoint> {
         let worker = Arc::clone(&self.worker);
-        work_service(worker, self.handle(), gate_of(&self.sources))
+        let objects = object_gate_of(&self.sources, &self.source_stores, &self.downloads);
+        work_service(worker, self.handle(), (gate_of(&self.sources), objects))
     }
 
     /// The threads that work runs on.

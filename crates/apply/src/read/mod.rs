@@ -90,6 +90,7 @@ pub fn read(
     };
     let progressing = Progressing::new(means.observer.clone(), source_bytes(sources));
     progressing.begin_reading();
+    sources.iter().for_each(|own| own.source.prefetch());
     let mut round = Round {
         spec,
         plan: &plan,
@@ -119,6 +120,7 @@ pub struct EventCursor(Cursor);
 fn source_bytes(sources: &[NumberedSource<'_>]) -> Option<u64> {
     let sizes = sources.iter().map(|own| match &own.source.input {
         SourceInput::Bytes(bytes) => Some(bytes.len() as u64),
+        SourceInput::Object(object) => Some(object.version().bytes),
         SourceInput::Path(path) | SourceInput::Shared(path) => {
             let metadata = std::fs::metadata(path).ok()?;
             metadata.is_file().then_some(metadata.len())
@@ -286,6 +288,7 @@ impl<'a> Round<'a> {
     ) -> Result<Chunks> {
         let (format, name, scratch) = (source.format, &source.name, directory.path());
         match &source.input {
+            SourceInput::Object(object) => open_path(plan, format, name, &object.fetch()?, scratch),
             SourceInput::Bytes(bytes) => {
                 open(plan, format, name, Input::Bytes(bytes.clone()), scratch)
             }

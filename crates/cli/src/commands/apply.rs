@@ -82,6 +82,9 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
         no_wait: arguments.no_wait,
         timeout: arguments.timeout,
     };
+    if let Some(result) = Box::pin(super::pipeline::apply_feed(context, &request)).await? {
+        return batch::show(context, &BatchStatus::Done(Box::new(result)));
+    }
     let applied = context.backend().apply(&request).await?;
     if request.options.dry_run {
         context.say("dry run: nothing is applied");

@@ -11,6 +11,7 @@ pub(crate) mod demo;
 pub(crate) mod explain;
 pub(crate) mod init;
 pub(crate) mod maintenance;
+pub(crate) mod pipeline;
 pub(crate) mod read;
 pub(crate) mod recovery;
 pub(crate) mod rejects;

@@ -13,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::context::Context;
 
 /// What the layers above the server add to a node.
-const EXTENSIONS: &[Install] = &[tidegate_sql::install];
+const EXTENSIONS: &[Install] = &[super::pipeline::install, tidegate_sql::install];
 
 /// Arguments of `serve`.
 #[derive(Debug, Args)]

@@ -22,6 +22,7 @@ mod grant;
 pub mod limits;
 mod log_progress;
 mod open_attempt;
+mod pipeline;
 mod place;
 mod prepare;
 mod quarantine;
@@ -52,6 +53,7 @@ pub use gc_floor::{GcFloor, Vacuumed};
 pub use grant::Grant;
 pub use log_progress::LogProgress;
 pub use open_attempt::OpenAttempt;
+pub use pipeline::{ChangePipeline, PIPELINE_PREFIX, PipelineChange, PipelineRecord};
 pub use place::{Drain, Place};
 pub use prepare::{OffsetRange, Prepare, PreparePart};
 pub use quarantine::{Quarantine, Release};
@@ -74,6 +76,8 @@ pub enum Entry {
     Found(Found),
     /// A node takes a role.
     Grant(Grant),
+    /// A pipeline's record changes.
+    Pipeline(ChangePipeline),
     /// A try begins.
     OpenAttempt(OpenAttempt),
     /// A try gets a version.
@@ -114,6 +118,7 @@ impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, table) = match self {
             Self::Found(_) => ("found", None),
+            Self::Pipeline(_) => ("pipeline", None),
             Self::Grant(_) => ("grant", None),
             Self::OpenAttempt(command) => ("open_attempt", Some(&command.table)),
             Self::Prepare(command) => {
@@ -169,6 +174,7 @@ pub enum Outcome {
 pub fn apply(state: &mut State, index: u64, entry: &Entry) -> Outcome {
     let outcome = match entry {
         Entry::Found(command) => command.apply(state),
+        Entry::Pipeline(command) => command.apply(state, index),
         Entry::Grant(command) => command.apply(state, index),
         Entry::OpenAttempt(command) => command.apply(state, index),
         Entry::Prepare(command) => command.apply(state),

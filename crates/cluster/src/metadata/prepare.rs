@@ -106,6 +106,7 @@ impl PreparePart {
         if table.head.is_some() && self.time_ms <= table.head_time_ms {
             return Err(Refusal::TimeNotRising);
         }
+        super::pipeline::check_batch(state, self, attempt)?;
         self.check_progress(table, attempt)
     }
 

@@ -86,6 +86,10 @@ pub enum Refusal {
     },
     /// No worker of that node.
     WorkerUnknown,
+    /// No pipeline has that name.
+    PipelineUnknown,
+    /// A stored pipeline has that name.
+    PipelineExists,
     /// A bound of the state.
     Limit {
         /// What there would be too much of.
@@ -108,7 +112,9 @@ impl Refusal {
         Error::new(self.code(), cause).with_hint(remedy)
     }
 
-    fn code(&self) -> Code {
+    /// The error code.
+    #[must_use]
+    pub fn code(&self) -> Code {
         match self {
             Self::AlreadyFounded => Code::Internal,
             Self::TableUnknown => Code::TableNotFound,
@@ -126,7 +132,8 @@ impl Refusal {
             | Self::NotPending
             | Self::PlacementMoved { .. }
             | Self::Busy => Code::CommitConflict,
-            Self::WorkerUnknown => Code::NotFound,
+            Self::WorkerUnknown | Self::PipelineUnknown => Code::NotFound,
+            Self::PipelineExists => Code::InvalidArgument,
             Self::OffsetMismatch { .. } => Code::InvalidArgument,
             Self::EvidenceMissing | Self::WatermarkLower | Self::TimeNotRising => Code::Internal,
             Self::Quarantined { .. } => Code::Quarantined,
@@ -134,9 +141,15 @@ impl Refusal {
         }
     }
 
-    fn sentence(&self) -> String {
+    /// The error message, without its subject.
+    #[must_use]
+    pub fn sentence(&self) -> String {
         match self {
             Self::AlreadyFounded => "the cluster is already initialized".into(),
+            Self::PipelineUnknown => "does not exist".into(),
+            Self::PipelineExists => {
+                "already exists; use `pipeline create --replace` to change it".into()
+            }
             Self::TableUnknown => "does not exist".into(),
             Self::TableExists => "already exists".into(),
             Self::LocationTaken { other } => format!("its location overlaps that of table {other}"),

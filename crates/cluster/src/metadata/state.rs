@@ -10,6 +10,7 @@ use tidegate_change::{AttemptId, BatchId, Code, Digest, Error, TableVersion, Wri
 
 use super::gc_floor::Vacuumed;
 use super::log_progress::LogProgress;
+use super::pipeline::PipelineRecord;
 use super::refusal::Refusal;
 use crate::placement::Placement;
 
@@ -393,6 +394,9 @@ pub struct State {
     /// The workers.
     #[serde(default)]
     pub placement: Placement,
+    /// Pipelines by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pipelines: BTreeMap<String, Arc<PipelineRecord>>,
     /// Tables by id.
     pub tables: BTreeMap<TableId, Arc<TableState>>,
     /// Ids by name.
@@ -412,6 +416,7 @@ impl State {
             removed: BTreeSet::new(),
             epochs: BTreeMap::new(),
             placement: Placement::default(),
+            pipelines: BTreeMap::new(),
             tables: BTreeMap::new(),
             names: BTreeMap::new(),
         }

@@ -351,6 +351,7 @@ pub(super) fn source_bytes(work: &Work) -> u64 {
 pub(super) fn bytes_of(input: &SourceInput) -> u64 {
     match input {
         SourceInput::Bytes(bytes) => bytes.len() as u64,
+        SourceInput::Object(object) => object.version().bytes,
         SourceInput::Path(path) | SourceInput::Shared(path) => {
             std::fs::metadata(path).map_or(0, |metadata| metadata.len())
         }

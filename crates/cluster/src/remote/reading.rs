@@ -101,7 +101,9 @@ impl Attempt<'_> {
                 return Err(Error::internal("a source that is not there"));
             };
             match &source.input {
-                SourceInput::Shared(_) => anywhere.push((*number, bytes_of(&source.input))),
+                SourceInput::Shared(_) | SourceInput::Object(_) => {
+                    anywhere.push((*number, bytes_of(&source.input)));
+                }
                 SourceInput::Path(_) | SourceInput::Bytes(_) => here.push(*number),
             }
         }

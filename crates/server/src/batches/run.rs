@@ -56,6 +56,11 @@ impl Batches {
         })))
     }
 
+    /// The node's background maintenance.
+    pub(crate) fn upkeep(&self) -> &BackgroundUpkeep {
+        &self.0.upkeep
+    }
+
     /// Takes a batch: starts it, joins the same one that runs, here or at another node, or answers with what
     /// the table holds.
     ///

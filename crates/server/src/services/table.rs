@@ -349,5 +349,6 @@ fn table_message(table: TableDescription) -> Result<v1::Table> {
         tombstones_count: condition.tombstones,
         tombstones_per_row: condition.tombstones_per_row,
         log_bytes: condition.log_bytes,
+        offsets: table.offsets,
     })
 }

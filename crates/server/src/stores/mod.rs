@@ -9,6 +9,7 @@
 
 mod address;
 mod aws_profile;
+mod download;
 mod endpoint;
 mod metered;
 mod objects;
@@ -16,5 +17,6 @@ mod remote;
 
 pub use address::Address;
 pub(crate) use metered::metered;
+pub use objects::ListedObject;
 pub(crate) use objects::fetch;
 pub use remote::RemoteStores;

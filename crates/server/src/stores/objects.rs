@@ -1,89 +1,111 @@
-//! Objects that a batch reads: brought to this machine first, so that a batch that is tried again reads the
-//! same bytes.
+//! The objects that a source URL names.
 
-use std::fs::File;
-use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use futures::{StreamExt, TryStreamExt};
-use object_store::path::Path as StorePath;
-use object_store::{ObjectStore, ObjectStoreExt};
+use futures::TryStreamExt;
+use object_store::{ObjectMeta, ObjectStoreExt};
+use tidegate_apply::{ObjectVersion, RemoteObject};
 use tidegate_change::{Code, Error, Result};
+use tidegate_decode::is_data_file;
 use tidegate_delta::error::storage;
 
 use super::{Address, RemoteStores};
 use crate::spool::SpoolDirectory;
 
-/// Brings the objects of an address: one, or all below a prefix in name order. Returns the names that errors
-/// and `_source_file` show, with the files.
+/// An object in a listing.
+#[derive(Clone, Debug)]
+pub struct ListedObject {
+    /// The path below the prefix, as errors and `_source_file` show it.
+    pub name: String,
+    /// The listed version.
+    pub version: ObjectVersion,
+    /// When it was written, in milliseconds since the Unix epoch.
+    pub modified_ms: i64,
+}
+
+impl RemoteStores {
+    /// The object at an address, or the data files below it in name order.
+    ///
+    /// # Errors
+    /// A storage error.
+    pub async fn list(&self, address: &Address) -> Result<Vec<ListedObject>> {
+        let store = self.open(address)?;
+        let listed = |name: String, object: ObjectMeta| ListedObject {
+            name,
+            modified_ms: object.last_modified.timestamp_millis(),
+            version: ObjectVersion {
+                source: address.to_string(),
+                key: object.location.into(),
+                bytes: object.size,
+                etag: object.e_tag,
+            },
+        };
+        if !address.is_prefix() {
+            match store.head(address.path()).await {
+                Ok(object) => {
+                    return Ok(vec![listed(
+                        address.path().filename().unwrap_or_default().to_owned(),
+                        object,
+                    )]);
+                }
+                Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => return Err(storage(address, error)),
+            }
+        }
+        let mut objects = Vec::new();
+        let mut listing = store.list(Some(address.path()));
+        while let Some(object) = listing.try_next().await.map_err(|e| storage(address, e))? {
+            let parts = object
+                .location
+                .prefix_match(address.path())
+                .into_iter()
+                .flatten();
+            let name = parts
+                .map(|part| part.as_ref().to_owned())
+                .collect::<Vec<_>>()
+                .join("/");
+            // A folder object is empty, and is listed without its trailing slash.
+            let is_folder =
+                object.size == 0 && tidegate_decode::FileFormat::from_name(&name).is_none();
+            if !name.is_empty() && !is_folder && is_data_file(&name) {
+                objects.push(listed(name, object));
+            }
+        }
+        objects.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(objects)
+    }
+}
+
+/// Downloads the objects of an address in parallel, because a submitted batch is identified by its content.
 ///
 /// # Errors
-/// `NOT_FOUND` for an address that names no object, or what store and disk say.
+/// `NOT_FOUND` if there is no object, or a storage error.
 pub(crate) async fn fetch(
     stores: &RemoteStores,
     address: &Address,
     spool: &mut SpoolDirectory,
-    first: usize,
-) -> Result<Vec<(String, PathBuf)>> {
-    let store = stores.open(address)?;
-    let objects = named(store.as_ref(), address).await?;
-    let mut files = Vec::with_capacity(objects.len());
-    for (n, (name, location)) in objects.into_iter().enumerate() {
-        let path = spool.path().join(format!("object-{}", first + n));
-        bring(store.as_ref(), &location, &path, spool).await?;
-        files.push((name, path));
+) -> Result<Vec<(String, Arc<dyn RemoteObject>)>> {
+    let listed = stores.list(address).await?;
+    if listed.is_empty() {
+        return Err(Error::new(
+            Code::NotFound,
+            format!("source {address}: no objects found"),
+        ));
     }
-    Ok(files)
-}
-
-/// The objects of an address with their names.
-async fn named(store: &dyn ObjectStore, address: &Address) -> Result<Vec<(String, StorePath)>> {
-    if !address.is_prefix() {
-        match store.head(address.path()).await {
-            Ok(_) => {
-                let name = address.path().filename().unwrap_or_default().to_owned();
-                return Ok(vec![(name, address.path().clone())]);
-            }
-            Err(object_store::Error::NotFound { .. }) => {}
-            Err(error) => return Err(storage(address, error)),
-        }
+    spool.reserve(listed.iter().map(|object| object.version.bytes).sum())?;
+    let mut objects = Vec::with_capacity(listed.len());
+    for ListedObject { name, version, .. } in listed {
+        let object = stores.object(version, spool.path())?;
+        object.prefetch();
+        objects.push((name, object));
     }
-    let listed: Vec<_> = store
-        .list(Some(address.path()))
-        .try_collect()
+    let complete = tokio::task::spawn_blocking(move || {
+        objects
+            .iter()
+            .try_for_each(|(_, object)| object.fetch().map(drop))?;
+        Ok(objects)
+    });
+    complete
         .await
-        .map_err(|e| storage(address, e))?;
-    let mut objects: Vec<_> = listed
-        .into_iter()
-        .filter_map(|object| {
-            let parts = object.location.prefix_match(address.path())?;
-            let parts: Vec<_> = parts.map(|part| part.as_ref().to_owned()).collect();
-            let is_hidden = parts.iter().any(|part| part.starts_with('.'));
-            (!is_hidden && !parts.is_empty()).then(|| (parts.join("/"), object.location))
-        })
-        .collect();
-    objects.sort();
-    if objects.is_empty() {
-        let message = format!("source {address}: names no object");
-        return Err(Error::new(Code::NotFound, message));
-    }
-    Ok(objects)
-}
-
-async fn bring(
-    store: &dyn ObjectStore,
-    location: &StorePath,
-    path: &Path,
-    spool: &mut SpoolDirectory,
-) -> Result<()> {
-    let failed = |e| Error::io(path.display(), e);
-    let result = store.get(location).await;
-    let mut body = result.map_err(|e| storage(location, e))?.into_stream();
-    let mut file = File::create(path).map_err(failed)?;
-    while let Some(bytes) = body.next().await {
-        let bytes = bytes.map_err(|e| storage(location, e))?;
-        spool.reserve(bytes.len() as u64)?;
-        file.write_all(&bytes).map_err(failed)?;
-    }
-    Ok(())
+        .map_err(|e| Error::internal("a download was dropped").with_source(e))?
 }

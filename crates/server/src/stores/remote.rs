@@ -48,7 +48,15 @@ impl RemoteStores {
     /// # Errors
     /// `INVALID_ARGUMENT` when options or credentials are missing or wrong.
     pub fn open(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {
-        let root = address.root();
+        self.open_pool(address, "")
+    }
+
+    /// The same through a separate, named connection pool, for use on other threads.
+    ///
+    /// # Errors
+    /// As for [`Self::open`].
+    pub fn open_pool(&self, address: &Address, pool: &str) -> Result<Arc<dyn ObjectStore>> {
+        let root = format!("{} {pool}", address.root());
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(store) = open.get(&root) {
             return Ok(Arc::clone(store));

@@ -33,6 +33,7 @@ pub(super) fn description(table: v1::Table) -> Result<TableDescription> {
         location: table.location,
         version: version_from(table.version)?,
         watermark: json_from("watermark", &table.watermark)?,
+        offsets: table.offsets,
         rows: table.rows_count,
         files: table.files_count,
         bytes: table.bytes,

@@ -11,7 +11,7 @@ use tidegate_apply::{BatchPhase, BatchProgress};
 use tidegate_change::{AttemptId, Code, Error, Result, WriterId};
 use tidegate_rpc::internal;
 
-use super::service::SourceGate;
+use super::service::{ObjectGate, SourceGate};
 use crate::metadata::NodeId;
 use crate::placement::Seat;
 use crate::worker::{FinishOrder, MergeOrder, ReadOrder, ReaderAt, WorkToken};
@@ -95,9 +95,13 @@ pub(super) fn progress_from(progress: internal::WorkProgress) -> BatchProgress {
 
 pub(super) fn read_to(order: &ReadOrder, seat: &Seat) -> Result<internal::ReadSourcesRequest> {
     let source = |(number, source): &(u32, SourceFile)| {
-        let SourceInput::Shared(path) = &source.input else {
-            let message = format!("source {}: not accessible from other nodes", source.name);
-            return Err(Error::internal(message));
+        let (path, object) = match &source.input {
+            SourceInput::Shared(path) => (path.as_path(), Vec::new()),
+            SourceInput::Object(object) => (Path::new(""), to_json("an object", object.version())?),
+            SourceInput::Path(_) | SourceInput::Bytes(_) => {
+                let message = format!("source {}: not accessible from other nodes", source.name);
+                return Err(Error::internal(message));
+            }
         };
         let path = path.to_str().ok_or_else(|| {
             let message = format!("source {}: the path is not valid UTF-8", source.name);
@@ -112,6 +116,7 @@ pub(super) fn read_to(order: &ReadOrder, seat: &Seat) -> Result<internal::ReadSo
             number: *number,
             name: source.name.clone(),
             path: path.to_owned(),
+            object,
             format,
             size_bytes: source.stamp.map(|stamp| stamp.bytes),
             modified_ns: source.stamp.map(|stamp| stamp.modified_ns),
@@ -128,7 +133,7 @@ pub(super) fn read_to(order: &ReadOrder, seat: &Seat) -> Result<internal::ReadSo
 
 pub(super) fn read_from(
     request: internal::ReadSourcesRequest,
-    gate: &SourceGate,
+    (gate, objects): &(SourceGate, ObjectGate),
 ) -> Result<ReadOrder> {
     let source = |source: internal::SharedSource| {
         let format = match source.format.as_str() {
@@ -137,7 +142,10 @@ pub(super) fn read_from(
         };
         let file = SourceFile {
             name: source.name,
-            input: SourceInput::Shared(gate(Path::new(&source.path))?),
+            input: match source.object.as_slice() {
+                [] => SourceInput::Shared(gate(Path::new(&source.path))?),
+                object => SourceInput::Object(objects(from_json("an object", object)?)?),
+            },
             format,
             stamp: source
                 .size_bytes

@@ -15,7 +15,7 @@ use super::CallError;
 pub use beats::{BeatClient, PlacementEndpoint, placement_service};
 pub use client::GrpcLinks;
 pub use flight::{Redirect, WorkFlight, work_flight};
-pub use service::{SourceGate, WorkEndpoint, fetched, work_service};
+pub use service::{ObjectGate, SourceGate, WorkEndpoint, fetched, work_service};
 
 /// What a status of a worker means: what it decided, or that it is lost.
 #[must_use]

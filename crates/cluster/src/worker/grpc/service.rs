@@ -41,12 +41,19 @@ type Answers<T> = BoxStream<'static, Result<T, Status>>;
 /// not configured for.
 pub type SourceGate = Arc<dyn Fn(&Path) -> ChangeResult<PathBuf> + Send + Sync>;
 
+/// Opens an object that another node names, if this node may read it.
+pub type ObjectGate = Arc<
+    dyn Fn(tidegate_apply::ObjectVersion) -> ChangeResult<Arc<dyn tidegate_apply::RemoteObject>>
+        + Send
+        + Sync,
+>;
+
 /// The work of a node, on threads of its own.
 #[derive(Clone)]
 pub struct WorkEndpoint {
     worker: Arc<Worker>,
     threads: Handle,
-    gate: SourceGate,
+    gate: (SourceGate, ObjectGate),
 }
 
 impl fmt::Debug for WorkEndpoint {
@@ -62,7 +69,7 @@ impl fmt::Debug for WorkEndpoint {
 pub fn work_service(
     worker: Arc<Worker>,
     threads: Handle,
-    gate: SourceGate,
+    gate: (SourceGate, ObjectGate),
 ) -> WorkServiceServer<WorkEndpoint> {
     WorkServiceServer::new(WorkEndpoint::new(worker, threads, gate))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -126,7 +133,11 @@ impl<T: fmt::Debug + Send + 'static> BatchObserver for Telling<T> {
 }
 
 impl WorkEndpoint {
-    pub(crate) fn new(worker: Arc<Worker>, threads: Handle, gate: SourceGate) -> Self {
+    pub(crate) fn new(
+        worker: Arc<Worker>,
+        threads: Handle,
+        gate: (SourceGate, ObjectGate),
+    ) -> Self {
         Self {
             worker,
             threads,

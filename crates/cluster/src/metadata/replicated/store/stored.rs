@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{Error, Result, WriterId};
 
 use super::super::types::{LogId, StoredMembership, Vote};
-use crate::metadata::{ClusterId, NodeId, Role, State, TableId, TableState};
+use crate::metadata::{ClusterId, NodeId, PipelineRecord, Role, State, TableId, TableState};
 use crate::placement::Placement;
 
 /// Positions of the log, written with every transaction.
@@ -96,6 +96,8 @@ pub(crate) struct StateHead {
     epochs: BTreeMap<NodeId, BTreeMap<Role, u64>>,
     #[serde(default)]
     placement: Placement,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pipelines: BTreeMap<String, Arc<PipelineRecord>>,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
     /// Number of tables.
@@ -117,6 +119,7 @@ impl StateHead {
             removed: state.removed.clone(),
             epochs: state.epochs.clone(),
             placement: state.placement.clone(),
+            pipelines: state.pipelines.clone(),
             applied: from.applied,
             membership: from.membership.clone(),
             tables_count: state.tables.len() as u64,
@@ -153,6 +156,7 @@ impl StateHead {
             removed: self.removed,
             epochs: self.epochs,
             placement: self.placement,
+            pipelines: self.pipelines,
             tables,
             names,
         };

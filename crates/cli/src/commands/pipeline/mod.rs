@@ -1,0 +1,212 @@
+//! `tidegate pipeline`
+
+mod output;
+mod running;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use tidegate_change::{Code, Error, Result};
+use tidegate_client::v1;
+use tidegate_pipeline::{Failure, Host, PipelineSpec};
+use tidegate_server::extension::{Extensions, NodeHandle};
+
+pub(crate) use running::apply_feed;
+
+use crate::context::Context;
+use crate::render;
+
+/// Subcommands of `pipeline`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Noun {
+    /// Run a pipeline in the foreground until it is interrupted.
+    Run {
+        #[command(flatten)]
+        file: File,
+        /// Stop when the pipeline has caught up.
+        #[arg(long)]
+        once: bool,
+    },
+    /// Apply files to the pipeline's tables, skipping those that were applied before.
+    Apply(Input),
+    /// Check a pipeline file and, with sources, the tables that it would create for them.
+    Validate(Input),
+    /// List the tables in the source, with their keys and targets.
+    Discover(Input),
+    /// Store a pipeline in the cluster and start it.
+    Create {
+        #[command(flatten)]
+        file: File,
+        /// Replace a pipeline of the same name, keeping its progress.
+        #[arg(long)]
+        replace: bool,
+    },
+    /// List the pipelines.
+    List,
+    /// Show the lag and the last error of each table.
+    Status(Name),
+    /// Pause a pipeline of the cluster.
+    Pause(Name),
+    /// Resume a pipeline of the cluster, and retry its failed tables now.
+    Resume(Name),
+    /// Remove a pipeline, keeping its tables.
+    Drop(Name),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct File {
+    /// Pipeline file, YAML or JSON; - reads stdin.
+    #[arg(short = 'f', long = "file", value_name = "FILE")]
+    path: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Input {
+    #[command(flatten)]
+    file: File,
+    /// Files, directories or URLs to read instead of the file's source.
+    #[arg(value_name = "SOURCE")]
+    sources: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Name {
+    /// Pipeline name.
+    name: String,
+}
+
+impl Noun {
+    /// Whether the command's errors are about the pipeline file, not about data.
+    pub(crate) fn is_definition(&self) -> bool {
+        matches!(self, Self::Create { .. } | Self::Validate(_))
+    }
+}
+
+impl File {
+    /// Validates before returning, so that a secret written in the file never leaves this process.
+    fn read(&self) -> Result<String> {
+        let text = match self.path.to_str() {
+            Some("-") => std::io::read_to_string(std::io::stdin()),
+            _ => std::fs::read_to_string(&self.path),
+        };
+        let text = text.map_err(|e| Error::io(self.path.display(), e))?;
+        PipelineSpec::from_yaml(&text).map_err(|e| e.context(self.path.display()))?;
+        Ok(text)
+    }
+}
+
+/// Adds pipelines to a node.
+pub(crate) fn install(node: &NodeHandle, extensions: &mut Extensions) -> Result<()> {
+    tidegate_pipeline::install(node, with_sql(Host::node(node)), extensions);
+    Ok(())
+}
+
+fn with_sql(host: Host) -> Host {
+    host
+}
+
+async fn local_host(context: &Context) -> Result<Host> {
+    Ok(with_sql(Host::embedded(Arc::new(context.writer().await?))))
+}
+
+pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
+    let status = match noun {
+        Noun::Run { file, once } => return running::run(context, &file.read()?, &[], once).await,
+        Noun::Apply(input) => {
+            return running::run(context, &input.file.read()?, &input.sources, true).await;
+        }
+        Noun::Validate(input) => return validate(context, &input).await,
+        Noun::Discover(input) => {
+            return output::routes(
+                context,
+                discover(context, &input.file.read()?, &input.sources).await?,
+            );
+        }
+        Noun::List => return output::list(context, list(context).await?),
+        Noun::Drop(Name { name }) => return remove(context, &name).await,
+        Noun::Create { file, replace } => {
+            context
+                .require_cluster("pipeline create")?
+                .create_pipeline(&file.read()?, replace)
+                .await
+        }
+        Noun::Pause(Name { name }) => {
+            context
+                .require_cluster("pipeline pause")?
+                .pause_pipeline(&name)
+                .await
+        }
+        Noun::Resume(Name { name }) => {
+            context
+                .require_cluster("pipeline resume")?
+                .resume_pipeline(&name)
+                .await
+        }
+        Noun::Status(Name { name }) => status(context, &name).await,
+    };
+    output::status(context, status?)
+}
+
+async fn list(context: &Context) -> Result<Vec<v1::Pipeline>> {
+    match context.cluster() {
+        Some(client) => client.list_pipelines().await,
+        None => tidegate_pipeline::local_pipelines(&context.local, context.clock.now_ms()),
+    }
+}
+
+async fn status(context: &Context, name: &str) -> Result<v1::Pipeline> {
+    if let Some(client) = context.cluster() {
+        return client.get_pipeline(name).await;
+    }
+    let found = list(context)
+        .await?
+        .into_iter()
+        .find(|pipeline| pipeline.name == name);
+    found.ok_or_else(|| Error::new(Code::NotFound, format!("pipeline {name}: does not exist")))
+}
+
+async fn remove(context: &Context, name: &str) -> Result<()> {
+    match context.cluster() {
+        Some(client) => client.drop_pipeline(name).await?,
+        None => tidegate_pipeline::remove(&local_host(context).await?, name).await?,
+    }
+    render::object(context, &json!({"name": name, "state": "dropped"}))
+}
+
+async fn discover(
+    context: &Context,
+    text: &str,
+    sources: &[String],
+) -> Result<Vec<v1::PipelineRoute>> {
+    if let Some(client) = context.cluster() {
+        return client
+            .discover_pipeline(text, &running::absolute(sources))
+            .await;
+    }
+    let spec = PipelineSpec::from_yaml(text)?.with_sources(sources)?;
+    tidegate_pipeline::discover(&local_host(context).await?, &spec).await
+}
+
+async fn validate(context: &Context, input: &Input) -> Result<()> {
+    let text = input.file.read()?;
+    if !input.sources.is_empty() {
+        let routes = discover(context, &text, &input.sources).await?;
+        if let Some(error) = routes.iter().find_map(|route| route.error.clone()) {
+            output::routes(context, routes)?;
+            return Err((&Failure::from(error)).into());
+        }
+        if routes.iter().all(|route| route.table.is_none()) {
+            return Err(Error::new(
+                Code::InvalidSpec,
+                "no entry in `tables` matches a table of the source",
+            )
+            .with_hint("`tidegate pipeline discover` lists the source's tables"));
+        }
+    }
+    render::object(
+        context,
+        &json!({"name": PipelineSpec::from_yaml(&text)?.name(), "valid": true}),
+    )
+}

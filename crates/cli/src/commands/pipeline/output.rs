@@ -1,0 +1,212 @@
+//! Prints the progress, results and status of pipelines.
+
+use std::io::Write;
+
+use serde::Serialize;
+use tidegate_change::{BatchResult, Counters, Result, TableVersion};
+use tidegate_client::v1;
+use tidegate_pipeline::{Event, Failure, Report, TableReport};
+use tidegate_query::output::OutputFormat;
+
+use crate::context::Context;
+use crate::render;
+
+#[derive(Serialize)]
+struct PipelineLine<Tables> {
+    name: String,
+    state: String,
+    source: String,
+    owner: Option<u64>,
+    tables: Tables,
+    error: Option<String>,
+}
+
+#[derive(Serialize)]
+struct TableLine {
+    table: String,
+    lag_events: Option<u64>,
+    lag_seconds: Option<f64>,
+    pending: u64,
+    error: Option<String>,
+}
+
+#[derive(Serialize)]
+struct RouteLine {
+    source: String,
+    table: Option<String>,
+    keys: Vec<String>,
+    records: Option<u64>,
+    exists: bool,
+    error: Option<String>,
+}
+
+#[derive(Serialize)]
+struct ResultLine {
+    table: String,
+    version: TableVersion,
+    events: u64,
+    inserted: u64,
+    updated: u64,
+    deleted: u64,
+    quarantined: u64,
+    status: String,
+}
+
+fn error_text(error: impl Into<Failure>) -> String {
+    let failure = error.into();
+    match failure.hint.as_str() {
+        "" => failure.to_string(),
+        hint => format!("{failure} (hint: {hint})"),
+    }
+}
+
+fn line<Tables>(pipeline: v1::Pipeline, tables: Tables) -> PipelineLine<Tables> {
+    PipelineLine {
+        name: pipeline.name,
+        state: pipeline.state,
+        source: pipeline.source,
+        owner: pipeline.owner_node_id,
+        tables,
+        error: pipeline.error.map(error_text),
+    }
+}
+
+pub(super) fn list(context: &Context, pipelines: Vec<v1::Pipeline>) -> Result<()> {
+    let counted = |pipeline: v1::Pipeline| {
+        let count = pipeline.tables.len();
+        line(pipeline, count)
+    };
+    let lines: Vec<_> = pipelines.into_iter().map(counted).collect();
+    render::objects(
+        context,
+        &lines,
+        &["name", "state", "source", "owner", "tables", "error"],
+    )
+}
+
+pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()> {
+    let table = |table: v1::PipelineTable| TableLine {
+        table: table.table,
+        lag_events: table.lag_events,
+        lag_seconds: table.lag_seconds,
+        pending: table.pending_count,
+        error: table.error.map(error_text),
+    };
+    let tables: Vec<_> = pipeline.tables.drain(..).map(table).collect();
+    match context.format {
+        OutputFormat::Json | OutputFormat::JsonLines => {
+            return render::object(context, &line(pipeline, tables));
+        }
+        OutputFormat::Table if tables.is_empty() => {
+            return render::object(context, &line(pipeline, 0));
+        }
+        OutputFormat::Table => render::object(context, &line(pipeline, tables.len()))?,
+        _ => {}
+    }
+    render::objects(
+        context,
+        &tables,
+        &["table", "lag_events", "lag_seconds", "pending", "error"],
+    )
+}
+
+pub(super) fn routes(context: &Context, routes: Vec<v1::PipelineRoute>) -> Result<()> {
+    let route = |route: v1::PipelineRoute| RouteLine {
+        source: route.source,
+        table: route.table,
+        keys: route.keys,
+        records: route.records_count,
+        exists: route.exists,
+        error: route.error.map(error_text),
+    };
+    let lines: Vec<_> = routes.into_iter().map(route).collect();
+    render::objects(
+        context,
+        &lines,
+        &["source", "table", "keys", "records", "exists", "error"],
+    )
+}
+
+pub(super) fn report(context: &Context, report: &Report) -> Result<()> {
+    // The first failure is the command's own error.
+    let failures = report
+        .error
+        .iter()
+        .chain(report.tables.iter().flat_map(|table| &table.error));
+    failures
+        .skip(1)
+        .for_each(|failure| progress(Event::Failed(failure)));
+    if context.format != OutputFormat::Table {
+        return render::objects(context, &report.tables, &["table"]);
+    }
+    let line = |TableReport { result, error, .. }: &TableReport| {
+        let Counters {
+            events,
+            inserted,
+            updated,
+            deleted,
+            quarantined,
+            ..
+        } = result.counters;
+        let status = error.as_ref().map_or("ok", |error| &error.code).to_owned();
+        ResultLine {
+            table: result.table.clone(),
+            version: result.version,
+            events,
+            inserted,
+            updated,
+            deleted,
+            quarantined,
+            status,
+        }
+    };
+    render::objects(
+        context,
+        &report.tables.iter().map(line).collect::<Vec<_>>(),
+        &["table"],
+    )
+}
+
+pub(super) fn warnings(result: &BatchResult) -> impl Iterator<Item = String> {
+    result
+        .warnings
+        .iter()
+        .map(|warning| format!("table {}: {warning}", result.table))
+}
+
+pub(super) fn progress(event: Event<'_>) {
+    let lines = match event {
+        Event::Failed(failure) => vec![error_text(failure.clone())],
+        Event::Notice(text) => vec![format!("warning: {text}")],
+        Event::Committed(results) => {
+            let mut total = Counters::default();
+            results
+                .iter()
+                .for_each(|result| total.add(&result.counters));
+            let Counters {
+                events,
+                inserted,
+                updated,
+                deleted,
+                quarantined,
+                ..
+            } = total;
+            let tables = match results {
+                [result] => result.table.clone(),
+                _ => format!("{} tables", results.len()),
+            };
+            let summary = format!(
+                "committed {events} events to {tables}: {inserted} inserted, {updated} updated, {deleted} deleted, {quarantined} quarantined"
+            );
+            results.iter().flat_map(warnings).chain([summary]).collect()
+        }
+    };
+    for line in lines {
+        // A closed stderr must not stop the pipeline.
+        let _ = writeln!(
+            std::io::stderr().lock(),
+            "{}",
+            crate::terminal::escaped(&line)
+        );
+    }
+}

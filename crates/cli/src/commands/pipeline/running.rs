@@ -1,0 +1,155 @@
+//! Runs a pipeline in the foreground, with progress on stderr.
+
+use std::sync::Arc;
+
+use serde_json::json;
+use tidegate_change::spec::SourceFormat;
+use tidegate_change::{BatchResult, Code, Error, Result};
+use tidegate_pipeline::{Event, PipelineSpec, Report, RunOptions};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::{local_host, output};
+use crate::backend::ApplyRequest;
+use crate::context::Context;
+
+pub(super) async fn run(
+    context: &Context,
+    text: &str,
+    sources: &[String],
+    once: bool,
+) -> Result<()> {
+    let report = execute(context, text, sources, once, true).await?;
+    if report.tables.is_empty() {
+        context.say("no source table has matched yet; `tidegate pipeline discover` lists them");
+    }
+    output::report(context, &report)?;
+    if once { report.check() } else { Ok(()) }
+}
+
+/// Runs `apply` for a table whose source format is `delta`. Returns none for other tables.
+pub(crate) async fn apply_feed(
+    context: &Context,
+    request: &ApplyRequest,
+) -> Result<Option<BatchResult>> {
+    // Ordinary batches are recognized without reading the table's spec.
+    let may_be_table = |source: &String| {
+        let path = std::path::Path::new(source);
+        let is_plain = path.metadata().is_ok() && !path.join("_delta_log").is_dir();
+        source != "-" && !is_plain && tidegate_server::FileFormat::from_name(source).is_none()
+    };
+    if !request.sources.iter().any(may_be_table)
+        || context
+            .backend()
+            .describe_table(&request.table)
+            .await?
+            .spec
+            .spec
+            .source
+            .format
+            != SourceFormat::Delta
+    {
+        return Ok(None);
+    }
+    let options = &request.options;
+    let flags = [
+        ("--batch-id", options.batch_id.is_some()),
+        ("--sequence", options.sequence.is_some()),
+        ("--logical-time", options.logical_time_ms.is_some()),
+        ("--format", options.format.is_some()),
+        ("--force", options.force),
+        ("--dry-run", options.dry_run),
+        ("--no-wait", request.no_wait),
+        ("--timeout", request.timeout.is_some()),
+    ];
+    if let Some((flag, _)) = flags.iter().find(|(_, is_set)| *is_set) {
+        return Err(Error::new(
+            Code::InvalidArgument,
+            format!("{flag} cannot be used with a Delta source"),
+        ));
+    }
+    let table = &request.table;
+    let spec = json!({"name": format!("apply.{table}"), "source": {"format": "delta"}, "tables": [{"name": table}]});
+    let mut report = execute(context, &spec.to_string(), &request.sources, true, false).await?;
+    report.check()?;
+    let applied = report
+        .tables
+        .pop()
+        .ok_or_else(|| Error::internal("the run reported no table"))?;
+    if applied.batches == 0 {
+        context.say("the source has no new changes");
+    }
+    Ok(Some(applied.result))
+}
+
+/// Makes local paths absolute, for nodes that have another working directory.
+pub(super) fn absolute(sources: &[String]) -> Vec<String> {
+    let resolve = |source: &String| {
+        std::fs::canonicalize(source)
+            .map_or_else(|_| source.clone(), |path| path.display().to_string())
+    };
+    sources.iter().map(resolve).collect()
+}
+
+async fn execute(
+    context: &Context,
+    text: &str,
+    sources: &[String],
+    once: bool,
+    shows_progress: bool,
+) -> Result<Report> {
+    if let Some(client) = context.cluster() {
+        if !once {
+            return Err(Error::new(
+                Code::InvalidArgument,
+                "pipeline run: requires --once on a cluster",
+            )
+            .with_hint("`tidegate pipeline create` runs a pipeline on the cluster continuously"));
+        }
+        let report = Report::try_from(client.run_pipeline(text, &absolute(sources)).await?)?;
+        for table in report.tables.iter().filter(|_| shows_progress) {
+            output::warnings(&table.result).for_each(|line| context.say(&line));
+        }
+        return Ok(report);
+    }
+    let spec = PipelineSpec::from_yaml(text)?.with_sources(sources)?;
+    let host = local_host(context).await?;
+    let failed = |e| Error::io("signal handlers", e);
+    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
+    let is_quiet = context.quiet;
+    let observer = move |event: Event<'_>| {
+        // A single run reports its failures at the end.
+        let is_shown = if matches!(event, Event::Failed(_)) {
+            !once
+        } else {
+            shows_progress && !is_quiet
+        };
+        if is_shown {
+            output::progress(event);
+        }
+    };
+    let options = RunOptions {
+        once,
+        observer: Some(Arc::new(observer)),
+        ..RunOptions::default()
+    };
+    let stop = options.stop.clone();
+    let mut run = tidegate_pipeline::run(&host, &spec, options);
+    if !once {
+        context.say(&format!(
+            "pipeline {} is running; press Ctrl-C to stop",
+            spec.name()
+        ));
+    }
+    loop {
+        tokio::select! {
+            report = &mut run => return report,
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+        // A second signal does not wait.
+        stop.check()?;
+        stop.cancel();
+        context.say("stopping after the current batch");
+    }
+}

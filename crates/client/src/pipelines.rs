@@ -1,0 +1,139 @@
+//! Pipelines.
+
+use tidegate_change::Result;
+use tidegate_rpc::v1;
+use tidegate_rpc::v1::pipeline_service_client::PipelineServiceClient;
+
+use crate::client::Client;
+use crate::repeat::Repeat;
+
+impl Client {
+    /// Stores and starts a pipeline.
+    ///
+    /// # Errors
+    /// `INVALID_SPEC`, or `INVALID_ARGUMENT` if the name is taken and `replace` is false.
+    pub async fn create_pipeline(&self, spec: &str, replace: bool) -> Result<v1::Pipeline> {
+        let response = self.call(Repeat::Always, |channel| async move {
+            let message = v1::CreatePipelineRequest {
+                spec: spec.to_owned(),
+                replace,
+            };
+            let mut service = PipelineServiceClient::new(channel);
+            service.create_pipeline(self.request(message)).await
+        });
+        Ok(response.await?.into_inner())
+    }
+
+    /// Lists the stored pipelines by name.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if no node responds.
+    pub async fn list_pipelines(&self) -> Result<Vec<v1::Pipeline>> {
+        let response = self.call(Repeat::Always, |channel| async move {
+            let message = v1::ListPipelinesRequest {};
+            let mut service = PipelineServiceClient::new(channel);
+            service.list_pipelines(self.request(message)).await
+        });
+        Ok(response.await?.into_inner().pipelines)
+    }
+
+    /// Returns the status of a pipeline.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`.
+    pub async fn get_pipeline(&self, name: &str) -> Result<v1::Pipeline> {
+        let response = self.call(Repeat::Always, |channel| async move {
+            let message = v1::GetPipelineRequest {
+                name: name.to_owned(),
+            };
+            let mut service = PipelineServiceClient::new(channel);
+            service.get_pipeline(self.request(message)).await
+        });
+        Ok(response.await?.into_inner())
+    }
+
+    /// Pauses a pipeline.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`.
+    pub async fn pause_pipeline(&self, name: &str) -> Result<v1::Pipeline> {
+        let response = self.call(Repeat::Always, |channel| async move {
+            let message = v1::PausePipelineRequest {
+                name: name.to_owned(),
+            };
+            let mut service = PipelineServiceClient::new(channel);
+            service.pause_pipeline(self.request(message)).await
+        });
+        Ok(response.await?.into_inner())
+    }
+
+    /// Resumes a pipeline.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`.
+    pub async fn resume_pipeline(&self, name: &str) -> Result<v1::Pipeline> {
+        let response = self.call(Repeat::Always, |channel| async move {
+            let message = v1::ResumePipelineRequest {
+                name: name.to_owned(),
+            };
+            let mut service = PipelineServiceClient::new(channel);
+            service.resume_pipeline(self.request(message)).await
+        });
+        Ok(response.await?.into_inner())
+    }
+
+    /// Removes a pipeline, keeping its tables.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`.
+    pub async fn drop_pipeline(&self, name: &str) -> Result<()> {
+        let response = self.call(Repeat::WhenNotDone, |channel| async move {
+            let message = v1::DropPipelineRequest {
+                name: name.to_owned(),
+            };
+            let mut service = PipelineServiceClient::new(channel);
+            service.drop_pipeline(self.request(message)).await
+        });
+        response.await.map(drop)
+    }
+
+    /// Processes the input that is new. Failures of single tables are in the response.
+    ///
+    /// # Errors
+    /// `INVALID_SPEC`, or an error of the source.
+    pub async fn run_pipeline(
+        &self,
+        spec: &str,
+        sources: &[String],
+    ) -> Result<v1::RunPipelineResponse> {
+        let response = self.call(Repeat::WhenNotDone, |channel| async move {
+            let message = v1::RunPipelineRequest {
+                spec: spec.to_owned(),
+                sources: sources.to_vec(),
+            };
+            let mut service = PipelineServiceClient::new(channel);
+            service.run_pipeline(self.request(message)).await
+        });
+        Ok(response.await?.into_inner())
+    }
+
+    /// Lists the tables of a source and their targets.
+    ///
+    /// # Errors
+    /// `INVALID_SPEC`, or an error of the source.
+    pub async fn discover_pipeline(
+        &self,
+        spec: &str,
+        sources: &[String],
+    ) -> Result<Vec<v1::PipelineRoute>> {
+        let response = self.call(Repeat::WhenNotDone, |channel| async move {
+            let message = v1::DiscoverPipelineRequest {
+                spec: spec.to_owned(),
+                sources: sources.to_vec(),
+            };
+            let mut service = PipelineServiceClient::new(channel);
+            service.discover_pipeline(self.request(message)).await
+        });
+        Ok(response.await?.into_inner().routes)
+    }
+}

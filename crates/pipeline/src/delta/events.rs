@@ -1,0 +1,168 @@
+//! Turns a change feed into the events of a target table.
+
+use std::collections::HashSet;
+use std::io::Seek;
+use std::path::Path;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch, StringArray};
+use arrow::compute::{filter_record_batch, not};
+use arrow::datatypes::Schema;
+use arrow::error::ArrowError;
+use arrow::ipc::reader::StreamReader;
+use arrow::ipc::writer::StreamWriter;
+use arrow::row::{RowConverter, SortField};
+use futures::TryStreamExt;
+use tidegate_change::{Code, Error, Result, TableSpec};
+use tidegate_delta::cdc::CHANGE_TYPE;
+use tidegate_delta::feed::{COMMIT_TIMESTAMP, COMMIT_VERSION};
+use tidegate_query::Rows;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::staging::{StagedRows, failed};
+
+/// Drops the feed's columns, except those that a flat table keeps by renaming them.
+pub(super) fn without_feed_columns(rows: Rows, spec: &TableSpec) -> Result<Rows> {
+    let is_kept = |name: &String| {
+        ![CHANGE_TYPE, COMMIT_VERSION, COMMIT_TIMESTAMP].contains(&name.as_str())
+            || spec.source.columns.contains_key(name)
+    };
+    let names: Vec<_> = rows
+        .schema()
+        .fields()
+        .iter()
+        .map(|field| field.name().clone())
+        .filter(is_kept)
+        .collect();
+    rows.select(&names)
+}
+
+/// Fails at the first change that a flat table would mistake for an insert.
+pub(super) fn inserts_only(rows: Rows) -> Rows {
+    let schema = Arc::clone(rows.schema());
+    let checked = rows.into_stream().and_then(|batch| async move {
+        if has_type(&batch, &["insert"])?.false_count() == 0 {
+            return Ok(batch);
+        }
+        Err(Error::new(
+            Code::AppendOnly,
+            "expected only inserts with format flat, found an update or delete",
+        )
+        .with_hint(
+            "use format delta, or keep the operation with source.columns: {_change_type: NAME}",
+        ))
+    });
+    Rows::new(schema, checked)
+}
+
+/// Stages at most one event for each key and version.
+///
+/// A delete or pre-image is dropped if its version also writes its key. A pre-image that remains belongs to a key
+/// change, and becomes a delete.
+pub(super) async fn stage_net(
+    mut rows: Rows,
+    spec: &TableSpec,
+    directory: &Path,
+) -> Result<StagedRows> {
+    let schema = Arc::clone(rows.schema());
+    let identity = identity_columns(&schema, spec)?;
+    let mut staged = StagedRows::create(&schema, directory)?;
+    let mut file = tempfile::tempfile_in(directory).map_err(failed)?;
+    let mut removals = StreamWriter::try_new_buffered(&file, &schema).map_err(failed)?;
+    let mut written = HashSet::new();
+    while let Some(batch) = rows.next_batch().await? {
+        let is_removal = has_type(&batch, &["delete", "update_preimage"])?;
+        filter_record_batch(&batch, &is_removal)
+            .and_then(|removed| removals.write(&removed))
+            .map_err(failed)?;
+        let upserts = not(&is_removal)
+            .and_then(|mask| filter_record_batch(&batch, &mask))
+            .map_err(failed)?;
+        written.extend(hashes(&upserts, &identity).map_err(failed)?);
+        staged.write(&upserts)?;
+    }
+    removals
+        .into_inner()
+        .map_err(failed)?
+        .into_inner()
+        .map_err(|e| failed(e.into_error()))?;
+    file.rewind().map_err(failed)?;
+    for batch in StreamReader::try_new_buffered(file, None).map_err(failed)? {
+        staged.write(
+            &batch
+                .and_then(|batch| deletes(&batch, &identity, &written))
+                .map_err(failed)?,
+        )?;
+    }
+    Ok(staged)
+}
+
+fn deletes(
+    removals: &RecordBatch,
+    identity: &[usize],
+    written: &HashSet<u128>,
+) -> Result<RecordBatch, ArrowError> {
+    let is_gone: BooleanArray = hashes(removals, identity)?
+        .iter()
+        .map(|hash| Some(!written.contains(hash)))
+        .collect();
+    let (schema, mut columns, rows) = filter_record_batch(removals, &is_gone)?.into_parts();
+    columns[schema.index_of(CHANGE_TYPE)?] = Arc::new(StringArray::from_iter_values(
+        std::iter::repeat_n("delete", rows),
+    ));
+    RecordBatch::try_new(schema, columns)
+}
+
+fn has_type(batch: &RecordBatch, types: &[&str]) -> Result<BooleanArray> {
+    let column = batch
+        .column_by_name(CHANGE_TYPE)
+        .and_then(|column| column.as_string_opt::<i32>());
+    let column = column.ok_or_else(|| Error::internal("the feed has no change type"))?;
+    Ok(BooleanArray::from_unary(column, |change| {
+        types.contains(&change)
+    }))
+}
+
+/// The positions of the version and of the target's keys.
+fn identity_columns(schema: &Schema, spec: &TableSpec) -> Result<Vec<usize>> {
+    let keys = spec.keys.iter().filter(|key| {
+        !spec
+            .source
+            .metadata_columns
+            .values()
+            .any(|name| name == *key)
+    });
+    let in_source = keys.map(|key| {
+        spec.source
+            .columns
+            .iter()
+            .find(|(_, to)| *to == key)
+            .map_or(key, |(from, _)| from)
+    });
+    let position = |name: &str| {
+        let found = schema
+            .fields()
+            .iter()
+            .position(|field| field.name().eq_ignore_ascii_case(name));
+        found.ok_or_else(|| {
+            Error::new(
+                Code::UnknownColumn,
+                format!("key column {name} is not in the source table"),
+            )
+        })
+    };
+    in_source
+        .map(String::as_str)
+        .chain([COMMIT_VERSION])
+        .map(position)
+        .collect()
+}
+
+fn hashes(batch: &RecordBatch, columns: &[usize]) -> Result<Vec<u128>, ArrowError> {
+    let columns: Vec<ArrayRef> = batch.project(columns)?.columns().to_vec();
+    let fields = columns
+        .iter()
+        .map(|column| SortField::new(column.data_type().clone()));
+    let rows = RowConverter::new(fields.collect())?.convert_columns(&columns)?;
+    Ok(rows.iter().map(|row| xxh3_128(row.as_ref())).collect())
+}

@@ -1,0 +1,200 @@
+//! Reads other engines' Delta tables with delta_kernel.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use delta_kernel::engine::arrow_conversion::TryIntoArrow;
+use delta_kernel::engine::arrow_data::EngineDataArrowExt;
+use delta_kernel::table_changes::TableChanges;
+use delta_kernel::{Engine, KernelError, KernelResult, Snapshot};
+use delta_kernel_default_engine::DefaultEngineBuilder;
+use futures::{StreamExt, stream};
+use object_store::ObjectStore;
+use object_store::local::LocalFileSystem;
+use tidegate_change::types::timestamp_utc;
+use tidegate_change::{Code, Error, Result};
+use tidegate_delta::cdc::CHANGE_TYPE;
+use tidegate_delta::feed::{COMMIT_TIMESTAMP, COMMIT_VERSION};
+use tidegate_query::Rows;
+use tidegate_server::stores::Address;
+use url::Url;
+
+use crate::files::local_path;
+use crate::host::{Host, blocking};
+
+/// The table as the kernel sees it. Its store is rooted at the table, so that absolute paths in the log cannot
+/// reach other files of the store. The scheme makes the kernel sort listings.
+const ROOT: &str = "file:///";
+
+#[derive(Clone)]
+pub(super) struct Foreign {
+    engine: Arc<dyn Engine>,
+    snapshot: Arc<Snapshot>,
+}
+
+fn failed(error: KernelError) -> Error {
+    let (code, message) = match error {
+        KernelError::Backtraced { source, .. } => return failed(*source),
+        KernelError::EmptyLog => (Code::TableNotFound, "no Delta table found"),
+        KernelError::ChangeDataFeedUnsupported(_) => {
+            (Code::NotRecorded, "the change data feed is not enabled")
+        }
+        KernelError::FileNotFound(_)
+        | KernelError::MissingVersion(_)
+        | KernelError::StartVersionNotFound { .. } => {
+            (Code::Expired, "a log entry or data file has been deleted")
+        }
+        KernelError::Unsupported(_) => (Code::Unsupported, "the table uses an unsupported feature"),
+        _ => (Code::Io, "failed to read the Delta table"),
+    };
+    Error::new(code, message).with_source(error)
+}
+
+impl Foreign {
+    pub(super) async fn open(host: &Host, location: &str) -> Result<Self> {
+        let store: Arc<dyn ObjectStore> = if Address::is_one(location) {
+            let address = host.sink.source_address(location)?;
+            // The kernel's threads must not own connections that commits use.
+            let bucket = host.sink.options().stores.open_pool(&address, location)?;
+            Arc::new(object_store::prefix::PrefixStore::new(
+                bucket,
+                address.path().clone(),
+            ))
+        } else {
+            let directory = host.sink.source_path(local_path(location))?;
+            Arc::new(LocalFileSystem::new_with_prefix(directory).map_err(|e| failed(e.into()))?)
+        };
+        Self::load(Arc::new(DefaultEngineBuilder::new(store).build())).await
+    }
+
+    /// Loads the log from scratch, which also detects a recreated table.
+    pub(super) async fn latest(self) -> Result<Self> {
+        Self::load(self.engine).await
+    }
+
+    async fn load(engine: Arc<dyn Engine>) -> Result<Self> {
+        blocking(move || {
+            let snapshot = Snapshot::builder_for(ROOT)
+                .build(engine.as_ref())
+                .map_err(failed)?;
+            Ok(Self { engine, snapshot })
+        })
+        .await
+    }
+
+    pub(super) fn id(&self) -> String {
+        self.snapshot
+            .table_configuration()
+            .metadata()
+            .id()
+            .to_owned()
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        self.snapshot.version()
+    }
+
+    async fn with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(Self) -> KernelResult<T> + Send + 'static,
+    ) -> Result<T> {
+        let own = self.clone();
+        blocking(move || work(own).map_err(failed)).await
+    }
+
+    fn root(&self) -> Url {
+        self.snapshot.table_root().clone()
+    }
+
+    pub(super) async fn time_ms(&self, version: u64) -> Result<i64> {
+        self.with(move |own| {
+            let snapshot = Snapshot::builder_for(own.root())
+                .at_version(version)
+                .build(own.engine.as_ref())?;
+            snapshot.get_timestamp(own.engine.as_ref())
+        })
+        .await
+    }
+
+    pub(super) async fn snapshot(&self) -> Result<Rows> {
+        let (version, micros) = (
+            self.version().cast_signed(),
+            self.time_ms(self.version()).await?.saturating_mul(1000),
+        );
+        let mut fields = arrow_schema(&self.snapshot.schema())?.fields().to_vec();
+        let feed = [
+            (CHANGE_TYPE, DataType::Utf8),
+            (COMMIT_VERSION, DataType::Int64),
+            (COMMIT_TIMESTAMP, timestamp_utc()),
+        ];
+        fields.extend(feed.map(|(name, data_type)| Arc::new(Field::new(name, data_type, false))));
+        let own = self.clone();
+        Ok(produce(Arc::new(Schema::new(fields)), move |send| {
+            for data in own.snapshot.scan_builder().build()?.execute(own.engine)? {
+                let (_, mut columns, rows) = data?.try_into_record_batch()?.into_parts();
+                columns.push(Arc::new(StringArray::from_iter_values(
+                    std::iter::repeat_n("insert", rows),
+                )));
+                columns.push(Arc::new(Int64Array::from_value(version, rows)));
+                columns.push(Arc::new(
+                    TimestampMicrosecondArray::from_value(micros, rows)
+                        .with_data_type(timestamp_utc()),
+                ));
+                send(&columns)?;
+            }
+            Ok(())
+        }))
+    }
+
+    pub(super) async fn changes(&self, first: u64, mut last: u64) -> Result<(Rows, u64)> {
+        // The kernel reads no range across a schema change, so the range is halved until it has one schema.
+        let narrow = move |own: Self| loop {
+            match TableChanges::try_new(own.root(), own.engine.as_ref(), first, Some(last)) {
+                Err(_) if last > first => last = first.midpoint(last),
+                changes => return Ok((changes?, last)),
+            }
+        };
+        let (changes, last) = self.with(narrow).await?;
+        let engine = Arc::clone(&self.engine);
+        let rows = produce(Arc::new(arrow_schema(changes.schema())?), move |send| {
+            for data in changes.into_scan_builder().build()?.execute(engine)? {
+                send(data?.try_into_record_batch()?.columns())?;
+            }
+            Ok(())
+        });
+        Ok((rows, last))
+    }
+}
+
+fn arrow_schema(schema: &delta_kernel::schema::Schema) -> Result<Schema> {
+    schema
+        .try_into_arrow()
+        .map_err(|e: arrow::error::ArrowError| failed(e.into()))
+}
+
+/// Runs a blocking scan on its own thread, with backpressure.
+fn produce<F>(schema: SchemaRef, scan: F) -> Rows
+where
+    F: FnOnce(&dyn Fn(&[ArrayRef]) -> KernelResult<()>) -> KernelResult<()> + Send + 'static,
+{
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(2);
+    let target = Arc::clone(&schema);
+    let send = move |columns: &[ArrayRef]| {
+        // Files differ in the names and metadata of nested fields.
+        let cast = columns
+            .iter()
+            .zip(target.fields())
+            .map(|(column, field)| arrow::compute::cast(column, field.data_type()));
+        let batch = RecordBatch::try_new(Arc::clone(&target), cast.collect::<Result<_, _>>()?)?;
+        sender
+            .blocking_send(Ok(batch))
+            .map_err(|_| KernelError::Cancelled)
+    };
+    let end = stream::once(blocking(move || scan(&send).map_err(failed)));
+    let error = end.filter_map(|ended| std::future::ready(ended.err().map(Err)));
+    Rows::new(
+        schema,
+        stream::poll_fn(move |context| receiver.poll_recv(context)).chain(error),
+    )
+}

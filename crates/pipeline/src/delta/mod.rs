@@ -1,0 +1,246 @@
+//! A Delta table as a source: first its snapshot, then its change feed, each version once.
+
+mod events;
+mod foreign;
+mod origin;
+
+use std::collections::BTreeMap;
+
+use futures::stream;
+use tidegate_change::spec::{SourceFormat, TableMode};
+use tidegate_change::{Code, Error, Result};
+use tidegate_delta::cdc::CHANGE_TYPE;
+use tidegate_query::Rows;
+
+pub(crate) use origin::is_location;
+
+use crate::checkpoint::Lag;
+use crate::discover::Inventory;
+use crate::host::{Host, TransformInput};
+use crate::session::{Delivery, Session};
+use crate::staging::stage;
+use origin::Origin;
+
+/// Prefix of the position that holds the next version; the source table's id follows.
+const NEXT_VERSION: &str = "delta/";
+/// Most source versions in one batch.
+const VERSIONS_MAX: u64 = 256;
+const RELOAD_HINT: &str = "drop the target table to reload it from the source's snapshot; \
+    the source needs delta.enableChangeDataFeed, and a retention longer than any pause";
+
+/// One table's share of a batch.
+struct Step {
+    /// None if the versions changed no rows.
+    delivery: Option<Delivery>,
+    next: u64,
+    events: u64,
+}
+
+/// The name that `match` and `{table}` see.
+fn source_name(source: &str) -> &str {
+    source
+        .trim_end_matches('/')
+        .rsplit('/')
+        .next()
+        .unwrap_or(source)
+}
+
+pub(crate) async fn inventory(host: &Host, source: &str) -> Result<Inventory> {
+    let mut inventory = Inventory::default();
+    inventory.add(
+        source_name(source),
+        Origin::open(host, source, None).await?.keys,
+        None,
+    );
+    Ok(inventory)
+}
+
+pub(crate) async fn run(session: &mut Session, source: &str) -> Result<()> {
+    let mut earlier = None;
+    loop {
+        let next = session.host.elapsed() + session.spec.trigger.interval;
+        let origin = Origin::open(&session.host, source, earlier)
+            .await
+            .map_err(|e| e.context(format!("source {source}")))?;
+        while advance(session, &origin, source).await? {}
+        if session.options.once {
+            return Ok(());
+        }
+        earlier = Some(origin);
+        session
+            .wait(next.saturating_sub(session.host.elapsed()))
+            .await?;
+    }
+}
+
+/// Commits one batch. Returns whether any table advanced.
+async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result<bool> {
+    for table in session.refresh().await? {
+        session.progress(&table).feed = None;
+    }
+    let tables = session.route(source_name(source));
+    let (mut deliveries, mut steps) = (BTreeMap::new(), BTreeMap::new());
+    for table in tables
+        .iter()
+        .filter(|table| session.is_due(table))
+        .collect::<Vec<_>>()
+    {
+        match read(session, origin, table).await {
+            Ok(None) => session.succeed(table),
+            Ok(Some(step)) => {
+                steps.insert(table, (step.next, step.events));
+                deliveries.extend(step.delivery.map(|delivery| (table.clone(), delivery)));
+            }
+            Err(error) => {
+                let needs_reload = matches!(
+                    error.code(),
+                    Code::Expired | Code::NotRecorded | Code::SourceReset
+                );
+                let error = if needs_reload {
+                    error
+                        .with_hint(RELOAD_HINT)
+                        .context(format!("source {source}"))
+                } else {
+                    error
+                };
+                session.fail(table, &error);
+            }
+        }
+    }
+    let committed = session.commit(deliveries).await?;
+    let mut has_advanced = false;
+    for table in &tables {
+        let step = steps.get(table).copied();
+        if let Some((next, _)) =
+            step.filter(|(_, events)| *events == 0 || committed.contains(table))
+        {
+            session.succeed(table);
+            session.progress(table).feed = Some((origin.id.clone(), next));
+            has_advanced = true;
+        }
+        let next = next_version(session, origin, table).unwrap_or(origin.version);
+        let pending = (origin.version + 1).saturating_sub(next);
+        let lag = &mut session.progress(table).lag;
+        if pending == 0 {
+            *lag = Lag {
+                events: Some(0),
+                ..Lag::default()
+            };
+        } else if pending != lag.pending || step.is_some() {
+            let events = step
+                .filter(|(next, _)| *next > origin.version)
+                .map(|(_, events)| events);
+            *lag = Lag {
+                pending,
+                events,
+                since_ms: origin.time_ms(next).await,
+            };
+        }
+    }
+    session.save().await?;
+    Ok(has_advanced)
+}
+
+/// The first version that a table has not applied; none if it needs the snapshot.
+fn next_version(session: &mut Session, origin: &Origin, table: &str) -> Option<u64> {
+    let stored = session
+        .position(table, &format!("{NEXT_VERSION}{}", origin.id))
+        .map(i64::cast_unsigned);
+    let skipped = session
+        .progress(table)
+        .feed
+        .as_ref()
+        .filter(|(id, _)| *id == origin.id)
+        .map(|(_, next)| *next);
+    stored.max(skipped).or(session.spec.starting_version)
+}
+
+/// Reads what is new for a table, if anything is.
+async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Option<Step>> {
+    let position = format!("{NEXT_VERSION}{}", origin.id);
+    let stored = session.position(table, &position);
+    let follows_another = stored.is_none()
+        && session
+            .positions(NEXT_VERSION)
+            .iter()
+            .any(|(name, _)| *name == table);
+    if follows_another || stored > Some(origin.version.cast_signed() + 1) {
+        return Err(Error::new(
+            Code::SourceReset,
+            "it is not the table that was read before: it was recreated or replaced",
+        ));
+    }
+    if session
+        .progress(table)
+        .id
+        .as_ref()
+        .is_some_and(|id| id.0 == origin.id)
+    {
+        return Err(
+            Error::new(Code::InvalidSpec, "a table cannot be its own source")
+                .with_hint("set another `name`"),
+        );
+    }
+    let first = next_version(session, origin, table);
+    let (mut rows, last) = match first {
+        None => (origin.snapshot().await?, origin.version),
+        Some(first) if first > origin.version => return Ok(None),
+        Some(first) => {
+            origin
+                .changes(first..=origin.version.min(first + VERSIONS_MAX - 1))
+                .await?
+        }
+    };
+    session.ensure_table(table, &origin.keys).await?;
+    let next = last + 1;
+    let Some(batch) = rows.next_batch().await? else {
+        return Ok(Some(Step {
+            delivery: None,
+            next,
+            events: 0,
+        }));
+    };
+    let mut rows = Rows::new(
+        std::sync::Arc::clone(rows.schema()),
+        stream::iter([Ok(batch)]),
+    )
+    .then(rows);
+    let (_, spec) = session.host.sink.latest(table).await?;
+    let is_flat = spec.source.format != SourceFormat::Delta;
+    if let Some(sql) = session.transform_of(table) {
+        rows = session
+            .host
+            .transform(sql, TransformInput::Rows(rows))
+            .await?;
+    } else if is_flat && !spec.source.columns.contains_key(CHANGE_TYPE) {
+        rows = events::inserts_only(rows);
+    }
+    let scratch = session.host.scratch()?;
+    let name = format!("{}@{}-{last}", session.spec.name(), first.unwrap_or(0));
+    let (file, events) = if is_flat {
+        stage(
+            events::without_feed_columns(rows, &spec)?,
+            &name,
+            scratch.path(),
+        )
+        .await?
+    } else if first.is_none() || spec.mode == TableMode::Append {
+        stage(rows, &name, scratch.path()).await?
+    } else {
+        events::stage_net(rows, &spec, scratch.path())
+            .await?
+            .finish(&name)?
+    };
+    let positions = BTreeMap::from([(position, next.cast_signed())]);
+    let delivery = Delivery {
+        files: vec![file],
+        positions,
+        staged: Some(scratch),
+        ..Delivery::default()
+    };
+    Ok(Some(Step {
+        delivery: (events > 0).then_some(delivery),
+        next,
+        events,
+    }))
+}

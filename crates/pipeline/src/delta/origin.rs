@@ -1,0 +1,110 @@
+//! The source table: one of this lake by name, or any Delta table by location.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use tidegate_change::spec::ScdType;
+use tidegate_change::{Result, TableVersion};
+use tidegate_delta::feed::{self, VersionRange};
+use tidegate_delta::{DeltaLog, TableSnapshot};
+use tidegate_query::Rows;
+
+use super::foreign::Foreign;
+use crate::host::Host;
+
+/// The latest version of the source table.
+pub(super) struct Origin {
+    pub(super) id: String,
+    pub(super) version: u64,
+    /// The columns that identify a row, if known.
+    pub(super) keys: Vec<String>,
+    table: Table,
+}
+
+enum Table {
+    Own(DeltaLog, Arc<TableSnapshot>),
+    Foreign(Foreign),
+}
+
+/// Table names have no slash.
+pub(crate) fn is_location(source: &str) -> bool {
+    source.contains('/')
+}
+
+impl Origin {
+    /// Opens the latest version, reusing the connections of an earlier one.
+    pub(super) async fn open(host: &Host, source: &str, earlier: Option<Self>) -> Result<Self> {
+        let is_directory = || {
+            host.is_embedded
+                && std::path::Path::new(source).join("_delta_log").is_dir()
+                && host.sink.local_state().table_named(source).is_none()
+        };
+        let foreign = match earlier.map(|earlier| earlier.table) {
+            Some(Table::Foreign(foreign)) => foreign.latest().await?,
+            _ if is_location(source) || is_directory() => Foreign::open(host, source).await?,
+            _ => {
+                let (snapshot, spec) = host.sink.latest(source).await?;
+                let keys = if spec.stored_as_scd_type == ScdType::Two {
+                    Vec::new()
+                } else {
+                    spec.keys
+                };
+                let log = host.sink.tables().reader().log(source)?;
+                let (id, version) = (snapshot.metadata.id.clone(), snapshot.version.0);
+                return Ok(Self {
+                    id,
+                    version,
+                    keys,
+                    table: Table::Own(log, snapshot),
+                });
+            }
+        };
+        Ok(Self {
+            id: foreign.id(),
+            version: foreign.version(),
+            keys: Vec::new(),
+            table: Table::Foreign(foreign),
+        })
+    }
+
+    /// All rows, as inserts of the latest version.
+    pub(super) async fn snapshot(&self) -> Result<Rows> {
+        match &self.table {
+            Table::Own(log, snapshot) => Ok(rows(feed::inserts(log, snapshot)?)),
+            Table::Foreign(foreign) => foreign.snapshot().await,
+        }
+    }
+
+    /// The changes of these versions or of their first few, with the last version that is included.
+    pub(super) async fn changes(&self, versions: RangeInclusive<u64>) -> Result<(Rows, u64)> {
+        let (first, last) = versions.into_inner();
+        match &self.table {
+            Table::Own(log, snapshot) => {
+                let range = VersionRange {
+                    first: TableVersion(first),
+                    last: TableVersion(last),
+                };
+                Ok((rows(feed::changes(log, snapshot, range).await?), last))
+            }
+            Table::Foreign(foreign) => foreign.changes(first, last).await,
+        }
+    }
+
+    /// When a version was committed, if its log entry can still be read.
+    pub(super) async fn time_ms(&self, version: u64) -> Option<i64> {
+        match &self.table {
+            Table::Own(log, _) => {
+                log.read_commit(TableVersion(version))
+                    .await
+                    .ok()?
+                    .info()?
+                    .timestamp
+            }
+            Table::Foreign(foreign) => foreign.time_ms(version).await.ok(),
+        }
+    }
+}
+
+fn rows(stream: feed::FeedStream) -> Rows {
+    Rows::new(Arc::clone(stream.schema()), stream.into_stream())
+}

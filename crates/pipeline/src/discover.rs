@@ -1,0 +1,95 @@
+//! Shows what a pipeline would do with its source, without writing anything.
+
+use std::collections::BTreeMap;
+
+use futures::FutureExt;
+use tidegate_change::spec::alter::alter;
+use tidegate_change::{Code, Error, Result};
+use tidegate_rpc::v1;
+use tidegate_server::Reader;
+
+use crate::host::Host;
+use crate::report::Failure;
+use crate::spec::{PipelineSpec, Source, Target};
+use crate::{delta, files, kafka};
+
+/// Key columns and number of records by source table. The empty name counts invalid records.
+#[derive(Debug, Default)]
+pub(crate) struct Inventory(BTreeMap<String, (Vec<String>, Option<u64>)>);
+
+impl Inventory {
+    pub(crate) fn add(&mut self, source: &str, keys: Vec<String>, records: Option<u64>) {
+        let (known, count) = self.0.entry(source.to_owned()).or_default();
+        if known.is_empty() {
+            *known = keys;
+        }
+        *count = records.map(|records| records + count.unwrap_or(0));
+    }
+}
+
+/// Lists the source's tables with their targets, and checks the spec of each target.
+///
+/// # Errors
+/// An error of the source. Errors of single targets are in the result.
+pub async fn discover(host: &Host, spec: &PipelineSpec) -> Result<Vec<v1::PipelineRoute>> {
+    let inventory = match &spec.source {
+        Source::Unspecified => return Err(Source::missing()),
+        Source::Kafka(source) => kafka::inventory(host, spec, source).boxed(),
+        Source::Files(paths) => files::inventory(host, spec, paths).boxed(),
+        Source::Delta(table) => delta::inventory(host, table).boxed(),
+    };
+    let reader = host.sink.tables().reader();
+    let (mut routes, mut derived) = (Vec::new(), BTreeMap::new());
+    for (source, (keys, records_count)) in inventory.await?.0 {
+        let mut route = v1::PipelineRoute {
+            source,
+            keys,
+            records_count,
+            ..v1::PipelineRoute::default()
+        };
+        let mut targets = spec.targets(&route.source);
+        if route.source.is_empty() {
+            let error = Error::new(
+                Code::InvalidRecord,
+                format!("some records are not valid {} events", spec.format),
+            );
+            route.error = Some(Failure::from(&error).into());
+            targets.clear();
+        }
+        for target in &targets {
+            let mut route = v1::PipelineRoute {
+                table: Some(target.name.clone()),
+                ..route.clone()
+            };
+            let mut checked = check(&reader, target, &mut route).await;
+            if derived
+                .insert(target.name.clone(), target.derived_from.clone())
+                .is_some_and(|other| other != target.derived_from)
+            {
+                checked = Err(Target::collision(&target.name, &route.source));
+            }
+            route.error = checked.err().map(|error| Failure::from(&error).into());
+            routes.push(route);
+        }
+        if targets.is_empty() {
+            routes.push(route);
+        }
+    }
+    Ok(routes)
+}
+
+async fn check(reader: &Reader, target: &Target, route: &mut v1::PipelineRoute) -> Result<()> {
+    let existing = match reader.resolved(&target.name).await {
+        Err(error) if error.code() == Code::TableNotFound => None,
+        resolved => Some(resolved?),
+    };
+    route.exists = existing.is_some();
+    let spec = target.spec(
+        existing.as_ref().map(|existing| &existing.spec),
+        &route.keys,
+    )?;
+    route.keys.clone_from(&spec.keys);
+    tidegate_expression::check_conditions(&spec)?;
+    tidegate_apply::check_supported(&spec)?;
+    existing.map_or(Ok(()), |existing| alter(&existing, spec).map(drop))
+}

@@ -1,0 +1,233 @@
+//! One batch of files: select, read or split, record in the ledgers, commit.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::path::Path;
+
+use tidegate_apply::{SourceFile, SourceInput};
+use tidegate_change::{Code, Error, Result};
+
+use super::split::{Part, split};
+use super::{FileSource, LEDGER, Pending};
+use crate::host::{backoff, blocking};
+use crate::report::Failure;
+use crate::routing::names_its_table;
+use crate::run::Event;
+use crate::session::Delivery;
+
+/// A batch takes no further file once it has this many bytes.
+const BATCH_BYTES: u64 = 1 << 30;
+
+impl FileSource<'_> {
+    /// Applies the next ready files. Returns false if there were none.
+    pub(super) async fn apply_batch(&mut self, ready: &HashSet<String>) -> Result<bool> {
+        let mut files = std::mem::take(&mut self.pending);
+        // Decided once, so that no table's retry begins in the middle of the batch.
+        let waiting: BTreeSet<_> = self
+            .session
+            .tables()
+            .into_iter()
+            .filter(|table| !self.session.is_due(table))
+            .collect();
+        let (mut selected, mut bytes) = (Vec::new(), 0);
+        for pending in files
+            .iter_mut()
+            .filter(|pending| ready.contains(&pending.file.id()))
+        {
+            if selected.len() >= self.session.spec.trigger.max_files.get() || bytes >= BATCH_BYTES {
+                break;
+            }
+            if self.is_wanted(pending, &waiting) {
+                bytes += pending.file.bytes;
+                let opened = self.open(pending);
+                selected.push((pending, opened));
+            }
+        }
+        let has_files = !selected.is_empty();
+        if has_files {
+            self.apply(selected, &waiting).await?;
+        }
+        self.pending = files;
+        Ok(has_files)
+    }
+
+    fn is_wanted(&mut self, pending: &Pending, waiting: &BTreeSet<String>) -> bool {
+        match &pending.failure {
+            Some((_, at)) => {
+                !self.session.options.once && self.session.host.elapsed() >= *at + backoff(u32::MAX)
+            }
+            None => {
+                pending.sources.is_none()
+                    || self
+                        .needs(pending)
+                        .iter()
+                        .any(|(table, _)| !waiting.contains(table))
+            }
+        }
+    }
+
+    fn open(&self, pending: &Pending) -> Result<SourceFile> {
+        let file = pending
+            .file
+            .open(&self.session.host, self.session.spec.file_format)?;
+        if names_its_table(self.session.spec.format) {
+            file.prefetch();
+        }
+        Ok(file)
+    }
+
+    async fn apply(
+        &mut self,
+        selected: Vec<(&mut Pending, Result<SourceFile>)>,
+        waiting: &BTreeSet<String>,
+    ) -> Result<()> {
+        let scratch = self.session.host.scratch()?;
+        let mut memory = self.session.host.buffer_bytes();
+        let mut planned: BTreeMap<String, (Delivery, Vec<String>)> = BTreeMap::new();
+        for (pending, opened) in selected {
+            let parts = match self
+                .read(pending, opened, &mut memory, scratch.path())
+                .await
+            {
+                Ok(parts) => parts,
+                Err(error) => {
+                    self.fail_file(pending, &error);
+                    continue;
+                }
+            };
+            for (table, _) in self.needs(pending) {
+                self.load_ledger(&table).await?;
+            }
+            for (table, source) in self
+                .needs(pending)
+                .into_iter()
+                .filter(|(table, _)| !waiting.contains(table))
+            {
+                let part = parts
+                    .get(&source)
+                    .ok_or_else(|| Error::internal("a file lost one of its parts"))?;
+                let (delivery, entries) = planned.entry(table).or_default();
+                delivery.files.push(part.file.clone());
+                if delivery.keys.is_empty() {
+                    delivery.keys.clone_from(&part.keys);
+                }
+                let versions: BTreeSet<_> =
+                    pending.digest.iter().chain([&pending.file.stamp]).collect();
+                entries.extend(
+                    versions
+                        .into_iter()
+                        .map(|version| self.entry(pending, &source, version)),
+                );
+            }
+        }
+        let mut deliveries = BTreeMap::new();
+        planned.retain(|table, _| self.session.is_due(table));
+        for (table, (mut delivery, entries)) in planned {
+            match self.record(&table, &delivery.keys, entries).await {
+                Ok(head) => {
+                    delivery.positions.insert(LEDGER.to_owned(), head);
+                    deliveries.insert(table, delivery);
+                }
+                Err(error) => self.session.fail(&table, &error),
+            }
+        }
+        for table in self.session.commit(deliveries).await? {
+            if let Some((ledger, (_, segment))) =
+                self.ledgers.get_mut(&table).zip(self.staged.remove(&table))
+            {
+                ledger.accept(segment);
+            }
+        }
+        Ok(())
+    }
+
+    /// The parts of a file by source table. Only a mixed file is decoded here.
+    async fn read(
+        &self,
+        pending: &mut Pending,
+        opened: Result<SourceFile>,
+        memory: &mut usize,
+        scratch: &Path,
+    ) -> Result<BTreeMap<String, Part>> {
+        let (file, format) = (opened?, self.session.spec.format);
+        if pending.digest.is_none() {
+            let landed = pending.file.clone();
+            pending.digest = Some(blocking(move || landed.digest()).await?);
+        }
+        if !names_its_table(format) {
+            let part = Part {
+                file,
+                keys: Vec::new(),
+                records: None,
+            };
+            return Ok(BTreeMap::from([(pending.file.directory(&self.root), part)]));
+        }
+        let (budget, scratch) = (*memory, scratch.to_owned());
+        let parts = blocking(move || split(&file, format, budget, &scratch)).await?;
+        if parts.len() == 1 && parts.contains_key("") {
+            let message = format!(
+                "{}: expected {format} events that name their table",
+                pending.file.name
+            );
+            return Err(Error::new(Code::InvalidRecord, message)
+                .with_hint("check source.format, or remove the file"));
+        }
+        for part in parts.values() {
+            if let SourceInput::Bytes(bytes) = &part.file.input {
+                *memory = memory.saturating_sub(bytes.len());
+            }
+        }
+        pending.sources = Some(
+            parts
+                .iter()
+                .map(|(source, part)| (source.clone(), part.records))
+                .collect(),
+        );
+        pending.failure = None;
+        Ok(parts)
+    }
+
+    /// Reports an unreadable file for its tables or, if they are unknown, for the pipeline.
+    fn fail_file(&mut self, pending: &mut Pending, error: &Error) {
+        for (table, _) in self.needs(pending) {
+            self.session.fail(&table, error);
+        }
+        if pending.sources.is_none() {
+            let failure = Failure::from(error);
+            if pending.failure.is_none() {
+                self.session.notify(Event::Failed(&failure));
+            }
+            pending.failure = Some((failure, self.session.host.elapsed()));
+        }
+    }
+
+    /// Writes the ledger segment that the table's commit will refer to, and returns its number.
+    async fn record(&mut self, table: &str, keys: &[String], entries: Vec<String>) -> Result<i64> {
+        if self.session.stored(table).is_none() {
+            self.session.ensure_table(table, keys).await?;
+            self.load_ledger(table).await?;
+        }
+        if let Some((_, segment)) = self
+            .staged
+            .get(table)
+            .filter(|(earlier, _)| *earlier == entries)
+        {
+            return Ok(segment.number);
+        }
+        let ledger = self.ledgers.get(table);
+        let ledger = ledger.ok_or_else(|| {
+            Error::new(
+                Code::Unavailable,
+                "failed to load the list of applied files",
+            )
+        })?;
+        let segment = ledger
+            .stage(
+                entries.clone(),
+                self.session.host.sink.options().random.next_u64(),
+            )
+            .await?;
+        let number = segment.number;
+        self.staged.insert(table.to_owned(), (entries, segment));
+        Ok(number)
+    }
+}

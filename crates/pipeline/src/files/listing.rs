@@ -1,0 +1,239 @@
+//! Lists a landing zone, and decides which of its files are complete.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+
+use serde::de::IgnoredAny;
+use tidegate_apply::{FileStamp, ObjectVersion, SourceFile, SourceInput};
+use tidegate_change::{Code, Error, Result};
+use tidegate_decode::{FileFormat, is_data_file};
+use tidegate_server::stores::Address;
+
+use crate::host::{Host, blocking};
+use crate::staging::source_file;
+
+/// Suffixes that uploaders give to files in progress.
+const TEMPORARY: [&str; 8] = [
+    ".tmp",
+    ".temp",
+    ".part",
+    ".partial",
+    ".filepart",
+    ".inprogress",
+    ".crdownload",
+    "._copying_",
+];
+/// Bytes at the end of a file that are checked for a partial record.
+const TAIL_BYTES: u64 = 1 << 20;
+const DEPTH_MAX: usize = 32;
+
+/// One version of a file.
+#[derive(Clone, Debug)]
+pub(super) struct Landed {
+    /// The path below the source.
+    pub(super) name: String,
+    /// Changes whenever the content may have changed.
+    pub(super) stamp: String,
+    pub(super) bytes: u64,
+    pub(super) modified_ms: i64,
+    location: Location,
+}
+
+#[derive(Clone, Debug)]
+enum Location {
+    Local(PathBuf, FileStamp),
+    Object(ObjectVersion),
+}
+
+/// The data files of the sources, each source in name order.
+pub(super) async fn list(host: &Host, sources: &[String]) -> Result<Vec<Landed>> {
+    let mut files = Vec::new();
+    for source in sources {
+        if Address::is_one(source) {
+            let objects = host
+                .sink
+                .options()
+                .stores
+                .list(&host.sink.source_address(source)?)
+                .await?;
+            files.extend(
+                objects
+                    .into_iter()
+                    .filter(|object| !is_temporary(&object.name))
+                    .map(|object| Landed {
+                        name: object.name,
+                        stamp: object
+                            .version
+                            .etag
+                            .clone()
+                            .unwrap_or_else(|| object.modified_ms.to_string()),
+                        bytes: object.version.bytes,
+                        modified_ms: object.modified_ms,
+                        location: Location::Object(object.version),
+                    }),
+            );
+        } else {
+            let root = host.sink.source_path(local_path(source))?;
+            files.extend(blocking(move || list_local(&root)).await?);
+        }
+    }
+    files.retain(|file| file.bytes > 0);
+    Ok(files)
+}
+
+pub(crate) fn local_path(source: &str) -> &Path {
+    Path::new(source.strip_prefix("file://").unwrap_or(source))
+}
+
+fn is_temporary(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    TEMPORARY.iter().any(|suffix| name.ends_with(suffix))
+}
+
+fn list_local(root: &Path) -> Result<Vec<Landed>> {
+    let mut files = Vec::new();
+    let name = root
+        .file_name()
+        .filter(|_| !root.is_dir())
+        .unwrap_or_default();
+    let mut open = vec![(root.to_owned(), name.to_string_lossy().into_owned())];
+    while let Some((path, name)) = open.pop() {
+        if name.matches('/').count() > DEPTH_MAX {
+            let message = format!(
+                "source {}: directories are nested more than 32 deep",
+                root.display()
+            );
+            return Err(Error::new(Code::InvalidArgument, message)
+                .with_hint("check for a symbolic link loop"));
+        }
+        match visit(&path, name, &mut open) {
+            Ok(file) => files.extend(file),
+            // Renamed or archived since its directory was read.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(Error::io(path.display(), error)),
+        }
+    }
+    files.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(files)
+}
+
+/// Returns a file, or adds a directory's entries to `open`.
+fn visit(
+    path: &Path,
+    name: String,
+    open: &mut Vec<(PathBuf, String)>,
+) -> io::Result<Option<Landed>> {
+    if let Some(stamp) = FileStamp::of(path)? {
+        return Ok(Some(Landed {
+            name,
+            stamp: format!("{}-{}", stamp.bytes, stamp.modified_ns),
+            bytes: stamp.bytes,
+            modified_ms: (stamp.modified_ns / 1_000_000).cast_signed(),
+            location: Location::Local(path.to_owned(), stamp),
+        }));
+    }
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        let child = Path::new(&name)
+            .join(entry.file_name())
+            .to_string_lossy()
+            .into_owned();
+        let probe = if entry.file_type()?.is_dir() {
+            format!("{child}/file")
+        } else {
+            child.clone()
+        };
+        if is_data_file(&probe) && !is_temporary(&child) {
+            open.push((entry.path(), child));
+        }
+    }
+    Ok(None)
+}
+
+impl Landed {
+    /// Identifies this version of the file.
+    pub(super) fn id(&self) -> String {
+        format!("{}\t{}", self.name, self.stamp)
+    }
+
+    /// The source table by directory, without date and Hive partitions. `root` names files at the top.
+    pub(super) fn directory(&self, root: &str) -> String {
+        let is_partition = |part: &str| {
+            part.contains('=') || part.chars().all(|c| c.is_ascii_digit() || "-_".contains(c))
+        };
+        let directory = self
+            .name
+            .rsplit_once('/')
+            .map_or("", |(directory, _)| directory);
+        let parts: Vec<_> = directory
+            .split('/')
+            .filter(|part| !is_partition(part))
+            .collect();
+        if parts.is_empty() {
+            root.to_owned()
+        } else {
+            parts.join(".")
+        }
+    }
+
+    /// Objects appear atomically; local files may be written in place.
+    pub(super) fn is_local(&self) -> bool {
+        matches!(self.location, Location::Local(..))
+    }
+
+    /// Whether a local file visibly ends early: Parquet without its footer, or JSON in the middle of a record.
+    pub(super) fn is_truncated(&self) -> io::Result<bool> {
+        let Location::Local(path, _) = &self.location else {
+            return Ok(false);
+        };
+        let mut file = File::open(path)?;
+        let (mut head, mut tail) = (Vec::new(), Vec::new());
+        file.by_ref().take(4).read_to_end(&mut head)?;
+        file.seek(SeekFrom::Start(self.bytes.saturating_sub(TAIL_BYTES)))?;
+        file.take(TAIL_BYTES).read_to_end(&mut tail)?;
+        if head == b"PAR1" {
+            return Ok(tail.len() < 12 || !tail.ends_with(b"PAR1"));
+        }
+        let last = tail
+            .rsplit(|byte| *byte == b'\n')
+            .next()
+            .unwrap_or_default();
+        Ok(head.starts_with(b"{")
+            && last.starts_with(b"{")
+            && serde_json::from_slice::<IgnoredAny>(last).is_err())
+    }
+
+    /// Identifies the content, so that a file that was only touched or copied again is not applied twice.
+    pub(super) fn digest(&self) -> Result<String> {
+        let Location::Local(path, _) = &self.location else {
+            return Ok(self.stamp.clone());
+        };
+        let hashed = File::open(path)
+            .and_then(|file| Ok(blake3::Hasher::new().update_reader(file)?.finalize()));
+        Ok(hashed.map_err(|e| Error::io(&self.name, e))?.to_hex()[..32].to_owned())
+    }
+
+    /// The file as input to a batch. Reading fails if it has changed since it was listed.
+    pub(super) fn open(&self, host: &Host, format: Option<FileFormat>) -> Result<SourceFile> {
+        let (input, stamp) = match &self.location {
+            // A symbolic link may lead out of the allowed directories.
+            Location::Local(path, stamp) => (
+                SourceInput::Shared(host.sink.source_path(path)?),
+                Some(*stamp),
+            ),
+            Location::Object(version) => {
+                let object = host
+                    .sink
+                    .options()
+                    .stores
+                    .object(version.clone(), &host.sink.scratch())?;
+                (SourceInput::Object(object), None)
+            }
+        };
+        Ok(SourceFile {
+            stamp,
+            ..source_file(&self.name, input, format)
+        })
+    }
+}

@@ -1,0 +1,354 @@
+//! A directory or prefix as a source.
+//!
+//! Each trigger lists all files and compares them with each table's ledger, so the order of arrival is irrelevant.
+
+mod batch;
+mod ledger;
+mod listing;
+mod split;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::time::Duration;
+
+use tidegate_change::Result;
+use tidegate_delta::names::PRIVATE_DIRECTORY;
+
+pub(crate) use listing::local_path;
+
+use crate::checkpoint::Lag;
+use crate::discover::Inventory;
+use crate::host::{Host, blocking};
+use crate::report::Failure;
+use crate::routing::names_its_table;
+use crate::run::Event;
+use crate::session::Session;
+use crate::spec::PipelineSpec;
+use ledger::{Ledger, Segment};
+use listing::Landed;
+
+/// The position that holds the head of a table's ledger.
+const LEDGER: &str = "files";
+/// Where in the lake pipelines keep their own ledgers. No table name has a hyphen.
+const PIPELINES_LOCATION: &str = "tidegate-pipelines";
+/// After this long without a change, a truncated file is treated as corrupt instead of in progress.
+const ABANDONED: Duration = Duration::from_secs(600);
+
+/// A file that some table may still need.
+struct Pending {
+    file: Landed,
+    first_seen: Duration,
+    /// Its source tables with their numbers of records. Unknown until a mixed file has been read.
+    sources: Option<BTreeMap<String, Option<u64>>>,
+    digest: Option<String>,
+    /// Why a mixed file could not be read, and when.
+    failure: Option<(Failure, Duration)>,
+    is_reported: bool,
+}
+
+struct FileSource<'a> {
+    session: &'a mut Session,
+    /// The source table of files at the top.
+    root: String,
+    ledgers: BTreeMap<String, Ledger>,
+    /// Segments of failed batches with their entries, reused so that retries leave no garbage.
+    staged: BTreeMap<String, (Vec<String>, Segment)>,
+    /// Mixed files that need not be read again after a restart.
+    scanned: Ledger,
+    /// Ids of listed files that no table needs.
+    done: HashSet<String>,
+    pending: Vec<Pending>,
+}
+
+fn root_name(paths: &[String]) -> String {
+    let path = local_path(paths.first().map_or("", String::as_str));
+    let is_file = path.extension().is_some() && !path.is_dir();
+    let directory = if is_file {
+        path.parent().unwrap_or(path)
+    } else {
+        path
+    };
+    directory.file_name().map_or_else(
+        || "files".to_owned(),
+        |name| name.to_string_lossy().into_owned(),
+    )
+}
+
+async fn load_scanned(session: &Session) -> Result<Ledger> {
+    let root = session.host.sink.root(PIPELINES_LOCATION)?;
+    Ledger::load(
+        root,
+        session.spec.name().to_owned(),
+        session.checkpoint.ledger,
+    )
+    .await
+}
+
+pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
+    let (host, once) = (session.host.clone(), session.options.once);
+    let (interval, settle) = (session.spec.trigger.interval, session.spec.settle);
+    let mut source = FileSource {
+        scanned: load_scanned(session).await?,
+        session,
+        root: root_name(paths),
+        ledgers: BTreeMap::new(),
+        staged: BTreeMap::new(),
+        done: HashSet::new(),
+        pending: Vec::new(),
+    };
+    let mut may_wait = once;
+    loop {
+        let next = host.elapsed() + interval;
+        source.refresh().await?;
+        source.observe(listing::list(&host, paths).await?);
+        source.save_progress().await?;
+        let unsettled = source
+            .pending
+            .iter()
+            .map(|pending| settle.saturating_sub(source.age(pending)))
+            .max();
+        if let Some(rest) =
+            unsettled.filter(|rest| std::mem::take(&mut may_wait) && !rest.is_zero())
+        {
+            source.session.wait(rest + Duration::from_millis(5)).await?;
+            continue;
+        }
+        let ready = source.ready();
+        while source.apply_batch(&ready).await? {
+            source.save_progress().await?;
+            if !once && host.elapsed() >= next {
+                break;
+            }
+        }
+        if once {
+            return Ok(());
+        }
+        source
+            .session
+            .wait(next.saturating_sub(host.elapsed()))
+            .await?;
+    }
+}
+
+/// The source tables of all files.
+pub(crate) async fn inventory(
+    host: &Host,
+    spec: &PipelineSpec,
+    paths: &[String],
+) -> Result<Inventory> {
+    let mut inventory = Inventory::default();
+    for landed in listing::list(host, paths).await? {
+        if !names_its_table(spec.format) {
+            inventory.add(&landed.directory(&root_name(paths)), Vec::new(), None);
+            continue;
+        }
+        let (file, scratch) = (landed.open(host, spec.file_format)?, host.scratch()?);
+        let (format, memory) = (spec.format, host.buffer_bytes());
+        for (source, part) in
+            blocking(move || split::split(&file, format, memory, scratch.path())).await?
+        {
+            inventory.add(&source, part.keys, part.records);
+        }
+    }
+    Ok(inventory)
+}
+
+impl FileSource<'_> {
+    async fn refresh(&mut self) -> Result<()> {
+        let rewound = self.session.refresh().await?;
+        if !rewound.is_empty() {
+            self.ledgers.retain(|table, _| !rewound.contains(table));
+            self.done.clear();
+            self.session.checkpoint.ledger = None;
+            self.scanned = load_scanned(self.session).await?;
+        }
+        Ok(())
+    }
+
+    /// Loads the ledger of a table unless the cached one is current. A failure is the table's alone.
+    async fn load_ledger(&mut self, table: &str) -> Result<()> {
+        let head = self.session.position(table, LEDGER);
+        let is_current = self
+            .ledgers
+            .get(table)
+            .is_some_and(|ledger| ledger.head() == head);
+        let Some(state) = self
+            .session
+            .stored(table)
+            .filter(|_| !is_current && self.session.is_due(table))
+        else {
+            return Ok(());
+        };
+        let root = self.session.host.sink.root(&state.location)?;
+        let directory = format!("{PRIVATE_DIRECTORY}/pipelines/{}", self.session.spec.name());
+        self.ledgers.remove(table);
+        self.staged.remove(table);
+        match Ledger::load(root, directory, head).await {
+            Ok(ledger) => drop(self.ledgers.insert(table.to_owned(), ledger)),
+            Err(error) => self.session.fail(table, &error),
+        }
+        Ok(())
+    }
+
+    /// Replaces the pending files by those of a new listing.
+    fn observe(&mut self, files: Vec<Landed>) {
+        let mut known: HashMap<_, _> = self
+            .pending
+            .drain(..)
+            .map(|pending| (pending.file.id(), pending))
+            .collect();
+        let done = std::mem::take(&mut self.done);
+        for file in files {
+            let id = file.id();
+            if done.contains(&id) || self.scanned.contains(&id) {
+                self.done.insert(id);
+                continue;
+            }
+            let by_directory = !names_its_table(self.session.spec.format);
+            let sources =
+                by_directory.then(|| BTreeMap::from([(file.directory(&self.root), None)]));
+            let first_seen = self.session.host.elapsed();
+            let new = Pending {
+                file,
+                first_seen,
+                sources,
+                digest: None,
+                failure: None,
+                is_reported: false,
+            };
+            self.pending.push(known.remove(&id).unwrap_or(new));
+        }
+    }
+
+    /// How long a file has been unchanged. Observing it covers a modification time in the future.
+    fn age(&self, pending: &Pending) -> Duration {
+        if !pending.file.is_local() {
+            return Duration::MAX;
+        }
+        let host = &self.session.host;
+        let by_time = u64::try_from(host.now_ms() - pending.file.modified_ms).unwrap_or(0);
+        Duration::from_millis(by_time).max(host.elapsed().saturating_sub(pending.first_seen))
+    }
+
+    /// The ids of the pending files that are completely written.
+    fn ready(&mut self) -> HashSet<String> {
+        let (settle, once) = (self.session.spec.settle, self.session.options.once);
+        let mut ready = HashSet::new();
+        let mut files = std::mem::take(&mut self.pending);
+        for pending in &mut files {
+            let age = self.age(pending);
+            let is_suspect = !settle.is_zero() && age < ABANDONED && pending.digest.is_none();
+            // A file that cannot be opened reports its error when it is read.
+            if age >= settle && !(is_suspect && pending.file.is_truncated().unwrap_or(false)) {
+                ready.insert(pending.file.id());
+            } else if (once || age >= settle) && !std::mem::replace(&mut pending.is_reported, true)
+            {
+                let text = format!(
+                    "{}: still being written; it will be read when it is complete",
+                    pending.file.name
+                );
+                self.session.notify(Event::Notice(&text));
+            }
+        }
+        self.pending = files;
+        ready
+    }
+
+    /// The tables that lack a part of the file, each with the part's source table.
+    fn needs(&mut self, pending: &Pending) -> BTreeSet<(String, String)> {
+        let sources: Vec<_> = pending.sources.iter().flat_map(BTreeMap::keys).collect();
+        let mut needs = BTreeSet::new();
+        for source in sources.iter().filter(|source| !source.is_empty()) {
+            for table in self.session.route(source) {
+                // Invalid records go to every table of their file.
+                let parts = sources
+                    .iter()
+                    .filter(|part| part.is_empty() || *part == source);
+                needs.extend(parts.map(|part| (table.clone(), (*part).clone())));
+            }
+        }
+        needs.retain(|(table, source)| {
+            let mut versions = pending.digest.iter().chain([&pending.file.stamp]);
+            let ledger = self.ledgers.get(table);
+            !ledger.is_some_and(|ledger| {
+                versions.any(|version| ledger.contains(&self.entry(pending, source, version)))
+            })
+        });
+        needs
+    }
+
+    /// A ledger entry: one version of a file and, if the file is mixed, one of its source tables.
+    fn entry(&self, pending: &Pending, source: &str, version: &str) -> String {
+        let source = if names_its_table(self.session.spec.format) {
+            source
+        } else {
+            ""
+        };
+        format!("{}\t{source}\t{version}", pending.file.name)
+    }
+
+    /// Forgets the files that no table needs any more, and saves progress and lag.
+    async fn save_progress(&mut self) -> Result<()> {
+        self.refresh().await?;
+        let files = std::mem::take(&mut self.pending);
+        for source in files
+            .iter()
+            .flat_map(|pending| &pending.sources)
+            .flat_map(BTreeMap::keys)
+        {
+            if !source.is_empty() {
+                self.session.route(source);
+            }
+        }
+        let tables = self.session.tables();
+        for table in &tables {
+            self.load_ledger(table).await?;
+            self.session.progress(table).lag = Lag {
+                events: Some(0),
+                ..Lag::default()
+            };
+        }
+        let mut finished = Vec::new();
+        for pending in files {
+            let waiting: Vec<_> = match &pending.sources {
+                None => tables.iter().map(|table| (table.clone(), None)).collect(),
+                Some(sources) => {
+                    let needs = self.needs(&pending).into_iter();
+                    needs
+                        .map(|(table, source)| (table, sources.get(&source).copied().flatten()))
+                        .collect()
+                }
+            };
+            for (table, records) in &waiting {
+                let lag = &mut self.session.progress(table).lag;
+                lag.pending += 1;
+                lag.events = lag.events.zip(*records).map(|(sum, records)| sum + records);
+                lag.since_ms = lag
+                    .since_ms
+                    .into_iter()
+                    .chain([pending.file.modified_ms])
+                    .min();
+            }
+            match waiting.is_empty() && pending.sources.is_some() {
+                true => finished.push(pending.file.id()),
+                false => self.pending.push(pending),
+            }
+        }
+        for table in &tables {
+            if self.session.progress(table).lag.pending == 0 {
+                self.session.succeed(table);
+            }
+        }
+        self.session.checkpoint.error = self
+            .pending
+            .iter()
+            .find_map(|pending| Some(pending.failure.clone()?.0));
+        if names_its_table(self.session.spec.format) && !finished.is_empty() {
+            let random = self.session.host.sink.options().random.next_u64();
+            let segment = self.scanned.stage(finished.clone(), random).await?;
+            self.session.checkpoint.ledger = Some(segment.number);
+            self.scanned.accept(segment);
+        }
+        self.done.extend(finished);
+        self.session.save().await
+    }
+}

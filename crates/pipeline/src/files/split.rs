@@ -1,0 +1,133 @@
+//! Splits a file of mixed records by source table, in one pass and in bounded memory.
+
+use std::collections::BTreeMap;
+use std::fs::{File, OpenOptions};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use tidegate_apply::{SourceFile, SourceInput};
+use tidegate_change::spec::SourceFormat;
+use tidegate_change::{Error, Result};
+use tidegate_decode::{FileFormat, Input, json_lines};
+
+use crate::routing::{Route, Router, key_columns};
+use crate::staging::source_file;
+
+/// Records of a table that are searched for its key columns.
+const KEY_SAMPLES: u64 = 16;
+
+/// The records of one source table in a file.
+#[derive(Clone, Debug)]
+pub(super) struct Part {
+    pub(super) file: SourceFile,
+    pub(super) keys: Vec<String>,
+    pub(super) records: Option<u64>,
+}
+
+#[derive(Default)]
+struct Buffer {
+    lines: Vec<u8>,
+    spilled: Option<PathBuf>,
+    keys: Option<Vec<String>>,
+    records: u64,
+}
+
+impl Buffer {
+    fn spill(&mut self, directory: &Path) -> std::io::Result<()> {
+        let path = match &mut self.spilled {
+            Some(path) => path,
+            none => none.insert(tempfile::NamedTempFile::new_in(directory)?.keep()?.1),
+        };
+        OpenOptions::new()
+            .append(true)
+            .open(path)?
+            .write_all(&std::mem::take(&mut self.lines))
+    }
+}
+
+/// The parts of a file by source table. The empty name holds invalid records, whose table is unknown.
+///
+/// At most `memory` bytes stay in memory; the rest is written to `scratch`.
+pub(super) fn split(
+    file: &SourceFile,
+    format: SourceFormat,
+    memory: usize,
+    scratch: &Path,
+) -> Result<BTreeMap<String, Part>> {
+    let failed = |e| Error::io(&file.name, e);
+    let input = match &file.input {
+        SourceInput::Bytes(bytes) => Input::Bytes(bytes.clone()),
+        SourceInput::Path(path) | SourceInput::Shared(path) => {
+            Input::File(File::open(path).map_err(failed)?)
+        }
+        SourceInput::Object(object) => Input::File(File::open(object.fetch()?).map_err(failed)?),
+    };
+    let mut buffers = BTreeMap::new();
+    let (mut held, mut has_spilled) = (0, false);
+    let spill_all = |buffers: &mut BTreeMap<String, Buffer>| {
+        buffers
+            .values_mut()
+            .try_for_each(|buffer| buffer.spill(scratch))
+            .map_err(|e| Error::io(scratch.display(), e))
+    };
+    for lines in json_lines(file.format, &file.name, input)? {
+        let lines = lines?;
+        distribute(&lines, format, &mut buffers);
+        held += lines.len();
+        if held > memory {
+            spill_all(&mut buffers)?;
+            (held, has_spilled) = (0, true);
+        }
+    }
+    file.require_unchanged()?;
+    // A file of one table is passed on whole, so that errors have its own line numbers.
+    let is_whole = buffers.keys().filter(|source| !source.is_empty()).count() == 1;
+    if is_whole {
+        buffers.remove("");
+    } else if has_spilled {
+        spill_all(&mut buffers)?;
+    }
+    let part = |buffer: Buffer| {
+        let input = buffer.spilled.map_or_else(
+            || SourceInput::Bytes(buffer.lines.into()),
+            SourceInput::Path,
+        );
+        let file = if is_whole {
+            file.clone()
+        } else {
+            source_file(&file.name, input, Some(FileFormat::JsonLines))
+        };
+        Part {
+            file,
+            keys: buffer.keys.unwrap_or_default(),
+            records: Some(buffer.records),
+        }
+    };
+    Ok(buffers
+        .into_iter()
+        .map(|(source, buffer)| (source, part(buffer)))
+        .collect())
+}
+
+fn distribute(lines: &[u8], format: SourceFormat, buffers: &mut BTreeMap<String, Buffer>) {
+    let mut router = Router::new(format);
+    let mut start = 0;
+    for end in memchr::memchr_iter(b'\n', lines).chain([lines.len()]) {
+        let record = &lines[std::mem::replace(&mut start, end + 1)..end];
+        let source = match router.route(record) {
+            Route::Table => router.table(),
+            Route::Null | Route::Control => continue,
+            Route::Unknown => "",
+        };
+        let buffer = match buffers.get_mut(source) {
+            Some(buffer) => buffer,
+            None => buffers.entry(source.to_owned()).or_default(),
+        };
+        if buffer.keys.is_none() && buffer.records < KEY_SAMPLES {
+            buffer.keys = key_columns(format, record);
+        }
+        buffer.records += 1;
+        buffer.lines.extend_from_slice(record);
+        buffer.lines.push(b'\n');
+    }
+}

@@ -1,0 +1,126 @@
+//! The process that runs pipelines: its tables, its clock and its SQL engine.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tempfile::TempDir;
+use tidegate_apply::SourceFile;
+use tidegate_change::{Code, Error, Result};
+use tidegate_query::Rows;
+use tidegate_server::extension::NodeHandle;
+use tidegate_server::{Embedded, Reader, Sink};
+
+/// Evaluates the `transform` of a table entry.
+#[async_trait]
+pub trait Transformer: Debug + Send + Sync {
+    /// Runs a query in which the relation `source` is one batch of input.
+    async fn transform(&self, reader: &Reader, sql: &str, input: TransformInput) -> Result<Rows>;
+}
+
+/// One batch of input to a transform.
+#[derive(Debug)]
+pub enum TransformInput {
+    /// A change feed, with `_change_type`, `_commit_version` and `_commit_timestamp`.
+    Rows(Rows),
+    /// Undecoded flat records, on this machine.
+    Files(Vec<SourceFile>),
+}
+
+/// Where pipelines run.
+#[derive(Clone, Debug)]
+pub struct Host {
+    pub(crate) sink: Sink,
+    /// Whether status is also written to files, for commands that cannot open the locked directory.
+    pub(crate) is_embedded: bool,
+    transformer: Option<Arc<dyn Transformer>>,
+}
+
+impl Host {
+    /// A local data directory.
+    #[must_use]
+    pub fn embedded(embedded: Arc<Embedded>) -> Self {
+        Self {
+            sink: Sink::embedded(embedded),
+            is_embedded: true,
+            transformer: None,
+        }
+    }
+
+    /// A node. Paths are confined to its configured sources.
+    #[must_use]
+    pub fn node(node: &NodeHandle) -> Self {
+        Self {
+            sink: Sink::node(node),
+            is_embedded: false,
+            transformer: None,
+        }
+    }
+
+    /// Enables `transform`.
+    #[must_use]
+    pub fn with_transformer(mut self, transformer: Arc<dyn Transformer>) -> Self {
+        self.transformer = Some(transformer);
+        self
+    }
+
+    pub(crate) async fn transform(&self, sql: &str, input: TransformInput) -> Result<Rows> {
+        let Some(transformer) = &self.transformer else {
+            return Err(Error::new(
+                Code::Unsupported,
+                "transform: no SQL engine is configured",
+            ));
+        };
+        transformer
+            .transform(&self.sink.tables().reader(), sql, input)
+            .await
+    }
+
+    pub(crate) fn now_ms(&self) -> i64 {
+        self.sink.options().clock.now_ms()
+    }
+
+    /// Time on a monotonic clock.
+    pub(crate) fn elapsed(&self) -> Duration {
+        Duration::from_nanos(self.sink.options().clock.monotonic_ns())
+    }
+
+    /// Bytes of undecoded records that one batch may hold in memory.
+    pub(crate) fn buffer_bytes(&self) -> usize {
+        usize::try_from(self.sink.options().memory_bytes / 8)
+            .unwrap_or(usize::MAX)
+            .max(1 << 20)
+    }
+
+    /// A temporary directory for one batch.
+    pub(crate) fn scratch(&self) -> Result<TempDir> {
+        let parent = self.sink.scratch();
+        std::fs::create_dir_all(&parent)
+            .and_then(|()| TempDir::with_prefix_in("pipeline-", &parent))
+            .map_err(|e| Error::io(parent.display(), e))
+    }
+}
+
+/// Starts blocking work now; the future yields its result.
+pub(crate) fn blocking<T, F>(work: F) -> impl Future<Output = Result<T>> + Send
+where
+    T: Send + 'static,
+    F: FnOnce() -> Result<T> + Send + 'static,
+{
+    let task = tokio::task::spawn_blocking(work);
+    async {
+        task.await
+            .map_err(|e| Error::internal("a source reader panicked").with_source(e))?
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "this is where pipelines wait")]
+pub(crate) async fn sleep(duration: Duration) {
+    tokio::time::sleep(duration).await;
+}
+
+/// The delay after a number of consecutive failures: 1 s, doubling up to 16 s.
+pub(crate) fn backoff(failures: u32) -> Duration {
+    Duration::from_secs(1 << failures.saturating_sub(1).min(4))
+}

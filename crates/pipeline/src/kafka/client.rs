@@ -1,0 +1,189 @@
+//! A configured librdkafka consumer whose errors never contain secrets.
+
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::time::Duration;
+
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
+use rdkafka::types::RDKafkaConfRes;
+use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
+use serde_json::Value;
+use tidegate_change::{Code, Error, Result};
+
+use crate::spec::{KafkaSpec, invalid, is_secret, resolve};
+
+/// Timeout of a request to a broker or a schema registry.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long dropping a client waits for it to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Client settings, with references resolved.
+#[derive(Clone)]
+pub(super) struct Settings {
+    config: ClientConfig,
+    secrets: Vec<String>,
+}
+
+fn text_of(value: &Value) -> String {
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// Checks a property's name, and its value unless that is a reference.
+pub(crate) fn check_property(name: &str, value: Option<&Value>) -> Result<()> {
+    match ClientConfig::new()
+        .set(name, value.map(text_of).unwrap_or_default())
+        .create_native_config()
+    {
+        Err(KafkaError::ClientConfig(RDKafkaConfRes::RD_KAFKA_CONF_UNKNOWN, ..)) => {
+            Err(invalid(format!("unknown Kafka property {name}"))
+                .with_hint("use librdkafka's property names"))
+        }
+        Err(KafkaError::ClientConfig(_, reason, ..)) if value.is_some() => {
+            Err(invalid(format!("Kafka property {name}: {reason}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl Settings {
+    pub(super) fn new(pipeline: &str, spec: &KafkaSpec, buffer_bytes: usize) -> Result<Self> {
+        let prefetch = (buffer_bytes / 4).clamp(1 << 20, 16 << 20);
+        let mut config = ClientConfig::new();
+        config
+            .set("bootstrap.servers", spec.brokers.join(","))
+            .set("client.id", "tidegate")
+            .set("group.id", format!("tidegate-{pipeline}"))
+            .set("isolation.level", "read_committed")
+            .set("auto.offset.reset", "error")
+            .set("enable.auto.commit", "false")
+            .set("enable.auto.offset.store", "false")
+            .set("queued.max.messages.kbytes", (prefetch >> 10).to_string())
+            .set("fetch.queue.backoff.ms", "10")
+            .set("fetch.wait.max.ms", "100")
+            .set("socket.keepalive.enable", "true");
+        let mut secrets = Vec::new();
+        for (name, value) in &spec.properties {
+            let value = resolve(&text_of(value))
+                .map_err(|e| e.context(format!("Kafka property {name}")))?;
+            if is_secret(name) {
+                secrets.push(value.clone());
+            }
+            config.set(name, value);
+        }
+        Ok(Self { config, secrets })
+    }
+
+    pub(super) fn connect(&self) -> Result<Client> {
+        let context = Context {
+            secrets: self.secrets.clone(),
+            last_error: Mutex::default(),
+        };
+        let consumer = self
+            .config
+            .create_with_context(context)
+            .map_err(|error| match error {
+                KafkaError::ClientConfig(_, _, name, _) => {
+                    invalid(format!("Kafka property {name}: invalid value"))
+                }
+                other => invalid(format!(
+                    "invalid Kafka properties: {}",
+                    redact(&other.to_string(), &self.secrets)
+                )),
+            })?;
+        let consumer = Arc::new(consumer);
+        Ok(Client {
+            _closer: Closer(Some(Arc::clone(&consumer))),
+            consumer,
+        })
+    }
+}
+
+fn redact(text: &str, secrets: &[String]) -> String {
+    secrets
+        .iter()
+        .fold(text.to_owned(), |text, secret| text.replace(secret, "***"))
+}
+
+pub(super) struct Context {
+    secrets: Vec<String>,
+    /// Why the last connection failed. Requests themselves only report a timeout.
+    last_error: Mutex<Option<String>>,
+}
+
+impl ClientContext for Context {
+    fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
+        tracing::debug!(facility, "{}", redact(message, &self.secrets));
+    }
+
+    fn error(&self, error: KafkaError, reason: &str) {
+        if error.rdkafka_error_code() != Some(RDKafkaErrorCode::AllBrokersDown) {
+            *self
+                .last_error
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner) = Some(redact(reason, &self.secrets));
+        }
+    }
+}
+
+impl ConsumerContext for Context {
+    fn commit_callback(&self, result: KafkaResult<()>, _: &TopicPartitionList) {
+        if let Err(error) = result {
+            tracing::warn!(%error, "failed to mirror offsets to the consumer group");
+        }
+    }
+}
+
+pub(super) struct Client {
+    consumer: Arc<BaseConsumer<Context>>,
+    /// Declared last, so that it holds the last reference.
+    _closer: Closer,
+}
+
+/// Closes a consumer on another thread, because closing blocks while brokers are unreachable.
+struct Closer(Option<Arc<BaseConsumer<Context>>>);
+
+impl Drop for Closer {
+    fn drop(&mut self) {
+        let (open, closed) = mpsc::channel::<()>();
+        let owned = (self.0.take(), open);
+        std::thread::spawn(move || drop(owned));
+        if closed.recv_timeout(CLOSE_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
+            tracing::debug!("a Kafka client is still closing");
+        }
+    }
+}
+
+impl Deref for Client {
+    type Target = BaseConsumer<Context>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.consumer
+    }
+}
+
+impl Client {
+    /// An error with the last connection failure as its cause. The client must not be read afterwards.
+    pub(super) fn failed(&self, action: &str, error: impl std::fmt::Display) -> Error {
+        // Connection errors reach the context only through polling.
+        while let Some(Err(_)) = self.poll(Duration::from_millis(10)) {}
+        let error = Error::new(
+            Code::Unavailable,
+            format!("Kafka: failed to {action}: {error}"),
+        )
+        .with_hint("check source.kafka.brokers, and the TLS and SASL properties");
+        match self
+            .context()
+            .last_error
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take()
+        {
+            Some(cause) => error.with_source(cause),
+            None => error,
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! Finds the source table and the key columns of a JSON record without decoding its rows.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use memchr::memmem::Finder;
+use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
+use serde_json::value::RawValue;
+use tidegate_change::spec::SourceFormat;
+
+type Members<'a> = BTreeMap<Cow<'a, str>, &'a RawValue>;
+
+/// Whether records name their table. Other formats are routed by topic or directory.
+pub(crate) fn names_its_table(format: SourceFormat) -> bool {
+    matches!(
+        format,
+        SourceFormat::Debezium
+            | SourceFormat::Maxwell
+            | SourceFormat::Canal
+            | SourceFormat::GoldenGate
+    )
+}
+
+/// Where a record belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// To the source table that [`Router::table`] returns.
+    Table,
+    /// A null record, which follows a delete.
+    Null,
+    /// A heartbeat, transaction marker, message or schema change.
+    Control,
+    /// Invalid: it could belong to any table of its topic or file.
+    Unknown,
+}
+
+#[derive(Debug)]
+pub(crate) struct Router {
+    format: SourceFormat,
+    source: Finder<'static>,
+    parts: [Finder<'static>; 3],
+    table: String,
+}
+
+impl Router {
+    pub(crate) fn new(format: SourceFormat) -> Self {
+        Self {
+            format,
+            source: Finder::new("\"source\":"),
+            parts: ["\"db\":", "\"schema\":", "\"table\":"].map(Finder::new),
+            table: String::new(),
+        }
+    }
+
+    /// The qualified table name of the last record that had one.
+    pub(crate) fn table(&self) -> &str {
+        &self.table
+    }
+
+    /// Routes a value, or a dumped Kafka record.
+    pub(crate) fn route(&mut self, record: &[u8]) -> Route {
+        if self.format == SourceFormat::Debezium && self.search(record).is_some() {
+            return Route::Table;
+        }
+        let text = std::str::from_utf8(record).ok();
+        text.and_then(|text| self.parse(text, 0))
+            .unwrap_or(Route::Unknown)
+    }
+
+    /// The fast path, for an envelope with exactly one member named `source` and no escapes in its names.
+    fn search(&mut self, record: &[u8]) -> Option<()> {
+        let rest = &record[self.source.find(record)? + self.source.needle().len()..];
+        let block = rest.trim_ascii_start().strip_prefix(b"{")?;
+        let block = &block[..memchr::memchr(b'}', block)?];
+        // A schema change has a source too, but no operation.
+        if self.source.find(rest).is_some()
+            || !rest.get(block.len()..)?.windows(4).any(|w| w == b"\"op\"")
+        {
+            return None;
+        }
+        let mut names = [None; 3];
+        for (name, finder) in names.iter_mut().zip(&self.parts) {
+            if let Some(at) = finder.find(block) {
+                let value = block[at + finder.needle().len()..]
+                    .trim_ascii_start()
+                    .strip_prefix(b"\"")?;
+                let end = value.iter().position(|b| matches!(b, b'"' | b'\\'))?;
+                (value[end] == b'"').then_some(())?;
+                *name = Some(std::str::from_utf8(&value[..end]).ok()?);
+            }
+        }
+        self.set_table(names)
+    }
+
+    fn set_table(&mut self, [database, schema, table]: [Option<&str>; 3]) -> Option<()> {
+        let table = table.filter(|name| !name.is_empty())?;
+        self.table.clear();
+        for part in [database, schema]
+            .into_iter()
+            .flatten()
+            .filter(|part| !part.is_empty())
+        {
+            self.table.push_str(part);
+            self.table.push('.');
+        }
+        self.table.push_str(table);
+        Some(())
+    }
+
+    fn parse(&mut self, json: &str, depth: u8) -> Option<Route> {
+        let json = unquoted(json);
+        if matches!(json.trim(), "" | "null") {
+            return Some(Route::Null);
+        }
+        let record = members(&json)?;
+        let has = |name: &str| record.contains_key(name);
+        if let Some(inner) = wrapped(&record) {
+            return (depth < 2).then(|| self.parse(inner, depth + 1))?;
+        }
+        if has("offset") && has("topic") && !has("op") {
+            return Some(Route::Null);
+        }
+        if is_control(&record) {
+            return Some(Route::Control);
+        }
+        let names = match self.format {
+            SourceFormat::Debezium => {
+                let source = members(record.get("source")?.get())?;
+                let table = text(&source, "table").or_else(|| text(&source, "collection"));
+                [text(&source, "db"), text(&source, "schema"), table]
+            }
+            _ => [text(&record, "database"), None, text(&record, "table")],
+        };
+        self.set_table(names.each_ref().map(Option::as_deref))?;
+        Some(Route::Table)
+    }
+}
+
+fn is_control(record: &Members<'_>) -> bool {
+    let has = |name: &str| record.contains_key(name);
+    match text(record, "op") {
+        Some(op) => op == "m" && has("source"),
+        None => {
+            (has("ddl") && has("source"))
+                || (has("id") && matches!(text(record, "status").as_deref(), Some("BEGIN" | "END")))
+                || (has("ts_ms") && record.keys().all(|name| name.starts_with("ts_")))
+                || (has("sql")
+                    && has("type")
+                    && text(record, "table").is_none_or(|name| name.is_empty()))
+        }
+    }
+}
+
+fn members(json: &str) -> Option<Members<'_>> {
+    serde_json::from_str(json).ok()
+}
+
+fn text(members: &Members<'_>, name: &str) -> Option<String> {
+    serde_json::from_str(members.get(name)?.get()).ok()
+}
+
+/// The value inside a dumped record, or the payload beside a Connect schema.
+fn wrapped<'a>(record: &Members<'a>) -> Option<&'a str> {
+    let is_dump = ["topic", "offset", "key", "schema"]
+        .iter()
+        .any(|name| record.contains_key(*name));
+    let inner = record.get("value").or_else(|| record.get("payload"))?;
+    (is_dump || record.len() == 1).then(|| inner.get())
+}
+
+/// JSON that a dump may have stored as a string.
+fn unquoted(json: &str) -> Cow<'_, str> {
+    let text = json
+        .starts_with('"')
+        .then(|| serde_json::from_str(json).ok());
+    text.flatten().map_or(Cow::Borrowed(json), Cow::Owned)
+}
+
+/// The key columns that a value or dumped record declares, in order.
+pub(crate) fn key_columns(format: SourceFormat, record: &[u8]) -> Option<Vec<String>> {
+    let json = std::str::from_utf8(record).ok()?;
+    let record = members(json)?;
+    let value = unquoted(wrapped(&record).unwrap_or(json));
+    let listed = |name: &str| serde_json::from_str(members(&value)?.get(name)?.get()).ok();
+    let in_key = || {
+        let key = unquoted(record.get("key")?.get());
+        let outer = members(&key)?;
+        let payload = outer
+            .get("payload")
+            .filter(|_| outer.contains_key("schema"));
+        let key = payload.map_or(&*key, |payload| payload.get());
+        serde_json::Deserializer::from_str(key)
+            .deserialize_map(Names)
+            .ok()
+    };
+    match format {
+        SourceFormat::Canal => listed("pkNames"),
+        SourceFormat::GoldenGate => listed("primary_keys"),
+        SourceFormat::Maxwell => listed("primary_key_columns").or_else(|| {
+            Some(
+                in_key()?
+                    .iter()
+                    .filter_map(|name| Some(name.strip_prefix("pk.")?.to_owned()))
+                    .collect(),
+            )
+        }),
+        // Debezium's topic router adds a field of its own to the key.
+        _ => Some(
+            in_key()?
+                .into_iter()
+                .filter(|name| !name.starts_with("__dbz__"))
+                .collect(),
+        ),
+    }
+}
+
+/// Collects the member names of an object in order.
+struct Names;
+
+impl<'de> Visitor<'de> for Names {
+    type Value = Vec<String>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut names = Vec::new();
+        while let Some((name, IgnoredAny)) = map.next_entry()? {
+            names.push(name);
+        }
+        Ok(names)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn row_values_never_decide_the_route() {
+        let mut router = Router::new(SourceFormat::Debezium);
+        let decoy = json!({"source": {"db": "x", "table": "decoy"}, "op": "c"});
+        for table in ["t", "a\"b", "a}b", "ü"] {
+            let source = json!({"db": "d", "schema": "s", "table": table});
+            for row in [
+                json!({"table": "decoy"}),
+                decoy.clone(),
+                json!({"v": decoy.to_string()}),
+            ] {
+                let value = format!(r#"{{"after":{row},"source":{source},"op":"c"}}"#);
+                for record in [
+                    format!(r#"{{"source" : {source},"after" : {row},"op" : "c"}}"#)
+                        .replace("\"source\":", "\"source\" :"),
+                    format!(r#"{{"key":1,"value":{{"schema":null,"payload":{value}}}}}"#),
+                    json!({"offset": 1, "value": value}).to_string(),
+                    value,
+                ] {
+                    assert_eq!(router.route(record.as_bytes()), Route::Table, "{record}");
+                    assert_eq!(router.table(), format!("d.s.{table}"), "{record}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn only_known_markers_are_skipped() {
+        for (record, route) in [
+            ("null", Route::Null),
+            (r#"{"ts_ms":1}"#, Route::Control),
+            (r#"{"status":"END","id":"1"}"#, Route::Control),
+            (r#"{"source":{"table":"t"},"ddl":"DROP"}"#, Route::Control),
+            (r#"{"status":"paid","id":1,"value":null}"#, Route::Unknown),
+            (r#"{"op":"c","sour"#, Route::Unknown),
+        ] {
+            assert_eq!(
+                Router::new(SourceFormat::Debezium).route(record.as_bytes()),
+                route,
+                "{record}"
+            );
+        }
+    }
+
+    #[test]
+    fn key_columns_keep_their_order() {
+        let record = br#"{"key":{"schema":{},"payload":{"z":1,"a":2}},"value":{}}"#;
+        assert_eq!(
+            key_columns(SourceFormat::Debezium, record).unwrap(),
+            ["z", "a"]
+        );
+    }
+}

@@ -1,0 +1,126 @@
+//! Runs a pipeline until it has caught up or is stopped, restarting its source after transient errors.
+
+use std::fmt;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tidegate_change::{BatchResult, Code, Digest, Kind, Result};
+use tidegate_cluster::Cancellation;
+
+use crate::host::{Host, backoff};
+use crate::report::{Failure, Report};
+use crate::session::Session;
+use crate::spec::{PipelineSpec, Source};
+use crate::{delta, files, kafka, status};
+
+/// Progress of a run.
+#[derive(Clone, Copy, Debug)]
+pub enum Event<'a> {
+    /// One batch was committed to these tables.
+    Committed(&'a [BatchResult]),
+    /// A table or the source failed, and the run continues.
+    Failed(&'a Failure),
+    /// Input was left for later.
+    Notice(&'a str),
+}
+
+/// Receives the progress of a run.
+pub type Observer = Arc<dyn Fn(Event<'_>) + Send + Sync>;
+
+/// How to run a pipeline.
+#[derive(Clone, Default)]
+pub struct RunOptions {
+    /// Stop after the input that exists at the start.
+    pub once: bool,
+    /// Stops the run after the current batch.
+    pub stop: Cancellation,
+    /// Receives progress. Without it, failures are logged.
+    pub observer: Option<Observer>,
+    /// Digest of the stored definition, for a pipeline that the cluster runs. It retries after any error.
+    pub definition: Option<Digest>,
+}
+
+impl fmt::Debug for RunOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RunOptions")
+            .field("once", &self.once)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Processes the input that is new, then returns.
+///
+/// # Errors
+/// As for [`run`].
+pub async fn run_once(host: &Host, spec: &PipelineSpec) -> Result<Report> {
+    run(
+        host,
+        spec,
+        RunOptions {
+            once: true,
+            ..RunOptions::default()
+        },
+    )
+    .await
+}
+
+/// Runs a pipeline. Failures of single tables are in the report.
+///
+/// # Errors
+/// An error of the source that retrying cannot fix, or `FENCED` if another owner took over.
+#[must_use]
+pub fn run(
+    host: &Host,
+    spec: &PipelineSpec,
+    options: RunOptions,
+) -> BoxFuture<'static, Result<Report>> {
+    own(host.clone(), spec.clone(), options).boxed()
+}
+
+async fn own(mut host: Host, spec: PipelineSpec, options: RunOptions) -> Result<Report> {
+    if options.definition.is_none() {
+        crate::manage::check_source(&host, &spec)?;
+    }
+    if !options.once {
+        host.sink.maintain_in_background()?;
+    }
+    let directory = host.sink.tables().directory();
+    let _running = host
+        .is_embedded
+        .then(|| status::mark_running(directory, spec.name()))
+        .transpose()?;
+    let source = spec.source.clone();
+    let mut session = Session::claim(host, spec, options.clone()).await?;
+    let mut failures = 0;
+    loop {
+        let outcome = match &source {
+            Source::Unspecified => Err(Source::missing()),
+            Source::Kafka(spec) => kafka::run(&mut session, spec).boxed().await,
+            Source::Files(paths) => files::run(&mut session, paths).boxed().await,
+            Source::Delta(table) => delta::run(&mut session, table).boxed().await,
+        };
+        let Err(error) = outcome else { break };
+        match error.code() {
+            Code::Cancelled if !options.once => break,
+            Code::Cancelled | Code::Fenced => return Err(error),
+            _ => {}
+        }
+        failures = if session.was_healthy() {
+            1
+        } else {
+            failures + 1
+        };
+        session.interrupt(&error).await;
+        let may_pass = matches!(error.kind(), Kind::Unavailable | Kind::Conflict)
+            || matches!(error.code(), Code::NotFound | Code::TableNotFound);
+        if options.once || !(may_pass || options.definition.is_some()) {
+            return Err(error);
+        }
+        session.notify(Event::Failed(&Failure::from(&error)));
+        if session.wait(backoff(failures)).await.is_err() {
+            break;
+        }
+    }
+    session.report()
+}

@@ -1,0 +1,140 @@
+//! Commits one batch to several tables, together with their source positions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tempfile::TempDir;
+use tidegate_apply::SourceFile;
+use tidegate_change::{BatchId, Code, Digest, Error, Result};
+use tidegate_cluster::metadata::{BatchKey, OffsetRange, PIPELINE_PREFIX, ProducerSequence};
+use tidegate_server::TableBatch;
+
+use super::{BATCH, Session};
+use crate::host::{TransformInput, blocking};
+use crate::report::TableReport;
+use crate::run::Event;
+use crate::staging;
+
+/// What one table receives in a batch.
+#[derive(Debug, Default)]
+pub(crate) struct Delivery {
+    pub(crate) files: Vec<SourceFile>,
+    /// This pipeline's new positions.
+    pub(crate) positions: BTreeMap<String, i64>,
+    /// The offsets that `table describe` shows.
+    pub(crate) offsets: BTreeMap<String, i64>,
+    /// The source's key columns, for a table that does not exist yet.
+    pub(crate) keys: Vec<String>,
+    /// Holds the files if they are staged rows, to which any transform was already applied.
+    pub(crate) staged: Option<TempDir>,
+}
+
+impl Session {
+    /// Returns the tables that committed. The failures of the others are recorded.
+    pub(crate) async fn commit(
+        &mut self,
+        mut deliveries: BTreeMap<String, Delivery>,
+    ) -> Result<BTreeSet<String>> {
+        let mut batches = Vec::new();
+        for (table, delivery) in &mut deliveries {
+            match self.batch(table, delivery).await {
+                Ok(batch) => batches.push(batch),
+                Err(error) => self.fail(table, &error),
+            }
+        }
+        let mut committed = BTreeSet::new();
+        if batches.is_empty() {
+            return Ok(committed);
+        }
+        let tables: Vec<_> = batches.iter().map(|batch| batch.table.clone()).collect();
+        let mut results = Vec::new();
+        for (table, result) in tables.into_iter().zip(self.host.sink.commit(batches).await) {
+            match result {
+                Ok(result) => {
+                    self.progress(&table).batch = self.batch_number(&table).cast_signed();
+                    self.succeed(&table);
+                    results.push(result);
+                    committed.insert(table);
+                }
+                Err(error) if error.code() == Code::Fenced => return Err(error),
+                Err(error) => self.fail(&table, &error),
+            }
+        }
+        if !results.is_empty() {
+            self.notify(Event::Committed(&results));
+        }
+        for result in results {
+            self.host.sink.maintain(&result.table).await;
+            let earlier = self.reports.remove(&result.table);
+            self.reports
+                .insert(result.table.clone(), TableReport::after(earlier, result));
+        }
+        Ok(committed)
+    }
+
+    /// Table versions never repeat, even after a restore, so they can number batches.
+    fn batch_number(&self, table: &str) -> u64 {
+        self.stored(table).map_or(0, |state| state.next_version().0)
+    }
+
+    async fn batch(&mut self, table: &str, delivery: &mut Delivery) -> Result<TableBatch> {
+        self.ensure_table(table, &delivery.keys).await?;
+        let digest = Digest::of(format!("{:?}", delivery.positions).as_bytes());
+        let (pipeline, number) = (self.spec.name(), self.batch_number(table));
+        let id = format!("{pipeline}:{}:{number}", self.epoch);
+        let mut sources = std::mem::take(&mut delivery.files);
+        if let Some(sql) = self
+            .transform_of(table)
+            .filter(|_| delivery.staged.is_none())
+        {
+            // `sources` keeps the downloads until the rows are staged.
+            let remote = sources.clone();
+            let local = blocking(move || staging::download(remote)).await?;
+            let rows = self
+                .host
+                .transform(sql, TransformInput::Files(local))
+                .await?;
+            let scratch = delivery.staged.insert(self.host.scratch()?);
+            sources = vec![staging::stage(rows, &id, scratch.path()).await?.0];
+        }
+        let positions = delivery
+            .positions
+            .iter()
+            .map(|(name, to)| (self.offset_name(name), *to));
+        let mut offsets: BTreeMap<_, _> = positions
+            .chain(delivery.offsets.clone())
+            .map(|(name, to)| (name, OffsetRange { from: None, to }))
+            .collect();
+        let from = Some(self.position(table, BATCH).unwrap_or(0));
+        offsets.insert(
+            self.offset_name(BATCH),
+            OffsetRange {
+                from,
+                to: number.cast_signed(),
+            },
+        );
+        let Some((table_id, _)) = self.stored.get(table) else {
+            return Err(Error::new(
+                Code::TableNotFound,
+                "it was dropped during the batch",
+            ));
+        };
+        let sequence = ProducerSequence {
+            source: format!("{PIPELINE_PREFIX}{pipeline}"),
+            producer_epoch: self.epoch,
+            number,
+        };
+        let key = BatchKey {
+            id: BatchId(id),
+            input_digest: digest,
+            sequence: Some(sequence),
+            logical_time_ms: None,
+        };
+        Ok(TableBatch {
+            table: table.to_owned(),
+            table_id: table_id.clone(),
+            key,
+            sources,
+            offsets,
+        })
+    }
+}

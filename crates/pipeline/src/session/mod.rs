@@ -1,0 +1,271 @@
+//! One ownership of a pipeline: the state that all sources share.
+//!
+//! A source repeats four steps: [`Session::refresh`], read, [`Session::commit`], [`Session::save`].
+
+mod commit;
+mod targets;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::metadata::{Outcome, PIPELINE_PREFIX, PipelineChange, TableId, TableState};
+
+pub(crate) use commit::Delivery;
+
+use crate::checkpoint::{Checkpoint, TableProgress};
+use crate::host::{Host, backoff, sleep};
+use crate::report::{Failure, Report, TableReport};
+use crate::run::{Event, RunOptions};
+use crate::spec::{PipelineSpec, Target};
+use crate::status;
+
+/// The position that every commit compares and advances.
+const BATCH: &str = "batch";
+
+pub(crate) struct Session {
+    pub(crate) host: Host,
+    pub(crate) spec: PipelineSpec,
+    pub(crate) options: RunOptions,
+    pub(crate) checkpoint: Checkpoint,
+    saved: Checkpoint,
+    epoch: u64,
+    /// All tables, as of the last refresh.
+    stored: BTreeMap<String, (TableId, Arc<TableState>)>,
+    /// Target names by source table.
+    routes: BTreeMap<String, Vec<String>>,
+    targets: BTreeMap<String, Target>,
+    /// Targets whose name was derived from a second source table, with that table.
+    collisions: BTreeMap<String, String>,
+    /// Consecutive failures of a table, and when to try again.
+    retries: BTreeMap<String, (u32, Duration)>,
+    reports: BTreeMap<String, TableReport>,
+}
+
+impl Session {
+    /// Takes ownership, fencing any previous owner.
+    pub(crate) async fn claim(host: Host, spec: PipelineSpec, options: RunOptions) -> Result<Self> {
+        let claim = PipelineChange::Claim {
+            node: host.sink.node_id(),
+            definition: options.definition,
+        };
+        let Outcome::Granted(epoch) = host.sink.change(spec.name(), claim).await? else {
+            return Err(Error::internal("a pipeline claim returned no epoch"));
+        };
+        let state = host.sink.state().await?;
+        let record = state.pipelines.get(spec.name());
+        let saved = Checkpoint::parse(record.map_or("", |record| &record.checkpoint))?;
+        let mut session = Self {
+            host,
+            spec,
+            options,
+            checkpoint: Checkpoint::default(),
+            saved,
+            epoch: epoch.number,
+            stored: BTreeMap::new(),
+            routes: BTreeMap::new(),
+            targets: BTreeMap::new(),
+            collisions: BTreeMap::new(),
+            retries: BTreeMap::new(),
+            reports: BTreeMap::new(),
+        };
+        session.roll_back();
+        Ok(session)
+    }
+
+    /// Discards progress that was not saved.
+    fn roll_back(&mut self) {
+        self.checkpoint = Checkpoint {
+            source: self.spec.source.describe(),
+            error: None,
+            ..self.saved.clone()
+        };
+        self.routes.clear();
+        self.targets.clear();
+    }
+
+    /// Reads the tables' positions. Returns the tables that must rewind to them, because they were dropped,
+    /// restored, or added to the pipeline file.
+    pub(crate) async fn refresh(&mut self) -> Result<Vec<String>> {
+        self.options.stop.check()?;
+        let state = self.host.sink.state().await?;
+        if state
+            .pipelines
+            .get(self.spec.name())
+            .map(|record| record.epoch)
+            != Some(self.epoch)
+        {
+            let message = format!(
+                "pipeline {}: it was changed, or has a new owner",
+                self.spec.name()
+            );
+            return Err(Error::new(Code::Fenced, message));
+        }
+        let born = state
+            .tables
+            .iter()
+            .filter(|(_, table)| table.head.is_some());
+        self.stored = born
+            .map(|(id, table)| (table.name.clone(), (id.clone(), Arc::clone(table))))
+            .collect();
+        let mut rewound = self.route_known_sources();
+        for table in self.tables() {
+            let id = self.stored.get(&table).map(|(id, _)| id.clone());
+            let batch = self.position(&table, BATCH).unwrap_or(0);
+            let progress = self.progress(&table);
+            if (progress.id.is_some() && progress.id != id) || batch < progress.batch {
+                progress.settings = None;
+                rewound.push(table);
+            }
+            (progress.id, progress.batch) = (id, batch);
+        }
+        Ok(rewound)
+    }
+
+    /// Saves the checkpoint if it changed.
+    pub(crate) async fn save(&mut self) -> Result<()> {
+        if self.checkpoint == self.saved {
+            return Ok(());
+        }
+        let checkpoint = self.checkpoint.to_json()?;
+        let change = PipelineChange::Save {
+            epoch: self.epoch,
+            checkpoint: checkpoint.clone(),
+        };
+        self.host.sink.change(self.spec.name(), change).await?;
+        self.saved = self.checkpoint.clone();
+        if self.host.is_embedded {
+            status::publish(
+                self.host.sink.tables().directory(),
+                self.spec.name(),
+                &checkpoint,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Records an error that interrupted the source, and returns to the saved checkpoint.
+    pub(crate) async fn interrupt(&mut self, error: &Error) {
+        self.roll_back();
+        self.checkpoint.error = Some(error.into());
+        if let Err(error) = self.save().await {
+            tracing::warn!(pipeline = self.spec.name(), %error, "failed to save the pipeline's status");
+        }
+        self.roll_back();
+    }
+
+    /// Whether the last saved status has no pipeline error.
+    pub(crate) fn was_healthy(&self) -> bool {
+        self.saved.error.is_none()
+    }
+
+    /// Waits, or returns `CANCELLED` when the run is stopped.
+    pub(crate) async fn wait(&self, duration: Duration) -> Result<()> {
+        let waited = async {
+            sleep(duration).await;
+            Ok(())
+        };
+        self.options.stop.guard(waited).await
+    }
+
+    /// The names of the target tables.
+    pub(crate) fn tables(&self) -> Vec<String> {
+        self.targets.keys().cloned().collect()
+    }
+
+    pub(crate) fn progress(&mut self, table: &str) -> &mut TableProgress {
+        self.checkpoint.tables.entry(table.to_owned()).or_default()
+    }
+
+    pub(crate) fn stored(&self, table: &str) -> Option<&TableState> {
+        self.stored.get(table).map(|(_, state)| state.as_ref())
+    }
+
+    fn offset_name(&self, position: &str) -> String {
+        format!("{PIPELINE_PREFIX}{}:{position}", self.spec.name())
+    }
+
+    /// A position that this pipeline committed to a table.
+    pub(crate) fn position(&self, table: &str, position: &str) -> Option<i64> {
+        self.stored(table)?
+            .offsets
+            .get(&self.offset_name(position))
+            .copied()
+    }
+
+    /// This pipeline's positions whose names have a prefix, each with its table.
+    pub(crate) fn positions(&self, prefix: &str) -> Vec<(&str, i64)> {
+        let prefix = self.offset_name(prefix);
+        let mut found = Vec::new();
+        for (table, (_, state)) in &self.stored {
+            let offsets = state
+                .offsets
+                .range(prefix.clone()..)
+                .take_while(|(name, _)| name.starts_with(&prefix));
+            found.extend(offsets.map(|(_, offset)| (table.as_str(), *offset)));
+        }
+        found
+    }
+
+    /// Whether a table may be written now. A single run does not retry.
+    pub(crate) fn is_due(&self, table: &str) -> bool {
+        let retry = self.retries.get(table);
+        retry.is_none_or(|(_, at)| !self.options.once && *at <= self.host.elapsed())
+    }
+
+    /// Records a table's failure and schedules its retry.
+    pub(crate) fn fail(&mut self, table: &str, error: &Error) {
+        let mut failure = Failure::from(error);
+        if !failure.message.starts_with(&format!("table {table}")) {
+            failure.message = format!("table {table}: {}", failure.message);
+        }
+        let failures = self
+            .retries
+            .get(table)
+            .map_or(1, |(count, _)| count.saturating_add(1));
+        self.retries.insert(
+            table.to_owned(),
+            (failures, self.host.elapsed() + backoff(failures)),
+        );
+        if failures == 1 || self.progress(table).error.as_ref() != Some(&failure) {
+            self.notify(Event::Failed(&failure));
+        }
+        self.progress(table).error = Some(failure);
+    }
+
+    /// Clears a table's failure.
+    pub(crate) fn succeed(&mut self, table: &str) {
+        self.retries.remove(table);
+        self.progress(table).error = None;
+    }
+
+    pub(crate) fn notify(&self, event: Event<'_>) {
+        match (&self.options.observer, event) {
+            (Some(observer), _) => observer(event),
+            (None, Event::Failed(error)) => {
+                tracing::warn!(pipeline = self.spec.name(), %error, "pipeline error")
+            }
+            (None, Event::Notice(text)) => tracing::warn!(pipeline = self.spec.name(), "{text}"),
+            (None, Event::Committed(_)) => {}
+        }
+    }
+
+    pub(crate) fn report(&self) -> Result<Report> {
+        let mut tables = Vec::new();
+        for (table, progress) in &self.checkpoint.tables {
+            let report = match self.reports.get(table) {
+                Some(report) => report.clone(),
+                None => TableReport::unchanged(table, self.stored(table))?,
+            };
+            tables.push(TableReport {
+                error: progress.error.clone(),
+                ..report
+            });
+        }
+        Ok(Report {
+            tables,
+            error: self.checkpoint.error.clone(),
+        })
+    }
+}

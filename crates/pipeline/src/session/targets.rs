@@ -1,0 +1,96 @@
+//! Registers source tables as they appear, and creates or alters their targets.
+
+use std::sync::Arc;
+
+use tidegate_change::{Error, Result};
+
+use super::Session;
+use crate::routing::names_its_table;
+use crate::spec::Target;
+
+impl Session {
+    /// The target tables of a source table.
+    pub(crate) fn route(&mut self, source: &str) -> Vec<String> {
+        if let Some(tables) = self.routes.get(source) {
+            return tables.clone();
+        }
+        self.checkpoint.sources.insert(source.to_owned());
+        let mut tables = Vec::new();
+        for target in self.spec.targets(source) {
+            let name = target.name.clone();
+            self.progress(&name).sources.insert(source.to_owned());
+            match self.targets.get_mut(&name) {
+                None => drop(self.targets.insert(name.clone(), target)),
+                Some(known) if known.derived_from != target.derived_from => {
+                    self.collisions.insert(name.clone(), source.to_owned());
+                }
+                Some(known) if names_its_table(self.spec.format) => known.merge_sources(),
+                Some(_) => {}
+            }
+            tables.push(name);
+        }
+        self.routes.insert(source.to_owned(), tables.clone());
+        tables
+    }
+
+    /// Applies the current rules to the sources of earlier runs. Returns the tables that gained a source.
+    pub(super) fn route_known_sources(&mut self) -> Vec<String> {
+        if !self.routes.is_empty() {
+            return Vec::new();
+        }
+        let before = self.checkpoint.tables.clone();
+        self.checkpoint
+            .tables
+            .values_mut()
+            .for_each(|table| table.sources.clear());
+        for source in self.checkpoint.sources.clone() {
+            self.route(&source);
+        }
+        self.checkpoint
+            .tables
+            .retain(|_, table| !table.sources.is_empty());
+        let tables = self.checkpoint.tables.iter();
+        tables
+            .filter(|(name, now)| {
+                before
+                    .get(*name)
+                    .is_none_or(|old| !now.sources.is_subset(&old.sources))
+            })
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
+    pub(crate) fn transform_of(&self, table: &str) -> Option<&str> {
+        self.targets.get(table)?.transform.as_deref()
+    }
+
+    /// Creates a target table, or alters it if its settings in the pipeline file changed.
+    pub(crate) async fn ensure_table(&mut self, table: &str, source_keys: &[String]) -> Result<()> {
+        if let Some(source) = self.collisions.get(table) {
+            return Err(Target::collision(table, source));
+        }
+        let applied = self.progress(table).settings;
+        let target = self
+            .targets
+            .get(table)
+            .ok_or_else(|| Error::internal("unknown target table"))?;
+        let (sink, digest) = (&self.host.sink, target.digest());
+        if !self.stored.contains_key(table) {
+            Box::pin(sink.tables().create_table(target.spec(None, source_keys)?)).await?;
+            if let Some((id, state)) = sink.state().await?.table_named(table) {
+                self.stored
+                    .insert(table.to_owned(), (id.clone(), Arc::clone(state)));
+            }
+        } else if applied != Some(digest) {
+            let (_, existing) = sink.latest(table).await?;
+            let spec = target.spec(Some(&existing), source_keys)?;
+            if spec != existing {
+                Box::pin(sink.tables().alter_table(table, spec)).await?;
+            }
+        }
+        let id = self.stored.get(table).map(|(id, _)| id.clone());
+        let progress = self.progress(table);
+        (progress.id, progress.settings) = (id, Some(digest));
+        Ok(())
+    }
+}

@@ -1,0 +1,232 @@
+//! The pipeline file: one source, a trigger, and rules that map source tables to target tables.
+
+mod kafka;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use serde::{Deserialize, Deserializer};
+use tidegate_change::spec::SourceFormat;
+use tidegate_change::{Code, Error, Result, yaml};
+use tidegate_decode::FileFormat;
+
+pub(crate) use kafka::{KafkaSpec, RegistrySpec, Start, is_secret, resolve};
+pub(crate) use rules::{Target, pattern};
+
+use rules::{Fields, Rule};
+
+const FILE_BYTES_MAX: usize = 256 << 10;
+const NAME_BYTES_MAX: usize = 200;
+
+/// A validated pipeline file.
+#[derive(Clone, Debug)]
+pub struct PipelineSpec {
+    name: String,
+    pub(crate) source: Source,
+    pub(crate) format: SourceFormat,
+    pub(crate) file_format: Option<FileFormat>,
+    /// How long a local file must be unchanged before it is read.
+    pub(crate) settle: Duration,
+    /// The first version of a Delta source to read, instead of its snapshot.
+    pub(crate) starting_version: Option<u64>,
+    pub(crate) trigger: Trigger,
+    defaults: Fields,
+    rules: Vec<Rule>,
+}
+
+/// Where events come from.
+#[derive(Clone, Debug)]
+pub(crate) enum Source {
+    /// The file leaves it to the command line.
+    Unspecified,
+    Kafka(Box<KafkaSpec>),
+    Files(Vec<String>),
+    Delta(String),
+}
+
+/// When a batch ends.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Trigger {
+    #[serde(deserialize_with = "duration")]
+    pub(crate) interval: Duration,
+    pub(crate) max_events: NonZeroUsize,
+    pub(crate) max_files: NonZeroUsize,
+}
+
+impl Default for Trigger {
+    fn default() -> Self {
+        let count = |count| NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN);
+        Self {
+            interval: Duration::from_secs(1),
+            max_events: count(1_000_000),
+            max_files: count(1_000),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Document {
+    name: String,
+    source: SourceSection,
+    #[serde(default)]
+    trigger: Trigger,
+    #[serde(default)]
+    defaults: Fields,
+    tables: Vec<Fields>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SourceSection {
+    format: Option<SourceFormat>,
+    kafka: Option<Box<KafkaSpec>>,
+    path: Option<String>,
+    delta: Option<String>,
+    starting_version: Option<u64>,
+    file_format: Option<String>,
+    #[serde(default = "default_settle", deserialize_with = "duration")]
+    settle: Duration,
+}
+
+fn default_settle() -> Duration {
+    Duration::from_secs(2)
+}
+
+fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    let parsed = humantime::parse_duration(&String::deserialize(deserializer)?).ok();
+    let bounded = parsed.filter(|duration| duration.as_secs() <= 7 * 86_400);
+    bounded.ok_or_else(|| {
+        serde::de::Error::custom("expected a duration such as 500ms or 1m (at most 7d)")
+    })
+}
+
+pub(crate) fn invalid(message: impl Into<String>) -> Error {
+    Error::new(Code::InvalidSpec, message)
+}
+
+impl PipelineSpec {
+    /// Parses YAML or JSON, and runs every check that needs no source.
+    ///
+    /// # Errors
+    /// `INVALID_SPEC`, or the code of the table spec rule that is violated.
+    pub fn from_yaml(text: &str) -> Result<Self> {
+        if text.len() > FILE_BYTES_MAX {
+            return Err(invalid("the pipeline file is larger than 256 KiB"));
+        }
+        let document: Document = yaml::read("the pipeline file", Code::InvalidSpec, text)?;
+        let section = document.source;
+        let (source, format) = match (section.kafka, section.path, section.delta) {
+            (None, None, None) => (Source::Unspecified, SourceFormat::Flat),
+            (Some(kafka), None, None) => (Source::Kafka(kafka), SourceFormat::Flat),
+            (None, Some(path), None) => (Source::Files(vec![path]), SourceFormat::Flat),
+            (None, None, Some(table)) => (Source::Delta(table), SourceFormat::Delta),
+            _ => {
+                return Err(invalid(
+                    "source: expected only one of kafka, path and delta",
+                ));
+            }
+        };
+        let spec = Self {
+            name: document.name,
+            source,
+            format: section.format.unwrap_or(format),
+            file_format: section
+                .file_format
+                .as_deref()
+                .map(FileFormat::from_word)
+                .transpose()?,
+            settle: section.settle,
+            starting_version: section.starting_version,
+            trigger: document.trigger,
+            defaults: document.defaults,
+            rules: document
+                .tables
+                .into_iter()
+                .map(Rule::parse)
+                .collect::<Result<_>>()?,
+        };
+        spec.validate()?;
+        Ok(spec)
+    }
+
+    /// The pipeline's name. Progress is stored under it.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Reads these sources instead of the file's own, if any are given. Files are assumed to be complete.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` for several Delta tables.
+    pub fn with_sources(mut self, sources: &[String]) -> Result<Self> {
+        let is_delta =
+            self.format == SourceFormat::Delta || matches!(self.source, Source::Delta(_));
+        self.source = match sources {
+            [] => return Ok(self),
+            [table] if is_delta => Source::Delta(table.clone()),
+            _ if is_delta => {
+                let message = format!("expected one Delta table, found {} sources", sources.len());
+                return Err(Error::new(Code::InvalidArgument, message));
+            }
+            _ => Source::Files(sources.to_vec()),
+        };
+        self.settle = Duration::ZERO;
+        Ok(self)
+    }
+
+    fn validate(&self) -> Result<()> {
+        let allowed = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
+        let name = &self.name;
+        if !(1..=NAME_BYTES_MAX).contains(&name.len())
+            || name.starts_with('.')
+            || !name.chars().all(allowed)
+        {
+            return Err(invalid(
+                "name: expected 1 to 200 letters, digits, `_`, `-` or inner dots",
+            ));
+        }
+        if self.trigger.interval < Duration::from_millis(10) {
+            return Err(invalid("trigger.interval: expected at least 10ms"));
+        }
+        match (&self.source, self.format) {
+            (Source::Delta(_), SourceFormat::Delta | SourceFormat::Flat) => {}
+            (Source::Delta(_), format) => {
+                return Err(invalid(format!(
+                    "source.format: expected delta or flat for a Delta table, found {format}"
+                )));
+            }
+            (Source::Kafka(_) | Source::Files(_), SourceFormat::Delta) => {
+                return Err(invalid("source.format: delta requires source.delta"));
+            }
+            (Source::Kafka(kafka), _) => kafka.validate()?,
+            (Source::Files(_) | Source::Unspecified, _) => {}
+        }
+        self.validate_rules()
+    }
+}
+
+impl Source {
+    /// A short description for status output.
+    pub(crate) fn describe(&self) -> String {
+        match self {
+            Self::Unspecified => String::new(),
+            Self::Kafka(kafka) => format!("kafka {}", kafka.topics.join(", ")),
+            Self::Files(paths) => match paths.as_slice() {
+                [path] => format!("path {path}"),
+                _ => format!("{} paths", paths.len()),
+            },
+            Self::Delta(table) => format!("delta {table}"),
+        }
+    }
+
+    pub(crate) fn missing() -> Error {
+        invalid("source: expected one of kafka, path and delta")
+            .with_hint("add one to the file, or pass files to `pipeline apply`")
+    }
+}

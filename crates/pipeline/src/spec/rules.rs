@@ -1,0 +1,219 @@
+//! The `tables` section: which source tables go where, and with which table spec.
+
+use globset::{GlobBuilder, GlobMatcher};
+use serde_json::{Map, Value, json};
+use tidegate_change::spec::{SourceFormat, TableMode};
+use tidegate_change::{Code, Digest, Error, Result, TableSpec, yaml};
+
+use super::{PipelineSpec, Source, invalid};
+use crate::routing::names_its_table;
+
+/// Fields of a table spec.
+pub(super) type Fields = Map<String, Value>;
+
+/// Placeholders for the parts of a source name, last part first.
+const PLACEHOLDERS: [&str; 3] = ["{table}", "{schema}", "{database}"];
+
+#[derive(Clone, Debug)]
+pub(super) struct Rule {
+    matcher: GlobMatcher,
+    name: String,
+    transform: Option<String>,
+    fields: Fields,
+}
+
+/// A table that a source table is written to.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub(crate) name: String,
+    pub(crate) transform: Option<String>,
+    /// The source table that the name was derived from; none if the name is literal.
+    pub(crate) derived_from: Option<String>,
+    fields: Fields,
+}
+
+/// Compiles a case-sensitive glob pattern.
+pub(crate) fn pattern(text: &str) -> Result<GlobMatcher> {
+    let glob = GlobBuilder::new(text).build();
+    let glob = glob.map_err(|e| invalid(format!("invalid pattern {text:?}")).with_source(e))?;
+    Ok(glob.compile_matcher())
+}
+
+impl Rule {
+    pub(super) fn parse(mut fields: Fields) -> Result<Self> {
+        let mut text = |field: &str| match fields.remove(field) {
+            None | Some(Value::Null) => Ok(None),
+            Some(Value::String(text)) => Ok(Some(text)),
+            Some(_) => Err(invalid(format!("tables: {field}: expected a string"))
+                .with_hint("quote values that contain braces, such as \"{table}\"")),
+        };
+        let glob = text("match")?.unwrap_or_else(|| "*".into());
+        Ok(Self {
+            matcher: pattern(&glob.trim_matches('/').replace('/', ".").to_lowercase())?,
+            name: text("name")?.unwrap_or_else(|| "{table}".into()),
+            transform: text("transform")?,
+            fields,
+        })
+    }
+
+    /// The source table that the rule selects. A directory also matches through a parent; other names match
+    /// without their leading parts.
+    fn select<'a>(&self, source: &'a str, is_directory: bool) -> Option<&'a str> {
+        let matches = |name: &&str| self.matcher.is_match(name.to_lowercase());
+        let dots = source.rmatch_indices('.').map(|(at, _)| at);
+        let whole = std::iter::once(source);
+        match is_directory {
+            true => whole.chain(dots.map(|at| &source[..at])).find(matches),
+            false => whole
+                .chain(dots.map(|at| &source[at + 1..]))
+                .find(matches)
+                .map(|_| source),
+        }
+    }
+}
+
+/// Fills in placeholders, replacing characters that table names do not allow.
+fn expand(template: &str, source: &str) -> String {
+    let parts = PLACEHOLDERS.iter().zip(source.rsplit('.'));
+    parts.fold(template.to_owned(), |text, (placeholder, part)| {
+        text.replace(
+            placeholder,
+            &part.replace(|c: char| !c.is_ascii_alphanumeric(), "_"),
+        )
+    })
+}
+
+/// Overrides fields. The options under `source` are overridden one by one.
+fn overlay(base: &mut Fields, fields: &Fields) {
+    for (name, value) in fields {
+        match (base.get_mut(name), value) {
+            (Some(Value::Object(known)), Value::Object(new)) if name == "source" => {
+                known.extend(new.clone())
+            }
+            _ => drop(base.insert(name.clone(), value.clone())),
+        }
+    }
+}
+
+impl PipelineSpec {
+    /// The targets of a source table. Entries that give the same name are merged, and later ones win.
+    pub(crate) fn targets(&self, source: &str) -> Vec<Target> {
+        let is_directory = matches!(self.source, Source::Files(_)) && !names_its_table(self.format);
+        let mut targets: Vec<Target> = Vec::new();
+        for rule in &self.rules {
+            let Some(selected) = rule.select(source, is_directory) else {
+                continue;
+            };
+            let name = expand(&rule.name, selected);
+            let earlier = targets.iter().position(|target| target.name == name);
+            let earlier = earlier.map(|at| targets.remove(at));
+            targets.push(self.target(rule, selected, earlier));
+        }
+        targets
+    }
+
+    fn target(&self, rule: &Rule, source: &str, earlier: Option<Target>) -> Target {
+        let name = expand(&rule.name, source);
+        let (mut fields, transform) = match earlier {
+            Some(earlier) => (earlier.fields, rule.transform.clone().or(earlier.transform)),
+            None => (self.defaults.clone(), rule.transform.clone()),
+        };
+        overlay(&mut fields, &rule.fields);
+        if let Some(Value::String(location)) = fields.get_mut("location") {
+            *location = expand(location, source);
+        }
+        fields.insert("name".into(), json!(name));
+        if let Value::Object(options) = fields.entry("source").or_insert_with(|| json!({})) {
+            options
+                .entry("format")
+                .or_insert_with(|| json!(self.format));
+            if transform.is_some() {
+                options.insert("format".into(), json!(SourceFormat::Flat));
+            }
+        }
+        let derived_from = (name != rule.name).then(|| source.to_owned());
+        Target {
+            name,
+            transform,
+            derived_from,
+            fields,
+        }
+    }
+
+    pub(super) fn validate_rules(&self) -> Result<()> {
+        if self.rules.is_empty() {
+            return Err(invalid("tables: expected at least one entry"));
+        }
+        for rule in &self.rules {
+            if rule.transform.is_some()
+                && !matches!(self.format, SourceFormat::Flat | SourceFormat::Delta)
+            {
+                return Err(invalid(format!(
+                    "transform: expected source format flat or delta, found {}",
+                    self.format
+                ))
+                .with_hint(
+                    "load the events into a table, and transform its feed in a second pipeline",
+                ));
+            }
+            let spec = parse(&self.target(rule, "database.schema.table", None).fields)?;
+            match spec.validate() {
+                // The source, another entry or an existing table may supply these.
+                Err(error) if matches!(error.code(), Code::EmptyKeys | Code::MissingSequenceBy) => {
+                }
+                checked => checked?,
+            }
+        }
+        Ok(())
+    }
+}
+
+fn parse(fields: &Fields) -> Result<TableSpec> {
+    let text = json!(fields).to_string();
+    yaml::read("the table settings", Code::InvalidSpec, &text)
+}
+
+impl Target {
+    /// The error for a table name that placeholders derive from two source tables.
+    pub(crate) fn collision(table: &str, source: &str) -> Error {
+        invalid(format!(
+            "table {table}: {source} and another source table both map to this name"
+        ))
+        .with_hint("add {schema} to `name`, or use a name without placeholders to merge them")
+    }
+
+    /// Identifies the settings, so that a table is altered only when the pipeline file changes.
+    pub(crate) fn digest(&self) -> Digest {
+        Digest::of(json!(self.fields).to_string().as_bytes())
+    }
+
+    /// Lets the table accept records that name different source tables.
+    pub(crate) fn merge_sources(&mut self) {
+        if let Some(Value::Object(options)) = self.fields.get_mut("source") {
+            options.entry("table").or_insert_with(|| json!("*"));
+        }
+    }
+
+    /// The table's spec: these settings on top of the existing spec, with the source's keys as the default.
+    pub(crate) fn spec(
+        &self,
+        existing: Option<&TableSpec>,
+        source_keys: &[String],
+    ) -> Result<TableSpec> {
+        let mut fields = json!(existing).as_object().cloned().unwrap_or_default();
+        overlay(&mut fields, &self.fields);
+        let mut spec = parse(&fields)?;
+        if spec.keys.is_empty() && spec.mode != TableMode::Append {
+            let renamed = |key| spec.source.columns.get(key).unwrap_or(key).clone();
+            spec.keys = source_keys.iter().map(renamed).collect();
+            if spec.keys.is_empty() {
+                let message = format!("table {}: the source does not provide keys", self.name);
+                return Err(Error::new(Code::EmptyKeys, message).with_hint(
+                    "set `keys` or `mode: append` for this table in the pipeline file",
+                ));
+            }
+        }
+        spec.validate()?;
+        Ok(spec)
+    }
+}

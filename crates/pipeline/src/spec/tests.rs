@@ -1,0 +1,61 @@
+use super::*;
+
+fn spec(source: &str, tables: &str) -> Result<PipelineSpec> {
+    PipelineSpec::from_yaml(&format!("name: p\nsource: {source}\ntables: {tables}"))
+}
+
+fn names(spec: &PipelineSpec, source: &str) -> Vec<String> {
+    spec.targets(source)
+        .into_iter()
+        .map(|target| target.name)
+        .collect()
+}
+
+#[test]
+fn every_matching_entry_gives_a_table_and_equal_names_merge() {
+    let tables = "[{match: 'public.*', name: 'shop.{table}'}, {match: public.a, name: copy}, \
+                  {match: a, name: shop.a, keys: [code]}]";
+    let spec = spec("{format: debezium}", tables).unwrap();
+    assert_eq!(names(&spec, "db.PUBLIC.order items"), ["shop.order_items"]);
+    assert!(names(&spec, "db.nonpublic.b").is_empty());
+    let keys = |target: &Target| target.spec(None, &["id".into()]).unwrap().keys;
+    assert_eq!(names(&spec, "db.public.a"), ["copy", "shop.a"]);
+    assert_eq!(
+        spec.targets("db.public.a")
+            .iter()
+            .map(keys)
+            .collect::<Vec<_>>(),
+        [["id"], ["code"]]
+    );
+}
+
+#[test]
+fn a_directory_matches_from_the_top() {
+    let spec = spec(
+        "{path: in}",
+        "[{match: sales/orders, name: '{schema}_{table}'}]",
+    )
+    .unwrap();
+    assert_eq!(names(&spec, "sales.orders.backfill"), ["sales_orders"]);
+    assert!(names(&spec, "archive.sales.orders").is_empty());
+}
+
+#[test]
+fn invalid_files_are_rejected() {
+    for (source, tables, message) in [
+        ("{path: a, delta: b}", "[{}]", "only one of"),
+        ("{path: a}", "[]", "at least one"),
+        ("{path: a}", "[{kees: [id]}]", "kees"),
+        ("{path: a}", "[{name: '{tabel}'}]", "{tabel}"),
+        ("{path: a}", "[{match: '[a'}]", "invalid pattern"),
+        ("{path: a, format: delta}", "[{}]", "requires source.delta"),
+        (
+            "{path: a, format: debezium}",
+            "[{transform: SELECT 1}]",
+            "flat or delta",
+        ),
+    ] {
+        let error = spec(source, tables).unwrap_err();
+        assert!(error.to_string().contains(message), "{error}");
+    }
+}
