@@ -1,0 +1,75 @@
+"""A mock Kafka cluster, a mock S3 server, and pipelines that run in the background."""
+
+import json
+import subprocess
+
+import pytest
+from pipeline_events import Database
+
+
+class MockKafka:
+    """librdkafka's mock cluster, which lives as long as its producer. Topics have four partitions."""
+
+    def __init__(self):
+        from confluent_kafka import Producer
+
+        self.producer = Producer({"test.mock.num.brokers": 1, "log_level": 0})
+        (broker,) = self.producer.list_topics(timeout=30).brokers.values()
+        self.address = f"{broker.host}:{broker.port}"
+
+    def send(self, topic, records, partition=None, **options):
+        def encode(part):
+            return part if part is None or isinstance(part, bytes) else json.dumps(part).encode()
+
+        placement = {} if partition is None else {"partition": partition}
+        for key, value in records:
+            self.producer.produce(topic, key=encode(key), value=encode(value), **placement, **options)
+        assert self.producer.flush(60) == 0
+
+    def source(self, format="debezium", **options):
+        return {"format": format, "kafka": {"brokers": [self.address], "topics": ["shop.*"]} | options}
+
+
+@pytest.fixture
+def kafka():
+    return MockKafka()
+
+
+@pytest.fixture
+def db():
+    return Database()
+
+
+@pytest.fixture
+def background(cli):
+    """Starts `pipeline run` and returns its process."""
+    processes = []
+
+    def start(file, *args):
+        processes.append(subprocess.Popen([cli.binary, "pipeline", "run", "-f", file, *args], cwd=cli.cwd, env=cli.env))
+        return processes[-1]
+
+    yield start
+    for process in processes:
+        process.kill()
+        process.wait()
+
+
+@pytest.fixture
+def s3(cli):
+    """A client of a local S3 server with the empty bucket `landing`. Points `cli` at the server."""
+    import boto3
+    from moto.server import ThreadedMotoServer
+
+    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
+    server.start()
+    endpoint = f"http://127.0.0.1:{server.get_host_and_port()[1]}"
+    keys = {"aws_access_key_id": "test", "aws_secret_access_key": "test"}
+    cli.env |= {name.upper(): value for name, value in keys.items()}
+    cli.env |= {"AWS_ENDPOINT": endpoint, "AWS_REGION": "us-east-1", "AWS_ALLOW_HTTP": "true"}
+    bucket = boto3.resource("s3", endpoint_url=endpoint, region_name="us-east-1", **keys).create_bucket(
+        Bucket="landing"
+    )
+    yield bucket
+    bucket.objects.delete()
+    server.stop()

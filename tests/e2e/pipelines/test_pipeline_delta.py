@@ -1,0 +1,103 @@
+"""Delta tables as sources."""
+
+import shutil
+
+import pyarrow
+import pytest
+from deltalake import DeltaTable, write_deltalake
+from pipeline_events import once, pipeline
+
+FEED = {"delta.enableChangeDataFeed": "true"}
+
+
+def create_bronze(cli):
+    schema = [{"name": name, "type": "long"} for name in ["id", "v"]]
+    cli.create({"name": "bronze", "schema": schema, "keys": ["id"], "sequence_by": "v", "apply_as_deletes": "v = 99"})
+    cli.apply("bronze", [{"id": 1, "v": 1}, {"id": 2, "v": 2}])
+
+
+def test_apply_reads_the_snapshot_then_each_version_once(any_cli):
+    cli = any_cli
+    create_bronze(cli)
+    cli.create({"name": "silver", "keys": ["id"], "source": {"format": "delta"}})
+    assert cli.apply("silver", "bronze")["inserted"] == 2
+    cli.apply("bronze", [{"id": 1, "v": 3}, {"id": 2, "v": 99}])
+    result = cli.apply("silver", "bronze")
+    assert (result["events"], result["updated"], result["deleted"]) == (2, 1, 1)
+    assert cli.rows("silver") == [{"id": 1, "v": 3}]
+    assert cli.json("optimize", "bronze", "--full")["version"] == 3
+    again = cli.apply("silver", "bronze")
+    assert (again["events"], again["version"]) == (0, result["version"])
+
+
+def test_an_audit_table_keeps_every_change_and_plain_flat_rejects_updates(cli):
+    create_bronze(cli)
+    renames = {"columns": {"_change_type": "change", "_commit_version": "version"}}
+    tables = [{"name": "audit", "source": renames}, {"name": "plain"}]
+    file = pipeline(cli, {"delta": "bronze", "format": "flat"}, tables, defaults={"mode": "append"})
+    once(cli, file)
+    cli.apply("bronze", [{"id": 1, "v": 3}, {"id": 2, "v": 99}])
+    for _ in range(2):
+        assert once(cli, file, code=1)["plain"]["error"]["code"] == "APPEND_ONLY"
+    assert sorted((row["version"], row["id"], row["v"], row["change"]) for row in cli.rows("audit")) == [
+        (1, 1, 1, "insert"),
+        (1, 2, 2, "insert"),
+        (2, 1, 1, "update_preimage"),
+        (2, 1, 3, "update_postimage"),
+        (2, 2, 2, "delete"),
+    ]
+
+
+def test_another_engines_table_is_migrated_and_followed(cli):
+    path = cli.cwd / "old table"
+    first = pyarrow.table({"id": [1, 2, 3], "part": ["a b", "c", None], "tags": [["x"], [], None]})
+    write_deltalake(path, first, partition_by=["part"], configuration=FEED)
+    file = pipeline(cli, {"delta": str(path)}, [{"name": "copy", "keys": ["id"]}])
+
+    def check():
+        once(cli, file)
+        assert cli.rows("copy") == DeltaTable(path).to_pyarrow_table().sort_by("id").to_pylist()
+
+    check()
+    DeltaTable(path).update({"id": "10"}, predicate="id = 1")
+    DeltaTable(path).delete("id = 2")
+    write_deltalake(path, pyarrow.table({"id": [4], "part": ["a b"], "new": [1.5]}), mode="append", schema_mode="merge")
+    check()
+    assert DeltaTable(path).optimize.compact()["numFilesRemoved"] == 2
+    assert once(cli, file)["copy"]["batches"] == 0
+    write_deltalake(path, DeltaTable(path).to_pyarrow_table().slice(1), mode="overwrite")
+    check()
+
+
+def test_a_table_on_s3_is_a_source(cli, s3):
+    write_deltalake(cli.cwd / "old", pyarrow.table({"id": [1, 2]}))
+    for path in (cli.cwd / "old").rglob("*.*"):
+        s3.put_object(Key=str(path.relative_to(cli.cwd)), Body=path.read_bytes())
+    once(cli, pipeline(cli, {"delta": "s3://landing/old"}, [{"keys": ["id"]}]))
+    assert cli.rows("old") == [{"id": 1}, {"id": 2}]
+
+
+@pytest.mark.parametrize(
+    ("fault", "code"),
+    [("log", "EXPIRED"), ("vacuum", "EXPIRED"), ("no feed", "NOT_RECORDED"), ("recreated", "SOURCE_RESET")],
+)
+def test_a_feed_with_a_gap_is_an_error_until_the_target_is_reloaded(cli, fault, code):
+    path = cli.cwd / "old"
+    write_deltalake(path, pyarrow.table({"id": [1]}), configuration=None if fault == "no feed" else FEED)
+    file = pipeline(cli, {"delta": "./old"}, [{"keys": ["id"]}])
+    once(cli, file)
+    if fault == "recreated":
+        shutil.rmtree(path)
+    for key in [2, 3]:
+        write_deltalake(path, pyarrow.table({"id": [key]}), mode="overwrite")
+    if fault == "vacuum":
+        DeltaTable(path).vacuum(retention_hours=0, dry_run=False, enforce_retention_duration=False)
+    if fault == "log":
+        DeltaTable(path).create_checkpoint()
+        for version in [0, 1]:
+            (path / f"_delta_log/{version:020}.json").unlink()
+    assert once(cli, file, code=1)["old"]["error"]["code"] == code
+    assert cli.rows("old") == [{"id": 1}]
+    cli.run("table", "drop", "old")
+    once(cli, file)
+    assert cli.rows("old") == [{"id": 3}]

@@ -1,0 +1,113 @@
+"""Directories and prefixes as sources."""
+
+import gzip
+import json
+import os
+import shutil
+
+from pipeline_events import by_table, dump, events_applied, once, pipeline, rows, status
+
+KEYED = {"keys": ["id"], "sequence_by": "v"}
+LANDING = {"path": "in", "settle": "0s"}
+
+
+def test_each_file_is_applied_once_whatever_its_name_or_time(cli):
+    file = pipeline(cli, LANDING, defaults=KEYED)
+    first = cli.write("in/orders/2024/05/z.csv", "id,v\n1,1\n")
+    for marker in ["_SUCCESS", ".hidden.csv", "next.csv.tmp", "_temporary/0/part.csv"]:
+        cli.write(f"in/orders/{marker}", "id,v\n9,9\n")
+    assert once(cli, file)["orders"]["events"] == 1
+    os.utime(cli.write("in/orders/2023/01/a.csv", "id,v\n2,2\n"), (1, 1))
+    os.utime(first, (2, 2))
+    cli.run("vacuum", "orders")
+    assert once(cli, file)["orders"]["events"] == 1
+    assert once(cli, file)["orders"]["batches"] == 0
+    first.write_text("id,v\n1,30\n")
+    once(cli, file)
+    assert cli.rows("orders") == [{"id": 1, "v": 30}, {"id": 2, "v": 2}]
+
+
+def test_progress_survives_the_loss_of_the_metadata(cli):
+    file = pipeline(cli, LANDING, defaults=KEYED, trigger={"max_files": 1})
+    for n in range(3):
+        cli.write(f"in/a/{n}.jsonl", [{"id": n, "v": n}])
+    assert [once(cli, file)["a"]["batches"] for _ in range(2)] == [3, 0]
+    shutil.rmtree(cli.cwd / "data/raft")
+    cli.run("table", "adopt", "a")
+    cli.write("in/a/3.jsonl", [{"id": 3, "v": 3}])
+    assert once(cli, file)["a"]["events"] == 1
+
+
+def test_files_that_are_being_written_wait(cli, background, eventually):
+    file = pipeline(cli, {"path": "in", "settle": "5m"}, defaults=KEYED)
+
+    def age(path):
+        os.utime(path, (path.stat().st_mtime - 301,) * 2)
+
+    young = cli.write("in/a/young.csv", "id,v\n1,1")
+    age(stalled := cli.write("in/a/stalled.jsonl", '{"id":2,"v":2}\n{"id":3,'))
+    age(cli.write("in/a/whole.jsonl", [{"id": 4, "v": 4}]))
+    background(file)
+    eventually(lambda: [table["pending"] for table in status(cli)["tables"]] == [2])
+    assert (cli.rows("a"), status(cli)["state"]) == ([{"id": 4, "v": 4}], "running")
+    for path, rest in [(young, "00\n"), (stalled, '"v":3}\n')]:
+        path.write_text(path.read_text() + rest)
+        age(path)
+    eventually(lambda: [row["v"] for row in rows(cli, "a")] == [100, 2, 3, 4])
+    assert events_applied(cli, "a") == 4
+
+
+def test_a_single_run_waits_for_new_files_to_settle(cli):
+    cli.write("in/1.jsonl", [{"id": 1, "v": 1}])
+    assert once(cli, pipeline(cli, {"path": "in", "settle": "500ms"}, defaults=KEYED))["in"]["events"] == 1
+
+
+def test_a_bad_file_stops_only_its_table_until_it_is_replaced(cli, background, eventually):
+    cli.write("in/good/1.jsonl", [{"id": 1, "v": 1}])
+    bad = cli.write("in/bad/1.jsonl", [{"id": 1, "v": 1}, {"id": None, "v": 1}])
+    background(pipeline(cli, LANDING, defaults=KEYED))
+    eventually(lambda: status(cli)["state"] == "degraded")
+    assert "bad/1.jsonl" in by_table(status(cli)["tables"])["bad"]["error"]
+    assert cli.rows("good") == [{"id": 1, "v": 1}]
+    cli.write("fixed", [{"id": 2, "v": 2}]).rename(bad)
+    eventually(lambda: rows(cli, "bad") == [{"id": 2, "v": 2}] and status(cli)["state"] == "running")
+
+
+def test_apply_splits_mixed_files_and_a_table_without_keys_catches_up(cli, db):
+    records = dump([*db.workload(["a", "b"], 50), (None, db.change("log", 1, 1)[1])])
+    events = cli.write("events.jsonl.gz", gzip.compress("\n".join(map(json.dumps, records)).encode()))
+    file = pipeline(cli, {"format": "debezium"})
+    assert cli.json("pipeline", "validate", "-f", file)["valid"]
+    assert "table log" in cli.fails("pipeline", "validate", "-f", file, events, code=2)
+    assert "mode: append" in cli.fails("pipeline", "apply", "-f", file, events)
+    file = pipeline(cli, {"format": "debezium"}, [{}, {"match": "log", "mode": "append"}])
+    for expected in [[0, 0, 1], [0, 0, 0]]:
+        assert [line["events"] for line in cli.json("pipeline", "apply", "-f", file, events)] == expected
+    cli.run("table", "drop", "a")
+    cli.write("in/broken.gz", events.read_bytes()[:100])
+    assert "broken.gz" in cli.fails("pipeline", "apply", "-f", file, "in", events)
+    for table in ["a", "b", "log"]:
+        assert cli.rows(table) == db.rows(table)
+
+
+def test_a_mixed_object_larger_than_the_buffer_and_one_range(cli, db, s3):
+    records = dump(db.change("ab"[n % 2], n % 7, f"{n}" + "x" * 50_000) for n in range(200))
+    s3.put_object(Key="in/1.jsonl", Body="\n".join(map(json.dumps, records)))
+    file = pipeline(cli, {"format": "debezium", "path": "s3://landing/in"})
+    assert [line["events"] for line in cli.json("pipeline", "apply", "-f", file, "--memory", "32MiB")] == [100, 100]
+    assert (cli.rows("a"), cli.rows("b")) == (db.rows("a"), db.rows("b"))
+    assert [path for path in (cli.cwd / "data/spool").rglob("*") if path.is_file()] == []
+
+
+def test_a_dms_layout_on_s3_syncs_fifty_tables(cli, s3):
+    s3.put_object(Key="dms/sales/", Body=b"")
+    for n in range(50):
+        s3.put_object(Key=f"dms/sales/t{n}/LOAD00000001.csv", Body=f"id,v\n1,{n}\n2,0\n")
+        s3.put_object(Key=f"dms/sales/t{n}/2024/05/02/20240502-000000000.csv", Body="Op,id,v\nD,2,\nI,3,3\n")
+    tables = [{"match": "sales/*", "name": "{schema}.{table}", "keys": ["id"]}]
+    file = pipeline(cli, {"format": "dms", "path": "s3://landing/dms"}, tables)
+    assert [line["events"] for line in once(cli, file).values()] == [4] * 50
+    s3.put_object(Key="dms/sales/t7/2024/05/01/20240501-000000000.csv", Body="Op,id,v\nU,2,5\nU,1,70\n")
+    assert sum(line["events"] for line in once(cli, file).values()) == 2
+    for n in range(50):
+        assert cli.rows(f"sales.t{n}") == [{"id": 1, "v": 70 if n == 7 else n}, {"id": 3, "v": 3}]

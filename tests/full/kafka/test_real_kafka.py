@@ -1,0 +1,197 @@
+"""What a mock cannot show: a real broker, and real PostgreSQL and Debezium in front of it."""
+
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewPartitions
+from pipeline_events import Database, events_applied, once, pipeline, rows, status
+
+
+class Broker:
+    def __init__(self, directory, ports):
+        self.directory, self.ports = directory, ports
+        self.settings = {"bootstrap.servers": f"127.0.0.1:{ports[0]}", "log_level": 0, "reconnect.backoff.max.ms": 500}
+
+    def start(self):
+        self.process = subprocess.Popen([Path(__file__).with_name("broker"), self.directory, *map(str, self.ports)])
+        self.admin = AdminClient(self.settings)
+        self.admin.list_topics(timeout=240)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+    def send(self, topic, records, partition=0, producer=None, **options):
+        producer = Producer(self.settings) if producer is None else producer
+        for key, value in records:
+            producer.produce(topic, key=json.dumps(key), value=json.dumps(value), partition=partition, **options)
+        assert producer.flush(120) == 0
+
+    def source(self, topic, **options):
+        kafka = {"brokers": [self.settings["bootstrap.servers"]], "topics": [topic]}
+        return {"format": "debezium", "kafka": kafka | options}
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory, free_port):
+    broker = Broker(tmp_path_factory.mktemp("kafka"), [free_port() for _ in range(3)])
+    try:
+        broker.start()
+        yield broker
+    finally:
+        broker.kill()
+
+
+def test_aborted_and_open_transactions_are_not_read_and_markers_are_passed(cli, broker, eventually):
+    db, file = Database(), pipeline(cli, broker.source("tx"))
+    producer = Producer(broker.settings | {"transactional.id": "t", "transaction.timeout.ms": 600_000})
+    producer.init_transactions()
+    for key, end in enumerate([producer.commit_transaction, producer.abort_transaction] * 2 + [lambda: None]):
+        producer.begin_transaction()
+        broker.send("tx", [db.change("a", key, 1)], producer=producer)
+        end()
+    assert once(cli, file)["a"]["offsets"] == {"tx/0": 8}
+    assert [row["id"] for row in cli.rows("a")] == [0, 2]
+    producer.commit_transaction()
+    eventually(lambda: once(cli, file)["a"]["offsets"] == {"tx/0": 10})
+    assert (events_applied(cli, "a"), status(cli)["tables"][0]["lag_events"]) == (3, 0)
+
+
+def test_tls_scram_and_every_compression(cli, broker):
+    db = Database()
+    for codec in ["gzip", "snappy", "lz4", "zstd"]:
+        broker.send("tls", db.workload(["a"], 9), producer=Producer(broker.settings | {"compression.type": codec}))
+    properties = {
+        "security.protocol": "SASL_SSL",
+        "ssl.ca.location": str(broker.directory / "cert.pem"),
+        "sasl.mechanism": "SCRAM-SHA-512",
+        "sasl.username": "test",
+        "sasl.password": "env:PASSWORD",
+    }
+    file = pipeline(cli, broker.source("tls", brokers=[f"127.0.0.1:{broker.ports[1]}"], properties=properties))
+    error = cli.fails("pipeline", "run", "--once", "-f", file, env={"PASSWORD": "barley"}, code=4)
+    assert "Authentication failed" in error and "barley" not in error
+    assert once(cli, file, env={"PASSWORD": "sesame"})["a"]["events"] == 40
+    assert cli.rows("a") == db.rows("a")
+
+
+def test_start_time_new_partition_retention_and_recreation(cli, serve, broker, eventually):
+    db, node, now = Database(), serve(), int(time.time())
+    for key, partition, age in [(1, 0, 60), (2, 0, 0), (3, 1, 60)]:
+        broker.send("life", [db.change("a", key, 1)], partition, timestamp=(now - age) * 1000)
+    start = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(now - 30))
+    node.run("pipeline", "create", "-f", pipeline(cli, broker.source("life", start=start)))
+    eventually(lambda: rows(node, "a"))
+    broker.admin.create_partitions([NewPartitions("life", 3)])["life"].result()
+    eventually(lambda: len(broker.admin.list_topics().topics["life"].partitions) == 3)
+    broker.send("life", [db.change("a", 4, 1)], 2)
+    eventually(lambda: [row["id"] for row in node.rows("a")] == [2, 4])
+
+    node.run("pipeline", "pause", "p")
+    broker.send("life", db.workload(["a"], 3))
+    for deletion in broker.admin.delete_records([TopicPartition("life", 0, 4)]).values():
+        deletion.result()
+    node.run("pipeline", "resume", "p")
+    eventually(lambda: "offsets 2 to 3 were lost" in str(status(node)["error"]))
+    broker.admin.delete_topics(["life"])["life"].result()
+    eventually(lambda: "life" not in broker.admin.list_topics().topics)
+    broker.send("life", db.workload(["a"], 9))
+    eventually(lambda: "was recreated" in str(status(node)["error"]))
+    assert events_applied(node, "a") == 2
+
+
+@pytest.fixture
+def stack():
+    with contextlib.ExitStack() as stack:
+        yield stack
+
+
+def spawn(stack, *command):
+    process = stack.enter_context(subprocess.Popen(command))
+    stack.callback(process.kill)
+    return process
+
+
+def start_postgres(stack, port):
+    directory = stack.enter_context(tempfile.TemporaryDirectory())
+    # PostgreSQL does not run as root.
+    user = "nobody" if os.geteuid() == 0 else None
+    if user:
+        shutil.chown(directory, user)
+    options = dict(user=user, cwd=directory, check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(["initdb", "-N", "-A", "trust", "-U", "postgres", "-E", "UTF8", "data"], **options)
+    settings = f"-F -h 127.0.0.1 -p {port} -k {directory} -c wal_level=logical -c wal_sender_timeout=0"
+    subprocess.run(["pg_ctl", "-D", "data", "-l", "log", "-o", settings, "start"], **options)
+    stack.callback(subprocess.run, ["pg_ctl", "-D", "data", "-m", "immediate", "stop"], **options)
+    return f"postgresql://postgres@127.0.0.1:{port}/postgres"
+
+
+def test_pgbench_tables_equal_the_database_after_owner_kills_and_a_broker_restart(
+    cli, serve, broker, stack, free_port, eventually
+):
+    database_port, *ports = (free_port() for _ in range(4))
+    database = start_postgres(stack, database_port)
+
+    def sql(text):
+        return subprocess.check_output(["psql", "-XqAt", "-c", text, database], text=True)
+
+    def start(port):
+        peers = ",".join(f"http://127.0.0.1:{peer}" for peer in ports)
+        return serve("--peers", peers, "--lake", cli.cwd / "lake", data=f"node-{port}", port=port)
+
+    def voters():
+        nodes = json.loads(client.run("cluster", "status", "-o", "json", code=None).stdout or "{}").get("nodes", [])
+        return {node["node_id"]: node["endpoint"] for node in nodes if node["state"] == "voter"}
+
+    def progress():
+        before = len(rows(client, "pgbench_history") or [])
+        eventually(lambda: len(rows(client, "pgbench_history") or []) > before + 50, 300)
+
+    def equals_database(table):
+        time_text = """, to_char(mtime, 'YYYY-MM-DD"T"HH24:MI:SS.US') AS mtime""" if table.endswith("history") else ""
+        expected = json.loads(sql(f"SELECT json_agg(r) FROM (SELECT * {time_text} FROM {table}) r"))
+        found = client.json("read", table)
+        return sorted(map(json.dumps, expected)) == sorted(map(json.dumps, found))
+
+    subprocess.run(["pgbench", "-iq", database], check=True)
+    sql("DELETE FROM pgbench_accounts WHERE aid % 10 > 0; CREATE PUBLICATION dbz_publication FOR ALL TABLES")
+    load = spawn(stack, "pgbench", "-n", "-c2", "-R40", "-T900", database)
+    settings = (
+        "name=bank topic.prefix=bank connector.class=io.debezium.connector.postgresql.PostgresConnector "
+        f"plugin.name=pgoutput database.hostname=127.0.0.1 database.port={database_port} database.user=postgres "
+        f"database.dbname=postgres provide.transaction.metadata=true offset.storage.file.filename={cli.cwd}/offsets"
+    )
+    java = ["java", "-Xmx400m", "-XX:TieredStopAtLevel=1", "KafkaConnector"]
+    spawn(stack, *java, broker.settings["bootstrap.servers"], *settings.split())
+    nodes = {node.endpoint: node for node in map(start, ports)}
+    client = type(cli)(cli.binary, cli.cwd, TIDEGATE_ENDPOINT=",".join(nodes))
+    eventually(lambda: len(voters()) == 3)
+    tables = [{"match": "public.*"}, {"match": "pgbench_history", "mode": "append"}]
+    client.run("pipeline", "create", "-f", pipeline(cli, broker.source("bank.*"), tables, trigger={"interval": "1s"}))
+    progress()
+    for round_number in range(2):
+        owner = nodes[voters()[status(client)["owner"]]]
+        owner.process.kill()
+        owner.process.wait()
+        sql(f"DELETE FROM pgbench_accounts WHERE aid % 1000 = {round_number * 10}")
+        progress()
+        nodes[owner.endpoint] = start(owner.port)
+        if round_number == 0:
+            broker.kill()
+            broker.start()
+        progress()
+    load.terminate()
+    load.wait()
+    for table in ["history", "branches", "tellers", "accounts"]:
+        eventually(lambda table=table: equals_database(f"pgbench_{table}"), 120)
+        client.run("verify", f"pgbench_{table}", "--index")
+    assert events_applied(client, "pgbench_history") == int(sql("SELECT count(*) FROM pgbench_history"))
+    eventually(lambda: [(line["lag_events"], line["error"]) for line in status(client)["tables"]] == [(0, None)] * 4)
