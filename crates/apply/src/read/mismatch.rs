@@ -18,6 +18,7 @@ pub(super) fn format_hint(
 ) -> Option<String> {
     let input = match &source.input {
         SourceInput::Bytes(bytes) => Input::Bytes(bytes.clone()),
+        SourceInput::Object(object) => Input::File(File::open(object.fetch().ok()?).ok()?),
         SourceInput::Path(path) | SourceInput::Shared(path) => {
             Input::File(path.is_file().then(|| File::open(path))?.ok()?)
         }

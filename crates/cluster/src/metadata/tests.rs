@@ -520,4 +520,5 @@ fn a_table_takes_no_more_of_the_state_than_its_bound() {
     ));
 }
 
+mod pipelines;
 mod random;
