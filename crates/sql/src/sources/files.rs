@@ -180,6 +180,9 @@ impl Decoder {
         let (format, scratch) = (file.format.or(self.format), std::env::temp_dir());
         let (plan, name, scratch) = (&self.plan, &file.name, Some(scratch.as_path()));
         match &file.input {
+            SourceInput::Object(object) => {
+                tidegate_decode::open_path(plan, format, name, &object.fetch()?, scratch)
+            }
             SourceInput::Bytes(bytes) => {
                 tidegate_decode::open(plan, format, name, Input::Bytes(bytes.clone()), scratch)
             }
