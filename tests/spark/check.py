@@ -260,7 +260,8 @@ class Reference:
         self.sql("ALTER TABLE {} SET TBLPROPERTIES ('team' = 'crm', 'delta.logRetentionDuration' = '90 days')", table)
         self.sql("ALTER TABLE {} ALTER COLUMN owner COMMENT 'full name'", table)
         good = apply(2, {1: "b"})
-        time = self.sql(f"SELECT string(timestamp) FROM (DESCRIBE HISTORY {{}}) WHERE version = {good}", table)[0][0]
+        history = self.spark.sql(f"DESCRIBE HISTORY delta.`{self.path(table)}`")
+        time = history.where(f"version = {good}").selectExpr("string(timestamp)").first()[0]
         for restore in [
             lambda: self.sql(f"RESTORE TABLE {{}} TO VERSION AS OF {good}", table),
             lambda: self.sql(f"RESTORE TABLE {{}} TO TIMESTAMP AS OF '{time}'", table),

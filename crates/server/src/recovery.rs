@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 
 use serde::Serialize;
-use tidegate_change::{Code, Error, Result, TableVersion};
+use tidegate_change::{BatchResult, Code, Error, Result, TableVersion};
 use tidegate_cluster::catalog::Catalog;
+use tidegate_cluster::coordinator::is_undone;
 use tidegate_cluster::{Restored, Stores};
 use tidegate_delta::DeltaLog;
 
 use crate::embedded::Embedded;
+use crate::reader::Reader;
 
 /// What recovery did with one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -41,6 +43,22 @@ impl RecoveredTable {
             .unwrap_or_default();
         self.status = status.to_owned();
         self.error = Some(format!("{}: {error}{hint}", error.code()));
+    }
+}
+
+impl Reader {
+    /// The result of a batch that is in a table and was not undone by a restore.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or a storage error.
+    pub async fn batch(&self, table: &str, id: &str) -> Result<Option<BatchResult>> {
+        let snapshot = self.snapshot(table, None).await?;
+        for result in tidegate_query::batches(&self.log(table)?).await? {
+            if result.batch_id.0 == id && !is_undone(&snapshot, result.version)? {
+                return Ok(Some(result));
+            }
+        }
+        Ok(None)
     }
 }
 

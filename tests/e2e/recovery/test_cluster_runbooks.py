@@ -22,7 +22,7 @@ class Cluster:
     def start(self, n, *args, lake="lake"):
         peers = ",".join(f"http://127.0.0.1:{port}" for port in self.ports[:3])
         args = ["--peers", peers, "--lake", self.cwd / lake, *args]
-        self.nodes[n] = self.serve(*args, data=f"node{n}", port=self.ports[n], wait=False)
+        self.nodes[n] = self.serve(*args, data=f"node{n}", port=self.ports[n], env={"TIDEGATE_LOG": "info"}, wait=False)
         return self.nodes[n]
 
     def status(self, n=0):

@@ -68,3 +68,15 @@ def test_vacuum_keeps_restored_files_and_expired_versions_are_rejected(cli):
     assert "INVALID_VERSION" in cli.run("restore", "t", "--version", 9, code=None).stderr
     assert (Log(cli).head(), values(cli)) == (3, {1: "a"})
     cli.run("verify", "t", "--index")
+
+
+def test_history_is_rewound(cli):
+    for name in ("t", "expected"):
+        cli.create(spec(name, stored_as_scd_type=2, change_data_feed=True))
+        cli.apply(name, [up(1, 1, "a"), up(1, 5, "b"), delete(2, 5)])
+    cli.apply("t", [up(1, 3, "bad"), delete(1, 9), up(2, 9, "bad")])
+    cli.run("restore", "t", "--version", 1)
+    for name in ("t", "expected"):
+        cli.apply(name, [up(1, 2, "c"), up(1, 7, "d"), up(2, 1, "e")])
+    assert cli.rows("t") == cli.rows("expected")
+    cli.run("verify", "t", "--index")

@@ -112,11 +112,7 @@ impl Backend for Local<'_> {
     }
 
     async fn batch(&self, table: &str, batch_id: &str) -> Result<BatchStatus> {
-        let results = self.results(table).await?;
-        match results
-            .into_iter()
-            .find(|result| result.batch_id.0 == batch_id)
-        {
+        match self.context.reader()?.batch(table, batch_id).await? {
             Some(result) => Ok(BatchStatus::Done(Box::new(result))),
             None => Err(Error::new(
                 Code::NotFound,

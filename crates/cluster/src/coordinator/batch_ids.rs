@@ -47,6 +47,8 @@ struct Run {
 struct Archive {
     /// What it was loaded for.
     source: (ArchiveManifest, Restores),
+    /// The oldest version whose id the metadata held then.
+    remembered_from: Option<TableVersion>,
     runs: Vec<(Run, Bytes)>,
     /// Sorted records that are in no run.
     unarchived: Vec<Record>,
@@ -184,7 +186,13 @@ impl Coordinator {
         let snapshot = self.head_snapshot(id, table).await?;
         let source: (ArchiveManifest, _) = (snapshot.domain(DOMAIN)?, Restores::of(&snapshot)?);
         let cached = self.batch_ids.lock().get(id).map(Arc::clone);
-        if let Some(cached) = cached.as_ref().filter(|cached| cached.source == source) {
+        let remembered_from = table.marks.front().map(|mark| mark.version);
+        let is_current = |cached: &&Arc<Archive>| {
+            cached.source == source
+                && (cached.remembered_from == remembered_from
+                    || (!cached.is_damaged() && remembered_from <= Some(source.0.below)))
+        };
+        if let Some(cached) = cached.as_ref().filter(is_current) {
             return Ok(Arc::clone(cached));
         }
         let (runs, covered) = match read_runs(log, &source.0, &cached.unwrap_or_default()).await? {
@@ -213,6 +221,7 @@ impl Coordinator {
         unarchived.sort_unstable();
         let archive = Arc::new(Archive {
             source,
+            remembered_from,
             runs,
             unarchived,
         });

@@ -128,7 +128,7 @@ impl Coordinator {
         let (Some(head), Some(known)) = (table.head, table.head_digest) else {
             return Ok(());
         };
-        if self.snapshots.holds(id, head) {
+        if self.snapshots.cached(id, head, known).is_some() {
             return Ok(());
         }
         match log.read_slot(head).await? {

@@ -70,7 +70,7 @@ pub use compaction::{Compacted, CompactionJob};
 pub use integration::ConflictCounts;
 pub use observer::CommitObserver;
 pub use replay::CommittedBatch;
-pub use restore::Restored;
+pub use restore::{Restored, is_undone};
 pub(crate) use snapshots::SnapshotCache;
 pub use submit::BatchRequest;
 pub use take_over::Watch;

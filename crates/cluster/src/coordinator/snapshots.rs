@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tidegate_change::{Digest, Error, Result, TableVersion};
+use tidegate_change::{Code, Digest, Error, Result, TableVersion};
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
 use super::draft::CommitDraft;
@@ -19,6 +19,9 @@ const FILES_MAX: usize = 128 << 10;
 const TABLE_FILES: usize = 32;
 /// Bytes of all drafts that are kept; their actions take some times more.
 const DRAFTS_BYTES_MAX: usize = 16 << 20;
+
+/// A snapshot and the digest of its commit, unless that has expired.
+type Identified = (Arc<TableSnapshot>, Option<Digest>);
 
 /// Snapshots by table; those that were not asked for longest go first.
 #[derive(Debug, Default)]
@@ -39,6 +42,8 @@ struct Kept {
 #[derive(Debug)]
 struct KeptSnapshot {
     snapshot: Arc<TableSnapshot>,
+    /// Digest of its commit. After a Delta log was rolled back, a version number can mean another commit.
+    digest: Option<Digest>,
     /// Number of its newest use.
     used: u64,
 }
@@ -74,18 +79,19 @@ impl SnapshotCache {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn get(&self, id: &TableId) -> Option<Arc<TableSnapshot>> {
+    fn get(&self, id: &TableId) -> Option<Identified> {
         let mut kept = self.kept();
         let used = kept.use_of();
         let found = kept.snapshots.get_mut(id)?;
         found.used = used;
-        Some(Arc::clone(&found.snapshot))
+        Some((Arc::clone(&found.snapshot), found.digest))
     }
 
-    fn put(&self, id: &TableId, snapshot: &Arc<TableSnapshot>) {
+    fn put(&self, id: &TableId, snapshot: &Arc<TableSnapshot>, digest: Option<Digest>) {
         let mut kept = self.kept();
         let new = KeptSnapshot {
             snapshot: Arc::clone(snapshot),
+            digest,
             used: kept.use_of(),
         };
         let drafted = kept.drafts.get(id);
@@ -129,19 +135,27 @@ impl SnapshotCache {
 
     /// Drops what the newest snapshot remembers of files whose retention ended.
     fn forget_expired(&self, id: &TableId, now_ms: i64) {
-        let Some(known) = self.get(id) else { return };
+        let Some((known, _)) = self.get(id) else {
+            return;
+        };
         let less = Arc::new(known.without_expired(now_ms));
         let mut kept = self.kept();
         let newest = kept.snapshots.get_mut(id);
         // Another commit may have brought a newer one meanwhile.
-        if let Some(newest) = newest.filter(|kept| kept.snapshot.version == less.version) {
+        if let Some(newest) = newest.filter(|kept| Arc::ptr_eq(&kept.snapshot, &known)) {
             newest.snapshot = less;
         }
     }
 
-    /// Whether that version was read.
-    pub(super) fn holds(&self, id: &TableId, version: TableVersion) -> bool {
-        self.get(id).is_some_and(|cached| cached.version == version)
+    /// The cached snapshot, if it is of exactly that commit.
+    pub(super) fn cached(
+        &self,
+        id: &TableId,
+        version: TableVersion,
+        digest: Digest,
+    ) -> Option<Arc<TableSnapshot>> {
+        let (snapshot, known) = self.get(id)?;
+        (snapshot.version == version && known == Some(digest)).then_some(snapshot)
     }
 
     /// The table at exactly that version, whose commit must have that digest where it is known.
@@ -151,53 +165,71 @@ impl SnapshotCache {
         log: &DeltaLog,
         (version, digest): (TableVersion, Option<Digest>),
     ) -> Result<Arc<TableSnapshot>> {
-        let known = |cached: &Arc<TableSnapshot>| cached.version == version;
-        if let Some(cached) = self.get(id).filter(known) {
+        let known = || self.cached(id, version, digest?);
+        if let Some(cached) = known() {
             return Ok(cached);
         }
         let turn = self.turns.of(id);
         let _turn = turn.lock().await;
-        let cached = self.get(id).filter(|cached| {
+        if let Some(cached) = known() {
+            return Ok(cached);
+        }
+        let cached = self.get(id).filter(|(cached, _)| {
             cached.version <= version && version.0 - cached.version.0 <= ADVANCE_MAX
         });
-        let snapshot = match cached {
-            Some(cached) if cached.version == version => return Ok(cached),
-            Some(cached) => {
-                let draft = digest.and_then(|digest| self.draft(id, version, digest));
-                advance(cached, log, (version, digest), draft).await?
-            }
+        let draft = digest.and_then(|digest| self.draft(id, version, digest));
+        let advanced = match cached {
+            Some(cached) => advance(cached, log, version, draft).await?,
+            None => None,
+        };
+        let (snapshot, found) = match advanced {
+            Some(advanced) => advanced,
             None => {
-                let slot = log.read_slot(version).await?;
-                require(version, slot.map(|slot| Digest::of(&slot)), digest)?;
-                Arc::new(log.snapshot(Some(version)).await?)
+                let found = digest_at(log, version).await?;
+                require(version, found, digest)?;
+                (Arc::new(log.snapshot(Some(version)).await?), found)
             }
         };
-        self.put(id, &snapshot);
+        require(version, found, digest)?;
+        self.put(id, &snapshot, digest.or(found));
         Ok(snapshot)
     }
 }
 
+/// Replays commits on a cached snapshot; None if the version must be read from the log instead.
 async fn advance(
-    mut snapshot: Arc<TableSnapshot>,
+    (mut snapshot, mut digest): Identified,
     log: &DeltaLog,
-    (version, digest): (TableVersion, Option<Digest>),
-    newest: Option<Arc<CommitDraft>>,
-) -> Result<Arc<TableSnapshot>> {
-    while snapshot.version < version {
-        let next = snapshot.version.next();
-        if let Some(newest) = newest.as_ref().filter(|_| next == version)
-            && log.read_slot(next).await?.as_ref() == Some(&newest.bytes)
-        {
-            snapshot = Arc::new(snapshot.advance(next, &newest.actions)?);
-            continue;
-        }
-        let commit = log.read_commit(next).await?;
-        if next == version {
-            require(version, Some(commit.digest()), digest)?;
-        }
-        snapshot = Arc::new(snapshot.advance(next, &commit.actions)?);
+    version: TableVersion,
+    draft: Option<Arc<CommitDraft>>,
+) -> Result<Option<Identified>> {
+    if let Some(draft) = draft.filter(|_| snapshot.version.next() == version)
+        && log.read_slot(version).await?.as_ref() == Some(&draft.bytes)
+    {
+        return Ok(Some((
+            Arc::new(snapshot.advance(version, &draft.actions)?),
+            Some(draft.digest),
+        )));
     }
-    Ok(snapshot)
+    if digest_at(log, snapshot.version).await? != digest {
+        return Ok(None);
+    }
+    while snapshot.version < version {
+        let Some(commit) = log.read_commit_if_there(snapshot.version.next()).await? else {
+            return Ok(None);
+        };
+        snapshot = match snapshot.advance(commit.version, &commit.actions) {
+            // A later commit may have dropped the unsupported feature.
+            Err(error) if error.code() == Code::Unsupported => return Ok(None),
+            advanced => Arc::new(advanced?),
+        };
+        digest = Some(commit.digest());
+    }
+    Ok(Some((snapshot, digest)))
+}
+
+async fn digest_at(log: &DeltaLog, version: TableVersion) -> Result<Option<Digest>> {
+    Ok(log.read_slot(version).await?.map(|slot| Digest::of(&slot)))
 }
 
 /// Refuses bytes that are not those that were acknowledged.
@@ -284,7 +316,7 @@ mod tests {
         let (cache, snapshot) = (SnapshotCache::default(), snapshot().await);
         let ids = ["a", "b", "c"].map(|id| TableId(id.into()));
         for id in &ids {
-            cache.put(id, &snapshot);
+            cache.put(id, &snapshot, None);
         }
         assert!(cache.get(&ids[0]).is_some());
         cache.kept().shrink(2 * TABLE_FILES);

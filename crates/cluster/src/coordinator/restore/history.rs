@@ -53,6 +53,14 @@ impl Restores {
     }
 }
 
+/// Whether a restore up to `snapshot` has undone a version.
+///
+/// # Errors
+/// `CORRUPT` if the list of restores cannot be parsed.
+pub fn is_undone(snapshot: &TableSnapshot, version: TableVersion) -> Result<bool> {
+    Ok(Restores::of(snapshot)?.has_undone(version))
+}
+
 /// The version that a commit restores, if it is a restore.
 pub(crate) fn target_of(actions: &[Action]) -> Result<Option<TableVersion>> {
     let all = domain(actions, DOMAIN)

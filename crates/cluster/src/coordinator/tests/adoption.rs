@@ -128,3 +128,29 @@ async fn a_dropped_table_takes_its_own_files_along_and_no_others() {
     let error = lake.coordinator.create(spec(), TABLE).await.unwrap_err();
     assert_eq!(error.code(), Code::InvalidLocation);
 }
+
+#[tokio::test]
+async fn other_nodes_forget_the_versions_of_a_log_that_was_rolled_back() {
+    for later in [1, 2] {
+        let lake = lake().await;
+        lake.submit("lost", "x").await.unwrap();
+        let other = lake.another(1).await;
+        let lost = other.snapshot(TABLE).await.unwrap();
+        lake.log()
+            .root()
+            .delete(&names::commit(TableVersion(1)))
+            .await
+            .unwrap();
+        lake.coordinator.drop_table(TABLE, true).await.unwrap();
+        lake.coordinator.adopt(TABLE, None).await.unwrap();
+        for n in 0..later {
+            lake.submit(&n.to_string(), "x").await.unwrap();
+        }
+        let current = other.snapshot(TABLE).await.unwrap();
+        assert!(
+            lost.files
+                .iter()
+                .all(|file| !current.files.contains(&file.path))
+        );
+    }
+}
