@@ -59,7 +59,10 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
             Command::Serve(arguments) => {
                 return commands::serve::run(context, arguments).await;
             }
-            Command::Demo(arguments) => commands::demo::run(context, &arguments).await,
+            Command::Demo(arguments) if arguments.serve => {
+                return commands::demo::live::run(context, arguments.http).await;
+            }
+            Command::Demo(_) => commands::demo::run(context).await,
             Command::Init(arguments) => commands::init::run(context, &arguments),
             Command::Table(noun) => commands::table::run(context, noun).await,
             Command::Apply(arguments) => commands::apply::run(context, arguments).await,

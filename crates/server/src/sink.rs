@@ -17,6 +17,7 @@ use crate::config::Sources;
 use crate::description::resolved_spec;
 use crate::embedded::{Embedded, OpenOptions};
 use crate::extension::NodeHandle;
+use crate::monitoring::BatchTimer;
 use crate::optimize::BackgroundUpkeep;
 use crate::stores::Address;
 use crate::threads::WorkThreads;
@@ -192,8 +193,16 @@ impl Sink {
             cancellation: Cancellation::default(),
             observer: None,
         };
-        let requests: Vec<_> = batches.into_iter().map(request).collect();
+        let mut requests: Vec<_> = batches.into_iter().map(request).collect();
+        let clock = &self.embedded.options.clock;
+        let timers: Vec<_> = requests
+            .iter_mut()
+            .map(|request| BatchTimer::attach(request, clock))
+            .collect();
         let results = Box::pin(self.embedded.coordinator.submit_all(&requests)).await;
+        for ((timer, request), result) in timers.iter().zip(&requests).zip(&results) {
+            timer.finish(request, result.as_ref().err());
+        }
         self.embedded.note_heads();
         results
     }

@@ -151,9 +151,10 @@ def test_listings_show_only_the_callers_tables(rig):
     options = flight.FlightCallOptions(headers=[(b"authorization", f"Bearer {TOKENS['reader']}".encode())])
     with flight.connect(f"grpc://127.0.0.1:{node.port}") as client:
         listings = [str([info.descriptor.path for info in client.list_flights(options=options)])]
-    listings += [
-        node.run(*command).stdout for command in [("table", "list"), ("batch", "list"), ("sql", "SHOW TABLES")]
-    ]
+    with grpc.insecure_channel(f"127.0.0.1:{node.port}") as channel:
+        batches = channel.unary_unary("/tidegate.v1.BatchService/ListBatches")
+        listings.append(str(batches(b"", metadata=[("authorization", f"Bearer {TOKENS['reader']}")])))
+    listings += [node.run(*command).stdout for command in [("table", "list"), ("sql", "SHOW TABLES")]]
     for listing in [*listings, rig.fetch(node, "/api/tables", TOKENS["reader"])[1]]:
         assert "orders" in listing and "salaries" not in listing
 

@@ -47,8 +47,8 @@ def test_the_audit_log_records_changes_and_denials(rig):
     node.create(spec("shop.orders"))
     rig.auth["audit_log"].rename(rig.directory / "rotated.jsonl")
     node.rows("shop.orders")
-    node.fails("table", "drop", "shop.orders", env=acting_as("writer"))
-    node.run("table", "drop", "shop.orders")
+    node.fails("table", "drop", "--yes", "shop.orders", env=acting_as("writer"))
+    node.run("table", "drop", "--yes", "shop.orders")
     assert [(record["principal"], record["event"], record.get("detail")) for record in rig.audit()] == [
         ("token:writer", "denied", "token:writer does not have the role admin"),
         ("token:admin", "allowed", None),
@@ -125,7 +125,7 @@ def test_client_certificates_have_roles(rig):
     node.create(spec("shop.orders"))
     etl = presenting(clients.issue("etl", "etl.example.com"))
     assert node.apply("shop.orders", [EVENT], env=etl)["inserted"] == 1
-    assert "certificate:etl.example.com does not" in node.fails("table", "drop", "shop.orders", env=etl)
+    assert "certificate:etl.example.com does not" in node.fails("table", "drop", "--yes", "shop.orders", env=etl)
     for name in ("other.example.com", "*.example.com"):
         assert "auth.certificates" in node.fails("table", "list", env=presenting(clients.issue("other", name)))
 

@@ -113,7 +113,7 @@ def test_the_compaction_backlog_grows_until_a_table_is_optimized(rig):
 def test_a_drop_is_logged_without_authentication_and_without_colour(rig):
     node = rig.node(env={"TIDEGATE_LOG": "error"})
     node.create(spec("orders"))
-    node.run("table", "drop", "orders")
+    node.run("table", "drop", "--yes", "orders")
     assert 'DropTable" object="orders"' in node.log.read_text()
     assert "\x1b" not in node.log.read_text()
 

@@ -101,7 +101,7 @@ impl Caller {
     }
 
     /// Records a denial and returns its error.
-    pub(super) fn deny(&self, object: &str, error: Error) -> Error {
+    pub(crate) fn deny(&self, object: &str, error: Error) -> Error {
         if let Some(trail) = &self.trail {
             trail.denied(object, &error);
         }

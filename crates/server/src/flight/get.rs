@@ -117,6 +117,15 @@ pub(super) async fn flights(
     Ok(infos.boxed())
 }
 
+/// Shuffle tickets share `DoGet` with clients, so the gate cannot restrict them to nodes.
+pub(super) fn authorize_shuffle(serving: &Serving, extensions: &Extensions) -> Result<()> {
+    let caller = Caller::of(extensions)?;
+    serving
+        .peers
+        .require(extensions)
+        .map_err(|error| caller.deny("", error))
+}
+
 fn authorize(extensions: &Extensions, wanted: &Wanted) -> Result<()> {
     let table = match wanted {
         Wanted::Read(ticket) => &ticket.table,

@@ -121,7 +121,7 @@ impl FlightService for FlightEndpoint {
         if let Some(work) = &self.serving.work {
             let fetch = fetch_of(&request.get_ref().ticket).map_err(|e| status_of(&e))?;
             if let Some(fetch) = fetch {
-                let allowed = self.serving.peers.require(request.extensions());
+                let allowed = get::authorize_shuffle(&self.serving, request.extensions());
                 allowed.map_err(|e| status_of(&e))?;
                 let work = &work.own;
                 return Ok(Response::new(fetched(&work.worker, &work.handle(), fetch)));

@@ -245,7 +245,7 @@ pub(super) async fn next_of(
 }
 
 /// The error of a message that was not received. tonic reports an oversized one as `OUT_OF_RANGE`.
-pub(super) fn receive_error(status: &Status) -> Error {
+fn receive_error(status: &Status) -> Error {
     if status.code() != tonic::Code::OutOfRange {
         return error_of(status);
     }

@@ -3,6 +3,9 @@
 //! It runs what a user would run: a spec, two files of events, reads. Run again it applies the same
 //! batches, which changes nothing, and shows the same.
 
+pub(crate) mod live;
+
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -19,7 +22,19 @@ use crate::render;
 
 /// Arguments of `demo`.
 #[derive(Debug, Args)]
-pub(crate) struct Arguments {}
+pub(crate) struct Arguments {
+    /// Open the web console on live demo data, until interrupted.
+    #[arg(long)]
+    pub(crate) serve: bool,
+    /// Address of the console.
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        requires = "serve",
+        default_value = "127.0.0.1:7480"
+    )]
+    pub(crate) http: SocketAddr,
+}
 
 const TABLE: &str = "customers";
 const SPEC: &str = include_str!("customers.yaml");
@@ -42,7 +57,7 @@ struct Summary<'a> {
     history_table: &'a str,
 }
 
-pub(crate) async fn run(context: &Context, _arguments: &Arguments) -> Result<()> {
+pub(crate) async fn run(context: &Context) -> Result<()> {
     context.require_local("demo")?;
     let directory = context.local.join("demo");
     let files = write_files(&directory)?;
