@@ -46,6 +46,11 @@ def test_a_file_of_another_format_is_named(cli, table):
         assert f"looks like format {name}," in cli.fails("apply", "customers", sample(name))
 
 
+def test_an_invalid_file_of_the_right_format_keeps_its_hint(cli):
+    create(cli, "flat", sequence_by="id")
+    assert "looks like" not in cli.fails("apply", "t", cli.write("rows.jsonl", [dict(id="x")]))
+
+
 def test_dms_without_headers_and_with_a_late_full_load(cli):
     create(cli, "dms", dict(commit_time_column="at", table="shop.t"))
     early, late = "2026-05-01 10:00:00.000000", "2026-05-01 11:00:00.000000"

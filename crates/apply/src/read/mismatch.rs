@@ -39,9 +39,9 @@ pub(super) fn format_hint(
         (SourceFormat::Dms | SourceFormat::Delta, SourceFormat::Flat) => true,
         (SourceFormat::Envelope, SourceFormat::Flat) if spec.source.after_field.is_some() => true,
         (_, SourceFormat::Flat) => !found.has_records,
-        _ => own == other,
+        _ => false,
     };
-    (!is_plausible).then(|| {
+    (own != other && !is_plausible).then(|| {
         format!("this file looks like format {other}, but the table's source.format is {own}; `tidegate init FILE` prints a spec for it")
     })
 }
