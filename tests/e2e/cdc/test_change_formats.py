@@ -62,6 +62,17 @@ def test_dms_without_headers_and_with_a_late_full_load(cli):
     assert values(cli) == {1: "a", 3: None}
 
 
+@pytest.mark.parametrize("position", [dict(commit_time="2026-05-02T08:00:00Z"), dict(change_seq="20260502080000")])
+def test_a_second_dms_full_load_warns_and_can_resync(cli, position):
+    create(cli, "dms", dict(commit_time_column="at", change_seq_column="seq" if "change_seq" in position else None))
+    cli.apply("t", cli.write("LOAD00000001.csv", "at,id,v\n2026-05-01 08:00:00,1,x\n"))
+    cli.apply("t", cli.write("changes.csv", f"Op,at,id,v,seq\nI,2026-05-01 09:00:00,2,z,{'2026050109':0<35}\n"))
+    reload = cli.write("LOAD00000001.csv", "at,id,v\n2026-05-02 08:00:00,2,a\n")
+    assert "RESNAPSHOT" in warnings(cli.apply("t", reload))
+    cli.apply("t", reload, "--snapshot", "--snapshot-position", json.dumps(position))
+    assert values(cli) == {2: "a"}
+
+
 def test_dms_parquet_with_a_change_sequence(cli):
     create(cli, "dms", dict(change_seq_column="seq", metadata_columns=dict(op="op")))
     changes = [dict(Op="U", id=1, v=v, seq=str(10**34 + n)) for v, n in [("a", 2), ("z", 1)]]

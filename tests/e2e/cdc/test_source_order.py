@@ -96,7 +96,9 @@ CHANGE_AT = {
     "postgresql": lambda key, v, n, at: pg("u", key, v, n * 100, n * 100 + 8, at=at),
     "mysql": lambda key, v, n, at: mysql("u", key, v, 4, file=n, at=at),
     "oracle": lambda key, v, n, at: event("u", key, v, at, connector="oracle", scn=str(n)),
-    "sqlserver": lambda key, v, n, at: event("u", key, v, at, connector="sqlserver", commit_lsn=f"{n:08x}:00000001:0001"),
+    "sqlserver": lambda key, v, n, at: event(
+        "u", key, v, at, connector="sqlserver", commit_lsn=f"{n:08x}:00000001:0001"
+    ),
 }
 
 
@@ -132,7 +134,10 @@ def test_a_new_server_with_a_snapshot(any_cli):
     "first, second",
     [
         (pg("u", 1, "a", 800, 900), pg("u", 2, "b", 800, 100, at=DAY)),
-        (event("u", 1, "a", connector="postgresql", lsn=900), event("u", 2, "b", 3600, connector="postgresql", lsn=100)),
+        (
+            event("u", 1, "a", connector="postgresql", lsn=900),
+            event("u", 2, "b", 3600, connector="postgresql", lsn=100),
+        ),
         (mysql("u", 1, "a", 100, at=DAY), mysql("u", 2, "b", 900)),
     ],
 )

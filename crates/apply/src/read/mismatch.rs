@@ -4,9 +4,10 @@ use std::fs::File;
 use std::path::Path;
 
 use tidegate_change::spec::SourceFormat;
-use tidegate_change::{Error, Kind, TableSpec};
+use tidegate_change::{Code, Error, Kind, TableSpec};
 use tidegate_decode::{Input, detect_input};
 
+use super::NumberedSource;
 use crate::work::{SourceFile, SourceInput};
 
 /// A hint that names the format a source looks like. None if that is the table's own, or cannot be detected: the
@@ -55,4 +56,21 @@ pub(super) fn explained(error: Error, hint: impl FnOnce() -> Option<String>) -> 
         Some(hint) => error.with_hint(hint),
         None => error,
     }
+}
+
+/// Explains a column that events lack by the format of the source that the error names.
+pub(super) fn explain_missing_column(
+    error: Error,
+    spec: &TableSpec,
+    sources: &[NumberedSource<'_>],
+    scratch: Option<&Path>,
+) -> Error {
+    if error.code() != Code::UnknownColumn {
+        return error;
+    }
+    let message = error.to_string();
+    let named = sources
+        .iter()
+        .find(|own| message.contains(&format!(" {} ", own.source.name)));
+    explained(error, || format_hint(spec, named?.source, scratch))
 }

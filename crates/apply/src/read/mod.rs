@@ -103,7 +103,9 @@ pub fn read(
         kept,
         events: 0,
     };
-    round.read(sources)?;
+    round.read(sources).map_err(|e| {
+        mismatch::explain_missing_column(e, &spec.resolved.spec, sources, directory.path())
+    })?;
     round.explain_invalid(sources);
     Ok(ReadPart {
         summaries: round.summaries,

@@ -555,6 +555,9 @@ impl<'p> Decoder<'p> {
                         cell
                     }
                 }
+                Cell::Json(raw) if is_decimal_for_text(plan, index, raw) => {
+                    Cell::Typed(raw, &VARIABLE_SCALE)
+                }
                 Cell::Json(raw) => {
                     let bytes = planned.is_some_and(|c| matches!(c.data_type, DataType::Binary));
                     if plan.placeholder.matches(raw, bytes) {
@@ -588,6 +591,25 @@ fn old_cells<'c>(
         (column.default.is_some() || !cell.is_lacking()).then_some(cell)
     };
     plan.keys.iter().map(cell).collect()
+}
+
+static VARIABLE_SCALE: super::SourceType = super::SourceType::VariableScaleDecimal;
+
+/// Whether a schema-less value is a `VariableScaleDecimal` for a string column, which then gets its digits. Keys,
+/// sequences and the rows of append tables keep the JSON text, because stored rows are identified by it.
+fn is_decimal_for_text(plan: &DecodePlan, column: usize, raw: Raw<'_>) -> bool {
+    raw.0.starts_with('{')
+        && matches!(
+            plan.change.source.format,
+            SourceFormat::Debezium | SourceFormat::DebeziumFlat
+        )
+        && !plan.keys.is_empty()
+        && plan
+            .columns
+            .get(column)
+            .is_some_and(|own| own.data_type == DataType::Utf8 && !own.strict)
+        && raw.0.matches(':').count() == 2
+        && crate::column::variable_scale(raw).is_ok()
 }
 
 /// The operation that Debezium's letter stands for.

@@ -70,6 +70,9 @@ pub struct SourceState {
     /// The watermark of a table that was loaded without this state.
     #[serde(skip_serializing_if = "Option::is_none")]
     inherited: Option<Offset>,
+    /// When the latest DMS full load started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    full_load_ms: Option<i64>,
 }
 
 /// The outcome of reading a batch.
@@ -179,6 +182,12 @@ impl SourceState {
             state.rules.exact_table.clone_from(&spec.source.table);
         }
         let mut warnings = Vec::new();
+        state.full_load_ms = self.full_load_ms.max(batch.full_load_ms);
+        if self.full_load_ms.is_some() && state.full_load_ms != self.full_load_ms {
+            let message = "a second full load neither deletes rows nor replaces earlier changes; apply it with \
+                --snapshot and --snapshot-position to resync the table";
+            warnings.push(Warning::new("RESNAPSHOT", message));
+        }
         for rows in &batch.snapshots {
             if state.rules.snapshot(rows.snapshot.offset).is_none() {
                 warnings.extend(state.add_snapshot(spec, rows, &self.early)?);

@@ -25,6 +25,8 @@ pub struct Observed {
     pub(super) deliveries: Deliveries,
     /// Whether an event's table is spelled exactly like `source.table`.
     pub(crate) has_exact_table: bool,
+    /// The time of the first row of a DMS full load.
+    pub(super) full_load_ms: Option<i64>,
 }
 
 impl Observed {
@@ -35,6 +37,7 @@ impl Observed {
             Span::extend(&mut self.span, span);
         }
         self.has_exact_table |= next.has_exact_table;
+        self.full_load_ms = self.full_load_ms.max(next.full_load_ms);
         self.early.merge(&next.early);
         for rows in next.snapshots {
             self.add_snapshot(rows.snapshot.offset, rows.has_last, || rows);
@@ -222,6 +225,9 @@ impl<'p> Tracker<'p> {
                         has_last: is_last,
                         at: at(),
                     });
+            }
+            (Role::AdHoc, None) if place.row == 0 && self.file.name.contains("LOAD00000001.") => {
+                self.observed.full_load_ms = entry.time_ms();
             }
             (Role::AdHoc, _) | (_, None) => {}
         }
