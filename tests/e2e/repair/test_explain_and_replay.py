@@ -75,3 +75,13 @@ def test_too_many_rejects_fail_the_batch(cli, limit):
     assert "TOO_MANY_REJECTS" in cli.fails("apply", "t", cli.write("a.jsonl", events))
     assert cli.json("table", "describe", "t")["version"] == 0
     assert cli.apply("t", events[:2])["quarantined"] == 1
+
+
+def test_explain_skips_a_batch_that_was_undone(cli):
+    cli.create(spec())
+    for seq in (1, 2, 3):
+        cli.apply("t", [{"id": 1, "seq": seq}])
+    cli.run("restore", "t", "--version", 2)
+    version = cli.apply("t", [{"id": 1, "seq": 3}])["version"]
+    cli.run("optimize", "t", "--full")
+    assert cli.json("explain", "t", "--key", 1)["version"] == version

@@ -52,8 +52,18 @@ impl Reader {
     ) -> Result<Option<TableVersion>> {
         // Version 0 creates the table, and has no rows.
         let (mut before, mut after, mut before_is_readable) = (0, latest.0, true);
+        // A restore lets a key return to an earlier state, so first find the span between two restores.
+        let history = self.history(table, None).await?;
+        let restores = history.iter().filter(|line| line.operation == "RESTORE");
+        let mut bounds: Vec<u64> = restores
+            .flat_map(|line| [line.version.0, line.version.0 - 1])
+            .collect();
         while after - before > 1 {
-            let middle = before.midpoint(after);
+            bounds.retain(|bound| (before + 1..after).contains(bound));
+            let middle = bounds
+                .first()
+                .copied()
+                .unwrap_or_else(|| before.midpoint(after));
             let earlier = async {
                 let snapshot = self.snapshot(table, Some(TableVersion(middle))).await?;
                 self.key_state(table, snapshot, key).await
