@@ -1,9 +1,11 @@
 //! Inspects local source files without applying them.
 
 use std::fs::File;
+use std::path::Path;
 
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableSpec};
-use tidegate_decode::{Findings, Input};
+use tidegate_decode::{Input, Sampled};
 use tidegate_server::{LocalFile, LocalInput, SourceArgument, local_files};
 
 /// Most files that are sampled.
@@ -21,7 +23,7 @@ pub(crate) fn files(sources: &[String]) -> Result<Vec<LocalFile>> {
     Ok(files.into_iter().step_by(step).chain(last).collect())
 }
 
-pub(crate) fn open(file: &LocalFile) -> Result<Input> {
+fn path_of(file: &LocalFile) -> Result<&Path> {
     let LocalInput::File(path) = &file.input else {
         let message = format!(
             "{}: expected a file, found a stream, which can be read only once",
@@ -29,23 +31,26 @@ pub(crate) fn open(file: &LocalFile) -> Result<Input> {
         );
         return Err(Error::new(Code::InvalidArgument, message).with_hint("save it to a file first"));
     };
+    Ok(path)
+}
+
+pub(crate) fn open(file: &LocalFile) -> Result<Input> {
+    let path = path_of(file)?;
     File::open(path)
         .map(Input::File)
         .map_err(|e| Error::io(path.display(), e))
 }
 
-/// The fields at the start of the files that `spec` does not declare.
-pub(crate) fn findings(spec: &TableSpec, files: &[LocalFile]) -> Result<Findings> {
-    let mut all = Findings::default();
-    for file in files {
-        all.merge(tidegate_decode::sample(
-            spec,
-            &file.name,
-            open(file)?,
-            &std::env::temp_dir(),
-        )?)?;
-    }
-    Ok(all)
+/// Decodes the start of the files.
+pub(crate) fn sample(spec: &ResolvedSpec, files: &[LocalFile]) -> Result<Sampled> {
+    let paths = files
+        .iter()
+        .map(|file| Ok((file.name.clone(), path_of(file)?.to_owned())));
+    tidegate_decode::sample(
+        spec,
+        &paths.collect::<Result<Vec<_>>>()?,
+        &std::env::temp_dir(),
+    )
 }
 
 /// A spec that declares nothing, and keeps every row.

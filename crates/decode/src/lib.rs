@@ -53,5 +53,5 @@ pub use order::{
 pub use paths::is_data_file;
 pub use plan::{DecodePlan, Decoded};
 pub use rows::SEQUENCE_TRUNCATED;
-pub use sample::sample;
+pub use sample::{Sampled, sample};
 pub use tidegate_change::{Error, Result};

@@ -1,29 +1,74 @@
-//! Infers columns from the start of a file, without a table.
+//! Infers columns from the start of some files, without a table.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
+use arrow::array::AsArray;
+use tidegate_change::Result;
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{Result, TableSpec};
+use tidegate_change::text::time::{parse_date, parse_timestamp};
 
-use crate::{DecodePlan, Findings, Input, open};
+use crate::{DecodePlan, Findings, open_path};
 
-/// Bytes after which sampling stops, once it has found a column.
-const SAMPLE_BYTES: usize = 64 << 20;
+/// Bytes of a file after which sampling stops, once it has found an event.
+const SAMPLE_BYTES: usize = 32 << 20;
 
-/// Decodes the start of a file, and returns the fields that `spec` does not declare.
+/// What the start of some files contains.
+#[derive(Debug, Default)]
+pub struct Sampled {
+    /// The fields that the spec does not declare.
+    pub findings: Findings,
+    /// For each declared string column with a value: `date` or `timestamp` if all values are, else `string`.
+    pub text_types: BTreeMap<String, &'static str>,
+}
+
+/// Decodes the start of each file, given by name and path.
 ///
 /// # Errors
-/// If the file cannot be read in the spec's source format.
-pub fn sample(spec: &TableSpec, name: &str, input: Input, scratch: &Path) -> Result<Findings> {
-    let plan = DecodePlan::new(&ResolvedSpec::declared(spec.clone()))?;
-    let (mut findings, mut bytes) = (Findings::default(), 0);
-    for chunk in open(&plan, None, name, input, Some(scratch))? {
-        let chunk = chunk?;
-        findings.merge(plan.decode(&chunk)?.findings)?;
-        bytes += chunk.bytes();
-        if bytes >= SAMPLE_BYTES && !findings.fields.is_empty() {
-            break;
+/// If a file cannot be read in the spec's source format.
+pub fn sample(spec: &ResolvedSpec, files: &[(String, PathBuf)], scratch: &Path) -> Result<Sampled> {
+    let plan = DecodePlan::new(spec)?;
+    let mut sampled = Sampled::default();
+    for (name, path) in files {
+        let (mut bytes, mut events) = (0, 0);
+        for chunk in open_path(&plan, None, name, path, Some(scratch))? {
+            let chunk = chunk?;
+            let decoded = plan.decode(&chunk)?;
+            sampled.findings.merge(decoded.findings)?;
+            for batch in decoded.batches {
+                events += batch.len();
+                sampled.observe(&batch.columns);
+            }
+            bytes += chunk.bytes();
+            if bytes >= SAMPLE_BYTES && events > 0 {
+                break;
+            }
         }
     }
-    Ok(findings)
+    Ok(sampled)
+}
+
+impl Sampled {
+    fn observe(&mut self, rows: &arrow::array::RecordBatch) {
+        for (field, column) in rows.schema_ref().fields().iter().zip(rows.columns()) {
+            let Some(texts) = column.as_string_opt::<i32>() else {
+                continue;
+            };
+            let mut types = texts.iter().flatten().map(text_type);
+            let Some(first) = types.next() else { continue };
+            let known = self.text_types.entry(field.name().clone()).or_insert(first);
+            if *known != first || types.any(|found| found != first) {
+                *known = "string";
+            }
+        }
+    }
+}
+
+fn text_type(text: &str) -> &'static str {
+    let is_iso = text.as_bytes().get(4) == Some(&b'-');
+    match text.len() {
+        10 if is_iso && parse_date(text).is_ok() => "date",
+        11.. if is_iso && parse_timestamp(text).is_ok() => "timestamp",
+        _ => "string",
+    }
 }

@@ -43,3 +43,10 @@ def test_keys_come_from_the_chosen_table_of_a_capture(cli, repo):
     assert yaml.safe_load(spec)["keys"] == ["region", "order_no"]
     cli.create(spec)
     assert cli.apply("orders", capture)["inserted"] > 0
+
+
+def test_iso_timestamps_are_ordered_as_instants(cli):
+    source = cli.write("t.csv", "id,at,v\n1,2026-05-01T12:00:00+05:00,old\n1,2026-05-01T10:00:00Z,new\n")
+    cli.create(cli.run("init", source, "--keys", "id", "--sequence-by", "at").stdout)
+    cli.apply("t", source)
+    assert cli.rows("t")[0]["v"] == "new"

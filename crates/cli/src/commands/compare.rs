@@ -149,13 +149,11 @@ async fn load(
     let is_local =
         |source: &String| std::fs::metadata(source).is_ok_and(|own| own.is_file() || own.is_dir());
     if sources.iter().all(is_local) {
-        let findings = sampling::findings(
-            &TableSpec {
-                schema: None,
-                ..spec.clone()
-            },
-            &sampling::files(sources)?,
-        )?;
+        let undeclared = ResolvedSpec::declared(TableSpec {
+            schema: None,
+            ..spec.clone()
+        });
+        let findings = sampling::sample(&undeclared, &sampling::files(sources)?)?.findings;
         present.extend(findings.fields.iter().map(|field| folded(&field.name)));
     }
     Ok(present)

@@ -43,15 +43,24 @@ pub(crate) fn run(context: &Context, arguments: &Arguments) -> Result<()> {
     let table = select_table(arguments, &mut detection)?;
     let mut spec = sampling::blank_spec()?;
     spec.source = detection.source.clone();
-    let findings = sampling::findings(&spec, &files)?;
-    let Some(resolved) = evolve(&ResolvedSpec::declared(spec), &findings, true)?
-        .filter(|own| !own.columns.is_empty())
+    let blank = ResolvedSpec::declared(spec);
+    let findings = sampling::sample(&blank, &files)?.findings;
+    let Some(mut resolved) = evolve(&blank, &findings, true)?.filter(|own| !own.columns.is_empty())
     else {
         return Err(
             Error::new(Code::InvalidArgument, "found no row to infer columns from")
                 .with_hint("use a file with at least one insert or update, and check --table"),
         );
     };
+    // As text, timestamps with different offsets would be ordered incorrectly.
+    if !detection.source.format.has_envelope() {
+        let types = sampling::sample(&resolved, &files)?.text_types;
+        for own in &mut resolved.columns {
+            if let Some(found) = types.get(&own.column.name) {
+                (*found).clone_into(&mut own.column.type_name);
+            }
+        }
+    }
     let stem = arguments.sources.first().and_then(|path| {
         std::path::Path::new(path)
             .file_name()?
