@@ -53,7 +53,7 @@ def test_the_owner_is_killed_and_a_suspended_owner_is_fenced(cli, serve, free_po
 
     nodes = {node.endpoint: node for node in map(start, ports)}
     other = next(iter(nodes.values()))
-    eventually(lambda: sum(member["state"] == "voter" for member in members(other)) == 3)
+    eventually(lambda: sum("voter" in member["roles"] for member in members(other)) == 3)
     endpoints = {member["node_id"]: member["endpoint"] for member in members(other)}
     other.run("pipeline", "create", "-f", pipeline(cli, kafka.source()))
     send_and_wait(other)

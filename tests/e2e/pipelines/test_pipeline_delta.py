@@ -98,6 +98,18 @@ def test_a_feed_with_a_gap_is_an_error_until_the_target_is_reloaded(cli, fault, 
             (path / f"_delta_log/{version:020}.json").unlink()
     assert once(cli, file, code=1)["old"]["error"]["code"] == code
     assert cli.rows("old") == [{"id": 1}]
-    cli.run("table", "drop", "old")
+    cli.run("table", "drop", "old", "--yes")
     once(cli, file)
     assert cli.rows("old") == [{"id": 3}]
+
+
+def test_a_migrated_table_switches_to_events_at_cutover(cli):
+    create_bronze(cli)
+    spec = {"name": "new", "keys": ["id"], "sequence_by": "v"}
+    cli.create(spec | {"source": {"format": "delta"}})
+    cli.apply("new", cli.location("bronze"))
+    cli.apply("bronze", [{"id": 1, "v": 3}, {"id": 2, "v": 99}])
+    cli.apply("new", cli.location("bronze"))
+    cli.run("table", "alter", "new", "-f", cli.write("new.yaml", [spec]))
+    cli.apply("new", [{"id": 1, "v": 2}, {"id": 3, "v": 1}])
+    assert cli.rows("new") == [{"id": 1, "v": 3}, {"id": 3, "v": 1}]

@@ -83,7 +83,7 @@ def test_apply_splits_mixed_files_and_a_table_without_keys_catches_up(cli, db):
     file = pipeline(cli, {"format": "debezium"}, [{}, {"match": "log", "mode": "append"}])
     for expected in [[0, 0, 1], [0, 0, 0]]:
         assert [line["events"] for line in cli.json("pipeline", "apply", "-f", file, events)] == expected
-    cli.run("table", "drop", "a")
+    cli.run("table", "drop", "a", "--yes")
     cli.write("in/broken.gz", events.read_bytes()[:100])
     assert "broken.gz" in cli.fails("pipeline", "apply", "-f", file, "in", events)
     for table in ["a", "b", "log"]:
@@ -111,3 +111,15 @@ def test_a_dms_layout_on_s3_syncs_fifty_tables(cli, s3):
     assert sum(line["events"] for line in once(cli, file).values()) == 2
     for n in range(50):
         assert cli.rows(f"sales.t{n}") == [{"id": 1, "v": 70 if n == 7 else n}, {"id": 3, "v": 3}]
+
+
+def test_files_named_one_by_one_go_to_the_table_of_their_own_directory(cli):
+    paths = [cli.write(f"in/{name}/x.csv", f"id,v\n{n},1\n") for n, name in enumerate(["a/01", "b/01", "a/02"])]
+    for path in paths:
+        os.utime(path, (1, 1))
+    for name, source in [("bare", {}), ("based", LANDING)]:
+        file = pipeline(cli, source, [{"name": name + ".{table}"}], name=name, defaults=KEYED)
+        cli.run("pipeline", "apply", "-f", file, *paths[:2])
+        cli.run("pipeline", "apply", "-f", file, paths[2])
+        assert [[row["id"] for row in cli.rows(f"{name}.{table}")] for table in "ab"] == [[0, 2], [1]]
+    assert [line["events"] for line in once(cli, file).values()] == [0, 0]

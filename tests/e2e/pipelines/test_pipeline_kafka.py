@@ -78,7 +78,7 @@ def test_added_dropped_and_restored_tables_are_backfilled(cli, kafka, db):
     for _ in range(2):
         kafka.send("shop.all", db.workload(["a", "b", "c", "d"], 20))
         once(cli, pipeline(cli, kafka.source(), [{"match": "[abd]"}]))
-    cli.run("table", "drop", "a")
+    cli.run("table", "drop", "a", "--yes")
     cli.run("restore", "b", "--version", 1)
     file = pipeline(cli, kafka.source())
     assert once(cli, file)["d"]["events"] == 0
@@ -223,3 +223,13 @@ def test_confluent_avro_with_a_new_schema_and_a_truncated_record(cli, kafka, db,
 def test_invalid_settings_are_rejected_without_repeating_secrets(cli, kafka, options, message):
     error = cli.fails("pipeline", "validate", "-f", pipeline(cli, kafka.source(**options)), code=2)
     assert message in error and "sesame" not in error
+
+
+def test_a_transform_filters_and_computes_columns(cli, kafka):
+    kafka.send("shop.a", [({"id": n}, {"id": n, "v": n}) for n in range(3)], 0)
+    table = {"sequence_by": "v", "transform": "SELECT id, v * 10 AS v FROM source WHERE id > 0"}
+    file = pipeline(cli, kafka.source("flat"), [table])
+    once(cli, file)
+    kafka.send("shop.a", [({"id": 1}, None)], 0)
+    assert once(cli, file)["a"]["offsets"] == {"shop.a/0": 4}
+    assert cli.rows("a") == [{"id": 1, "v": 10}, {"id": 2, "v": 20}]

@@ -149,7 +149,7 @@ def test_pgbench_tables_equal_the_database_after_owner_kills_and_a_broker_restar
 
     def voters():
         nodes = json.loads(client.run("cluster", "status", "-o", "json", code=None).stdout or "{}").get("nodes", [])
-        return {node["node_id"]: node["endpoint"] for node in nodes if node["state"] == "voter"}
+        return {node["node_id"]: node["endpoint"] for node in nodes if "voter" in node["roles"]}
 
     def progress():
         before = len(rows(client, "pgbench_history") or [])

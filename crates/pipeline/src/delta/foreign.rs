@@ -46,9 +46,20 @@ fn failed(error: KernelError) -> Error {
             (Code::Expired, "a log entry or data file has been deleted")
         }
         KernelError::Unsupported(_) => (Code::Unsupported, "the table uses an unsupported feature"),
+        _ if is_missing(&error) => {
+            return Error::new(Code::Expired, "a data file has been vacuumed");
+        }
         _ => (Code::Io, "failed to read the Delta table"),
     };
     Error::new(code, message).with_source(error)
+}
+
+/// Whether an error was caused by a file that does not exist.
+fn is_missing(error: &(dyn std::error::Error + 'static)) -> bool {
+    matches!(
+        error.downcast_ref::<object_store::Error>(),
+        Some(object_store::Error::NotFound { .. })
+    ) || error.source().is_some_and(is_missing)
 }
 
 impl Foreign {
@@ -152,6 +163,7 @@ impl Foreign {
         let narrow = move |own: Self| loop {
             match TableChanges::try_new(own.root(), own.engine.as_ref(), first, Some(last)) {
                 Err(_) if last > first => last = first.midpoint(last),
+                Err(KernelError::EmptyLog) => return Err(KernelError::MissingVersion(first)),
                 changes => return Ok((changes?, last)),
             }
         };

@@ -159,7 +159,7 @@ impl FileSource<'_> {
                 keys: Vec::new(),
                 records: None,
             };
-            return Ok(BTreeMap::from([(pending.file.directory(&self.root), part)]));
+            return Ok(BTreeMap::from([(pending.file.directory(), part)]));
         }
         let (budget, scratch) = (*memory, scratch.to_owned());
         let parts = blocking(move || split(&file, format, budget, &scratch)).await?;

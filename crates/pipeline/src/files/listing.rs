@@ -11,6 +11,7 @@ use tidegate_decode::{FileFormat, is_data_file};
 use tidegate_server::stores::Address;
 
 use crate::host::{Host, blocking};
+use crate::spec::PipelineSpec;
 use crate::staging::source_file;
 
 /// Suffixes that uploaders give to files in progress.
@@ -47,7 +48,11 @@ enum Location {
 }
 
 /// The data files of the sources, each source in name order.
-pub(super) async fn list(host: &Host, sources: &[String]) -> Result<Vec<Landed>> {
+pub(super) async fn list(
+    host: &Host,
+    spec: &PipelineSpec,
+    sources: &[String],
+) -> Result<Vec<Landed>> {
     let mut files = Vec::new();
     for source in sources {
         if Address::is_one(source) {
@@ -79,6 +84,22 @@ pub(super) async fn list(host: &Host, sources: &[String]) -> Result<Vec<Landed>>
         }
     }
     files.retain(|file| file.bytes > 0);
+    // A file below the pipeline's own path has one name, however the command line refers to it.
+    if let Some(base) = spec
+        .base
+        .as_deref()
+        .filter(|base| sources.iter().any(|source| source != base))
+    {
+        let (address, directory) = (
+            Address::parse(base).ok(),
+            local_path(base).canonicalize().ok(),
+        );
+        for file in &mut files {
+            if let Some(name) = file.name_below(address.as_ref(), directory.as_deref()) {
+                file.name = name;
+            }
+        }
+    }
     Ok(files)
 }
 
@@ -125,9 +146,11 @@ fn visit(
     open: &mut Vec<(PathBuf, String)>,
 ) -> io::Result<Option<Landed>> {
     if let Some(stamp) = FileStamp::of(path)? {
+        // Files of different sources may agree in name, size and time.
+        let place = xxhash_rust::xxh3::xxh3_64(path.as_os_str().as_encoded_bytes());
         return Ok(Some(Landed {
             name,
-            stamp: format!("{}-{}", stamp.bytes, stamp.modified_ns),
+            stamp: format!("{}-{}-{place:x}", stamp.bytes, stamp.modified_ns),
             bytes: stamp.bytes,
             modified_ms: (stamp.modified_ns / 1_000_000).cast_signed(),
             location: Location::Local(path.to_owned(), stamp),
@@ -151,30 +174,65 @@ fn visit(
     Ok(None)
 }
 
+/// The directories of a file's path, without date and Hive partitions.
+fn table_directories(file: &Path) -> Vec<String> {
+    let is_partition = |part: &str| {
+        part.contains('=')
+            || part
+                .chars()
+                .all(|c| c.is_ascii_digit() || "-_/".contains(c))
+    };
+    let parts = file.parent().into_iter().flat_map(Path::iter);
+    parts
+        .map(|part| part.to_string_lossy().into_owned())
+        .filter(|part| !is_partition(part))
+        .collect()
+}
+
 impl Landed {
     /// Identifies this version of the file.
     pub(super) fn id(&self) -> String {
         format!("{}\t{}", self.name, self.stamp)
     }
 
-    /// The source table by directory, without date and Hive partitions. `root` names files at the top.
-    pub(super) fn directory(&self, root: &str) -> String {
-        let is_partition = |part: &str| {
-            part.contains('=') || part.chars().all(|c| c.is_ascii_digit() || "-_".contains(c))
-        };
-        let directory = self
-            .name
-            .rsplit_once('/')
-            .map_or("", |(directory, _)| directory);
-        let parts: Vec<_> = directory
-            .split('/')
-            .filter(|part| !is_partition(part))
-            .collect();
-        if parts.is_empty() {
-            root.to_owned()
-        } else {
-            parts.join(".")
+    fn path(&self) -> &Path {
+        match &self.location {
+            Location::Local(path, _) => path.as_path(),
+            Location::Object(version) => Path::new(&version.key),
         }
+    }
+
+    fn name_below(&self, address: Option<&Address>, directory: Option<&Path>) -> Option<String> {
+        let base = match &self.location {
+            Location::Local(..) => directory?.to_path_buf(),
+            Location::Object(version) => {
+                let source = Address::parse(&version.source).ok()?;
+                PathBuf::from(
+                    address
+                        .filter(|base| base.holds(&source))?
+                        .path()
+                        .to_string(),
+                )
+            }
+        };
+        let name = self
+            .path()
+            .strip_prefix(base)
+            .ok()?
+            .to_string_lossy()
+            .into_owned();
+        (!name.is_empty()).then_some(name)
+    }
+
+    /// The source table: the directories below the source or, if there are none, the one that holds the file.
+    pub(super) fn directory(&self) -> String {
+        let below = table_directories(Path::new(&self.name));
+        if below.is_empty() {
+            return table_directories(self.path())
+                .pop()
+                .unwrap_or_else(|| "files".to_owned());
+        }
+        below.join(".")
     }
 
     /// Objects appear atomically; local files may be written in place.

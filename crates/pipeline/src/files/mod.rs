@@ -47,8 +47,7 @@ struct Pending {
 
 struct FileSource<'a> {
     session: &'a mut Session,
-    /// The source table of files at the top.
-    root: String,
+
     ledgers: BTreeMap<String, Ledger>,
     /// Segments of failed batches with their entries, reused so that retries leave no garbage.
     staged: BTreeMap<String, (Vec<String>, Segment)>,
@@ -57,20 +56,6 @@ struct FileSource<'a> {
     /// Ids of listed files that no table needs.
     done: HashSet<String>,
     pending: Vec<Pending>,
-}
-
-fn root_name(paths: &[String]) -> String {
-    let path = local_path(paths.first().map_or("", String::as_str));
-    let is_file = path.extension().is_some() && !path.is_dir();
-    let directory = if is_file {
-        path.parent().unwrap_or(path)
-    } else {
-        path
-    };
-    directory.file_name().map_or_else(
-        || "files".to_owned(),
-        |name| name.to_string_lossy().into_owned(),
-    )
 }
 
 async fn load_scanned(session: &Session) -> Result<Ledger> {
@@ -89,7 +74,7 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
     let mut source = FileSource {
         scanned: load_scanned(session).await?,
         session,
-        root: root_name(paths),
+
         ledgers: BTreeMap::new(),
         staged: BTreeMap::new(),
         done: HashSet::new(),
@@ -99,7 +84,8 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
     loop {
         let next = host.elapsed() + interval;
         source.refresh().await?;
-        source.observe(listing::list(&host, paths).await?);
+        let files = listing::list(&host, &source.session.spec, paths).await?;
+        source.observe(files);
         source.save_progress().await?;
         let unsettled = source
             .pending
@@ -136,9 +122,9 @@ pub(crate) async fn inventory(
     paths: &[String],
 ) -> Result<Inventory> {
     let mut inventory = Inventory::default();
-    for landed in listing::list(host, paths).await? {
+    for landed in listing::list(host, spec, paths).await? {
         if !names_its_table(spec.format) {
-            inventory.add(&landed.directory(&root_name(paths)), Vec::new(), None);
+            inventory.add(&landed.directory(), Vec::new(), None);
             continue;
         }
         let (file, scratch) = (landed.open(host, spec.file_format)?, host.scratch()?);
@@ -204,8 +190,7 @@ impl FileSource<'_> {
                 continue;
             }
             let by_directory = !names_its_table(self.session.spec.format);
-            let sources =
-                by_directory.then(|| BTreeMap::from([(file.directory(&self.root), None)]));
+            let sources = by_directory.then(|| BTreeMap::from([(file.directory(), None)]));
             let first_seen = self.session.host.elapsed();
             let new = Pending {
                 file,

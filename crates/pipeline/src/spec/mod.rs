@@ -26,6 +26,8 @@ const NAME_BYTES_MAX: usize = 200;
 pub struct PipelineSpec {
     name: String,
     pub(crate) source: Source,
+    /// The file's own `source.path`, even if the command line names other sources.
+    pub(crate) base: Option<String>,
     pub(crate) format: SourceFormat,
     pub(crate) file_format: Option<FileFormat>,
     /// How long a local file must be unchanged before it is read.
@@ -120,6 +122,7 @@ impl PipelineSpec {
         }
         let document: Document = yaml::read("the pipeline file", Code::InvalidSpec, text)?;
         let section = document.source;
+        let base = section.path.clone();
         let (source, format) = match (section.kafka, section.path, section.delta) {
             (None, None, None) => (Source::Unspecified, SourceFormat::Flat),
             (Some(kafka), None, None) => (Source::Kafka(kafka), SourceFormat::Flat),
@@ -133,6 +136,7 @@ impl PipelineSpec {
         };
         let spec = Self {
             name: document.name,
+            base,
             source,
             format: section.format.unwrap_or(format),
             file_format: section

@@ -57,6 +57,7 @@ pub(crate) async fn apply_feed(
         ("--logical-time", options.logical_time_ms.is_some()),
         ("--format", options.format.is_some()),
         ("--force", options.force),
+        ("--snapshot", request.snapshot.is_some()),
         ("--dry-run", options.dry_run),
         ("--no-wait", request.no_wait),
         ("--timeout", request.timeout.is_some()),
