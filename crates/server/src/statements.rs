@@ -72,12 +72,6 @@ impl Embedded {
         let created = std::fs::create_dir_all(&parent).and_then(|()| TempDir::new_in(&parent));
         created.map_err(|e| Error::io(parent.display(), e))
     }
-
-    /// Runs the maintenance that is due after a commit.
-    pub async fn maintain(&self, table: &str) {
-        Box::pin(self.compact_after_batch(table)).await;
-        Box::pin(self.keep_up(table)).await;
-    }
 }
 
 /// Files that a query reads. Objects are downloaded, and the copies are deleted with this value.

@@ -159,9 +159,12 @@ impl Context {
             Statement::CreateTable(create) => ddl::create(self, *create).boxed(),
             Statement::Table(name, command) => ddl::manage(self, name, command).boxed(),
             Statement::Dml(statement) => dml::run(self, *statement).boxed(),
-            Statement::CreateFlow(_) | Statement::CreateStreamingTable { .. } => {
-                std::future::ready(flows::refuse()).boxed()
-            }
+            Statement::CreateFlow(flow) => flows::create(self, *flow).boxed(),
+            Statement::CreateStreamingTable {
+                name,
+                definition,
+                flow,
+            } => flows::declare(self, name, definition, flow).boxed(),
             other => Box::pin(async move {
                 let message = self.session.apply(&other)?;
                 if let Statement::CreateView { name, query, .. } = &other {

@@ -26,5 +26,6 @@ mod syntax;
 
 pub use engine::{Engine, split};
 pub use flight::install;
+pub use flows::transformer;
 pub use outcome::Outcome;
 pub use syntax::{ScriptPart, is_complete};

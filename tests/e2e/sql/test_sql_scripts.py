@@ -4,6 +4,7 @@ import io
 import os
 import pty
 import subprocess
+import sys
 from pathlib import Path
 
 import pyarrow.parquet
@@ -18,6 +19,11 @@ def test_script(any_cli, script):
     assert any_cli.run("sql", "-f", script, "-o", "csv").stdout.splitlines() == expected
     for table in any_cli.json("table", "list"):
         any_cli.run("verify", table["name"], "--index")
+
+
+@pytest.mark.parametrize("page", ["sql.md", "migrating-from-databricks.md"])
+def test_the_manual(repo, page):
+    subprocess.run([sys.executable, repo / "tests/e2e/docs/transcript.py", repo / "docs" / page], check=True)
 
 
 def test_only_rows_go_to_stdout_in_every_format(any_cli):

@@ -14,8 +14,6 @@ pub(super) fn editable_layout(resolved: &ResolvedSpec) -> Result<TableLayout> {
     let (spec, layout) = (&resolved.spec, resolved.layout()?);
     let when = if spec.stored_as_scd_type == ScdType::Two {
         "on an SCD type 2 table"
-    } else if spec.dedup_horizon.is_some() {
-        "on a table with dedup_horizon"
     } else if layout.sequence_type.is_none() {
         "before the first batch has fixed the type of the sequence"
     } else {

@@ -9,7 +9,7 @@ use arrow::datatypes::Field;
 use datafusion_common::ScalarValue;
 use datafusion_physical_expr::PhysicalExpr;
 use datafusion_physical_expr::utils::{Guarantee, LiteralGuarantee};
-use tidegate_change::spec::{ResolvedSpec, ScdType};
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{CanonicalKeys, Error, Result};
 use tidegate_delta::DeltaLog;
 use tidegate_delta::actions::SPEC_DOMAIN;
@@ -34,7 +34,7 @@ impl Scan {
         let Some(ResolvedSpec { spec, .. }) = self.snapshot.domain(SPEC_DOMAIN)? else {
             return Ok(Vec::new());
         };
-        if spec.stored_as_scd_type == ScdType::Two || spec.dedup_horizon.is_some() {
+        if spec.keeps_history() {
             return Ok(Vec::new());
         }
         // SQL and the index need not agree on the equality of floats and nested values.

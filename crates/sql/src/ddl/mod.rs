@@ -10,7 +10,6 @@ use tidegate_change::{Code, Error, Result, TableSpec, TableVersion};
 use tidegate_server::access::Permission;
 use tidegate_server::{Embedded, Reader};
 
-use crate::dml;
 use crate::engine::Context;
 use crate::error::{invalid, unsupported};
 use crate::outcome::{Outcome, rows_of};
@@ -19,6 +18,7 @@ use crate::session::exists;
 use crate::syntax::statement::{
     Action, CreateTable, Dml, DmlKind, InsertColumns, Name, TableCommand, TableDefinition,
 };
+use crate::{dml, flows};
 pub(crate) use spec::{column_comment, columns_of, find_column, is_not_null, parse_spec};
 
 const HOUR_MS: i128 = 3_600_000;
@@ -140,25 +140,7 @@ pub(crate) async fn manage(
         TableCommand::Drop { if_exists: true } if !exists(&reader, &table) => {
             Outcome::status(format!("table {table} does not exist"))
         }
-        TableCommand::Drop { .. } => {
-            // As in Databricks, a table with a location of its own is external and keeps its files.
-            let is_external = reader
-                .resolved(&table)
-                .boxed()
-                .await?
-                .spec
-                .location
-                .is_some();
-            writer.drop_table(&table, is_external).boxed().await?;
-            Outcome::status(format!(
-                "dropped table {table}{}",
-                if is_external {
-                    "; its files were kept"
-                } else {
-                    ""
-                }
-            ))
-        }
+        TableCommand::Drop { .. } => drop_table(context, &writer, &reader, &table).await,
         TableCommand::Optimize { full } => {
             let done = writer.optimize(&table, full).boxed().await?;
             Outcome::status(format!(
@@ -232,6 +214,30 @@ pub(crate) async fn alter_table(
         .boxed()
         .await?;
     Outcome::status(format!("table {table} is at version {version}"))
+}
+
+/// As in Databricks, a table with a location of its own is external and keeps its files.
+async fn drop_table(
+    context: &Context,
+    writer: &Embedded,
+    reader: &Reader,
+    table: &str,
+) -> Result<Outcome> {
+    let is_external = reader
+        .resolved(table)
+        .boxed()
+        .await?
+        .spec
+        .location
+        .is_some();
+    flows::drop_all(context, table).await?;
+    writer.drop_table(table, is_external).boxed().await?;
+    let note = if is_external {
+        "; its files were kept"
+    } else {
+        ""
+    };
+    Outcome::status(format!("dropped table {table}{note}"))
 }
 
 async fn restore(writer: &Embedded, table: &str, version: TableVersion) -> Result<Outcome> {

@@ -17,6 +17,7 @@ use tidegate_apply::edit::{RowEdit, RowEditor, RowEdits};
 use tidegate_change::Result;
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_query::Scan;
+use tidegate_server::Sink;
 use tidegate_server::access::Permission;
 
 use crate::engine::Context;
@@ -57,7 +58,10 @@ pub(crate) async fn run(context: &Context, statement: Dml) -> Result<Outcome> {
         .edit(&table, editor, context.retry_key.clone())
         .boxed()
         .await?;
-    writer.maintain(&table).boxed().await;
+    let sink = host
+        .node()
+        .map_or_else(|| Sink::embedded(writer), Sink::node);
+    sink.maintain(&table).boxed().await;
     let (counts, version) = (result.counters, result.version);
     let (inserted, updated, deleted) = (
         counts.inserted,

@@ -135,7 +135,7 @@ async fn primary_keys(
             continue;
         }
         let spec = Box::pin(reader.resolved(table)).await?.spec;
-        let is_unique = spec.stored_as_scd_type != tidegate_change::spec::ScdType::Two;
+        let is_unique = !spec.keeps_history();
         for (position, key) in (1..).zip(spec.keys).filter(|_| is_unique) {
             names.push([
                 catalog.clone(),

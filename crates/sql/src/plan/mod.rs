@@ -24,7 +24,7 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::sqlparser::ast;
 use futures::future::BoxFuture;
-use tidegate_change::{Code, Result};
+use tidegate_change::Result;
 use tidegate_query::Scan;
 use tidegate_server::Reader;
 
@@ -35,7 +35,7 @@ use crate::syntax::Fragment;
 use catalog::Catalog;
 pub(crate) use columns::first_column;
 use rewrite::Rewriter;
-use streams::Streams;
+use streams::{StreamSource, Streams};
 
 /// Views that may be nested in each other.
 const VIEW_DEPTH_MAX: usize = 32;
@@ -150,11 +150,12 @@ impl<'a> Planner<'a> {
         plan.map_err(|error| error.context(format!("view {name}")))
     }
 
-    /// Reports the errors of a view when it is defined. Its files need not have arrived yet.
+    /// Reports the errors of a view when it is defined. One that streams files is checked by its flow, which
+    /// knows their columns.
     pub(crate) async fn check_view(&mut self, name: &str, query: &Fragment) -> Result<()> {
         self.open_views.push(name.to_ascii_lowercase());
         match self.query(query).await {
-            Err(error) if error.code() == Code::NotFound && self.streams.source.is_some() => Ok(()),
+            Err(_) if matches!(self.streams.source, Some(StreamSource::Files { .. })) => Ok(()),
             planned => planned.map(drop),
         }
     }

@@ -19,7 +19,8 @@ use tidegate_query::Rows;
 
 use super::Planner;
 use super::columns::unique;
-use crate::error::{from_arrow, from_datafusion, unsupported};
+use super::streams::outside_of_flow;
+use crate::error::{from_arrow, from_datafusion};
 use crate::functions::{convert, table_type};
 use crate::outcome::rows_of;
 
@@ -40,8 +41,7 @@ impl Planner<'_> {
     /// The rows of a plan, with DataFusion's names and types.
     pub(crate) async fn execute(&self, plan: &LogicalPlan) -> Result<Rows> {
         if self.streams.source.is_some() && self.streams.input.is_none() {
-            return Err(unsupported("STREAM outside of a continuous flow")
-                .with_hint("remove STREAM to read what exists now"));
+            return Err(outside_of_flow());
         }
         self.rows(plan).await
     }

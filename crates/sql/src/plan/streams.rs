@@ -3,12 +3,14 @@
 //! A flow is planned when it is created, to find its source and its columns, and then for every batch, with the
 //! batch in place of that relation. Outside of a flow, a stream cannot be read.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{JoinType, LogicalPlan};
-use tidegate_change::Result;
+use tidegate_change::{Code, Error, Result};
 use tidegate_query::{ChangesStart, FeedBounds, Rows, stream_changes};
+use tidegate_server::statements::QueryFiles;
 
 use super::Planner;
 use super::relations::Provider;
@@ -50,8 +52,22 @@ pub(crate) struct Streams {
     pub(crate) wants_feed: bool,
     /// Whether the stream is called `source`.
     pub(crate) is_named: bool,
+    /// The properties of the target, while a flow is created.
+    pub(crate) target_properties: Option<BTreeMap<String, String>>,
+    /// Whether columns are inferred from all files, because the known ones did not suffice.
+    pub(crate) reads_all_files: bool,
     pub(crate) source: Option<StreamSource>,
     opened: Vec<Provider>,
+}
+
+/// The table property that holds the inferred columns of a directory.
+pub(crate) fn columns_property(path: &str) -> String {
+    format!("source.{path}.columns")
+}
+
+pub(super) fn outside_of_flow() -> Error {
+    unsupported("STREAM outside of a continuous flow")
+        .with_hint("remove STREAM to read what exists now")
 }
 
 impl Streams {
@@ -138,16 +154,8 @@ impl Planner<'_> {
                 }),
             ) => inserts_only(&table, &input)?,
             (Some(input), _) => input,
-            (None, Some(StreamSource::Files { path, mut options })) => {
-                let rows = read_files(
-                    self.context.engine.host.files(&path).await?,
-                    &options,
-                    SAMPLED_FILES,
-                )
-                .await?;
-                options.pin(&rows.columns)?;
-                self.streams.source = Some(StreamSource::Files { path, options });
-                rows
+            (None, Some(StreamSource::Files { path, options })) => {
+                self.file_columns(path, options).await?
             }
             (
                 None,
@@ -172,6 +180,47 @@ impl Planner<'_> {
         };
         self.remember(&rows.columns);
         Ok(self.opened(Arc::new(rows)))
+    }
+
+    /// The columns of streamed files. They are inferred once, because processed files may be archived.
+    async fn file_columns(
+        &mut self,
+        path: String,
+        mut options: FileOptions,
+    ) -> Result<StreamedRows> {
+        let properties = self
+            .streams
+            .target_properties
+            .as_ref()
+            .ok_or_else(outside_of_flow)?;
+        let stored = properties
+            .get(&columns_property(&path))
+            .filter(|_| !options.is_fixed);
+        stored.map_or(Ok(()), |stored| options.recall(stored))?;
+        let files = match options.is_fixed || (stored.is_some() && !self.streams.reads_all_files) {
+            true => QueryFiles::local(Vec::new()),
+            false => self
+                .context
+                .engine
+                .host
+                .files(&path)
+                .await
+                .map_err(|error| match error.code() {
+                    Code::NotFound => error.with_hint(
+                        "add a file to infer the columns from, or specify schema => '...'",
+                    ),
+                    _ => error,
+                })?,
+        };
+        let sampled = if self.streams.reads_all_files {
+            usize::MAX
+        } else {
+            SAMPLED_FILES
+        };
+        let rows = read_files(files, &options, sampled).await?;
+        options.pin(&rows.columns)?;
+        self.streams.source = Some(StreamSource::Files { path, options });
+        Ok(rows)
     }
 
     fn opened(&mut self, stream: Provider) -> Provider {

@@ -24,9 +24,9 @@ use crate::syntax::types::parse_schema;
 pub(crate) struct FileOptions {
     pub(crate) format: Option<String>,
     /// Names and types of the known columns.
-    columns: Vec<(String, String)>,
+    pub(crate) columns: Vec<(String, String)>,
     /// Whether other columns are ignored instead of inferred.
-    is_fixed: bool,
+    pub(crate) is_fixed: bool,
     /// Fields of a table spec's `source`.
     source: Map<String, Value>,
 }
@@ -62,6 +62,25 @@ impl FileOptions {
             }
         }
         Ok(options)
+    }
+
+    /// Whether a table's own decoding reads the files in the same way.
+    pub(crate) fn are_defaults(&self) -> bool {
+        !self.is_fixed && self.source.is_empty()
+    }
+
+    /// Adds the columns that an earlier run inferred; the types that the statement declares win.
+    pub(crate) fn recall(&mut self, stored: &str) -> Result<()> {
+        let known = serde_json::from_str(stored).map_err(|e| {
+            invalid("invalid source columns in the table's properties").with_source(e)
+        })?;
+        for declared in std::mem::replace(&mut self.columns, known) {
+            match self.columns.iter_mut().find(|known| known.0 == declared.0) {
+                Some(known) => *known = declared,
+                None => self.columns.push(declared),
+            }
+        }
+        Ok(())
     }
 
     /// Fixes the types of these columns, which exist even where no file has a value for them.
@@ -111,12 +130,14 @@ pub(crate) async fn read_files(
         format,
         plan: Arc::new(DecodePlan::new(&spec)?),
     };
+    // An invalid record is reported when it is read, unless it is why there are no columns.
+    let mut validity = Ok(());
     if !options.is_fixed {
         let mut findings = Findings::default();
         for file in 0..count.min(sampled) {
             let mut chunks = decoder.chunks(file);
             while let Some(decoded) = chunks.try_next().await? {
-                decoded.batches.iter().try_for_each(check)?;
+                validity = validity.and_then(|()| decoded.batches.iter().try_for_each(check));
                 findings.merge(decoded.findings)?;
             }
         }
@@ -129,6 +150,7 @@ pub(crate) async fn read_files(
         .map(|own| Ok(Field::new(&own.column.name, own.column.data_type()?, true)));
     let schema = Arc::new(Schema::new(fields.collect::<Result<Vec<_>>>()?));
     if schema.fields().is_empty() {
+        validity?;
         return Err(Error::new(
             Code::NotFound,
             "the files have no values to infer columns from",

@@ -1,0 +1,115 @@
+//! A pipeline's `transform`: a query over one batch, after any number of `USE` and temporary views.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::execution::SessionState;
+use futures::FutureExt;
+use serde::{Deserialize, Serialize};
+use tidegate_change::Result;
+use tidegate_pipeline::{TransformInput, Transformer};
+use tidegate_query::Rows;
+use tidegate_server::Reader;
+use tidegate_server::access::Caller;
+use tidegate_server::statements::QueryFiles;
+
+use crate::engine::{Context, Engine};
+use crate::error::{at, invalid};
+use crate::execution::{session_state, spawn};
+use crate::plan::Planner;
+use crate::plan::streams::Streams;
+use crate::sources::{FileOptions, StreamedRows, read_files};
+use crate::syntax::statement::Statement;
+use crate::syntax::{self, Located};
+
+/// Starts the first line of a flow's transform; [`Binding`] follows as JSON. Other transforms read `source`.
+pub(super) const HEADER: &str = "-- flow ";
+
+/// How a flow's query finds and reads its stream.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Binding {
+    /// Whether the stream is the first relation of the view that `STREAM` names.
+    pub(super) is_implicit: bool,
+    /// Whether the stream is the first relation of the query.
+    pub(super) is_first: bool,
+    pub(super) is_feed: bool,
+    pub(super) files: FileOptions,
+}
+
+impl Binding {
+    pub(super) fn configure(&self, streams: &mut Streams) {
+        (streams.is_implicit, streams.takes_next, streams.wants_feed) =
+            (self.is_implicit, self.is_first, self.is_feed);
+    }
+}
+
+/// Evaluates the `transform` of pipelines within a memory limit.
+///
+/// # Errors
+/// If the memory pool cannot be set up.
+pub fn transformer(memory_bytes: u64) -> Result<Arc<dyn Transformer>> {
+    Ok(Arc::new(SqlTransformer(Arc::new(session_state(
+        memory_bytes,
+        None,
+    )?))))
+}
+
+#[derive(Debug)]
+pub(super) struct SqlTransformer(pub(super) Arc<SessionState>);
+
+#[async_trait]
+impl Transformer for SqlTransformer {
+    async fn transform(&self, reader: &Reader, sql: &str, input: TransformInput) -> Result<Rows> {
+        let engine = Engine {
+            host: Arc::new(reader.clone()),
+            state: Arc::clone(&self.0),
+        };
+        let rows = spawn(
+            run(
+                engine.context(Caller::unrestricted()),
+                sql.to_owned(),
+                input,
+            )
+            .boxed(),
+        );
+        rows.await.map_err(|error| error.context("transform"))
+    }
+}
+
+async fn run(mut context: Context, sql: String, input: TransformInput) -> Result<Rows> {
+    let header = sql
+        .lines()
+        .next()
+        .and_then(|line| line.strip_prefix(HEADER))
+        .filter(|json| json.starts_with('{'));
+    let binding = header.map(serde_json::from_str::<Binding>).transpose();
+    let binding = binding
+        .map_err(|e| invalid("invalid flow header").with_source(e))?
+        .unwrap_or_default();
+    let mut script = syntax::parse(&sql, 0)?;
+    let Some(Located {
+        statement: Statement::Query(query),
+        ..
+    }) = script.pop()
+    else {
+        return Err(invalid("expected a query, such as SELECT * FROM source"));
+    };
+    for Located { statement, start } in &script {
+        context
+            .session
+            .apply(statement)
+            .map_err(|error| at(*start, error))?;
+    }
+    let mut planner = Planner::open(&context).await?;
+    binding.configure(&mut planner.streams);
+    planner.streams.is_named = header.is_none();
+    planner.streams.input = Some(match input {
+        TransformInput::Rows(rows) => StreamedRows::once("batch".to_owned(), rows),
+        TransformInput::Files(files) => {
+            read_files(QueryFiles::local(files), &binding.files, usize::MAX).await?
+        }
+    });
+    let plan = planner.query(&query).await?;
+    planner.streams.check(&plan)?;
+    Ok(context.deadline.stream(planner.result(plan).await?))
+}
