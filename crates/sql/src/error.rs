@@ -50,6 +50,10 @@ pub(crate) fn from_datafusion(error: DataFusionError) -> Error {
     let error = error.iter().next().unwrap_or(&error);
     let converted = match error.find_root() {
         DataFusionError::SchemaError(cause, _) => schema_error(cause),
+        DataFusionError::NotImplemented(text) if text.contains("<subquery>") => {
+            unsupported("a subquery in this position")
+                .with_hint("move it to a WHERE clause or a join")
+        }
         DataFusionError::NotImplemented(text) => Error::new(Code::Unsupported, sentence(text)),
         DataFusionError::ResourcesExhausted(text) => Error::new(
             Code::ResourceExhausted,

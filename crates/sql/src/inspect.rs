@@ -162,7 +162,7 @@ async fn detail(reader: &Reader, table: &str) -> Result<Rows> {
     )
 }
 
-async fn history(reader: &Reader, table: &str, limit: Option<u64>) -> Result<Rows> {
+pub(crate) async fn history(reader: &Reader, table: &str, limit: Option<u64>) -> Result<Rows> {
     reader.check(table).await?;
     let limit = limit.and_then(|limit| usize::try_from(limit).ok());
     let mut rows = Vec::new();

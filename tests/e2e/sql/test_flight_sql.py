@@ -75,6 +75,7 @@ def test_every_table_of_a_statement_is_authorized(cli, serve):
         "SELECT * FROM table_changes('hr.pay', 0)",
         "SELECT * FROM range((SELECT n FROM hr.pay))",
         "SELECT * FROM read_files('/absent')",
+        "SELECT * FROM (DESCRIBE HISTORY hr.pay)",
         "DESCRIBE HISTORY hr.pay",
         "UPDATE shop.t SET n = (SELECT max(n) FROM hr.pay)",
         "MERGE INTO shop.t USING hr.pay ON true WHEN MATCHED THEN DELETE",

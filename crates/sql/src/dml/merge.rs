@@ -46,25 +46,62 @@ pub(super) async fn edits(
         .join(&target_columns)
         .map_err(from_datafusion)?;
     let on = planner.expression(&merge.on, &both).await?;
-    let (mut branches, mut clauses) = (Vec::new(), Vec::new());
-    for (number, clause) in (0_i64..).zip(&merge.clauses) {
-        let (in_source, in_target) = (ident(IN_SOURCE), target.column(ROW_ID));
-        let (scope, mut applies) = match clause.when {
-            When::Matched => (&both, in_source.is_not_null().and(in_target.is_not_null())),
-            When::NotMatched => (source_columns.as_ref(), in_target.is_null()),
-            When::NotMatchedBySource => (target_columns.as_ref(), in_source.is_null()),
-        };
-        if let Some(condition) = &clause.condition {
-            applies = applies.and(planner.expression(condition, scope).await?);
+    let (mut kinds, mut clauses) = (Vec::new(), Vec::new());
+    let (in_source, in_target) = (|| ident(IN_SOURCE), || target.column(ROW_ID));
+    // The nested CASE evaluates a condition only for the rows of its kind, which AND would not guarantee.
+    for (when, scope, is_of_kind) in [
+        (
+            When::Matched,
+            &both,
+            in_source().is_not_null().and(in_target().is_not_null()),
+        ),
+        (When::NotMatched, &*source_columns, in_target().is_null()),
+        (
+            When::NotMatchedBySource,
+            &*target_columns,
+            in_source().is_null(),
+        ),
+    ] {
+        let mut branches = Vec::new();
+        for clause in &merge.clauses {
+            if clause.when != when {
+                continue;
+            }
+            let applies = match &clause.condition {
+                Some(condition) => planner.expression(condition, scope).await?,
+                None => lit(true),
+            };
+            branches.push((Box::new(applies), Box::new(lit(clauses.len() as i64))));
+            let values = target.values(planner, &clause.action, scope, &source_columns);
+            clauses.push((clause.action.clone(), values.await?));
         }
-        branches.push((Box::new(applies), Box::new(lit(number))));
-        clauses.push((
-            clause.action.clone(),
-            target
-                .values(planner, &clause.action, scope, &source_columns)
-                .await?,
-        ));
+        if !branches.is_empty() {
+            let first = Expr::Case(Case::new(None, branches, None));
+            kinds.push((Box::new(is_of_kind), Box::new(first)));
+        }
     }
+    let query = EditQuery {
+        rows: join(planner, target, merge, source, on).await?,
+        clause: Expr::Case(Case::new(None, kinds, None)),
+        clauses,
+        matches: matches(&merge.clauses),
+    };
+    let edits = query.run(planner, target).await?;
+    Ok(edits
+        .inspect(move |_| {
+            let _held_until_the_end = &memory;
+        })
+        .boxed())
+}
+
+/// The pairs of rows that match, and the unmatched rows that some clause applies to.
+async fn join(
+    planner: &Planner<'_>,
+    target: &Target,
+    merge: &Merge,
+    source: LogicalPlanBuilder,
+    on: Expr,
+) -> Result<LogicalPlanBuilder> {
     let has = |when| merge.clauses.iter().any(|clause| clause.when == when);
     let join = match (has(When::NotMatched), has(When::NotMatchedBySource)) {
         (false, false) => JoinType::Inner,
@@ -81,18 +118,7 @@ pub(super) async fn edits(
         .rows(located)?
         .build()
         .and_then(|rows| source.join_on(rows, join, [on]));
-    let query = EditQuery {
-        rows: rows.map_err(from_datafusion)?,
-        clause: Expr::Case(Case::new(None, branches, None)),
-        clauses,
-        matches: matches(&merge.clauses),
-    };
-    let edits = query.run(planner, target).await?;
-    Ok(edits
-        .inspect(move |_| {
-            let _held_until_the_end = &memory;
-        })
-        .boxed())
+    rows.map_err(from_datafusion)
 }
 
 /// Delta allows several matches of one row only for an unconditional `DELETE` and for an insert-only merge.

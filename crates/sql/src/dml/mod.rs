@@ -203,34 +203,44 @@ async fn insert(
     columns: &InsertColumns,
     query: &Fragment,
 ) -> Result<RowEdits> {
-    let source = planner.query(query).await?;
-    let given = source.schema().columns();
-    let names: Vec<&String> = match columns {
-        InsertColumns::ByPosition => target
+    let mut names: Vec<String> = match columns {
+        InsertColumns::Listed(names) => names.clone(),
+        _ => target
             .visible
             .fields()
             .iter()
-            .map(|field| field.name())
+            .map(|field| field.name().clone())
             .collect(),
-        InsertColumns::ByName => given.iter().map(|column| &column.name).collect(),
-        InsertColumns::Listed(names) => names.iter().collect(),
     };
-    if names.len() != given.len() {
-        return Err(invalid(format!(
-            "INSERT expects {} columns, found {}",
-            names.len(),
-            given.len()
-        )));
-    }
-    let assigned = names
-        .into_iter()
-        .cloned()
-        .zip(given.iter().cloned().map(Expr::Column))
-        .collect();
-    let plan = edits::project(
-        LogicalPlanBuilder::from(source),
-        target.assign(assigned, false)?,
-    )?;
+    let assign = |names: &[String], values: Vec<Expr>| {
+        if names.len() != values.len() {
+            return Err(invalid(format!(
+                "INSERT expects {} columns, found {}",
+                names.len(),
+                values.len()
+            )));
+        }
+        target.assign(names.iter().cloned().zip(values).collect(), false)
+    };
+    let is_by_name = matches!(columns, InsertColumns::ByName);
+    let plan = if let Some(rows) = planner.values(query).await?.filter(|_| !is_by_name) {
+        // Each value is cast to its column. A type common to all rows would turn '007' beside 8 into 7.
+        let rows = rows
+            .into_iter()
+            .map(|row| assign(&names, row))
+            .collect::<Result<_>>()?;
+        LogicalPlanBuilder::values(rows)
+            .and_then(LogicalPlanBuilder::build)
+            .map_err(from_datafusion)?
+    } else {
+        let source = planner.query(query).await?;
+        let given = source.schema().columns();
+        if is_by_name {
+            names = given.iter().map(|column| column.name.clone()).collect();
+        }
+        let values = assign(&names, given.into_iter().map(Expr::Column).collect())?;
+        edits::project(LogicalPlanBuilder::from(source), values)?
+    };
     let (rows, target) = (
         target.deadline.stream(planner.execute(&plan).await?),
         Arc::clone(target),

@@ -6,7 +6,7 @@ use arrow::array::{ArrayRef, AsArray, Int64Array, StringArray};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Decimal128Type, Field, Int64Type, TimeUnit};
 use arrow::error::ArrowError;
-use arrow::util::display::FormatOptions;
+use arrow::util::display::{ArrayFormatter, FormatOptions};
 use tidegate_change::{Code, Error, Result, types};
 
 use crate::syntax::types::sql_name;
@@ -80,6 +80,17 @@ pub(super) fn assign(values: &ArrayRef, column: &str, to: &DataType) -> Result<A
                 .with_hint("convert it with CAST or TRY_CAST"))
         }
     }
+}
+
+pub(super) fn hex(bytes: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+    let bytes = convert(bytes, &DataType::Binary, false)?;
+    let formatter = ArrayFormatter::try_new(&bytes, &FormatOptions::new())?;
+    let texts = (0..bytes.len()).map(|row| {
+        bytes
+            .is_valid(row)
+            .then(|| formatter.value(row).to_string())
+    });
+    Ok(Arc::new(texts.collect::<StringArray>()))
 }
 
 /// The table column type that holds values of an Arrow type; text where Delta has none.

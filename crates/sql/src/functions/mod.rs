@@ -3,6 +3,7 @@
 mod cast;
 mod json;
 pub(crate) mod spark;
+mod widened;
 
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ use tidegate_change::types::parse_type;
 
 use crate::error::to_datafusion;
 pub(crate) use cast::{convert, table_type};
+pub(crate) use widened::widened;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Function {
@@ -31,6 +33,8 @@ pub(crate) enum Function {
     /// Fails on overflow and division by zero.
     Arithmetic(Arithmetic),
     FromJson(DataType),
+    /// Bytes as lowercase hexadecimal digits.
+    Hex,
     ToJson,
     GetJsonObject,
     Parameter(usize, ScalarValue),
@@ -52,6 +56,7 @@ impl Function {
             ("cast", to) => parse_type(to).ok().map(Self::Cast),
             ("try_cast", to) => parse_type(to).ok().map(Self::TryCast),
             ("from_json", to) => parse_type(to).ok().map(Self::FromJson),
+            ("hex", "lower") => Some(Self::Hex),
             ("to_json", "") => Some(Self::ToJson),
             ("get_json_object", "") => Some(Self::GetJsonObject),
             ("parameter", index) => {
@@ -70,6 +75,7 @@ impl Function {
             Self::Assign(column, _) => (format!("assign<{column}>"), 1),
             Self::Arithmetic(operation) => (format!("{operation:?}"), 2),
             Self::FromJson(to) => (format!("from_json<{to}>"), 1),
+            Self::Hex => ("hex".to_owned(), 1),
             Self::ToJson => ("to_json".to_owned(), 1),
             Self::GetJsonObject => ("get_json_object".to_owned(), 2),
             Self::Parameter(index, _) => (format!("parameter<{index}>"), 0),
@@ -116,7 +122,7 @@ impl ScalarUDFImpl for Udf {
                 let [.., result] = operation.types(&arguments[0], &arguments[1])?;
                 result
             }
-            Function::ToJson | Function::GetJsonObject => DataType::Utf8,
+            Function::Hex | Function::ToJson | Function::GetJsonObject => DataType::Utf8,
             Function::Parameter(_, value) => value.data_type(),
         })
     }
@@ -140,6 +146,7 @@ impl ScalarUDFImpl for Udf {
             (Function::FromJson(to), [texts]) => {
                 json::from_json(texts, to).map_err(to_datafusion)?
             }
+            (Function::Hex, [bytes]) => cast::hex(bytes)?,
             (Function::ToJson, [values]) => json::to_json(values).map_err(to_datafusion)?,
             (Function::GetJsonObject, [texts, paths]) => {
                 json::get_object(texts, paths).map_err(to_datafusion)?

@@ -2,7 +2,7 @@
 
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, CastKind, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
-    FunctionArguments, Ident, ObjectName, Spanned, Value,
+    FunctionArguments, Ident, NullTreatment, ObjectName, Spanned, Value, ValueWithSpan,
 };
 use tidegate_change::{Result, types};
 
@@ -10,16 +10,18 @@ use crate::error::{at, invalid, unsupported};
 use crate::syntax::quote_text;
 use crate::syntax::types::{arrow_type, parse_schema};
 
-const RENAMED: [(&str, &str); 12] = [
+const RENAMED: [(&str, &str); 14] = [
     ("any_value", "first_value"),
     ("approx_count_distinct", "approx_distinct"),
     ("array", "make_array"),
     ("endswith", "ends_with"),
     ("explode", "unnest"),
     ("first", "first_value"),
+    ("ifnull", "coalesce"),
     ("last", "last_value"),
     ("lcase", "lower"),
     ("len", "length"),
+    ("nvl", "coalesce"),
     ("rand", "random"),
     ("startswith", "starts_with"),
     ("ucase", "upper"),
@@ -100,18 +102,38 @@ pub(crate) fn rewrite_cast(expression: &mut Expr) {
 pub(crate) fn rewrite(expression: &mut Expr) -> Result<Option<Template>> {
     match expression {
         Expr::Function(_) => rewrite_call(expression),
-        // After anything but a column, DataFusion expects field names as strings.
+        Expr::Value(ValueWithSpan {
+            value: Value::Number(digits, _),
+            ..
+        }) if digits.contains(['e', 'E']) => {
+            Ok(Some((format!("CAST('{digits}' AS DOUBLE)"), Vec::new())))
+        }
+        // As comparisons, the bounds get the operand's type.
+        Expr::Between {
+            expr,
+            negated,
+            low,
+            high,
+        } if matches!(**expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) => {
+            let template = if *negated {
+                "$1 < $2 OR $3 > $4"
+            } else {
+                "$1 >= $2 AND $3 <= $4"
+            };
+            Ok(Some((
+                template.to_owned(),
+                vec![*expr.clone(), *low.clone(), *expr.clone(), *high.clone()],
+            )))
+        }
+        Expr::Extract { field, expr, .. } => {
+            let template = match field.to_string().as_str() {
+                "DOW" | "DAYOFWEEK" => "date_part('dow', $1) + 1".to_owned(),
+                field => format!("date_part({}, $1)", quote_text(field)),
+            };
+            Ok(Some((template, vec![*expr.clone()])))
+        }
         Expr::CompoundFieldAccess { root, access_chain } => {
-            let is_column = matches!(**root, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
-            for access in access_chain
-                .iter_mut()
-                .skip_while(|access| is_column && matches!(access, AccessExpr::Dot(_)))
-            {
-                if let AccessExpr::Dot(Expr::Identifier(name)) = access {
-                    *access =
-                        AccessExpr::Dot(Expr::value(Value::SingleQuotedString(name.value.clone())));
-                }
-            }
+            quote_fields(root, access_chain);
             Ok(None)
         }
         Expr::RLike {
@@ -126,34 +148,80 @@ pub(crate) fn rewrite(expression: &mut Expr) -> Result<Option<Template>> {
                 vec![*expr.clone(), *pattern.clone()],
             )))
         }
-        // Spark counts a negative start from the end, and takes 0 for 1.
         Expr::Substring {
             expr,
             substring_from: Some(start),
             substring_for,
             ..
-        } => {
-            let text = match start.to_string().parse::<i32>() {
-                Ok(0) => "$1".to_owned(),
-                Ok(start @ ..0) => format!("right($1, {})", start.unsigned_abs()),
-                _ => return Ok(None),
-            };
-            let template = if substring_for.is_some() {
-                format!("substr({text}, 1, $2)")
-            } else {
-                text
-            };
-            Ok(Some((
-                template,
-                [&*expr]
-                    .into_iter()
-                    .chain(&*substring_for)
-                    .map(|part| *part.clone())
-                    .collect(),
-            )))
-        }
+        } => Ok(substring(expr, start, substring_for.as_deref())),
         _ => Ok(None),
     }
+}
+
+/// After anything but a column, DataFusion expects field names as strings.
+fn quote_fields(root: &Expr, accesses: &mut [AccessExpr]) {
+    let is_column = matches!(root, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
+    for access in accesses
+        .iter_mut()
+        .skip_while(|access| is_column && matches!(access, AccessExpr::Dot(_)))
+    {
+        if let AccessExpr::Dot(Expr::Identifier(name)) = access {
+            *access = AccessExpr::Dot(Expr::value(Value::SingleQuotedString(name.value.clone())));
+        }
+    }
+}
+
+/// Spark counts a negative start from the end, and takes 0 for 1.
+fn substring(text: &Expr, start: &Expr, length: Option<&Expr>) -> Option<Template> {
+    let rest = match start.to_string().parse::<i32>().ok()? {
+        0 => "$1".to_owned(),
+        start @ ..0 => format!("right($1, {})", start.unsigned_abs()),
+        _ => return None,
+    };
+    let template = if length.is_some() {
+        format!("substr({rest}, 1, $2)")
+    } else {
+        rest
+    };
+    Some((
+        template,
+        [text].into_iter().chain(length).cloned().collect(),
+    ))
+}
+
+/// `first(value, true)` means `first(value) IGNORE NULLS`.
+fn move_null_treatment(function: &mut Function) -> Result<()> {
+    if matches!(
+        function.name.to_string().to_ascii_lowercase().as_str(),
+        "first_value" | "last_value"
+    ) && let FunctionArguments::List(list) = &mut function.args
+        && let [_, flag] = list.args.as_slice()
+    {
+        let ignores: bool = flag
+            .to_string()
+            .parse()
+            .map_err(|_| invalid("expected true or false as the second argument"))?;
+        function.null_treatment = ignores.then_some(NullTreatment::IgnoreNulls);
+        list.args.truncate(1);
+    }
+    Ok(())
+}
+
+/// The separator that a regular expression without operators matches.
+fn separator(pattern: &Expr) -> Result<String> {
+    let (mut rest, mut text) = (literal(pattern)?.chars(), String::new());
+    while let Some(next) = rest.next() {
+        let plain = match next {
+            '\\' => rest.next().filter(char::is_ascii_punctuation),
+            _ => Some(next).filter(|own| !".^$*+?()[]{}|".contains(*own)),
+        };
+        text.push(plain.ok_or_else(|| unsupported("split by anything but a fixed separator"))?);
+    }
+    Ok(if text.is_empty() {
+        "NULL".to_owned()
+    } else {
+        quote_text(&text)
+    })
 }
 
 fn rewrite_call(expression: &mut Expr) -> Result<Option<Template>> {
@@ -167,6 +235,7 @@ fn rewrite_call(expression: &mut Expr) -> Result<Option<Template>> {
     if let Some((_, own)) = RENAMED.iter().find(|(spark, _)| *spark == name) {
         function.name = ObjectName::from(vec![Ident::with_span(start, *own)]);
     }
+    move_null_treatment(function)?;
     let Some(arguments) = plain_arguments(function) else {
         return Ok(None);
     };
@@ -229,6 +298,10 @@ fn template(name: &str, arguments: &[&Expr]) -> Result<Option<String>> {
         ("collect_list", [_]) => "array_agg($1) IGNORE NULLS",
         ("collect_set", [_]) => "array_agg(DISTINCT $1) IGNORE NULLS",
         ("size", [_]) => "array_length($1)",
+        ("split", [_, pattern]) => &format!("string_to_array($1, {})", separator(pattern)?),
+        ("sha2", [_, Expr::Value(bits)]) if matches!(bits.value, Value::Number(..)) => {
+            &format!("`hex:lower`(sha{bits}($1))")
+        }
         ("log", [_]) => "ln($1)",
         ("regexp_replace", [_, _, _]) => "regexp_replace($1, $2, $3, 'g')",
         ("ltrim" | "rtrim", [_, _]) => &format!("{name}($2, $1)"),
@@ -244,6 +317,13 @@ fn template(name: &str, arguments: &[&Expr]) -> Result<Option<String>> {
         ("string" | "int" | "bigint" | "double" | "boolean" | "date" | "timestamp", [_]) => {
             &format!("CAST($1 AS {name})")
         }
+        _ => return time_template(name, arguments),
+    };
+    Ok(Some(text.to_owned()))
+}
+
+fn time_template(name: &str, arguments: &[&Expr]) -> Result<Option<String>> {
+    let text = match (name, arguments) {
         ("now" | "current_timestamp", []) => "CAST(now() AS TIMESTAMP)",
         ("to_timestamp" | "timestamp_seconds", [_]) => "CAST($1 AS TIMESTAMP)",
         ("timestamp_millis" | "timestamp_micros", [_]) => {

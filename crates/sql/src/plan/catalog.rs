@@ -21,7 +21,7 @@ use tidegate_change::{Error, Result};
 
 use super::operators::SparkOperators;
 use crate::error::from_datafusion;
-use crate::functions::Function;
+use crate::functions::{Function, widened};
 use crate::syntax::types::arrow_type;
 
 pub(super) struct Catalog<'a> {
@@ -91,7 +91,12 @@ impl ContextProvider for Catalog<'_> {
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
         match Function::named(name, self.parameters) {
             Some(function) => Some(Arc::new(function.udf())),
-            None => self.state.scalar_functions().get(name).cloned(),
+            None => self
+                .state
+                .scalar_functions()
+                .get(name)
+                .cloned()
+                .map(widened),
         }
     }
 

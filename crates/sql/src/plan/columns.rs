@@ -40,18 +40,28 @@ pub(super) fn unique(name: &str, taken: &mut HashSet<String>) -> String {
 /// Gives computed and repeated columns an alias, and returns all aliases.
 pub(super) fn name_items(select: &mut Select) -> Vec<String> {
     let (mut taken, mut selected, mut aliases) = (HashSet::new(), HashSet::new(), Vec::new());
+    let from = &select.from;
+    let is_column = |expr: &Expr| match expr {
+        Expr::Identifier(_) => true,
+        Expr::CompoundIdentifier(names) => is_relation(from, names.iter().nth_back(1)),
+        _ => false,
+    };
+    taken.extend(
+        select
+            .projection
+            .iter()
+            .filter_map(|item| match item {
+                SelectItem::UnnamedExpr(expr) if is_column(expr) => own_name(expr),
+                SelectItem::ExprWithAlias { alias, .. } => Some(alias),
+                _ => None,
+            })
+            .map(|name| name.value.to_ascii_lowercase()),
+    );
     for item in &mut select.projection {
         if let SelectItem::UnnamedExpr(expr) = item {
-            let is_column = match &*expr {
-                Expr::Identifier(_) => true,
-                Expr::CompoundIdentifier(names) => {
-                    is_relation(&select.from, names.iter().nth_back(1))
-                }
-                _ => false,
-            };
             let text = expr.to_string();
-            let name = unique(own_name(expr).map_or(&text, |name| &name.value), &mut taken);
-            if !is_column || !selected.insert(text.to_ascii_lowercase()) {
+            if !is_column(expr) || !selected.insert(text.to_ascii_lowercase()) {
+                let name = unique(own_name(expr).map_or(&text, |name| &name.value), &mut taken);
                 *item = SelectItem::ExprWithAlias {
                     expr: expr.clone(),
                     alias: Ident::new(name),
@@ -60,7 +70,7 @@ pub(super) fn name_items(select: &mut Select) -> Vec<String> {
         }
         if let SelectItem::ExprWithAlias { alias, .. } = item {
             alias.quote_style = None;
-            taken.insert(alias.value.to_ascii_lowercase());
+
             aliases.push(alias.value.clone());
         }
     }

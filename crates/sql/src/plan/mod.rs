@@ -98,6 +98,29 @@ impl<'a> Planner<'a> {
             .await
     }
 
+    /// The rows of a query that is nothing but `VALUES`.
+    pub(crate) async fn values(&mut self, query: &Fragment) -> Result<Option<Vec<Vec<Expr>>>> {
+        let query = query.query()?;
+        clauses::check_query(&query)?;
+        let (ast::SetExpr::Values(values), None, None, None) = (
+            *query.body,
+            &query.with,
+            &query.order_by,
+            &query.limit_clause,
+        ) else {
+            return Ok(None);
+        };
+        let (mut rows, no_columns) = (Vec::new(), DFSchema::empty());
+        for row in &values.rows {
+            let mut cells = Vec::new();
+            for cell in row.iter() {
+                cells.push(self.parsed_expression(cell.clone(), &no_columns).await?);
+            }
+            rows.push(cells);
+        }
+        Ok(Some(rows))
+    }
+
     fn parsed_expression<'b>(
         &'b mut self,
         mut tree: ast::Expr,

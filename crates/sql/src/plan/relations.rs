@@ -8,6 +8,7 @@ use datafusion::common::ScalarValue;
 use datafusion::datasource::ViewTable;
 use datafusion::sql::sqlparser::ast::{Expr, TableVersion as AsOf};
 use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
 use tidegate_change::{Code, Error, Result, TableVersion, types};
 use tidegate_query::Scan;
 use tidegate_server::access::Permission;
@@ -15,7 +16,9 @@ use tidegate_server::access::Permission;
 use super::Planner;
 use super::rewrite::Relation;
 use crate::error::{at, from_datafusion, invalid, unsupported};
-use crate::sources::TableRows;
+use crate::inspect;
+use crate::sources::{StreamedRows, TableRows};
+use crate::syntax::HISTORY;
 
 /// Relations of one statement, those of its views included.
 const RELATIONS_MAX: usize = 500;
@@ -64,6 +67,11 @@ impl Planner<'_> {
                 .table_function(&relation.name.join("."), arguments)
                 .await;
         }
+        if let ([marker, name @ ..], None) = (relation.name.as_slice(), &relation.version)
+            && marker == HISTORY
+        {
+            return self.history(name).await;
+        }
         let table = self.readable(&relation.name)?;
         let scan = match relation.version {
             None => self.latest(&table).await?,
@@ -74,6 +82,20 @@ impl Planner<'_> {
         };
         self.remember(scan.snapshot.schema().arrow());
         Ok(Arc::new(TableRows::visible(table, scan)))
+    }
+
+    async fn history(&mut self, name: &[String]) -> Result<Provider> {
+        let table = self.namespace.table(name, &self.reader);
+        self.context.caller.require(Permission::Inspect(&table))?;
+        let mut rows = Box::pin(inspect::history(&self.reader, &table, None)).await?;
+        self.remember(rows.schema());
+        let versions = rows.next_batch().await?;
+        let open = move || stream::iter(versions.clone().map(Ok)).boxed();
+        Ok(Arc::new(StreamedRows::new(
+            format!("history of {table}"),
+            rows.schema(),
+            vec![Arc::new(open)],
+        )))
     }
 
     /// The name of a table that the caller may read.

@@ -27,6 +27,7 @@ impl Dialect for Databricks {
         supports_map_literal_with_angle_brackets,
         supports_nested_comments,
         supports_numeric_prefix,
+        supports_order_by_all,
         supports_select_wildcard_except,
         supports_string_literal_backslash_escape,
         supports_struct_literal,

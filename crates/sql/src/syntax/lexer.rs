@@ -11,6 +11,8 @@ use crate::error::{at, invalid};
 
 /// `STREAM(name)` and `STREAM name` become `__stream__.name`.
 pub(crate) const STREAM: &str = "__stream__";
+/// The subquery `(DESCRIBE HISTORY name)` reads `__history__.name`.
+pub(crate) const HISTORY: &str = "__history__";
 
 /// Planning recurses over expressions and plans, so their depth is bounded: tokens of one operator chain, and
 /// queries and joins of one statement.
@@ -44,6 +46,14 @@ pub(super) fn tokenize(text: &str, line_offset: u64) -> Result<Vec<TokenWithSpan
                 parameters += 1;
                 push(Token::Placeholder(format!("${parameters}")));
             }
+            Token::Word(word) if word.quote_style.is_none() && is_long(&word.value) => {
+                push(Token::Number(word.value.replace(['l', 'L'], ""), false))
+            }
+            Token::LParen if take_history(&mut rest) => {
+                raw_tokens(&format!("(SELECT * FROM {HISTORY}."))?
+                    .into_iter()
+                    .for_each(|t| push(t.token))
+            }
             Token::AtSign => match take_version(&mut rest) {
                 Some(version) => raw_tokens(&format!(" VERSION AS OF {version}"))?
                     .into_iter()
@@ -63,6 +73,30 @@ pub(super) fn tokenize(text: &str, line_offset: u64) -> Result<Vec<TokenWithSpan
 
 pub(super) fn is_word(token: &Token, word: &str) -> bool {
     matches!(token, Token::Word(own) if own.quote_style.is_none() && own.value.eq_ignore_ascii_case(word))
+}
+
+/// Whether a word is a literal such as `10L`.
+fn is_long(word: &str) -> bool {
+    word.strip_suffix(['l', 'L'])
+        .is_some_and(|digits| digits.parse::<u64>().is_ok())
+}
+
+/// Takes `DESCRIBE HISTORY`, up to the name that follows.
+fn take_history(rest: &mut VecDeque<TokenWithSpan>) -> bool {
+    let tokens = rest.iter().map(|token| &token.token).enumerate();
+    let next: Vec<_> = tokens
+        .filter(|(_, token)| !matches!(token, Token::Whitespace(_)))
+        .take(3)
+        .collect();
+    let [(_, first), (_, second), (name, _)] = next[..] else {
+        return false;
+    };
+    let is_history =
+        (is_word(first, "DESCRIBE") || is_word(first, "DESC")) && is_word(second, "HISTORY");
+    if is_history {
+        rest.drain(..name);
+    }
+    is_history
 }
 
 /// The number of `table@v12`.

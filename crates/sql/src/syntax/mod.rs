@@ -20,7 +20,7 @@ use tidegate_change::Result;
 
 use cursor::Cursor;
 pub(crate) use fragment::{Fragment, quote_name, quote_text};
-pub(crate) use lexer::STREAM;
+pub(crate) use lexer::{HISTORY, STREAM};
 use statement::{Inspection, Statement};
 
 /// A statement and where it starts.

@@ -69,3 +69,15 @@ SELECT id, s.*, l[0] AS l, m['a'] AS m FROM nested WHERE at > '9999-12-31' ORDER
 SELECT id FROM nested WHERE id = 'k';
 --> id
 --> k
+
+-- Each value is cast to its own column, and a MATCHED condition sees only matched rows.
+CREATE TABLE codes (code STRING, at TIMESTAMP);
+INSERT INTO codes VALUES ('007', '2025-01-01'), (8, current_timestamp());
+MERGE INTO codes t USING (VALUES ('8'), ('x')) s (code) ON t.code = s.code
+WHEN MATCHED AND int(s.code) = 8 THEN DELETE
+WHEN NOT MATCHED THEN INSERT (code, at) VALUES (code, now());
+SELECT code, (SELECT max(version) FROM (DESCRIBE HISTORY codes)) AS version
+FROM codes WHERE at BETWEEN '2025-01-01' AND '9999-12-31' ORDER BY code;
+--> code,version
+--> 007,2
+--> x,2

@@ -99,16 +99,18 @@ impl File {
 
 /// Adds pipelines to a node.
 pub(crate) fn install(node: &NodeHandle, extensions: &mut Extensions) -> Result<()> {
-    tidegate_pipeline::install(node, with_sql(Host::node(node)), extensions);
+    let host = with_sql(Host::node(node), node.config().limits.query_memory.0)?;
+    tidegate_pipeline::install(node, host, extensions);
     Ok(())
 }
 
-fn with_sql(host: Host) -> Host {
-    host
+fn with_sql(host: Host, memory_bytes: u64) -> Result<Host> {
+    Ok(host.with_transformer(tidegate_sql::transformer(memory_bytes)?))
 }
 
 async fn local_host(context: &Context) -> Result<Host> {
-    Ok(with_sql(Host::embedded(Arc::new(context.writer().await?))))
+    let host = Host::embedded(Arc::new(context.writer().await?));
+    with_sql(host, context.open_options().memory_bytes)
 }
 
 pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {

@@ -1,0 +1,71 @@
+//! Spark's common type for functions that choose one of their arguments, as in `coalesce(updated_at, '1900-01-01')`.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, FieldRef};
+use datafusion::common::Result;
+use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+};
+
+/// The function with Spark's argument types, where they differ.
+pub(crate) fn widened(function: Arc<ScalarUDF>) -> Arc<ScalarUDF> {
+    match function.name() {
+        "coalesce" | "greatest" | "least" => Arc::new(ScalarUDF::new_from_impl(Widened(function))),
+        _ => function,
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Widened(Arc<ScalarUDF>);
+
+impl ScalarUDFImpl for Widened {
+    fn coerce_types(&self, arguments: &[DataType]) -> Result<Vec<DataType>> {
+        let timestamp = arguments
+            .iter()
+            .find(|own| matches!(own, DataType::Timestamp(..)));
+        let temporal = timestamp.or_else(|| arguments.iter().find(|own| **own == DataType::Date32));
+        let widen = |own: &DataType| match (own, temporal) {
+            (DataType::Utf8 | DataType::Date32, Some(temporal)) => temporal.clone(),
+            (DataType::Decimal128(..), _) if arguments.iter().any(DataType::is_floating) => {
+                DataType::Float64
+            }
+            _ => own.clone(),
+        };
+        self.0
+            .coerce_types(&arguments.iter().map(widen).collect::<Vec<_>>())
+    }
+
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.0.signature()
+    }
+
+    fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
+        self.0.return_type(arguments)
+    }
+
+    fn return_field_from_args(&self, arguments: ReturnFieldArgs) -> Result<FieldRef> {
+        self.0.return_field_from_args(arguments)
+    }
+
+    fn short_circuits(&self) -> bool {
+        self.0.short_circuits()
+    }
+
+    fn simplify(
+        &self,
+        arguments: Vec<Expr>,
+        context: &SimplifyContext,
+    ) -> Result<ExprSimplifyResult> {
+        self.0.simplify(arguments, context)
+    }
+
+    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        self.0.invoke_with_args(call)
+    }
+}
