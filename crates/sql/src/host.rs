@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tidegate_change::{Error, Result};
 use tidegate_server::extension::NodeHandle;
 use tidegate_server::statements::QueryFiles;
@@ -13,15 +13,14 @@ use tokio::sync::OnceCell;
 
 use crate::error::unsupported;
 
-#[async_trait]
 pub(crate) trait Host: Debug + Send + Sync {
     /// Sees every acknowledged commit.
-    async fn reader(&self) -> Result<Reader>;
+    fn reader(&self) -> BoxFuture<'_, Result<Reader>>;
 
-    async fn writer(&self) -> Result<Arc<Embedded>>;
+    fn writer(&self) -> BoxFuture<'_, Result<Arc<Embedded>>>;
 
     /// The files at a path that a statement names.
-    async fn files(&self, path: &str) -> Result<QueryFiles>;
+    fn files<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<QueryFiles>>;
 
     fn node(&self) -> Option<&NodeHandle> {
         None
@@ -36,45 +35,47 @@ pub(crate) struct Directory {
     pub(crate) writer: OnceCell<Arc<Embedded>>,
 }
 
-#[async_trait]
 impl Host for Directory {
-    async fn reader(&self) -> Result<Reader> {
-        match self.writer.get() {
-            Some(writer) => Ok(writer.reader()),
-            None => Reader::open_in(
-                &self.path,
-                self.options.lake.as_deref(),
-                &self.options.stores,
-            ),
-        }
+    fn reader(&self) -> BoxFuture<'_, Result<Reader>> {
+        Box::pin(async move {
+            match self.writer.get() {
+                Some(writer) => Ok(writer.reader()),
+                None => Reader::open_in(
+                    &self.path,
+                    self.options.lake.as_deref(),
+                    &self.options.stores,
+                ),
+            }
+        })
     }
 
-    async fn writer(&self) -> Result<Arc<Embedded>> {
-        let open = || async {
-            Box::pin(Embedded::open(&self.path, self.options.clone()))
-                .await
-                .map(Arc::new)
-        };
-        self.writer.get_or_try_init(open).await.cloned()
+    fn writer(&self) -> BoxFuture<'_, Result<Arc<Embedded>>> {
+        Box::pin(async move {
+            let open = || async {
+                Box::pin(Embedded::open(&self.path, self.options.clone()))
+                    .await
+                    .map(Arc::new)
+            };
+            self.writer.get_or_try_init(open).await.cloned()
+        })
     }
 
-    async fn files(&self, path: &str) -> Result<QueryFiles> {
-        QueryFiles::anywhere(path, &self.options.stores).await
+    fn files<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<QueryFiles>> {
+        Box::pin(async move { QueryFiles::anywhere(path, &self.options.stores).await })
     }
 }
 
-#[async_trait]
 impl Host for NodeHandle {
-    async fn reader(&self) -> Result<Reader> {
-        Self::reader(self).await
+    fn reader(&self) -> BoxFuture<'_, Result<Reader>> {
+        Box::pin(async move { Self::reader(self).await })
     }
 
-    async fn writer(&self) -> Result<Arc<Embedded>> {
-        Ok(Arc::clone(self.embedded()))
+    fn writer(&self) -> BoxFuture<'_, Result<Arc<Embedded>>> {
+        Box::pin(async move { Ok(Arc::clone(self.embedded())) })
     }
 
-    async fn files(&self, path: &str) -> Result<QueryFiles> {
-        QueryFiles::confined(path, self).await
+    fn files<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<QueryFiles>> {
+        Box::pin(async move { QueryFiles::confined(path, self).await })
     }
 
     fn node(&self) -> Option<&NodeHandle> {
@@ -83,18 +84,19 @@ impl Host for NodeHandle {
 }
 
 /// A pipeline's transform reads tables and nothing else.
-#[async_trait]
 impl Host for Reader {
-    async fn reader(&self) -> Result<Reader> {
-        Ok(self.clone())
+    fn reader(&self) -> BoxFuture<'_, Result<Reader>> {
+        Box::pin(async move { Ok(self.clone()) })
     }
 
-    async fn writer(&self) -> Result<Arc<Embedded>> {
-        Err(Error::internal("a transform cannot write"))
+    fn writer(&self) -> BoxFuture<'_, Result<Arc<Embedded>>> {
+        Box::pin(async move { Err(Error::internal("a transform cannot write")) })
     }
 
-    async fn files(&self, _: &str) -> Result<QueryFiles> {
-        Err(unsupported("read_files() as the lookup side of a flow")
-            .with_hint("load the files into a table"))
+    fn files<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<QueryFiles>> {
+        Box::pin(async move {
+            Err(unsupported("read_files() as the lookup side of a flow")
+                .with_hint("load the files into a table"))
+        })
     }
 }

@@ -7,6 +7,9 @@
 //!
 //! DataFusion only ever plans queries, and only sees relations that `plan` has resolved and authorized, so none of
 //! its own statements or file readers is reachable.
+//!
+//! Async trait methods are written out and delegate to a plain function. Under the lifetime bounds that the
+//! attribute macro adds, the compiler proves again for each method that DataFusion's types are `Send`.
 
 mod ddl;
 mod dml;

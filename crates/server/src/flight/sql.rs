@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use arrow_flight::{Action, FlightData, FlightDescriptor, FlightInfo, PutResult, SchemaResult};
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use serde::de::IgnoredAny;
 use tidegate_change::Result;
@@ -28,23 +28,34 @@ pub struct SqlCall {
 }
 
 /// Handles Flight SQL and SQL tickets.
-#[async_trait]
 pub trait FlightSql: Debug + Send + Sync {
     /// `GetFlightInfo`.
-    async fn info(&self, call: SqlCall, descriptor: FlightDescriptor) -> Result<FlightInfo>;
-    /// `GetSchema`.
-    async fn schema(&self, call: SqlCall, command: &[u8]) -> Result<SchemaResult>;
-    /// `DoGet`.
-    async fn get(&self, call: SqlCall, ticket: &[u8]) -> Result<FlightMessages>;
-    /// `DoPut`.
-    async fn put(
+    fn info(
         &self,
         call: SqlCall,
-        command: &[u8],
+        descriptor: FlightDescriptor,
+    ) -> BoxFuture<'_, Result<FlightInfo>>;
+    /// `GetSchema`.
+    fn schema<'a>(
+        &'a self,
+        call: SqlCall,
+        command: &'a [u8],
+    ) -> BoxFuture<'a, Result<SchemaResult>>;
+    /// `DoGet`.
+    fn get<'a>(&'a self, call: SqlCall, ticket: &'a [u8]) -> BoxFuture<'a, Result<FlightMessages>>;
+    /// `DoPut`.
+    fn put<'a>(
+        &'a self,
+        call: SqlCall,
+        command: &'a [u8],
         messages: FlightMessages,
-    ) -> Result<PutResult>;
+    ) -> BoxFuture<'a, Result<PutResult>>;
     /// `DoAction`.
-    async fn action(&self, call: SqlCall, action: Action) -> Result<Option<arrow_flight::Result>>;
+    fn action(
+        &self,
+        call: SqlCall,
+        action: Action,
+    ) -> BoxFuture<'_, Result<Option<arrow_flight::Result>>>;
 }
 
 impl SqlCall {

@@ -23,7 +23,7 @@ use arrow_flight::{
     Action, FlightDescriptor, FlightEndpoint, FlightInfo, PutResult, SchemaAsIpc, SchemaResult,
     Ticket,
 };
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
 use tidegate_change::Result;
@@ -77,152 +77,173 @@ impl Service {
     }
 }
 
-#[async_trait]
 impl FlightSql for Service {
     /// A statement that writes runs here, because clients need not fetch its result.
-    async fn info(&self, call: SqlCall, descriptor: FlightDescriptor) -> Result<FlightInfo> {
-        let (context, command) = (self.context(call), command_of(&descriptor.cmd)?);
-        let (schema, ticket) = match Handle::of(&command)? {
-            None => (
-                metadata::rows(&context, command).await?.schema(),
-                descriptor.cmd.to_vec(),
-            ),
-            Some(handle) => {
-                let (schema, handle) = match handle.describe(context.clone()).await? {
-                    Some(schema) => (schema, handle),
-                    None => {
-                        let result = collect(handle.run(context).await?).await?;
-                        (result.schema(), Handle::finished(&result)?)
-                    }
-                };
-                (
-                    schema,
-                    TicketStatementQuery {
-                        statement_handle: handle.encode_to_vec().into(),
-                    }
-                    .as_any()
-                    .encode_to_vec(),
-                )
-            }
-        };
-        let info = FlightInfo::new()
-            .try_with_schema(&schema)
-            .map_err(from_arrow)?;
-        Ok(info
-            .with_descriptor(descriptor)
-            .with_endpoint(FlightEndpoint::new().with_ticket(Ticket::new(ticket))))
-    }
-
-    async fn schema(&self, call: SqlCall, command: &[u8]) -> Result<SchemaResult> {
-        let (context, command) = (self.context(call), command_of(command)?);
-        let schema = match Handle::of(&command)? {
-            None => metadata::rows(&context, command).await?.schema(),
-            Some(handle) => handle
-                .describe(context)
-                .await?
-                .ok_or_else(|| unsupported("GetSchema for a statement that writes"))?,
-        };
-        encoded(&schema)
-    }
-
-    async fn get(&self, call: SqlCall, ticket: &[u8]) -> Result<FlightMessages> {
-        let context = self.context(call);
-        if !is_sql_command(ticket) {
-            let outcome = context.run_ticket(&from_json("ticket", ticket)?).await?;
-            let kind = if outcome.message.is_some() {
-                "status"
-            } else {
-                "rows"
-            };
-            let entries = [
-                (KIND, Some(kind.to_owned())),
-                (MESSAGE, outcome.message),
-                (SESSION, outcome.session),
-            ];
-            let mut schema = outcome.rows.schema().as_ref().clone();
-            schema.metadata.extend(
-                entries
-                    .into_iter()
-                    .filter_map(|(key, value)| Some((key.to_owned(), value?))),
-            );
-            return Ok(messages(Arc::new(schema), outcome.rows));
-        }
-        let command = command_of(ticket)?;
-        let rows = match Handle::of(&command)? {
-            None => crate::outcome::single(metadata::rows(&context, command).await?),
-            Some(handle) => handle.run(context).await?,
-        };
-        Ok(messages(Arc::clone(rows.schema()), rows))
-    }
-
-    async fn put(
+    fn info(
         &self,
         call: SqlCall,
-        command: &[u8],
-        messages: FlightMessages,
-    ) -> Result<PutResult> {
-        let (context, command) = (self.context(call), command_of(command)?);
-        let handle = Handle::of(&command)?.ok_or_else(|| not_offered(&command))?;
-        let limit = self.node.config().limits.flight_message_bytes.as_length();
-        let bound = context
-            .deadline
-            .bound(Box::pin(handle.bind(messages, limit)))
-            .await?;
-        if matches!(command, Command::CommandPreparedStatementQuery(_)) {
-            let [handle] = bound.as_slice() else {
-                return Err(unsupported("a query with other than one row of parameters"));
+        descriptor: FlightDescriptor,
+    ) -> BoxFuture<'_, Result<FlightInfo>> {
+        Box::pin(async move {
+            let (context, command) = (self.context(call), command_of(&descriptor.cmd)?);
+            let (schema, ticket) = match Handle::of(&command)? {
+                None => (
+                    metadata::rows(&context, command).await?.schema(),
+                    descriptor.cmd.to_vec(),
+                ),
+                Some(handle) => {
+                    let (schema, handle) = match handle.describe(context.clone()).await? {
+                        Some(schema) => (schema, handle),
+                        None => {
+                            let result = collect(handle.run(context).await?).await?;
+                            (result.schema(), Handle::finished(&result)?)
+                        }
+                    };
+                    (
+                        schema,
+                        TicketStatementQuery {
+                            statement_handle: handle.encode_to_vec().into(),
+                        }
+                        .as_any()
+                        .encode_to_vec(),
+                    )
+                }
             };
-            let result = DoPutPreparedStatementResult {
-                prepared_statement_handle: Some(handle.encode_to_vec().into()),
-            };
-            return Ok(PutResult {
-                app_metadata: result.encode_to_vec().into(),
-            });
-        }
-        let mut record_count = 0_i64;
-        for handle in bound {
-            let mut rows = handle.run(context.clone()).await?;
-            while let Some(batch) = rows.next_batch().await? {
-                let counts = batch
-                    .column_by_name(AFFECTED_ROWS)
-                    .and_then(|counts| counts.as_primitive_opt::<Int64Type>());
-                record_count =
-                    record_count.saturating_add(counts.map_or(0, |counts| counts.value(0)));
-            }
-        }
-        Ok(PutResult {
-            app_metadata: DoPutUpdateResult { record_count }.encode_to_vec().into(),
+            let info = FlightInfo::new()
+                .try_with_schema(&schema)
+                .map_err(from_arrow)?;
+            Ok(info
+                .with_descriptor(descriptor)
+                .with_endpoint(FlightEndpoint::new().with_ticket(Ticket::new(ticket))))
         })
     }
 
-    async fn action(&self, call: SqlCall, action: Action) -> Result<Option<arrow_flight::Result>> {
-        if action.r#type == "ClosePreparedStatement" {
-            return Ok(None);
-        }
-        let refused = || unsupported(&format!("Flight action {}", action.r#type));
-        if action.r#type != "CreatePreparedStatement" {
-            return Err(refused());
-        }
-        let handle = Handle::of(&command_of(&action.body)?)?.ok_or_else(refused)?;
-        // The result's types can depend on the parameters, which are not bound yet.
-        let schema = if handle.has_parameters()? {
-            None
-        } else {
-            handle.describe(self.context(call)).await?
-        };
-        let result = ActionCreatePreparedStatementResult {
-            prepared_statement_handle: handle.encode_to_vec().into(),
-            dataset_schema: schema
-                .as_deref()
-                .map(encoded)
-                .transpose()?
-                .unwrap_or_default()
-                .schema,
-            ..Default::default()
-        };
-        Ok(Some(arrow_flight::Result::new(
-            result.as_any().encode_to_vec(),
-        )))
+    fn schema<'a>(
+        &'a self,
+        call: SqlCall,
+        command: &'a [u8],
+    ) -> BoxFuture<'a, Result<SchemaResult>> {
+        Box::pin(async move {
+            let (context, command) = (self.context(call), command_of(command)?);
+            let schema = match Handle::of(&command)? {
+                None => metadata::rows(&context, command).await?.schema(),
+                Some(handle) => handle
+                    .describe(context)
+                    .await?
+                    .ok_or_else(|| unsupported("GetSchema for a statement that writes"))?,
+            };
+            encoded(&schema)
+        })
+    }
+
+    fn get<'a>(&'a self, call: SqlCall, ticket: &'a [u8]) -> BoxFuture<'a, Result<FlightMessages>> {
+        Box::pin(async move {
+            let context = self.context(call);
+            if !is_sql_command(ticket) {
+                let outcome = context.run_ticket(&from_json("ticket", ticket)?).await?;
+                let kind = if outcome.message.is_some() {
+                    "status"
+                } else {
+                    "rows"
+                };
+                let entries = [
+                    (KIND, Some(kind.to_owned())),
+                    (MESSAGE, outcome.message),
+                    (SESSION, outcome.session),
+                ];
+                let mut schema = outcome.rows.schema().as_ref().clone();
+                schema.metadata.extend(
+                    entries
+                        .into_iter()
+                        .filter_map(|(key, value)| Some((key.to_owned(), value?))),
+                );
+                return Ok(messages(Arc::new(schema), outcome.rows));
+            }
+            let command = command_of(ticket)?;
+            let rows = match Handle::of(&command)? {
+                None => crate::outcome::single(metadata::rows(&context, command).await?),
+                Some(handle) => handle.run(context).await?,
+            };
+            Ok(messages(Arc::clone(rows.schema()), rows))
+        })
+    }
+
+    fn put<'a>(
+        &'a self,
+        call: SqlCall,
+        command: &'a [u8],
+        messages: FlightMessages,
+    ) -> BoxFuture<'a, Result<PutResult>> {
+        Box::pin(async move {
+            let (context, command) = (self.context(call), command_of(command)?);
+            let handle = Handle::of(&command)?.ok_or_else(|| not_offered(&command))?;
+            let limit = self.node.config().limits.flight_message_bytes.as_length();
+            let bound = context
+                .deadline
+                .bound(Box::pin(handle.bind(messages, limit)))
+                .await?;
+            if matches!(command, Command::CommandPreparedStatementQuery(_)) {
+                let [handle] = bound.as_slice() else {
+                    return Err(unsupported("a query with other than one row of parameters"));
+                };
+                let result = DoPutPreparedStatementResult {
+                    prepared_statement_handle: Some(handle.encode_to_vec().into()),
+                };
+                return Ok(PutResult {
+                    app_metadata: result.encode_to_vec().into(),
+                });
+            }
+            let mut record_count = 0_i64;
+            for handle in bound {
+                let mut rows = handle.run(context.clone()).await?;
+                while let Some(batch) = rows.next_batch().await? {
+                    let counts = batch
+                        .column_by_name(AFFECTED_ROWS)
+                        .and_then(|counts| counts.as_primitive_opt::<Int64Type>());
+                    record_count =
+                        record_count.saturating_add(counts.map_or(0, |counts| counts.value(0)));
+                }
+            }
+            Ok(PutResult {
+                app_metadata: DoPutUpdateResult { record_count }.encode_to_vec().into(),
+            })
+        })
+    }
+
+    fn action(
+        &self,
+        call: SqlCall,
+        action: Action,
+    ) -> BoxFuture<'_, Result<Option<arrow_flight::Result>>> {
+        Box::pin(async move {
+            if action.r#type == "ClosePreparedStatement" {
+                return Ok(None);
+            }
+            let refused = || unsupported(&format!("Flight action {}", action.r#type));
+            if action.r#type != "CreatePreparedStatement" {
+                return Err(refused());
+            }
+            let handle = Handle::of(&command_of(&action.body)?)?.ok_or_else(refused)?;
+            // The result's types can depend on the parameters, which are not bound yet.
+            let schema = if handle.has_parameters()? {
+                None
+            } else {
+                handle.describe(self.context(call)).await?
+            };
+            let result = ActionCreatePreparedStatementResult {
+                prepared_statement_handle: handle.encode_to_vec().into(),
+                dataset_schema: schema
+                    .as_deref()
+                    .map(encoded)
+                    .transpose()?
+                    .unwrap_or_default()
+                    .schema,
+                ..Default::default()
+            };
+            Ok(Some(arrow_flight::Result::new(
+                result.as_any().encode_to_vec(),
+            )))
+        })
     }
 }
 

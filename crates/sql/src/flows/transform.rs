@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::execution::SessionState;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tidegate_change::Result;
 use tidegate_pipeline::{TransformInput, Transformer};
@@ -57,22 +57,39 @@ pub fn transformer(memory_bytes: u64) -> Result<Arc<dyn Transformer>> {
 #[derive(Debug)]
 pub(super) struct SqlTransformer(pub(super) Arc<SessionState>);
 
-#[async_trait]
 impl Transformer for SqlTransformer {
-    async fn transform(&self, reader: &Reader, sql: &str, input: TransformInput) -> Result<Rows> {
-        let engine = Engine {
-            host: Arc::new(reader.clone()),
-            state: Arc::clone(&self.0),
-        };
-        let rows = spawn(
-            run(
-                engine.context(Caller::unrestricted()),
-                sql.to_owned(),
-                input,
-            )
-            .boxed(),
-        );
-        rows.await.map_err(|error| error.context("transform"))
+    fn transform<'a: 'f, 'b: 'f, 'c: 'f, 'f>(
+        &'a self,
+        reader: &'b Reader,
+        sql: &'c str,
+        input: TransformInput,
+    ) -> BoxFuture<'f, Result<Rows>> {
+        self.start(reader, sql, input)
+    }
+}
+
+impl SqlTransformer {
+    fn start<'a>(
+        &'a self,
+        reader: &'a Reader,
+        sql: &'a str,
+        input: TransformInput,
+    ) -> BoxFuture<'a, Result<Rows>> {
+        Box::pin(async move {
+            let engine = Engine {
+                host: Arc::new(reader.clone()),
+                state: Arc::clone(&self.0),
+            };
+            let rows = spawn(
+                run(
+                    engine.context(Caller::unrestricted()),
+                    sql.to_owned(),
+                    input,
+                )
+                .boxed(),
+            );
+            rows.await.map_err(|error| error.context("transform"))
+        })
     }
 }
 

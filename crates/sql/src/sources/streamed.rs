@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
-use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::Result as PlanResult;
 use datafusion::logical_expr::{Expr, TableType};
 use datafusion::physical_plan::ExecutionPlan;
+use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
@@ -96,7 +96,6 @@ impl fmt::Debug for StreamedRows {
     }
 }
 
-#[async_trait]
 impl TableProvider for StreamedRows {
     fn schema(&self) -> SchemaRef {
         lowercase(&self.columns)
@@ -106,25 +105,37 @@ impl TableProvider for StreamedRows {
         TableType::Temporary
     }
 
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        _: &[Expr],
+    fn scan<'a: 'f, 'b: 'f, 'c: 'f, 'd: 'f, 'f>(
+        &'a self,
+        state: &'b dyn Session,
+        projection: Option<&'c Vec<usize>>,
+        _: &'d [Expr],
         _: Option<usize>,
-    ) -> PlanResult<Arc<dyn ExecutionPlan>> {
-        let kept = projection
-            .cloned()
-            .unwrap_or_else(|| (0..self.columns.fields().len()).collect());
-        let partitions = Partitions {
-            description: self.description.clone(),
-            schema: lowercase(&self.columns.project(&kept)?),
-            parts: self.mapped(Arc::new(move |batch| {
-                batch.project(&kept).map_err(from_arrow)
-            })),
-            count: state.config().target_partitions(),
-            rows: None,
-        };
-        Ok(partitions.into_plan())
+    ) -> BoxFuture<'f, PlanResult<Arc<dyn ExecutionPlan>>> {
+        self.plan(state, projection)
+    }
+}
+
+impl StreamedRows {
+    fn plan<'a>(
+        &'a self,
+        state: &'a dyn Session,
+        projection: Option<&'a Vec<usize>>,
+    ) -> BoxFuture<'a, PlanResult<Arc<dyn ExecutionPlan>>> {
+        Box::pin(async move {
+            let kept = projection
+                .cloned()
+                .unwrap_or_else(|| (0..self.columns.fields().len()).collect());
+            let partitions = Partitions {
+                description: self.description.clone(),
+                schema: lowercase(&self.columns.project(&kept)?),
+                parts: self.mapped(Arc::new(move |batch| {
+                    batch.project(&kept).map_err(from_arrow)
+                })),
+                count: state.config().target_partitions(),
+                rows: None,
+            };
+            Ok(partitions.into_plan())
+        })
     }
 }

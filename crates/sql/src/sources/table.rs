@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use arrow::array::{RecordBatch, UInt64Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result as PlanResult};
@@ -14,6 +13,7 @@ use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType, ide
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::ExecutionPlan;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use tidegate_query::{Scan, ScanPlan, ScanUnit};
 
 use super::lowercase;
@@ -114,7 +114,6 @@ impl TableRows {
     }
 }
 
-#[async_trait]
 impl TableProvider for TableRows {
     fn schema(&self) -> SchemaRef {
         lowercase(&self.columns)
@@ -144,61 +143,74 @@ impl TableProvider for TableRows {
         filters.iter().map(support).collect()
     }
 
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
+    fn scan<'a: 'f, 'b: 'f, 'c: 'f, 'd: 'f, 'f>(
+        &'a self,
+        state: &'b dyn Session,
+        projection: Option<&'c Vec<usize>>,
+        filters: &'d [Expr],
         _: Option<usize>,
-    ) -> PlanResult<Arc<dyn ExecutionPlan>> {
-        let predicate = self.predicate(state, filters)?;
-        let plan = match &self.located {
-            Some(plan) => plan.clone(),
-            None => self
+    ) -> BoxFuture<'f, PlanResult<Arc<dyn ExecutionPlan>>> {
+        self.plan(state, projection, filters)
+    }
+}
+
+impl TableRows {
+    fn plan<'a>(
+        &'a self,
+        state: &'a dyn Session,
+        projection: Option<&'a Vec<usize>>,
+        filters: &'a [Expr],
+    ) -> BoxFuture<'a, PlanResult<Arc<dyn ExecutionPlan>>> {
+        Box::pin(async move {
+            let predicate = self.predicate(state, filters)?;
+            let plan = match &self.located {
+                Some(plan) => plan.clone(),
+                None => self
+                    .scan
+                    .plan(predicate.as_ref().zip(Some(&self.columns)))
+                    .await
+                    .map_err(to_datafusion)?,
+            };
+            let wanted = datafusion::common::project_schema(&self.columns, projection)?;
+            let files: HashMap<&str, u64> = self
                 .scan
-                .plan(predicate.as_ref().zip(Some(&self.columns)))
-                .await
-                .map_err(to_datafusion)?,
-        };
-        let wanted = datafusion::common::project_schema(&self.columns, projection)?;
-        let files: HashMap<&str, u64> = self
-            .scan
-            .snapshot
-            .files
-            .iter()
-            .map(|file| file.path.as_str())
-            .zip(0..)
-            .collect();
-        let read = plan
-            .units
-            .iter()
-            .map(|unit| &unit.file.path)
-            .collect::<HashSet<_>>()
-            .len();
-        let rows = usize::try_from(plan.units.iter().map(|unit| unit.rows).sum::<u64>())
-            .unwrap_or(usize::MAX);
-        let (version, method) = (
-            self.scan.snapshot.version,
-            if plan.uses_index { "key index" } else { "scan" },
-        );
-        let part =
-            |unit: &ScanUnit| self.part(unit.clone(), files[unit.file.path.as_str()], &wanted);
-        let useful = if plan.uses_index {
-            rows.div_ceil(PARTITION_KEYS)
-        } else {
-            rows.div_ceil(PARTITION_ROWS)
-        };
-        let partitions = Partitions {
-            description: format!(
-                "{} version {version}, {method}, {read} of {} files",
-                self.name,
-                files.len()
-            ),
-            schema: lowercase(&wanted),
-            parts: plan.units.iter().map(part).collect(),
-            count: state.config().target_partitions().min(useful),
-            rows: Some(rows),
-        };
-        Ok(partitions.into_plan())
+                .snapshot
+                .files
+                .iter()
+                .map(|file| file.path.as_str())
+                .zip(0..)
+                .collect();
+            let read = plan
+                .units
+                .iter()
+                .map(|unit| &unit.file.path)
+                .collect::<HashSet<_>>()
+                .len();
+            let rows = usize::try_from(plan.units.iter().map(|unit| unit.rows).sum::<u64>())
+                .unwrap_or(usize::MAX);
+            let (version, method) = (
+                self.scan.snapshot.version,
+                if plan.uses_index { "key index" } else { "scan" },
+            );
+            let part =
+                |unit: &ScanUnit| self.part(unit.clone(), files[unit.file.path.as_str()], &wanted);
+            let useful = if plan.uses_index {
+                rows.div_ceil(PARTITION_KEYS)
+            } else {
+                rows.div_ceil(PARTITION_ROWS)
+            };
+            let partitions = Partitions {
+                description: format!(
+                    "{} version {version}, {method}, {read} of {} files",
+                    self.name,
+                    files.len()
+                ),
+                schema: lowercase(&wanted),
+                parts: plan.units.iter().map(part).collect(),
+                count: state.config().target_partitions().min(useful),
+                rows: Some(rows),
+            };
+            Ok(partitions.into_plan())
+        })
     }
 }
