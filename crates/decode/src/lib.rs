@@ -50,8 +50,8 @@ pub use options::check_options;
 pub use order::{
     Advance, Observed, OrderRules, SourceState, append_identity, without_unused_members,
 };
-pub use paths::is_data_file;
+pub use paths::{is_data_file, partitions_above};
 pub use plan::{DecodePlan, Decoded};
-pub use rows::SEQUENCE_TRUNCATED;
+pub use rows::{NANOSECONDS, SEQUENCE_TRUNCATED};
 pub use sample::{Sampled, sample};
 pub use tidegate_change::{Error, Result};

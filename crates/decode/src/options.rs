@@ -10,6 +10,7 @@ pub(crate) struct FileOptions {
     pub(crate) encoding: Option<&'static Encoding>,
     pub(crate) delimiter: Option<u8>,
     pub(crate) decimal_separator: Option<char>,
+    pub(crate) backslash: Option<bool>,
     pub(crate) skip_rows: Option<u64>,
     /// With `header: false`, the source names of the declared columns.
     pub(crate) headerless: Option<Vec<String>>,
@@ -50,6 +51,9 @@ impl FileOptions {
         if !matches!(source.decimal_separator, None | Some('.' | ',')) {
             return Err(invalid("decimal_separator: expected \".\" or \",\""));
         }
+        if !matches!(source.escape, None | Some('\\' | '"')) {
+            return Err(invalid("escape: expected a backslash or a double quote"));
+        }
         let source_name = |name: &String| {
             let renamed = source.columns.iter().find(|(_, to)| *to == name);
             renamed.map_or(name, |(from, _)| from).clone()
@@ -72,6 +76,7 @@ impl FileOptions {
             encoding: encoding.transpose()?,
             delimiter: delimiter.transpose()?,
             decimal_separator: source.decimal_separator,
+            backslash: source.escape.map(|escape| escape == '\\'),
             skip_rows: source.skip_rows,
             headerless,
             requires_known_column: spec.spec.mode == TableMode::Append
@@ -89,6 +94,8 @@ impl FileOptions {
 /// `INVALID_SPEC`, naming the setting.
 pub fn check_options(spec: &ResolvedSpec) -> Result<()> {
     FileOptions::of(spec)?;
-    let mut columns = spec.columns.iter();
-    columns.try_for_each(|known| crate::column::TextRules::of(spec, &known.column, false).map(drop))
+    let mut columns = spec.columns.iter().enumerate();
+    columns.try_for_each(|(position, known)| {
+        crate::column::TextRules::of(spec, position, &known.column, false).map(drop)
+    })
 }

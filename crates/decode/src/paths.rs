@@ -9,16 +9,42 @@ const NULL_PARTITION: &str = "__HIVE_DEFAULT_PARTITION__";
 
 /// Whether a file below a source directory or prefix holds data; `path` is relative to that source.
 ///
-/// As in Spark, names that start with `.` or `_` are skipped, except for partition directories.
+/// As in Spark, names that start with `.` or `_` are skipped, except for partition directories and
+/// names such as `_airbyte_raw_users.csv`.
 #[must_use]
 pub fn is_data_file(path: &str) -> bool {
     !path.split('/').any(|part| {
         part.is_empty()
             || part.starts_with('.')
-            || (part.starts_with('_') && !part.contains('='))
+            || (part.starts_with('_') && !part.contains('=') && !has_data_extension(part))
             || part.ends_with("_$folder$")
             || part.ends_with("._COPYING_")
     })
+}
+
+/// Markers have no extension, or `.json`.
+fn has_data_extension(name: &str) -> bool {
+    let name = name.trim_end_matches(".gz").trim_end_matches(".zst");
+    [".csv", ".tsv", ".jsonl", ".ndjson", ".parquet", ".avro"]
+        .iter()
+        .any(|extension| name.ends_with(extension))
+}
+
+/// The partition directories of a local file that are above its name in the batch, as `name=value`.
+#[must_use]
+pub fn partitions_above(name: &str, path: &Path) -> Vec<String> {
+    let above = path_values(name, Some(path))
+        .into_iter()
+        .filter(|directory| !directory.is_in_name);
+    above
+        .map(|directory| {
+            format!(
+                "{}={}",
+                directory.name,
+                directory.value.as_deref().unwrap_or_default()
+            )
+        })
+        .collect()
 }
 
 /// A column value given by a directory name.

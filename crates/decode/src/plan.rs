@@ -100,11 +100,16 @@ impl DecodePlan {
             let metadata = metadata
                 .map(|(field, _)| MetadataField::from_name(field))
                 .transpose()?;
-            if metadata.is_none() {
+            let is_mapped_away = !source_names.contains_key(column.name.as_str())
+                && source
+                    .columns
+                    .get(&column.name)
+                    .is_some_and(|to| spec.columns.iter().any(|known| known.column.name == *to));
+            if metadata.is_none() && !is_mapped_away {
                 let name = source_names.get(column.name.as_str()).copied();
                 names.insert(name.unwrap_or(&column.name).into(), position);
             }
-            let rules = TextRules::of(spec, column, envelope == Envelope::Debezium)?;
+            let rules = TextRules::of(spec, position, column, envelope == Envelope::Debezium)?;
             let planned = PlanColumn {
                 name: column.name.clone(),
                 data_type: column.data_type()?,

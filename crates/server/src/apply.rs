@@ -138,7 +138,11 @@ impl Embedded {
         let input_digest = self.digest_of(&submission).await?;
         let request = BatchRequest {
             key: BatchKey {
-                id: self.batch_id(&table_id, input_digest, &submission.options)?,
+                id: self.batch_id(
+                    &table_id,
+                    submission.sources.with_partitions(input_digest),
+                    &submission.options,
+                )?,
                 input_digest,
                 sequence: submission.options.sequence,
                 logical_time_ms: submission.options.logical_time_ms,

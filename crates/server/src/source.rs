@@ -244,6 +244,19 @@ impl SourceSet {
         Ok(digest.finish())
     }
 
+    /// The digest that derives a batch id. Equal files in different partition directories are different batches.
+    pub(crate) fn with_partitions(&self, digest: Digest) -> Digest {
+        let partitions = self.files.iter().flat_map(|file| match &file.input {
+            SourceInput::Path(path) | SourceInput::Shared(path) => {
+                tidegate_decode::partitions_above(&file.name, path)
+            }
+            _ => Vec::new(),
+        });
+        partitions.fold(digest, |digest, partition| {
+            Digest::of(format!("{digest}/{partition}").as_bytes())
+        })
+    }
+
     fn spool_stream(&mut self, name: &str, stream: &LocalStream, spool: &Path) -> Result<PathBuf> {
         fs::create_dir_all(spool).map_err(|e| Error::io(spool.display(), e))?;
         let path = spool.join(format!(

@@ -17,6 +17,9 @@ FILES = {
     "semicolons.csv": CSV.replace(",", ";"),
     "tabs.tsv": CSV.replace(",", "\t"),
     "bars.txt": CSV.replace(",", "|"),
+    "padded.csv": CSV.replace(",", ", ").replace("b", '"b"'),
+    "_airbyte_raw.csv": CSV,
+    "sqlcmd.csv": CSV.replace("v\n", "v\n--,---,-\n") + "\n(2 rows affected)\n",
     "cr.csv": CSV.replace("\n", "\r"),
     "cr-cr-lf.csv": CSV.replace("\n", "\r\r\n"),
     "utf-16.csv.gz": gzip.compress(CSV.encode("utf-16")),
@@ -127,6 +130,29 @@ def test_partition_directories_above_a_pattern_fill_columns(cli):
     cli.write("out/day=1/v=a/part-0.csv", "id,seq\n1,1\n")
     cli.apply("t", "out/**/*.csv")
     assert cli.rows("t") == [{"id": 1, "seq": 1, "v": "a"}]
+
+
+def test_equal_files_in_different_partitions_are_different_batches(cli):
+    cli.create({"name": "t", "schema": SCHEMA, "mode": "append"})
+    for value in "aba":
+        cli.apply("t", cli.write(f"v={value}/part-0.csv", "id,seq\n1,1\n"))
+    assert sorted(row["v"] for row in cli.rows("t")) == ["a", "b"]
+
+
+def test_backslashes_are_escapes_only_where_standard_quoting_fails(cli):
+    cli.create(SPEC)
+    cli.write("in/spark.csv", "id,seq,v\n" + r'1,1,"say \"hi\", \\"')
+    cli.write("in/standard.csv", "id,seq,v\n" + r'2,1,"C:\\dir\"')
+    cli.apply("t", "in")
+    assert [row["v"] for row in cli.rows("t")] == ['say "hi", \\', "C:\\\\dir\\"]
+
+
+def test_a_deep_parquet_schema_is_rejected(cli):
+    cli.create(SPEC)
+    group, leaf = b"\x35\x02\x18\x01a\x15\x02\x00", b"\x15\x02\x25\x02\x18\x01a\x00"
+    footer = b"\x15\x02\x19\xfc\x81\x80\x01" + group * 2**14 + leaf + b"\x16\x00\x19\x0c\x00"
+    path = cli.write("in.parquet", b"PAR1" + footer + len(footer).to_bytes(4, "little") + b"PAR1")
+    assert "nested deeper" in cli.fails("apply", "t", path)
 
 
 def test_parquet_checksums_are_verified(cli):

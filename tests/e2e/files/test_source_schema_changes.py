@@ -93,3 +93,17 @@ def test_widening_stored_rows_reports_the_affected_readers(cli):
     [warning] = cli.apply("t", [{"id": 2, "seq": 1, "n": 2**40}])["warnings"]
     assert warning["code"] == "READER_FEATURE"
     assert "delta-rs" in warning["message"]
+
+
+def test_a_field_with_almost_the_declared_name_is_reported_and_can_be_mapped(cli):
+    cli.create(spec({"full_name": "string"}))
+    assert codes(cli.apply("t", [{"id": 1, "seq": 1, "Full Name": "a"}])) == ["SIMILAR_COLUMN"]
+    mapped = spec({"full_name": "string"}, source={"columns": {"Full Name": "full_name"}})
+    cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(mapped))
+    cli.apply("t", [{"id": 1, "seq": 2, "Full Name": "b"}])
+    assert cli.rows("t")[0]["full_name"] == "b"
+
+
+def test_the_old_name_of_a_mapped_operation_column_is_not_ignored(cli):
+    cli.create(spec({"op": "string"}, apply_as_deletes="op = 'D'", source={"columns": {"operation": "op"}}))
+    assert "column op" in cli.fails("apply", "t", cli.write("in.csv", "id,seq,op\n1,1,D\n"))

@@ -108,11 +108,21 @@ def test_scale_warns_when_all_values_look_like_decimal_text(cli):
     assert not warned(cli.apply("t", [{"c0": "1500"}, {"c0": "AYag"}]))
 
 
-def test_truncation_never_reorders_a_sequence(cli):
+NEWER = {"c0": 1, "c1": "2026-05-01 10:00:00.1234569", "v": "a"}
+OLDER = [{"c0": 1, "c1": f"2026-05-01 10:00:00.123456{digit}", "v": "z"} for digit in "10"]
+
+
+@pytest.mark.parametrize("sequence", ["c1", ["c0", "c1"]])
+def test_truncated_digits_still_order_events(cli, sequence):
+    create(cli, {"type": "long"}, {"type": "timestamp"}, mode="cdc", keys=["c0"], sequence_by=sequence)
+    assert warned(cli.apply("t", [OLDER[0], NEWER])) == {("PRECISION_TRUNCATED", "c1")}
+    assert cli.apply("t", OLDER[1:])["late"] == 1
+    assert cli.rows("t") == [{"c0": 1, "c1": "2026-05-01T10:00:00.123456Z", "v": "a"}]
+
+
+def test_a_sequence_that_cannot_keep_its_digits_rejects_ties(cli):
     create(cli, {"type": "long"}, {"type": "timestamp"}, mode="cdc", keys=["c0"], sequence_by="c1")
-    newer = {"c0": 1, "c1": "2026-05-01 10:00:00.1234569", "v": "a"}
-    older = {"c0": 1, "c1": "2026-05-01 10:00:00.1234561", "v": "z"}
-    assert "same microsecond" in cli.fails("apply", "t", cli.write("both.jsonl", [older, newer]))
-    assert warned(cli.apply("t", [newer])) == {("SEQUENCE_TRUNCATED", "c1")}
-    assert "same microsecond" in cli.fails("apply", "t", cli.write("late.jsonl", [older]))
-    assert cli.rows("t")[0]["v"] == "a"
+    cli.apply("t", [NEWER | {"c1": "2026-01-01"}])
+    assert warned(cli.apply("t", [NEWER])) == {("SEQUENCE_TRUNCATED", "c1")}
+    for event in OLDER:
+        assert "same microsecond" in cli.fails("apply", "t", cli.write("late.jsonl", [event]))

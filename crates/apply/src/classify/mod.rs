@@ -8,6 +8,7 @@
 mod appended;
 mod batch_values;
 mod classes;
+pub(crate) mod nanoseconds;
 mod operation_column;
 mod payload;
 mod sequence;

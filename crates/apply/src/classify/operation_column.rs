@@ -79,14 +79,16 @@ impl Classifier {
                 let lacking = filter_record_batch(&source, &lacks).map_err(failed)?;
                 let is_missing = lacking.num_rows() == batch.len();
                 // Without schema evolution a new field is never decoded, so its values cannot be examined.
+                // The same holds for the column's own name once `source.columns` maps another field to it.
                 let is_frozen =
                     established.is_some() && self.spec.schema_evolution == SchemaEvolution::None;
                 let mut ignored = findings
                     .fields
                     .iter()
-                    .filter(|_| is_frozen)
+                    .filter(|field| is_frozen || field.name == name)
                     .map(|field| field.name.as_str());
-                let ignored = ignored.find(|name| is_missing || has_operation_name(name));
+                let ignored =
+                    ignored.find(|other| is_missing || *other == name || has_operation_name(other));
                 if let Some(other) =
                     ignored.or_else(|| self.replacement(condition, &lacking, index, established))
                 {

@@ -3,7 +3,7 @@
 use tidegate_change::{Code, Counters, Error, Result, Warning, Warnings};
 use tidegate_decode::SEQUENCE_TRUNCATED;
 use tidegate_delta::TableSnapshot;
-use tidegate_delta::actions::Action;
+use tidegate_delta::actions::{Action, DomainMetadata};
 
 use crate::read::settle::Settled;
 
@@ -48,26 +48,37 @@ pub(super) fn report_reader_features(
     }
 }
 
-/// Fails a batch with ties if its sequence was truncated, since the dropped digits may have ordered those events.
+/// Present once a table has stored a sequence without its digits beyond microseconds.
+const TRUNCATED: &str = "tidegate.truncated";
+
+/// Fails a batch with ties if the table's sequence was ever truncated, since the dropped digits may have ordered
+/// those events. Returns the action that records the first truncation.
 pub(super) fn check_truncated_sequence(
+    before: &TableSnapshot,
     settled: &Settled,
     counters: &Counters,
     tie: Option<&str>,
-) -> Result<()> {
-    let (spec, warnings) = (&settled.resolved.spec, &settled.counts.warnings);
+) -> Result<Option<Action>> {
+    let (spec, warnings) = (
+        &settled.resolved.spec,
+        settled.counts.warnings.clone().into_vec(),
+    );
+    let was_truncated = before.domains.contains_key(TRUNCATED);
+    let is_truncated = was_truncated
+        || warnings
+            .iter()
+            .any(|warning| warning.code == SEQUENCE_TRUNCATED);
     let Some(column) = spec
         .sequence_by
         .as_ref()
         .and_then(|by| by.names().last())
-        .filter(|_| counters.ties > 0)
+        .filter(|_| is_truncated)
     else {
-        return Ok(());
+        return Ok(None);
     };
-    let is_truncated = |warning: &Warning| {
-        warning.code == SEQUENCE_TRUNCATED && warning.column.as_ref() == Some(column)
-    };
-    if !warnings.clone().into_vec().iter().any(is_truncated) {
-        return Ok(());
+    if counters.ties == 0 {
+        return Ok((!was_truncated)
+            .then(|| Action::Domain(DomainMetadata::set(TRUNCATED, "{}".to_owned()))));
     }
     let position = tie
         .map(|position| format!("{position}, "))
@@ -77,5 +88,5 @@ pub(super) fn check_truncated_sequence(
         spec.name
     );
     Err(Error::new(Code::InvalidValue, message)
-        .with_hint("use a table that declares the column as string, which keeps all digits"))
+        .with_hint("remove the older event, or use a table that declares the column as string, which keeps all digits"))
 }

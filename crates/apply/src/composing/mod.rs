@@ -210,7 +210,9 @@ impl Composer {
         counters.absent = settled.counts.absent;
         counters.unrepresentable = settled.counts.unrepresentable;
         counters.unresolved = self.merged.unresolved;
-        caveats::check_truncated_sequence(&settled, counters, self.merged.tie_example.as_deref())?;
+        let tie = self.merged.tie_example.as_deref();
+        let mark = caveats::check_truncated_sequence(&table.snapshot, &settled, counters, tie)?;
+        actions.extend(mark);
         let mut warnings = warnings::of_batch(
             &table.layout,
             &settled.counts,

@@ -37,7 +37,7 @@ pub(super) fn format_hint(
         (SourceFormat::Flat, SourceFormat::DebeziumFlat | SourceFormat::SqlServerCdc) => {
             reads("__")
         }
-        (SourceFormat::Dms | SourceFormat::Delta, SourceFormat::Flat) => true,
+        (SourceFormat::Flat | SourceFormat::Dms | SourceFormat::Delta, SourceFormat::Flat) => true,
         (SourceFormat::Envelope, SourceFormat::Flat) if spec.source.after_field.is_some() => true,
         (_, SourceFormat::Flat) => !found.has_records,
         _ => false,

@@ -11,7 +11,7 @@ use tidegate_change::{Error, Result};
 use tidegate_decode::{Findings, Observed, SourceState, evolve};
 
 use super::mismatch::explained;
-use crate::classify::Classifier;
+use crate::classify::{Classifier, nanoseconds};
 use crate::deliveries::{Comparison, Fingerprint};
 use crate::read::spec::{ReadCounts, ReadSpec};
 use crate::read::summary::{ReadSummary, RefusedEvent};
@@ -80,6 +80,9 @@ pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settle
     let hint = all.format_hint.take();
     let evolved =
         evolve(&spec.resolved, &findings, spec.first).map_err(|e| explained(e, || hint.clone()))?;
+    let evolved = evolved.or_else(|| {
+        nanoseconds::extend_sequence(&spec.resolved, &all.warnings).filter(|_| spec.is_unwritten)
+    });
     if spec.snapshot.is_some() {
         // Its rows take the given position instead of their own.
         findings.order = Observed::default();

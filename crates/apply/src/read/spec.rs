@@ -19,6 +19,9 @@ pub struct ReadSpec {
     pub resolved: ResolvedSpec,
     /// Whether no batch has fixed the table's columns yet.
     pub first: bool,
+    /// Whether the table stores no sequence yet, not even for rows of other writers.
+    #[serde(default)]
+    pub(crate) is_unwritten: bool,
     /// Set if the sources are a complete snapshot.
     pub snapshot: Option<super::snapshot::SnapshotRead>,
     /// The number of source columns before this batch; None in the first batch.
@@ -62,6 +65,9 @@ impl ReadSpec {
             || !snapshot.domains.contains_key(progress::PROGRESS);
         Self {
             order: ReadOrder::new(&resolved.spec, snapshot),
+            is_unwritten: snapshot.files.is_empty()
+                && !snapshot.domains.contains_key(progress::PROGRESS)
+                && !snapshot.domains.contains_key(progress::STATE),
             established: (!first).then_some(resolved.columns.len()),
             deliveries: Deliveries::default(),
             resolved,

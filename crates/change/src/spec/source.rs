@@ -151,6 +151,9 @@ pub struct SourceSpec {
     /// The CSV delimiter; detected by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delimiter: Option<String>,
+    /// What escapes a quote in a quoted CSV cell; detected by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub escape: Option<char>,
     /// The encoding of text files that are neither UTF-8 nor UTF-16.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,

@@ -26,6 +26,8 @@ pub fn check_csv(data: &[u8]) {
         let dialect = csv::Dialect {
             delimiter: b",;\t|"[usize::from(choice % 4)],
             bare_cr: choice & 4 != 0,
+            padded: choice & 8 != 0,
+            backslash: choice & 16 != 0,
         };
         differential::check_csv(bytes, dialect, usize::from(*split));
     }

@@ -246,6 +246,10 @@ impl Reader<'_> {
             authored.push(mask);
             values.push((plan.keys.contains(&position), encoder));
         }
+        if let Ok(index) = batch.columns.schema_ref().index_of(crate::NANOSECONDS) {
+            indices.push(index);
+            authored.push(None);
+        }
         batch.columns = batch.columns.project(&indices).map_err(failed)?;
         batch.authored = authored;
         Ok(values)

@@ -44,8 +44,8 @@ fn compile(patterns: &[&str]) -> Vec<Pattern> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment {
     pub(crate) time: ZonedText,
-    /// Whether digits beyond microseconds were dropped.
-    pub(crate) is_truncated: bool,
+    /// The nanoseconds beyond the last microsecond.
+    pub(crate) nanos: i128,
 }
 
 /// A column's `format`.
@@ -183,7 +183,7 @@ fn moment(fields: &Fields, text: &str) -> Parsed<Moment> {
             micros,
             offset_s: fields.offset(),
         },
-        is_truncated: !clock.nanosecond().is_multiple_of(1_000),
+        nanos: i128::from(clock.nanosecond() % 1_000),
     })
 }
 

@@ -96,7 +96,7 @@ impl Column {
                         micros,
                         zoned: false,
                     },
-                    nanos % 1_000 != 0,
+                    nanos,
                 );
             }
             _ => return Err(Failure::Invalid),
@@ -110,7 +110,7 @@ impl Column {
             .format
             .as_ref()
             .and_then(|format| format.parse(text).ok());
-        let Moment { time, is_truncated } = match declared.map_or_else(|| parse_lenient(text), Ok) {
+        let Moment { time, nanos } = match declared.map_or_else(|| parse_lenient(text), Ok) {
             Err(Failure::Invalid) if self.rules.encoding.is_some() => {
                 return self.lenient_number(text);
             }
@@ -122,10 +122,10 @@ impl Column {
             zoned,
         };
         match self.values {
-            Values::Date(_) if !is_truncated && time.offset_s.unwrap_or(0) == 0 => {
+            Values::Date(_) if nanos == 0 && time.offset_s.unwrap_or(0) == 0 => {
                 self.lenient_scalar(value)
             }
-            _ => self.try_append_rounded(value, is_truncated),
+            _ => self.try_append_rounded(value, nanos),
         }
     }
 
@@ -136,10 +136,10 @@ impl Column {
                     micros: nanos.div_euclid(1_000),
                     zoned,
                 },
-                true,
+                nanos.into(),
             ),
             (Scalar::FineSpan(nanos), _) => {
-                self.try_append_rounded(Scalar::Span(nanos / 1_000), true)
+                self.try_append_rounded(Scalar::Span(nanos / 1_000), nanos.into())
             }
             (Scalar::Timestamp { micros, .. }, Values::Date(_)) if micros % time::DAY_US == 0 => {
                 let days =
@@ -168,13 +168,14 @@ impl Column {
     }
 
     /// Adds a value whose digits beyond microseconds were dropped; else NULL.
-    pub(crate) fn append_truncated(&mut self, value: Scalar<'_>) -> Parsed<()> {
-        self.try_append_rounded(value, true)
+    pub(crate) fn append_truncated(&mut self, value: Scalar<'_>, nanos: i128) -> Parsed<()> {
+        self.try_append_rounded(value, nanos)
             .inspect_err(|_| self.append_null())
     }
 
-    fn try_append_rounded(&mut self, value: Scalar<'_>, is_truncated: bool) -> Parsed<()> {
-        if is_truncated {
+    fn try_append_rounded(&mut self, value: Scalar<'_>, nanos: i128) -> Parsed<()> {
+        self.truncated_nanos = i32::try_from(nanos.rem_euclid(1_000)).unwrap_or(0);
+        if self.truncated_nanos != 0 {
             self.notes.add(Notes::TRUNCATED);
             if !self.rules.truncates {
                 return Err(Failure::Invalid);

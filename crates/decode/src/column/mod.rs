@@ -68,6 +68,8 @@ pub(crate) struct Column {
     never_null: bool,
     scratch: Vec<u8>,
     notes: Notes,
+    /// What the last truncation dropped.
+    pub(crate) truncated_nanos: i32,
     /// Whether a decimal arrived that can only be base64.
     has_base64: bool,
     /// Fields of JSON objects that the struct does not have.
@@ -212,6 +214,7 @@ impl Column {
             never_null: false,
             scratch: Vec::new(),
             notes: Notes::NONE,
+            truncated_nanos: 0,
             has_base64: false,
             unknown: Vec::new(),
         })

@@ -26,10 +26,17 @@ pub(crate) struct TextRules {
     pub(crate) is_inferred: bool,
     /// Whether digits beyond microseconds are truncated instead of rejected.
     pub(crate) truncates: bool,
+    /// Whether the truncated digits are part of the table's sequence.
+    pub(crate) keeps_nanos: bool,
 }
 
 impl TextRules {
-    pub(crate) fn of(spec: &ResolvedSpec, column: &ColumnSpec, stray_z: bool) -> Result<Self> {
+    pub(crate) fn of(
+        spec: &ResolvedSpec,
+        position: usize,
+        column: &ColumnSpec,
+        stray_z: bool,
+    ) -> Result<Self> {
         let (table, name) = (&spec.spec, &column.name);
         let invalid = |what: &str| {
             Error::new(
@@ -52,6 +59,8 @@ impl TextRules {
             .sequence_by
             .iter()
             .flat_map(|by| by.names().iter().rev().skip(1));
+        // A declared column usually has the same position in the declaration.
+        let declared = table.schema.as_deref().unwrap_or_default();
         Ok(Self {
             encoding: column.encoding,
             scale: column.scale,
@@ -59,11 +68,16 @@ impl TextRules {
             format: format.transpose()?,
             decimal_separator: table.source.decimal_separator,
             may_group_by_point: false,
-            is_inferred: !table
-                .schema
-                .iter()
-                .flatten()
-                .any(|declared| declared.name == *name),
+            is_inferred: !declared
+                .get(position)
+                .into_iter()
+                .chain(declared)
+                .any(|known| known.name == *name),
+            keeps_nanos: table.sequence_by.as_ref().and_then(|by| by.names().last()) == Some(name)
+                && spec
+                    .sequence_type
+                    .as_ref()
+                    .is_some_and(|text| text.contains(crate::NANOSECONDS)),
             truncates: !table.keys.contains(name) && !leading.any(|member| member == name),
         })
     }

@@ -156,7 +156,7 @@ fn append_string(column: &mut Column, raw: Raw<'_>, source: &SourceType) -> Pars
         Err(Failure::Unrepresentable) if column.is_text() => column.append_text(&text),
         Err(Failure::Invalid) => match (truncated(&text, source), source) {
             (None, _) => refuse(column, Failure::Invalid),
-            (Some(value), _) if !column.is_text() => column.append_truncated(value),
+            (Some((value, nanos)), _) if !column.is_text() => column.append_truncated(value, nanos),
             (_, SourceType::ZonedTimestamp) => column.append_text(&text),
             _ => column.append_text(without_stray_z(&text)),
         },
@@ -187,12 +187,15 @@ fn without_stray_z(text: &str) -> &str {
 }
 
 /// A timestamp or time of day without its digits beyond microseconds, if it has any.
-fn truncated(text: &str, source: &SourceType) -> Option<Scalar<'static>> {
+fn truncated(text: &str, source: &SourceType) -> Option<(Scalar<'static>, i128)> {
     let (whole, fraction) = text.split_once('.')?;
     let digits = fraction.bytes().take_while(u8::is_ascii_digit).count();
     match (fraction.get(..FRACTION_DIGITS), fraction.get(digits..)) {
         (Some(kept), Some(zone)) if digits > FRACTION_DIGITS => {
-            calendar(&format!("{whole}.{kept}{zone}"), source).ok()
+            let nanos = format!("{:0<3.3}", fraction.get(FRACTION_DIGITS..digits)?);
+            calendar(&format!("{whole}.{kept}{zone}"), source)
+                .ok()
+                .zip(nanos.parse().ok())
         }
         _ => None,
     }

@@ -16,6 +16,8 @@ const DELIMITERS: &[u8] = b",;\t|";
 const HEADER_RECORDS: usize = 32;
 /// Records searched for decimal commas and trailing delimiters.
 const SAMPLE_RECORDS: usize = 256;
+/// Bytes after the first backslash and quote that decide whether it is an escape.
+const ESCAPE_SAMPLE_BYTES: usize = 64 << 10;
 
 /// How to read the records of a CSV file.
 #[derive(Debug)]
@@ -81,6 +83,7 @@ impl CsvLayout {
             .map(|cell| cell.text.trim_start_matches('\u{feff}').trim());
         self.width > 1
             && (cells.iter().all(|cell| !cell.quoted && is_blank(cell))
+                || is_client_output(cells)
                 || texts.eq(self.names.iter().map(String::as_str)))
     }
 }
@@ -277,16 +280,98 @@ fn start_of<'a>(plan: &DecodePlan, bytes: &'a [u8], delimiter: u8) -> (Dialect, 
         Dialect {
             delimiter,
             bare_cr: true,
+            padded: false,
+            backslash: false,
         },
     );
     probe.next(&mut Vec::new());
     let bare_cr = bytes
         .get(..probe.position())
         .is_some_and(|first| first.ends_with(b"\r"));
-    let dialect = Dialect { delimiter, bare_cr };
+    let mut dialect = Dialect {
+        delimiter,
+        bare_cr,
+        padded: false,
+        backslash: false,
+    };
+    dialect.backslash = plan
+        .files
+        .backslash
+        .unwrap_or_else(|| needs_backslash(bytes, dialect));
+    dialect.padded = is_padded(CsvRecords::sampling(bytes, dialect));
     let mut records = CsvRecords::sampling(bytes, dialect);
     while records.lines() < plan.files.skip_rows.unwrap_or(0) && records.skip_line() {}
     (dialect, records)
+}
+
+/// Whether quoting is broken by RFC 4180, and intact with backslash escapes.
+fn needs_backslash(bytes: &[u8], dialect: Dialect) -> bool {
+    let Some(first) = memchr::memmem::find(bytes, b"\\\"") else {
+        return false;
+    };
+    let is_broken = |backslash: bool| {
+        let mut records = CsvRecords::sampling(
+            bytes,
+            Dialect {
+                backslash,
+                ..dialect
+            },
+        );
+        let mut cells = Vec::new();
+        while records.position() < first + ESCAPE_SAMPLE_BYTES
+            && let Some(record) = records.next(&mut cells)
+        {
+            if matches!(
+                record,
+                Err((_, BrokenCsv::TextAfterQuote | BrokenCsv::UnclosedQuote))
+            ) {
+                return true;
+            }
+        }
+        false
+    };
+    is_broken(false) && !is_broken(true)
+}
+
+/// The line under the header and the row count that `sqlcmd` and `psql` print.
+fn is_client_output(cells: &[CsvCell<'_>]) -> bool {
+    match cells {
+        [cell] => cell
+            .text
+            .strip_prefix('(')
+            .and_then(|text| text.split_once(' '))
+            .is_some_and(|(count, rest)| {
+                count.parse::<u64>().is_ok()
+                    && matches!(rest, "rows affected)" | "row affected)" | "rows)" | "row)")
+            }),
+        _ => {
+            cells.iter().all(|cell| {
+                !cell.quoted && !cell.text.is_empty() && cell.text.bytes().all(|b| b == b'-')
+            }) && cells.iter().any(|cell| cell.text.len() > 1)
+        }
+    }
+}
+
+/// Whether a space precedes every unquoted value after a delimiter, in the header and the first records.
+fn is_padded(mut records: CsvRecords<'_>) -> bool {
+    let (mut cells, mut padded_records) = (Vec::new(), 0);
+    for _ in 0..HEADER_RECORDS {
+        records.next(&mut cells);
+        let mut values = cells
+            .iter()
+            .skip(1)
+            .filter(|cell| !cell.quoted && !cell.text.is_empty())
+            .peekable();
+        padded_records += usize::from(values.peek().is_some());
+        if !values.all(|cell| cell.text.starts_with(' ')) {
+            return false;
+        }
+        // The header is quoted without padding.
+        if padded_records == 0 && cells.iter().skip(1).any(|cell| cell.quoted) {
+            return false;
+        }
+    }
+    padded_records > 1
 }
 
 /// The first row that has the required columns. Rows above it must be narrower, or they could be data.
@@ -350,7 +435,7 @@ pub(super) fn describe(broken: BrokenCsv) -> &'static str {
     match broken {
         BrokenCsv::UnclosedQuote => "a quoted cell has no closing quote",
         BrokenCsv::TextAfterQuote => {
-            "unexpected text after a closing quote; quotes inside a cell must be doubled"
+            "unexpected text after a closing quote; double the quotes inside a cell, or set source.escape"
         }
         BrokenCsv::Encoding => INVALID_ENCODING,
     }

@@ -9,7 +9,9 @@ use arrow::datatypes::Schema;
 use bytes::Bytes;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::basic::Type;
-use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
+use parquet::file::metadata::{
+    ColumnChunkMetaData, FileMetaData, ParquetMetaData, RowGroupMetaData,
+};
 use parquet::file::reader::{ChunkReader, Length};
 use tidegate_change::{Error, Result, leaf_types};
 
@@ -127,19 +129,40 @@ impl ParquetFile {
             }
             Input::Read(_) => return Err(Error::internal("a Parquet file that is a stream")),
         };
+        super::depth::check(&bytes)?;
         guarded(move || {
             let options = ArrowReaderOptions::new();
             let metadata = ArrowReaderMetadata::load(&bytes, options.clone()).map_err(broken)?;
-            let metadata = match readable(&metadata) {
-                None => metadata,
-                Some(schema) => {
-                    let options = options.with_schema(Arc::new(schema));
-                    ArrowReaderMetadata::load(&bytes, options).map_err(broken)?
-                }
+            let footer = with_row_count(metadata.metadata());
+            let options = match readable(&metadata) {
+                None => options,
+                Some(schema) => options.with_schema(Arc::new(schema)),
             };
+            let metadata = ArrowReaderMetadata::try_new(footer, options).map_err(broken)?;
             Ok(Self { bytes, metadata })
         })
     }
+}
+
+/// The footer with the total of its row groups. Some writers record 0, and the reader would then return no rows.
+fn with_row_count(footer: &Arc<ParquetMetaData>) -> Arc<ParquetMetaData> {
+    let (file, groups) = (footer.file_metadata(), footer.row_groups());
+    let rows = groups
+        .iter()
+        .map(RowGroupMetaData::num_rows)
+        .fold(0, i64::saturating_add);
+    if file.num_rows() >= rows {
+        return Arc::clone(footer);
+    }
+    let file = FileMetaData::new(
+        file.version(),
+        rows,
+        file.created_by().map(str::to_owned),
+        file.key_value_metadata().cloned(),
+        file.schema_descr_ptr(),
+        file.column_orders().cloned(),
+    );
+    Arc::new(ParquetMetaData::new(file, groups.to_vec()))
 }
 
 /// The schema by which values can be read that the file's own would lose or hide.

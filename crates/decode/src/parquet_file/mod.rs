@@ -2,6 +2,7 @@
 //! value by value without loss (R-K8).
 
 mod cast;
+mod depth;
 mod file;
 mod size;
 

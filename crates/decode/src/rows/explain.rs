@@ -140,7 +140,7 @@ fn advice(column: &PlanColumn, text: &str) -> Option<&'static str> {
                 && is_number
                 && (has_prefix(text) || !fits_double(text)) =>
         {
-            "the inferred type would drop a leading zero, a plus sign or digits; declare this type in schema to accept that, or map the field to a new string column with source.columns"
+            "the inferred type would drop a leading zero, a plus sign or digits; declare this type in schema to accept that, or declare a new string column and map the field to it with source.columns"
         }
         numeric
             if numeric.is_numeric()
@@ -152,7 +152,7 @@ fn advice(column: &PlanColumn, text: &str) -> Option<&'static str> {
             "if this is base64, set `scale` on the column"
         }
         _ if rules.is_inferred => {
-            "the type was inferred from earlier data; map the field to a new column with source.columns"
+            "the type was inferred from earlier data; declare a new column and map the field to it with source.columns"
         }
         _ => return None,
     })

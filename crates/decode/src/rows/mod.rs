@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::builder::BooleanBufferBuilder;
-use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, StructArray};
+use arrow::array::{ArrayRef, Int32Array, RecordBatch, RecordBatchOptions, StructArray};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::datatypes::{DataType, Field, Fields, Schema};
 use tidegate_change::position::FROM_FILE_NAME;
@@ -25,8 +25,8 @@ use tidegate_change::{Code, Error, Result, SourceBatch};
 use self::fault::Fault;
 pub(crate) use self::fault::INVALID_ENCODING;
 pub(crate) use self::keep::keep;
-pub use self::notes::SEQUENCE_TRUNCATED;
 use self::notes::Tally;
+pub use self::notes::{NANOSECONDS, SEQUENCE_TRUNCATED};
 use self::sparse::Sparse;
 use crate::column::{Column, Notes, Scalar, note};
 use crate::debezium::{SourceType, append_typed};
@@ -124,6 +124,8 @@ pub(crate) struct Rows<'p> {
     /// By column: the partition directory that fills it, and whether it did.
     from_path: BTreeMap<usize, (PathValue, bool)>,
     tally: Tally,
+    /// The values of [`NANOSECONDS`], up to the last one that is not 0.
+    nanos: Vec<i32>,
     absent: u64,
     unrepresentable: u64,
 }
@@ -189,6 +191,7 @@ impl<'p> Rows<'p> {
             lacking: vec![false; columns.len()],
             from_path: BTreeMap::new(),
             tally: Tally::default(),
+            nanos: Vec::new(),
             open: (0..columns.len()).collect(),
             columns,
             operations: Vec::new(),
@@ -350,11 +353,29 @@ impl<'p> Rows<'p> {
             Ok(()) if notes == Notes::NONE => None,
             _ if lenient => None,
             Ok(()) => {
-                self.tally.add(index, notes, event.place);
+                self.note(index, notes, event.place);
                 None
             }
             Err(Failure::Invalid) => Some(self.misfit(index, cell, notes)),
             Err(Failure::Unrepresentable) => self.unrepresentable(index, event.place),
+        }
+    }
+
+    #[cold]
+    fn note(&mut self, index: usize, notes: Notes, place: Place) {
+        self.tally.add(index, notes, place);
+        if self
+            .plan
+            .columns
+            .get(index)
+            .is_some_and(|column| column.rules.keeps_nanos)
+        {
+            self.nanos.resize(self.operations.len(), 0);
+            self.nanos.extend(
+                self.columns
+                    .get(index)
+                    .map(|builder| builder.truncated_nanos),
+            );
         }
     }
 
@@ -473,6 +494,12 @@ impl<'p> Rows<'p> {
         }
         self.tally
             .report(self.plan, &self.source, &mut self.warnings);
+        notes::report_similar_names(
+            self.plan,
+            &self.lacking,
+            &self.source.file,
+            &mut self.warnings,
+        );
         let batch = SourceBatch {
             columns,
             authored,
@@ -532,6 +559,12 @@ impl<'p> Rows<'p> {
                 arrays.push(builder.finish()?);
                 authored.push(authors.finish());
             }
+        }
+        if !self.nanos.is_empty() {
+            self.nanos.resize(length, 0);
+            fields.push(Field::new(NANOSECONDS, DataType::Int32, true));
+            arrays.push(Arc::new(Int32Array::from(std::mem::take(&mut self.nanos))));
+            authored.push(None);
         }
         let options = RecordBatchOptions::new().with_row_count(Some(length));
         let schema = Arc::new(Schema::new(fields));

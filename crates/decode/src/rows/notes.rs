@@ -12,6 +12,9 @@ use crate::records::RecordSource;
 /// The code of the warning for digits beyond microseconds in a sequence column.
 pub const SEQUENCE_TRUNCATED: &str = "SEQUENCE_TRUNCATED";
 
+/// The decoded column, and the sequence member, with the nanoseconds that a sequence timestamp lost.
+pub const NANOSECONDS: &str = "__tidegate_nanos";
+
 const WARNINGS: [(Notes, &str, &str); 3] = [
     (
         Notes::SET_TO_NULL,
@@ -55,14 +58,45 @@ impl Tally {
                     line: source.records.line(place.row),
                     ..*place
                 };
-                let code = if column.strict && *note == Notes::TRUNCATED {
-                    SEQUENCE_TRUNCATED
-                } else {
-                    *code
-                };
+                let code =
+                    if column.strict && !column.rules.keeps_nanos && *note == Notes::TRUNCATED {
+                        SEQUENCE_TRUNCATED
+                    } else {
+                        *code
+                    };
                 let warning = Warning::new(code, *message).in_column(&column.name);
                 warnings.push(warning.at(format!("{} {place}", source.file)).times(*count));
             }
+        }
+    }
+}
+
+/// Warns of declared columns that records lack while they have a near match, such as `Full Name` for `full_name`.
+pub(super) fn report_similar_names(
+    plan: &DecodePlan,
+    lacking: &[bool],
+    file: &str,
+    warnings: &mut Warnings,
+) {
+    if !lacking.contains(&true) {
+        return;
+    }
+    let letters = |name: &str| name.to_lowercase().replace([' ', '_', '-', '.'], "");
+    let columns = || plan.columns.iter().zip(lacking);
+    let inferred: BTreeMap<String, &String> = columns()
+        .filter(|(column, lacks)| column.rules.is_inferred && !**lacks)
+        .map(|(column, _)| (letters(&column.name), &column.name))
+        .collect();
+    for (column, _) in columns().filter(|(column, lacks)| !column.rules.is_inferred && **lacks) {
+        if let Some(other) = inferred.get(&letters(&column.name)) {
+            let message = format!(
+                "missing from the source, which has the field {other}; if they are the same, map it with source.columns"
+            );
+            warnings.push(
+                Warning::new("SIMILAR_COLUMN", message)
+                    .in_column(&column.name)
+                    .at(file),
+            );
         }
     }
 }

@@ -13,6 +13,10 @@ pub(crate) struct Dialect {
     pub(crate) delimiter: u8,
     /// Whether a carriage return alone ends a record. LF and CRLF always do.
     pub(crate) bare_cr: bool,
+    /// Whether one space after a delimiter belongs to it.
+    pub(crate) padded: bool,
+    /// Whether a backslash escapes quotes and backslashes in a quoted cell, as Spark writes them.
+    pub(crate) backslash: bool,
 }
 
 /// One cell of a record.
@@ -43,6 +47,7 @@ enum Quoting {
     None,
     Plain,
     Doubled,
+    Escaped,
 }
 
 /// The records of a buffer.
@@ -123,6 +128,7 @@ impl<'a> CsvRecords<'a> {
                 Some(text) => cells.push(CsvCell {
                     text: match quoting {
                         Quoting::Doubled => Cow::Owned(text.replace("\"\"", "\"")),
+                        Quoting::Escaped => Cow::Owned(unescape(text)),
                         Quoting::None | Quoting::Plain => Cow::Borrowed(text),
                     },
                     quoted: quoting != Quoting::None,
@@ -190,11 +196,16 @@ impl<'a> CsvRecords<'a> {
                 return Ok(());
             }
             self.position += 1;
+            if self.dialect.padded && self.rest().first() == Some(&b' ') {
+                self.position += 1;
+            }
         }
     }
 
     fn plain_cell(&mut self, rest: &[u8]) -> Range<usize> {
-        let Dialect { delimiter, bare_cr } = self.dialect;
+        let Dialect {
+            delimiter, bare_cr, ..
+        } = self.dialect;
         let other = if bare_cr { b'\r' } else { b'\n' };
         let end = rest
             .iter()
@@ -211,6 +222,19 @@ impl<'a> CsvRecords<'a> {
         loop {
             let rest = bytes.get(length..).unwrap_or_default();
             length += memchr::memchr(b'"', rest).ok_or(BrokenCsv::UnclosedQuote)?;
+            if self.dialect.backslash {
+                quoting = Quoting::Escaped;
+                let before = bytes.get(..length).unwrap_or_default().iter().rev();
+                if before
+                    .take_while(|b| **b == b'\\')
+                    .count()
+                    .is_multiple_of(2)
+                {
+                    break;
+                }
+                length += 1;
+                continue;
+            }
             if bytes.get(length + 1) != Some(&b'"') {
                 break;
             }
@@ -233,4 +257,12 @@ impl<'a> CsvRecords<'a> {
         self.position = start + length + 1;
         Ok((start..start + length, quoting))
     }
+}
+
+fn unescape(text: &str) -> String {
+    let parts: Vec<String> = text
+        .split("\\\\")
+        .map(|part| part.replace("\\\"", "\""))
+        .collect();
+    parts.join("\\")
 }

@@ -135,7 +135,11 @@ pub(crate) fn check_csv(bytes: &[u8], dialect: Dialect, split: usize) {
         return;
     };
     let has_bare_cr = memchr::memchr_iter(b'\r', bytes).any(|at| bytes.get(at + 1) != Some(&b'\n'));
-    if bytes.starts_with(b"\xef\xbb\xbf") || (has_bare_cr && !dialect.bare_cr) {
+    if dialect.padded
+        || dialect.backslash
+        || bytes.starts_with(b"\xef\xbb\xbf")
+        || (has_bare_cr && !dialect.bare_cr)
+    {
         return;
     }
     let mut builder = csv::ReaderBuilder::new();

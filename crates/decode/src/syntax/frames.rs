@@ -111,6 +111,10 @@ fn skip_padding(text: &str) -> &str {
     text.trim_start_matches([' ', '\t', '\u{feff}', '\x1e', '\x1a'])
 }
 
+fn line_end(text: &str) -> Option<usize> {
+    memchr::memchr2(b'\n', b'\r', text.as_bytes())
+}
+
 fn after_line_ending(text: &str) -> Option<&str> {
     text.strip_prefix("\r\n")
         .or_else(|| text.strip_prefix(['\n', '\r']))
@@ -189,7 +193,7 @@ impl<'a> Framer<'a> {
             _ => {}
         }
         // No token spans lines, so the failure is final once its line is complete.
-        if !self.is_last && !after.contains(['\n', '\r']) {
+        if !self.is_last && line_end(after).is_none() {
             return Ok(false);
         }
         if in_array {
@@ -208,7 +212,7 @@ impl<'a> Framer<'a> {
         let indent = self.text.len() - record.len() - self.frames.end.offset;
         let mut rest = record;
         loop {
-            let Some(end) = rest.find(['\n', '\r']) else {
+            let Some(end) = line_end(rest) else {
                 return self.is_last.then_some("");
             };
             let end = rest.get(end..)?;

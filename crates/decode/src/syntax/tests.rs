@@ -13,6 +13,8 @@ const SEEDS: u64 = 2_000;
 const COMMAS: Dialect = Dialect {
     delimiter: b',',
     bare_cr: false,
+    padded: false,
+    backslash: false,
 };
 
 fn records(text: &str) -> Vec<Option<Vec<(String, bool)>>> {
@@ -176,6 +178,8 @@ fn csv_agrees_with_the_csv_crate() {
         let dialect = Dialect {
             delimiter: *b",;\t|".choose(random).unwrap(),
             bare_cr: random.random(),
+            padded: false,
+            backslash: false,
         };
         let terminator = match (random.random(), dialect.bare_cr) {
             (true, _) => csv::Terminator::CRLF,

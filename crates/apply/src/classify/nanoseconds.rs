@@ -1,0 +1,77 @@
+//! Keeps the order of events whose sequence timestamps differ only beyond microseconds.
+//!
+//! If a table's first rows have such digits, its sequence becomes a struct with the truncated nanoseconds as the last
+//! member. This is only possible while no row is stored, and where no visible column has the sequence's type.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, Int32Array, StructArray};
+use arrow::datatypes::{DataType, Field, FieldRef, Int32Type};
+use tidegate_change::spec::{ResolvedSpec, ScdType, TableMode};
+use tidegate_change::{Error, Result, SourceBatch, Warnings, types};
+use tidegate_decode::{NANOSECONDS, SEQUENCE_TRUNCATED};
+
+/// The spec with nanoseconds in its sequence, if reading truncated some and the table can keep them.
+pub(crate) fn extend_sequence(
+    resolved: &ResolvedSpec,
+    warnings: &Warnings,
+) -> Option<ResolvedSpec> {
+    let spec = &resolved.spec;
+    let is_hidden = spec.mode == TableMode::Cdc
+        && spec.stored_as_scd_type != ScdType::Two
+        && !spec.is_soft_delete();
+    if !is_hidden
+        || !warnings
+            .clone()
+            .into_vec()
+            .iter()
+            .any(|warning| warning.code == SEQUENCE_TRUNCATED)
+    {
+        return None;
+    }
+    let name = spec.sequence_by.as_ref()?.names().last()?;
+    let column = resolved
+        .columns
+        .iter()
+        .find(|known| known.column.name == *name)?;
+    if !matches!(column.column.data_type(), Ok(DataType::Timestamp(..))) {
+        return None;
+    }
+    let mut fields: Vec<FieldRef> = match resolved.layout().ok()?.sequence_type? {
+        DataType::Struct(fields) => fields.to_vec(),
+        timestamp => vec![Arc::new(Field::new(name, timestamp, true))],
+    };
+    fields.push(Arc::new(Field::new(NANOSECONDS, DataType::Int32, true)));
+    let sequence_type = types::type_name(&DataType::Struct(fields.into())).ok()?;
+    Some(ResolvedSpec {
+        sequence_type: Some(sequence_type),
+        ..resolved.clone()
+    })
+}
+
+/// Appends the decoded nanoseconds to a sequence, if the table's sequence has them.
+pub(super) fn append(
+    sequence: ArrayRef,
+    batch: &SourceBatch,
+    sequence_type: &DataType,
+) -> Result<ArrayRef> {
+    let fields = match sequence_type {
+        DataType::Struct(fields) if fields.find(NANOSECONDS).is_some() => fields.clone(),
+        _ => return Ok(sequence),
+    };
+    let mut members = match sequence.as_struct_opt() {
+        Some(members) => members.columns().to_vec(),
+        None => vec![Arc::clone(&sequence)],
+    };
+    let values = match batch.columns.column_by_name(NANOSECONDS) {
+        Some(values) => values.as_primitive::<Int32Type>().values().clone(),
+        None => vec![0i32; batch.len()].into(),
+    };
+    let nulls = members
+        .last()
+        .and_then(|timestamps| timestamps.nulls().cloned());
+    members.push(Arc::new(Int32Array::new(values, nulls)));
+    let extended = StructArray::try_new(fields, members, None)
+        .map_err(|e| Error::internal("failed to build the sequence").with_source(e))?;
+    Ok(Arc::new(extended))
+}
