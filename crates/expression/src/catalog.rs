@@ -60,6 +60,13 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
+    /// The name of the function for which `name` is an alias, or itself.
+    pub(crate) fn canonical_name(name: &str) -> Option<&'static str> {
+        FUNCTIONS
+            .get(&name.to_lowercase())
+            .map(|function| function.name())
+    }
+
     pub(crate) fn new() -> Self {
         Self {
             planners: vec![

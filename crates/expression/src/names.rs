@@ -9,6 +9,7 @@ use datafusion_sql::sqlparser::ast::{
 };
 use tidegate_change::{Code, Error, Result};
 
+use crate::catalog::Catalog;
 use crate::parse::{invalid, quoted};
 
 /// Replaces every name by the exact name of a column (or of a member below one), quoted, and returns
@@ -66,6 +67,13 @@ impl Resolver<'_> {
             Expr::Function(call) if call.over.is_some() => Err(self.row_only("a window function")),
             Expr::Function(call) if matches!(call.args, FunctionArguments::Subquery(_)) => {
                 Err(self.row_only("a subquery"))
+            }
+            // The planner labels a call by alias with the text of its arguments, which doubles with each nested call.
+            Expr::Function(call) => {
+                if let Some(name) = Catalog::canonical_name(&call.name.to_string()) {
+                    call.name = vec![Ident::new(name)].into();
+                }
+                Ok(())
             }
             Expr::Wildcard(_) | Expr::QualifiedWildcard(..) => Err(self.row_only("*")),
             Expr::Value(value) if matches!(value.value, Value::Placeholder(_)) => {

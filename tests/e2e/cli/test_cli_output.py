@@ -68,7 +68,7 @@ def test_control_characters_are_escaped(cli):
 
 @pytest.mark.parametrize("function", ["coalesce", "ifnull"])
 def test_exponential_expressions_are_rejected(cli, function):
-    condition = f"{function}(" * 30 + "id" + ", seq)" * 30 + " = 0"
+    condition = f"{function}(" * 20 + "id" + ", seq)" * 20 + " = 0"
     cli.create(SPEC)
     assert "nested too deeply" in cli.fails("read", "t", "--where", condition, code=2)
 
