@@ -1,6 +1,6 @@
 //! Infers columns from the start of some files, without a table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use arrow::array::AsArray;
@@ -18,6 +18,8 @@ const SAMPLE_BYTES: usize = 32 << 20;
 pub struct Sampled {
     /// The fields that the spec does not declare.
     pub findings: Findings,
+    /// The declared columns that the files have, even if all values are NULL.
+    pub carried: BTreeSet<String>,
     /// For each declared string column with a value: `date` or `timestamp` if all values are, else `string`.
     pub text_types: BTreeMap<String, &'static str>,
 }
@@ -51,6 +53,9 @@ pub fn sample(spec: &ResolvedSpec, files: &[(String, PathBuf)], scratch: &Path) 
 impl Sampled {
     fn observe(&mut self, rows: &arrow::array::RecordBatch) {
         for (field, column) in rows.schema_ref().fields().iter().zip(rows.columns()) {
+            if !self.findings.lacking.contains(field.name()) {
+                self.carried.insert(field.name().clone());
+            }
             let Some(texts) = column.as_string_opt::<i32>() else {
                 continue;
             };

@@ -22,6 +22,8 @@ def test_missing_extra_and_different_keys_are_listed(any_cli):
     ]
     assert verify(any_cli, "id,v\n1,\n2,\n3,\n", 1)["different"] == 3
     assert verify(any_cli, "id,v\n", 1)["extra"] == 3
+    keys = any_cli.write("keys.jsonl", [{"id": n} for n in (1, 2, 3)])
+    assert any_cli.json("verify", "t", "--against", keys)["not_compared"] == ["seq", "v"]
     assert "DUPLICATE_KEY" in any_cli.fails("verify", "t", "--against", any_cli.write("d.csv", "id\n1\n1\n"))
     assert "key column id" in any_cli.fails("verify", "t", "--against", any_cli.write("d.csv", "v\na\n"))
 

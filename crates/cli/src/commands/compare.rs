@@ -54,7 +54,7 @@ pub(crate) async fn run(
         .flatten()
         .map(|column| column.name.clone());
     let (values, not_compared): (Vec<_>, Vec<_>) =
-        names.partition(|name| present.is_empty() || present.contains(&folded(name)));
+        names.partition(|name| present.is_empty() || present.contains(name));
     if let Some(key) = keys.iter().find(|key| not_compared.contains(key)) {
         return Err(Error::new(
             Code::UnknownColumn,
@@ -119,7 +119,7 @@ fn dump_spec(resolved: &ResolvedSpec) -> Result<TableSpec> {
     Ok(spec)
 }
 
-/// Loads the dump, and returns the folded names of the columns that it has.
+/// Loads the dump, and returns the names of the columns that it has.
 async fn load(
     context: &Context,
     scratch: &Embedded,
@@ -142,19 +142,15 @@ async fn load(
         present.extend(
             columns
                 .filter(|(_, values)| values.null_count() < values.len())
-                .map(|(field, _)| folded(field.name())),
+                .map(|(field, _)| field.name().clone()),
         );
     }
     // Only the files themselves distinguish a column of NULLs from a missing one.
     let is_local =
         |source: &String| std::fs::metadata(source).is_ok_and(|own| own.is_file() || own.is_dir());
     if sources.iter().all(is_local) {
-        let undeclared = ResolvedSpec::declared(TableSpec {
-            schema: None,
-            ..spec.clone()
-        });
-        let findings = sampling::sample(&undeclared, &sampling::files(sources)?)?.findings;
-        present.extend(findings.fields.iter().map(|field| folded(&field.name)));
+        let declared = ResolvedSpec::declared(spec.clone());
+        present.extend(sampling::sample(&declared, &sampling::files(sources)?)?.carried);
     }
     Ok(present)
 }
@@ -167,10 +163,6 @@ async fn read(scratch: &Embedded, spec: &TableSpec) -> Result<Rows> {
     Ok(open_ticket(&scratch.reader(), Ticket::Read(ticket))
         .await?
         .rows)
-}
-
-fn folded(name: &str) -> String {
-    name.trim().to_lowercase()
 }
 
 /// Selects the rows that the source should still have.
