@@ -105,11 +105,21 @@ def test_a_feed_with_a_gap_is_an_error_until_the_target_is_reloaded(cli, fault, 
 
 def test_a_migrated_table_switches_to_events_at_cutover(cli):
     create_bronze(cli)
-    spec = {"name": "new", "keys": ["id"], "sequence_by": "v"}
-    cli.create(spec | {"source": {"format": "delta"}})
+    spec = {"name": "new", "keys": ["id"], "sequence_by": ["v", "n"]}
+    cli.create(spec | {"source": {"format": "delta", "metadata_columns": {"commit_version": "n"}}})
     cli.apply("new", cli.location("bronze"))
     cli.apply("bronze", [{"id": 1, "v": 3}, {"id": 2, "v": 99}])
     cli.apply("new", cli.location("bronze"))
     cli.run("table", "alter", "new", "-f", cli.write("new.yaml", [spec]))
-    cli.apply("new", [{"id": 1, "v": 2}, {"id": 3, "v": 1}])
-    assert cli.rows("new") == [{"id": 1, "v": 3}, {"id": 3, "v": 1}]
+    cli.apply("new", [{"id": 1, "v": 2, "n": 7}, {"id": 3, "v": 1, "n": 8}])
+    assert cli.rows("new", "--columns", "id,v") == [{"id": 1, "v": 3}, {"id": 3, "v": 1}]
+
+
+def test_a_sequence_that_would_lose_deletes_is_an_error(cli):
+    create_bronze(cli)
+    cli.create({"name": "new", "keys": ["id"], "sequence_by": "v", "source": {"format": "delta"}})
+    cli.apply("new", "bronze")
+    cli.apply("bronze", [{"id": 1, "v": 3}])
+    assert cli.apply("new", "bronze")["updated"] == 1
+    cli.apply("bronze", [{"id": 2, "v": 99}])
+    assert "commit_version" in cli.fails("apply", "new", "bronze", code=2)

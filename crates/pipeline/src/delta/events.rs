@@ -13,6 +13,7 @@ use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
 use arrow::row::{RowConverter, SortField};
 use futures::TryStreamExt;
+use tidegate_change::spec::TableMode;
 use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_delta::cdc::CHANGE_TYPE;
 use tidegate_delta::feed::{COMMIT_TIMESTAMP, COMMIT_VERSION};
@@ -88,13 +89,35 @@ pub(super) async fn stage_net(
         .map_err(|e| failed(e.into_error()))?;
     file.rewind().map_err(failed)?;
     for batch in StreamReader::try_new_buffered(file, None).map_err(failed)? {
-        staged.write(
-            &batch
-                .and_then(|batch| deletes(&batch, &identity, &written))
-                .map_err(failed)?,
-        )?;
+        let deleted = batch
+            .and_then(|batch| deletes(&batch, &identity, &written))
+            .map_err(failed)?;
+        if deleted.num_rows() > 0 {
+            check_orders_deletes(spec)?;
+        }
+        staged.write(&deleted)?;
     }
     Ok(staged)
+}
+
+/// A delete in a feed repeats its row's values. Ordered by those alone, it ties with the row and loses (R-T1).
+fn check_orders_deletes(spec: &TableSpec) -> Result<()> {
+    let Some(sequence) = spec
+        .sequence_by
+        .as_ref()
+        .filter(|_| spec.mode == TableMode::Cdc)
+    else {
+        return Ok(());
+    };
+    let mut metadata = spec.source.metadata_columns.iter();
+    if metadata.any(|(field, name)| field.starts_with("commit_") && sequence.names().contains(name))
+    {
+        return Ok(());
+    }
+    let message =
+        "the source deleted a row, but sequence_by cannot order the delete after that row";
+    Err(Error::new(Code::InvalidSpec, message).with_hint(
+        "recreate the table without sequence_by, or end it with a column from source.metadata_columns: {commit_version: NAME}"))
 }
 
 fn deletes(
