@@ -9,7 +9,7 @@ use tidegate_decode::FileFormat;
 use super::broker::Partition;
 use super::positions::{id_position, offset_position, progress_of};
 use super::reader::Batch;
-use super::records::Records;
+use super::records::{Records, are_null};
 use crate::session::{Delivery, Session};
 use crate::staging::source_file;
 
@@ -147,6 +147,8 @@ impl Plan {
         *offset = first.min(*offset);
         beginning.time_ms = beginning.time_ms.into_iter().chain(records.first_ms).min();
         let delivery = self.deliveries.entry(table.to_owned()).or_default();
+        delivery.is_all_null =
+            (delivery.is_all_null || delivery.files.is_empty()) && are_null(&lines);
         let name = format!("{partition}@{first}");
         delivery.files.push(source_file(
             &name,

@@ -52,6 +52,13 @@ impl Records {
     }
 }
 
+/// Whether these lines hold only records without a value.
+pub(super) fn are_null(lines: &[u8]) -> bool {
+    lines
+        .split_inclusive(|byte| *byte == b'\n')
+        .all(|line| line.ends_with(b",\"value\":null}\n"))
+}
+
 /// The records of one partition since the last batch.
 pub(super) struct PartitionBuffer {
     /// The beginning of every line.

@@ -26,6 +26,8 @@ pub(crate) struct Delivery {
     pub(crate) keys: Vec<String>,
     /// Holds the files if they are staged rows, to which any transform was already applied.
     pub(crate) staged: Option<TempDir>,
+    /// Whether all records are null, so that a transform would find no columns.
+    pub(crate) is_all_null: bool,
 }
 
 impl Session {
@@ -84,7 +86,7 @@ impl Session {
         let mut sources = std::mem::take(&mut delivery.files);
         if let Some(sql) = self
             .transform_of(table)
-            .filter(|_| delivery.staged.is_none())
+            .filter(|_| delivery.staged.is_none() && !delivery.is_all_null)
         {
             // `sources` keeps the downloads until the rows are staged.
             let remote = sources.clone();
