@@ -34,14 +34,16 @@ pub struct MetadataCache {
 
 /// Values by file, bounded by their size in bytes.
 #[derive(Clone, Debug)]
-pub(super) struct Kept<V>(Arc<Mutex<Cache<Path, (V, usize), BySize>>>);
+pub(super) struct Kept<V>(Arc<Mutex<Weighted<V>>>);
+
+type Weighted<V> = Cache<Path, (V, usize), BySize>;
 
 #[derive(Clone, Debug)]
 struct BySize;
 
 impl<V> Weighter<Path, (V, usize)> for BySize {
     fn weight(&self, _: &Path, (_, bytes): &(V, usize)) -> u64 {
-        (bytes + ENTRY_BYTES) as u64
+        u64::try_from(bytes + ENTRY_BYTES).unwrap_or(u64::MAX)
     }
 }
 
@@ -56,7 +58,7 @@ impl<V: Clone> Kept<V> {
     fn with_capacity(bytes: usize) -> Self {
         Self(Arc::new(Mutex::new(Cache::with_weighter(
             FILES_ESTIMATE,
-            bytes as u64,
+            u64::try_from(bytes).unwrap_or(u64::MAX),
             BySize,
         ))))
     }

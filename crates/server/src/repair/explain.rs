@@ -75,7 +75,7 @@ impl Reader {
                     if matches!(error.code(), Code::Expired | Code::NotFound)
                         || is_index_damage(&error) =>
                 {
-                    (before, before_is_readable) = (middle, false)
+                    (before, before_is_readable) = (middle, false);
                 }
                 Err(error) => return Err(error),
             }

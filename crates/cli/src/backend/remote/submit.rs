@@ -24,7 +24,7 @@ pub(super) async fn run(
     let outcome = loop {
         match one_try(client, request, &mut tries, &bars).await {
             Err(error) if tries.may_go_on(&error) => {
-                context.say(&format!("resubmitting the batch: {error}"))
+                context.say(&format!("resubmitting the batch: {error}"));
             }
             outcome => break outcome,
         }
