@@ -102,7 +102,7 @@ impl Embedded {
                 Err(error)
                     if matches!(error.code(), Code::InvalidArgument | Code::TableNotFound) =>
                 {
-                    entry.note("skipped", &error)
+                    entry.note("skipped", &error);
                 }
                 Err(error) => entry.note(RecoveredTable::FAILED, &error),
             }

@@ -74,7 +74,7 @@ impl Coordinator {
             }
             match commit {
                 Some(commit) if !matches!(classify(&commit), CommitOrigin::Own { .. }) => {
-                    self.follow_commit(id, &table, &commit).await?
+                    self.follow_commit(id, &table, &commit).await?;
                 }
                 unknown => Box::pin(self.follow_unknown(id, &table, unknown.is_some())).await?,
             }

@@ -108,7 +108,7 @@ async fn named_files(log: &DeltaLog) -> BTreeSet<String> {
             named.extend(removed.flat_map(|remove| remove.to_add().named_files()));
         }
         Err(error) => {
-            tracing::warn!(%error, "failed to read the latest version of a dropped table")
+            tracing::warn!(%error, "failed to read the latest version of a dropped table");
         }
     }
     let range = log.commit_range().await.unwrap_or_else(|error| {

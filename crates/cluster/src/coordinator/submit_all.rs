@@ -85,7 +85,7 @@ impl Coordinator {
                 match self
                     .fit(commit, &mut inline_bytes)
                     .await
-                    .and(batch.request.cancellation.check())
+                    .and_then(|()| batch.request.cancellation.check())
                 {
                     Ok(()) => {
                         ready.insert(position, &**commit);

@@ -7,6 +7,7 @@
 //!    watermark does not fall.
 //! 5. Every file that a version refers to is there, with its size and digest; nothing is left over.
 //! 6. Members of the log that applied the same entries hold the same state.
+//! 7. Only aborted attempts are cleaned up, none of them is prepared, and the metadata never has to catch up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -164,6 +165,9 @@ pub(crate) fn check(world: &World) -> Result<Checked, String> {
     let table = walked(world)?;
     check_batches(world, &table)?;
     check_order(world)?;
+    if let Some(violation) = world.log.protocol_violation() {
+        return Err(violation);
+    }
     for reading in &world.clients.reads {
         if table.readings.get(&reading.version) != Some(reading) {
             return Err(format!(

@@ -227,6 +227,49 @@ impl SimulatedLog {
         }
     }
 
+    /// The first decided entry that is wrong in a history without a rollback. The checks against the Delta log
+    /// often repair such a fault, so the table alone does not show it.
+    #[must_use]
+    pub fn protocol_violation(&self) -> Option<String> {
+        let mut state = State::new(self.shared.writer);
+        let mut aborted = std::collections::BTreeSet::new();
+        let inner = self.inner();
+        for (index, entry) in &inner.entries {
+            if matches!(
+                metadata::apply(&mut state, *index, entry),
+                Outcome::Refused(_)
+            ) {
+                continue;
+            }
+            let what = match entry {
+                Entry::Abort(abort) => {
+                    aborted.insert(abort.attempt);
+                    continue;
+                }
+                Entry::CatchUp(_) => "a commit was published that the metadata had not decided",
+                Entry::Prepare(prepare)
+                    if prepare
+                        .parts
+                        .iter()
+                        .any(|part| aborted.contains(&part.attempt)) =>
+                {
+                    "an aborted attempt was prepared"
+                }
+                Entry::Collected(collected)
+                    if collected
+                        .attempts
+                        .iter()
+                        .any(|attempt| !aborted.contains(attempt)) =>
+                {
+                    "an attempt was cleaned up before it was aborted"
+                }
+                _ => continue,
+            };
+            return Some(format!("entry {index}: {what}"));
+        }
+        None
+    }
+
     /// Whether both members hold the same state.
     ///
     /// # Errors

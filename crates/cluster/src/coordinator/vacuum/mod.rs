@@ -246,7 +246,9 @@ impl Coordinator {
 /// Retention of removed files and of the log: the spec's, or a longer one that another writer set.
 fn retentions_ms(name: &str, snapshot: &TableSnapshot) -> Result<(Option<i64>, Option<i64>)> {
     let spec = resolved_spec(name, snapshot)?.spec;
-    let longer = |own: Option<i64>, property| own.and(own.max(snapshot.interval_ms(property)));
+    let longer = |own: Option<i64>, property| {
+        own.map(|own| own.max(snapshot.interval_ms(property).unwrap_or(own)))
+    };
     Ok((
         longer(
             spec.deleted_file_retention.ms(),

@@ -41,6 +41,7 @@ pub(crate) struct Submission {
 }
 
 /// How a task ended.
+#[expect(clippy::large_enum_variant, reason = "moved once, when its task ends")]
 pub(crate) enum Done {
     Started(Told<Arc<Coordinator>>),
     Submitted(Told<BatchResult>),
