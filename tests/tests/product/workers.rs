@@ -28,8 +28,6 @@ const SAMPLE: [(u32, u32); 6] = [(1, 16), (2, 1), (4, 64), (2, 4), (1, 2), (4, 8
 const LITTLE_MEMORY: u64 = 200_000;
 /// Memory of a batch otherwise.
 const MEMORY: u64 = 256 << 20;
-/// Histories of the gate.
-const HISTORIES: u64 = 60;
 
 /// Every pair, or what of the sample falls to the case.
 fn pairs(case: usize) -> Vec<(u32, u32)> {
@@ -192,7 +190,7 @@ const FAMILIES: [Family; 5] = [
 fn histories_agree_with_the_model_on_workers() -> Result<()> {
     let histories = match std::env::var("TIDEGATE_WORKERS_HISTORIES") {
         Ok(count) => count.parse()?,
-        Err(_) => HISTORIES,
+        Err(_) => tidegate_simulation::tier::by_tier(20, 60),
     };
     all_of(usize::try_from(histories)?, |number| {
         let seed = number as u64;
