@@ -1,5 +1,7 @@
 //! One batch on one table in one process: all phases, one after the other, on all sources and buckets.
 
+use std::sync::Arc;
+
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Result, TableSpec};
 use tidegate_decode::DecodePlan;
@@ -10,6 +12,7 @@ use crate::plan::{BatchContext, BatchTable, COMPOSER, MergePlan};
 use crate::read::settle::{Settled, Settlement, settle};
 use crate::read::spec::ReadSpec;
 use crate::read::{NumberedSource, ReadPart, read};
+use crate::snapshot::known_rows::KnownRows;
 use crate::work::{Manifest, PhaseMeans, Work};
 use crate::writing::feed_decision::decide_feed;
 
@@ -31,7 +34,13 @@ async fn run(work: &Work) -> Result<Manifest> {
         limits: work.limits.clone(),
         observer: work.observer.clone(),
     };
-    let (mut part, settled) = read_all(work, ReadSpec::of(work).await?, &means)?;
+    let mut spec = ReadSpec::of(work).await?;
+    let known = Box::pin(KnownRows::load(work)).await?.map(Arc::new);
+    if let Some(snapshot) = &mut spec.snapshot {
+        snapshot.known.clone_from(&known);
+    }
+    let (mut part, settled) = read_all(work, spec, &means)?;
+    let matches = known.map(|known| known.matches()).unwrap_or_default();
     let mut table = BatchTable::open(&context, &settled, COMPOSER)?;
     if work.rebuild_index {
         table.rebuild_index(&means).await?;
@@ -43,6 +52,7 @@ async fn run(work: &Work) -> Result<Manifest> {
     }
     let mut intake = MergeIntake::new(&table, &plan, &means)?;
     intake.take_part(part)?;
+    intake.take_matches(matches);
     composer.take_part(intake.merge().await?).await?;
     composer.sweep().await?;
     let decision = decide_feed(&[composer.outline()]);
@@ -56,6 +66,9 @@ fn read_all(work: &Work, mut spec: ReadSpec, means: &PhaseMeans) -> Result<(Read
         .map(|(number, source)| NumberedSource { number, source })
         .collect();
     loop {
+        if let Some(known) = spec.known_rows() {
+            known.reset();
+        }
         let mut part = read(work.attempt, &spec, &sources, means)?;
         match settle(&spec, std::mem::take(&mut part.summaries))? {
             Settlement::ReadAgain(next) => spec = *next,

@@ -35,6 +35,8 @@ pub const SLOTS: &str = "__tidegate_slots";
 pub const FLAGS: &str = "__tidegate_flags";
 /// SCD 2: NUL-separated paths of the leaves that the record's events do not author (R-H11).
 pub const INHERITED: &str = "__tidegate_inherited";
+/// Snapshot tables: the [`crate::row_digest`] of a current row. It is recomputed whenever the row is written.
+pub const DIGEST: &str = "__tidegate_digest";
 /// SCD 2 with timestamp bounds: the commit time of the record's events.
 pub const COMMIT_TIME: &str = "__tidegate_commit_time";
 

@@ -25,6 +25,7 @@ pub mod leaf_types;
 pub mod mutants;
 pub mod outcome;
 pub mod position;
+pub mod row_digest;
 pub mod sequence;
 mod snapshot;
 pub mod source;

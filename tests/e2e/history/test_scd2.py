@@ -226,3 +226,42 @@ def test_the_demo_shows_history_and_a_point_in_time(cli):
     history, rest = cli.run("demo").stdout.split("SCD type 2")[1].split("The customers as of")
     assert "Mumbai" in history and "Platinum" in history
     assert "Bangalore" in rest and "C104" in rest and "Platinum" not in rest
+
+
+def test_hidden_events_follow_schema_changes_and_a_restore(cli):
+    table = spec(track_history_column_list=["v"], schema_evolution="widen_types")
+    table["schema"][-1]["type"] = "struct<a:long>"
+    table["schema"].append({"name": "n", "type": "integer"})
+    cli.create(table)
+    cli.apply("t", [event(seq, "a", {"a": seq}) | {"n": seq} for seq in (10, 30)])
+    cli.apply("t", [event(15, "wrong"), event(40, op="D")])
+    cli.run("restore", "t", "--version", 1)
+    cli.apply("t", [event(20, "b", {"a": 20, "b": "x"}) | {"n": 2**40, "added": "y"}])
+    assert versions(cli) == [
+        (1, "a", {"a": 10, "b": None}, 10, None, 10, 20),
+        (1, "b", {"a": 20, "b": "x"}, 2**40, "y", 20, 30),
+        (1, "a", {"a": 30, "b": None}, 30, None, 30, None),
+    ]
+    assert cli.json("explain", "t", "--key", 1)["sequence"] == 30
+    cli.run("verify", "t", "--index")
+
+
+def test_a_second_connector_snapshot_closes_only_the_missing_keys(cli):
+    def snapshot(lsn, keys):
+        for key in keys:
+            row = debezium(lsn, "u", key, "a") | {"op": "r"}
+            row["source"] |= {"snapshot": "last" if key == keys[-1] else "true", "sequence": f'[null,"{lsn}"]'}
+            cli.apply("t", [row])
+
+    source = {"format": "debezium", "on_resnapshot": "sync"}
+    cli.create(debezium_spec(stored_as_scd_type=2, source=source, history_columns={"start_time": "s", "end_time": "e"}))
+    snapshot(10, [1, 2, 3])
+    snapshot(50, [1, 3])
+    start, end = "1970-01-01T00:00:10.000000Z", "1970-01-01T00:00:50.000000Z"
+    assert versions(cli, "--columns", "id,s,e") == [(1, start, None), (2, start, end), (3, start, None)]
+
+
+def test_a_tracked_column_that_never_arrives_is_reported(cli):
+    cli.create(debezium_spec(stored_as_scd_type=2, track_history_column_list=["vv"]))
+    warnings = cli.apply("t", [debezium(1, "u", 1, "a")])["warnings"]
+    assert [(own["code"], own["column"]) for own in warnings] == [("UNKNOWN_TRACKED_COLUMN", "vv")]

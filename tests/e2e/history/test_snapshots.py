@@ -73,3 +73,16 @@ def test_a_resync_replaces_only_what_is_older_than_its_position(cli, fields):
     assert {row["id"]: row["v"] for row in current} == {0: "a", 1: "z", 3: "a", 4: "a", 5: "a", 6: "z"}
     assert [row["extra"] for row in current] == ["x"] * 5 + [None]
     cli.run("verify", "t", "--index")
+
+
+def test_rows_recognized_by_digest_still_count_as_duplicates_and_survive_a_new_column(cli):
+    cli.create(spec())
+    content, small = rows([f"{key**7}" for key in range(5000)]), ("--memory", "1MiB", "--snapshot-version")
+    cli.apply("t", content[:2500], *small, 1)
+    cli.apply("t", content, *small, 2)
+    cli.run("optimize", "t")
+    for repeated in (content[7], content[7] | {"v": "other"}):
+        path = cli.write("bad.jsonl", [*content, repeated])
+        assert "and another record have the same key" in cli.fails("apply", "t", path, *small, 3)
+    content[-1] = content[-1] | {"added": 1}
+    assert counts(cli.apply("t", content[1:], *small, 3)) == (0, 1, 1, 4998)

@@ -211,7 +211,8 @@ impl Rewriting<'_> {
                 Some(file) => file,
                 slot => slot.insert(self.open(group.level, is_sparse, &merged)?),
             };
-            file.writer.write(&merged.rows).await?;
+            let stored = crate::snapshot::known_rows::with_digests(self.table, &merged.rows)?;
+            file.writer.write(&stored).await?;
             let place = (Arc::clone(&file.path), file.first);
             let is_full = file.writer.bytes() as u64 >= self.work.target_bytes;
             self.note(merged, place).await?;

@@ -221,6 +221,7 @@ impl Composer {
         );
         let timing = &settled.counts.timing;
         timing.report(&table.resolved.spec, counters, &mut warnings);
+        warnings.extend(history::unknown_tracked_columns(&table));
         Ok(Manifest {
             actions,
             counters: *counters,

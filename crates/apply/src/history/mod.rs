@@ -12,12 +12,13 @@ use std::collections::VecDeque;
 
 use arrow::array::ArrayRef;
 use tidegate_change::source::InvalidEvent;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, Warning};
 use tidegate_merge::history::{Changes, HistoryRules, Reach};
 
 use crate::events::event_part::Places;
 use crate::events::partition::Slice;
 use crate::merging::slice::{self, SliceMeans, SliceOutput};
+use crate::table::TableView;
 use crate::writing::slice_output::Output;
 use fold::{Fold, KeyPlan};
 
@@ -108,6 +109,23 @@ async fn fold_keys<'a>(
             fold.finish_key(plan, timeline).await?;
         }
     }
+}
+
+/// Warnings for tracking lists that name a column which the source has not had, as far as columns are known.
+pub(crate) fn unknown_tracked_columns(table: &TableView) -> Vec<Warning> {
+    let (spec, source) = (&table.resolved.spec, &table.layout.source);
+    let lists = [
+        &spec.track_history_column_list,
+        &spec.track_history_except_column_list,
+    ];
+    let names = lists.into_iter().flatten().flatten();
+    let unknown = names
+        .filter(|name| !source.is_empty() && source.iter().all(|own| own.column.name != **name));
+    let message =
+        "history tracking lists this column, but the source has not sent it; check its spelling";
+    unknown
+        .map(|name| Warning::new("UNKNOWN_TRACKED_COLUMN", message).in_column(name))
+        .collect()
 }
 
 fn empty_result() -> SliceOutput {

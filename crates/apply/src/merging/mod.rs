@@ -26,6 +26,7 @@ use crate::merging::slice::{SliceMeans, Sliced};
 use crate::observer::Progressing;
 use crate::plan::{BatchTable, MergePlan, Numbers};
 use crate::read::ReadPart;
+use crate::snapshot::known_rows::Matches;
 use crate::spill::SpillDirectory;
 use crate::tasks::{at_once, died};
 use crate::work::PhaseMeans;
@@ -101,12 +102,18 @@ impl MergeIntake {
         Ok(())
     }
 
+    /// Takes the rows of a snapshot that were dropped while it was read.
+    pub(crate) fn take_matches(&mut self, matches: Matches) {
+        self.means.matches = Arc::new(matches);
+    }
+
     /// Merges all events with the table.
     ///
     /// # Errors
     /// Failures of storage; faults of the rules.
     pub async fn merge(self) -> Result<MergePart> {
         let mut merged = Merged::new(&self.limits, &self.directory)?;
+        self.means.matches.add_to(&mut merged.output)?;
         self.progressing
             .begin_merging(self.events, self.table.view.resolved.spec.buckets.count());
         let means = |files| SliceMeans {

@@ -24,6 +24,7 @@ use crate::lookup::Found;
 use crate::lookup::need::Need;
 use crate::plan::Numbers;
 use crate::reject::rule_reject;
+use crate::snapshot::known_rows::Matches;
 use crate::table::TableView;
 use crate::table::state_files::write_file;
 use crate::tasks::{died, start};
@@ -44,6 +45,8 @@ pub(crate) struct SliceMeans {
     pub history: Option<Arc<HistoryRules>>,
     /// Set if the batch is a snapshot: the sequence of its rows.
     pub snapshot: Option<SequenceBytes>,
+    /// The rows of a snapshot that were dropped while it was read.
+    pub matches: Arc<Matches>,
     /// Memory and temporary space.
     pub limits: Limits,
 }
@@ -62,6 +65,7 @@ impl SliceMeans {
             table: Arc::clone(table),
             rules,
             files: Arc::default(),
+            matches: Arc::default(),
             history: history.transpose()?,
             snapshot: numbers.snapshot.clone(),
             limits: limits.clone(),

@@ -391,7 +391,7 @@ fn decode_chunk(
         own.summary
             .take_classified(&classified, &part, &kept.encoder, on_invalid)?;
         own.rejects.extend(rejects_of(&classified.rejects)?);
-        own.parts.push(part);
+        own.parts.push(spec.without_unchanged(part)?);
     }
     Ok(own)
 }

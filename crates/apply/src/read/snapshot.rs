@@ -1,5 +1,7 @@
 //! How the sources of a snapshot are read: every row gets the snapshot's sequence.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableMode};
@@ -8,19 +10,36 @@ use tidegate_decode::{Chunks, DecodePlan};
 
 use super::settle::{Settled, known_or_empty};
 use super::spec::ReadSpec;
+use crate::events::event_part::EventPart;
+use crate::snapshot::known_rows::KnownRows;
 use crate::table::progress::{self, Progress, sequence_from_json};
 use crate::work::Work;
 
 /// A snapshot that is being read.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SnapshotRead {
     /// Its version or position.
     pub given: Snapshot,
     /// The commit time of its rows, in microseconds.
     pub time: i64,
+    /// Set only where the whole batch runs in this process.
+    #[serde(skip)]
+    pub(crate) known: Option<Arc<KnownRows>>,
 }
 
 impl ReadSpec {
+    pub(crate) fn known_rows(&self) -> Option<&KnownRows> {
+        self.snapshot.as_ref()?.known.as_deref()
+    }
+
+    /// The events that must be merged.
+    pub(super) fn without_unchanged(&self, part: EventPart) -> Result<EventPart> {
+        match self.known_rows() {
+            Some(known) => known.without_unchanged(&self.resolved.layout()?, &part),
+            None => Ok(part),
+        }
+    }
+
     /// The first round of a batch. Rejects a snapshot with a wrong version before anything is read.
     ///
     /// # Errors
@@ -49,6 +68,7 @@ impl ReadSpec {
         }
         self.snapshot = snapshot.map(|given| SnapshotRead {
             given: given.clone(),
+            known: None,
             time: progress.times.snapshot_time(work.now_ms),
         });
         Ok(self)

@@ -8,13 +8,18 @@ use tidegate_index::Location;
 use tidegate_merge::Grouped;
 use tidegate_merge::snapshot::{presence_column, unchanged};
 
-use super::{Seen, projection};
+use super::{Seen, duplicate_key, projection};
+use crate::events::event_part::Places;
 use crate::lookup::stored_rows::check_count;
 use crate::merging::slice::SliceMeans;
 use crate::tasks::at_once;
 
 /// The events that are new or changed, ascending. Stored rows are streamed, not held.
-pub(super) async fn changed(means: &SliceMeans, grouped: &Grouped) -> Result<(Vec<u32>, Seen)> {
+pub(super) async fn changed(
+    means: &SliceMeans,
+    grouped: &Grouped,
+    places: &Places,
+) -> Result<(Vec<u32>, Seen)> {
     let (table, events) = (&means.table, grouped.events());
     let hashes = CanonicalKeys::encode(grouped.key_columns())?.index_hashes(table.index.seed());
     let located = table.index.locate(&hashes, &table.presence_of()).await?;
@@ -42,6 +47,12 @@ pub(super) async fn changed(means: &SliceMeans, grouped: &Grouped) -> Result<(Ve
         }
         matches.sort();
         let (positions, matches): (Vec<u32>, Vec<u32>) = matches.into_iter().unzip();
+        if let Some(repeated) = means.matches.find(&file.path, &positions) {
+            return Err(duplicate_key(
+                table,
+                places.get(matches[repeated] as usize).into_iter(),
+            ));
+        }
         seen.entry(Arc::clone(&file.path))
             .or_default()
             .extend(&positions);

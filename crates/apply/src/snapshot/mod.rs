@@ -3,11 +3,12 @@
 //! The rows of a snapshot are read as upserts at one sequence and shuffled like any events.
 //!
 //! - `mode: snapshot`: each slice drops the rows that equal the stored ones (`compare`) and marks the stored rows that it
-//!   saw. The composer then deletes the unseen ones (`missing`).
+//!   saw. The composer then deletes the unseen ones (`missing`). `known_rows` drops most equal rows even earlier.
 //! - `mode: cdc`: a resync at position P is those upserts plus a truncate at P (`resync`). That removes the missing
 //!   keys and also suppresses their late events, so the result does not depend on arrival order.
 
 mod compare;
+pub(crate) mod known_rows;
 pub(crate) mod missing;
 mod resync;
 pub(crate) mod unseen;
@@ -42,7 +43,7 @@ pub(crate) async fn merge(
     require_unique(&means.table, &grouped, &slice.places)?;
     let (events, kept, seen) = match means.table.resolved.spec.mode {
         TableMode::Snapshot => {
-            let (kept, seen) = compare::changed(means, &grouped).await?;
+            let (kept, seen) = compare::changed(means, &grouped, &slice.places).await?;
             (grouped.events().take(&kept)?, kept, seen)
         }
         _ => resync::upserts(means, sequence, grouped.events()).await?,
@@ -84,7 +85,10 @@ pub(crate) fn duplicate_key(table: &TableView, records: impl Iterator<Item = (u3
             row + 1
         ))
     };
-    let records: Vec<String> = records.take(2).filter_map(describe).collect();
+    let records = records
+        .filter_map(describe)
+        .chain(["another record".into()]);
+    let records: Vec<String> = records.take(2).collect();
     let (name, records) = (&table.resolved.spec.name, records.join(" and "));
     Error::new(
         Code::DuplicateKey,

@@ -249,7 +249,7 @@ pub(crate) fn key_columns<'a>(
 }
 
 /// The seed of a table's index hashes: nobody who chooses keys knows the random table id in advance.
-fn index_seed(table_id: &str) -> u64 {
+pub(crate) fn index_seed(table_id: &str) -> u64 {
     let digest = tidegate_change::Digest::of(table_id.as_bytes());
     let mut seed = [0; 8];
     seed.copy_from_slice(digest.0.get(..8).unwrap_or(&[0; 8]));

@@ -13,6 +13,7 @@ use tidegate_delta::{PartitionValues, names, split_by_partition};
 use tidegate_index::IndexHash;
 
 use crate::allocated::allocated_bytes;
+use crate::snapshot::known_rows::with_digests;
 use crate::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
 use crate::table::progress::StateFile;
@@ -83,7 +84,9 @@ impl Output {
     ) -> Result<()> {
         let mut partitions = BTreeMap::<PartitionValues, (Vec<RecordBatch>, Vec<IndexHash>)>::new();
         for (rows, hashes) in batches.iter().filter(|(rows, _)| rows.num_rows() > 0) {
-            for (partition, part) in split_by_partition(&table.schema, &numbered(rows)?)? {
+            for (partition, part) in
+                split_by_partition(&table.schema, &numbered(&with_digests(table, rows)?)?)?
+            {
                 let (part, numbers) = without_numbers(&part)?;
                 let (parts, own) = partitions.entry(partition).or_default();
                 parts.push(part);

@@ -63,7 +63,7 @@ fn family_scd_2_agrees_with_the_model() {
 #[test]
 fn family_snapshots_agrees_with_the_model() {
     family_agrees(Family::Snapshots, Path::Embedded, tier::by_tier(24, 200));
-    family_agrees(Family::Snapshots, Path::Spilling, tier::by_tier(4, 40));
+    family_agrees(Family::Snapshots, Path::Spilling, tier::by_tier(16, 150));
 }
 
 #[test]
