@@ -86,3 +86,11 @@ def test_rows_recognized_by_digest_still_count_as_duplicates_and_survive_a_new_c
         assert "and another record have the same key" in cli.fails("apply", "t", path, *small, 3)
     content[-1] = content[-1] | {"added": 1}
     assert counts(cli.apply("t", content[1:], *small, 3)) == (0, 1, 1, 4998)
+
+
+def test_an_empty_snapshot_warns_and_a_zero_byte_csv_fails(cli):
+    cli.create(spec())
+    cli.apply("t", rows("ab"), "--snapshot-version", 1)
+    assert "expected a CSV header" in cli.fails("apply", "t", cli.write("failed.csv", ""), "--snapshot-version", 2)
+    result = cli.apply("t", cli.write("empty.csv", "id,v\n"), "--snapshot-version", 2)
+    assert (result["deleted"], [own["code"] for own in result["warnings"]]) == (2, ["EMPTY_SNAPSHOT"])

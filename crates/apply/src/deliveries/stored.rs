@@ -119,7 +119,7 @@ impl Histories {
         }
         for (shard, histories) in &self.shards {
             if self.is_recovered || before.shards.get(shard) != Some(histories) {
-                domains.push(DomainMetadata::of(&format!("{DOMAIN}.{shard}"), histories)?);
+                domains.push(DomainMetadata::of(format!("{DOMAIN}.{shard}"), histories)?);
             }
         }
         Ok(domains)

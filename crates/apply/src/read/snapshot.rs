@@ -5,15 +5,16 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableMode};
-use tidegate_change::{Code, Error, Result, Snapshot, json};
-use tidegate_decode::{Chunks, DecodePlan};
+use tidegate_change::{Code, Error, Result, Snapshot, Warning, json};
+use tidegate_decode::{Chunks, DecodePlan, FileFormat};
 
 use super::settle::{Settled, known_or_empty};
 use super::spec::ReadSpec;
+use super::{NumberedSource, source_bytes};
 use crate::events::event_part::EventPart;
 use crate::snapshot::known_rows::KnownRows;
 use crate::table::progress::{self, Progress, sequence_from_json};
-use crate::work::Work;
+use crate::work::{SourceFile, Work};
 
 /// A snapshot that is being read.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,6 +48,9 @@ impl ReadSpec {
     pub fn for_batch(mut self, work: &Work) -> Result<Self> {
         let (spec, snapshot) = (&work.resolved.spec, work.source_snapshot.as_ref());
         Snapshot::check(snapshot, spec)?;
+        if snapshot.is_some() {
+            require_content(work)?;
+        }
         let progress: Progress = work.snapshot.domain(progress::PROGRESS)?;
         self.latest_time = progress.times.latest;
         if let Some(snapshot) = snapshot.filter(|_| spec.mode == TableMode::Snapshot) {
@@ -72,6 +76,37 @@ impl ReadSpec {
             time: progress.times.snapshot_time(work.now_ms),
         });
         Ok(self)
+    }
+}
+
+/// Rejects what a failed export leaves behind: CSV files without even a header.
+fn require_content(work: &Work) -> Result<()> {
+    let spec = &work.resolved.spec;
+    let lacks_header = |source: &SourceFile| {
+        let by_name = || {
+            source
+                .name
+                .to_lowercase()
+                .split('.')
+                .skip(1)
+                .any(|end| end == "csv" || end == "tsv")
+        };
+        source
+            .format
+            .map_or_else(by_name, |format| format == FileFormat::Csv)
+            && spec.source.header != Some(false)
+            && source_bytes(&[NumberedSource { number: 0, source }]) == Some(0)
+    };
+    match work.sources.first() {
+        Some(first) if work.sources.iter().all(lacks_header) => {
+            let message = format!(
+                "table {}: {}: expected a CSV header, found an empty file",
+                spec.name, first.name
+            );
+            Err(Error::new(Code::InvalidRecord, message)
+                .with_hint("check the export; an empty snapshot needs its header line"))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -127,6 +162,12 @@ impl Settled {
                 table.name
             );
             return Err(Error::new(Code::InvalidRecord, message).with_hint("check `source.table`"));
+        }
+        if self.counts.events == 0 {
+            let message = "the snapshot has no rows, so all older rows are deleted; `max_delete_fraction` prevents this";
+            self.counts
+                .warnings
+                .push(Warning::new("EMPTY_SNAPSHOT", message));
         }
         let layout = match table.mode {
             TableMode::Snapshot => known_or_empty(&self.resolved, self.resolved.layout())?,

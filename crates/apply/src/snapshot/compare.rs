@@ -28,7 +28,7 @@ pub(super) async fn changed(
         let own = grouped.event_rows(key);
         match *location {
             Location::Live { file, row } => {
-                by_file[file as usize].extend(own.map(|event| (row, event)))
+                by_file[file as usize].extend(own.map(|event| (row, event)));
             }
             Location::Absent | Location::Tombstone { .. } => changed.extend(own),
         }

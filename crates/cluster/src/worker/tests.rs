@@ -80,7 +80,14 @@ async fn only_what_the_node_is_configured_for_is_opened_for_others() {
         false => Err(Error::new(Code::PermissionDenied, "outside")),
     });
     let worker = Arc::new(worker(Arc::new(HandClock::default())));
-    let endpoint = WorkEndpoint::new(worker, Handle::current(), gate);
+    let endpoint = WorkEndpoint::new(
+        worker,
+        Handle::current(),
+        (
+            gate,
+            Arc::new(|_| Err(Error::new(Code::PermissionDenied, "outside"))),
+        ),
+    );
     let refusal = async |path: &str| {
         let request = internal::ReadSourcesRequest {
             seat: Some(internal::Seat {
