@@ -110,7 +110,7 @@ fn spelling<'a>(resolved: &'a ResolvedSpec, name: &'a str) -> &'a str {
         .chain(spec.source.columns.values());
     mentioned
         .find(|known| same_name(known, name))
-        .map_or(name.trim(), String::as_str)
+        .map_or_else(|| name.trim(), String::as_str)
 }
 
 /// The key and sequence columns, whose types never change.

@@ -61,7 +61,7 @@ fn widening_is_noted_where_it_happened() {
 #[test]
 fn mapped_columns_keep_ids_and_new_ones_get_fresh() {
     let first = schema(&[("a b", "long"), ("s", "struct<x:long>")]);
-    assert!(needs_mapping(&columns_of_arrow(&first).unwrap()));
+    assert!(forbidden_column(&columns_of_arrow(&first).unwrap()).is_some());
     let first = assign(&[], &first, "t", Some(0)).unwrap();
     assert_eq!(first.max_id, 3);
     let second = schema(&[
