@@ -172,13 +172,10 @@ fn renames_apply_before_everything_else() {
 }
 
 #[test]
-fn a_reserved_or_unread_format_is_refused_clearly() {
+fn an_empty_file_has_no_events_and_a_corrupt_one_is_rejected() {
     for format in ["debezium-flat", "dms", "canal"] {
         let spec = format!("{SPEC}source: {{format: {format}}}\n");
-        let error = try_decode(&resolved(&spec), None, Vec::new())
-            .err()
-            .unwrap();
-        assert_eq!(error.code(), tidegate_change::Code::Unsupported);
+        assert_eq!(decode(&resolved(&spec), None, Vec::new()).operations(), []);
     }
     let avro = try_decode(&resolved(SPEC), None, b"Obj\x01rest".to_vec())
         .err()

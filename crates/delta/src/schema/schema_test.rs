@@ -6,7 +6,7 @@ use arrow::array::Array;
 use arrow::datatypes::{DataType, Field, Schema};
 use tidegate_change::{Code, types};
 
-use super::evolve::{assign, needs_mapping};
+use super::evolve::assign;
 use super::partition::{parse_value, value_text};
 use super::*;
 
