@@ -77,10 +77,11 @@ def test_types_survive_a_round_trip(lake):
 
 def test_a_directory_is_the_same_batch_as_on_the_command_line(lake, node, cli):
     cli.write("in/b/part.jsonl", EVENTS[:1])
-    cli.write("in/b.jsonl", EVENTS[1:])
+    cli.write("in/_raw.jsonl", EVENTS[1:])
     for marker in ["_SUCCESS", ".part.crc", "_temporary/0/part.jsonl", "_committed_1", "_started_1", "b_$folder$"]:
         cli.write(f"in/{marker}", "not data")
     assert lake.apply("t", cli.cwd / "in").batch_id == node.apply("t", "in")["batch_id"]
+    assert lake.apply("t", f"{cli.cwd}/in/**/*").events == 3
     assert rows(lake) == ROWS
 
 

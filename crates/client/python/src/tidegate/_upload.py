@@ -5,6 +5,7 @@ import glob
 import hashlib
 import json
 import os
+import re
 import shutil
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -102,7 +103,8 @@ def _expand(source: str) -> list[tuple[str, Path]]:
         files = [(path.name, path)]
     else:
         matches = map(Path, sorted(glob.glob(source, recursive=True)))
-        files = [(file.name, file) for file in matches if file.is_file()]
+        wanted = (file for file in matches if not any(_is_marker(part) for part in set(file.parts) - set(path.parts)))
+        files = [(file.name, file) for file in wanted if file.is_file()]
     if not files:
         raise FileNotFoundError(errno.ENOENT, "No data files found", source)
     return files
@@ -115,8 +117,9 @@ def _files_below(directory: Path) -> Iterator[Path]:
 
 
 def _is_marker(name: str) -> bool:
-    is_hidden = name.startswith(".") or (name.startswith("_") and "=" not in name)
-    return is_hidden or name.endswith(("_$folder$", "._COPYING_"))
+    if name.startswith("_") and not re.search(r"=|\.(csv|tsv|jsonl|ndjson|parquet|avro)(\.gz|\.zst)?$", name):
+        return True
+    return name.startswith(".") or name.endswith(("_$folder$", "._COPYING_"))
 
 
 def of_rows(data: Any, scratch: Path) -> Upload:
