@@ -53,7 +53,9 @@ def test_a_real_key_may_look_like_a_filler(cli, keys, source):
 
 def test_an_unknown_connector_needs_a_sequence(cli):
     batch = cli.write("events.jsonl", records([event("c", 1, v, connector="vitess") for v in "za"]))
-    cli.create(spec("derived", on_invalid="quarantine"))
+    cli.create(spec("kept", on_invalid="quarantine"))
+    assert "UNKNOWN_CONNECTOR" in warnings(cli.apply("kept", batch))
+    cli.create(spec("derived"))
     assert 'connector "vitess"' in cli.fails("apply", "derived", batch)
     cli.create(spec(sequence_by="_source_offset"))
     cli.apply("t", batch)

@@ -102,7 +102,7 @@ impl Classifier {
                         .insert(json::value_at(sequence, row)?.to_string(), time);
                 }
                 (Some(_), Class::Change(_)) => {
-                    timing.late += u64::from(time < self.batch.late_before)
+                    timing.late += u64::from(time < self.batch.late_before);
                 }
                 _ => continue,
             }

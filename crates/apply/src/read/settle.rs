@@ -145,10 +145,8 @@ fn conclude(
     }
     let deliveries = match spec.deliveries.compare(files, &mut all.warnings)? {
         Comparison::ReadAgain(deliveries) => {
-            return read_again(ReadSpec {
-                deliveries,
-                ..spec.clone()
-            });
+            let spec = spec.clone();
+            return read_again(ReadSpec { deliveries, ..spec });
         }
         Comparison::Final(domains) => domains,
     };

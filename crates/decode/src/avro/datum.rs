@@ -89,7 +89,7 @@ impl<'a> Datum<'a> {
                 );
             }
             Encoding::Enum(symbols) => {
-                out.extend(symbols.get(self.index()?).ok_or(OUT_OF_RANGE)?.as_bytes())
+                out.extend(symbols.get(self.index()?).ok_or(OUT_OF_RANGE)?.as_bytes());
             }
             Encoding::Union(branches) => {
                 let branch = branches.get(self.index()?).ok_or(OUT_OF_RANGE)?;

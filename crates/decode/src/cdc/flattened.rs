@@ -108,10 +108,10 @@ impl Decoder<'_> {
                 match row.fields.len() {
                     1 if row.has("ts_ms") => self.rows.other.count("heartbeat"),
                     _ if row.has("status") && row.has("data_collections") => {
-                        self.rows.other.count("transaction")
+                        self.rows.other.count("transaction");
                     }
                     _ if row.has("ddl") && row.has("source") => {
-                        self.rows.other.count("schema_change")
+                        self.rows.other.count("schema_change");
                     }
                     _ => self.rows.refuse(place, detail),
                 }

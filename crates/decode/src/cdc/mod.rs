@@ -13,7 +13,7 @@ mod table_filter;
 mod tabular;
 
 use tidegate_change::source::SourceOperation;
-use tidegate_change::spec::{ResolvedSpec, SourceFormat, SourceSpec};
+use tidegate_change::spec::{OnInvalid, ResolvedSpec, SourceFormat, SourceSpec};
 use tidegate_change::text::time;
 
 pub use detect::{Detection, Sample, detect_format, detect_input};
@@ -31,6 +31,8 @@ pub(crate) struct ChangeFormat {
     pub(crate) rules: OrderRules,
     /// The spec's `sequence_by`; empty if the source position is the sequence.
     pub(crate) sequence_by: Vec<String>,
+    /// Whether invalid events are quarantined.
+    pub(crate) quarantines: bool,
     /// The cells of a DMS change file without a header; empty for other formats.
     dms_cells: Vec<String>,
 }
@@ -44,6 +46,7 @@ impl ChangeFormat {
                 .table
                 .as_ref()
                 .map(|tables| TableFilter::new(tables.names())),
+            quarantines: spec.spec.on_invalid == OnInvalid::Quarantine,
             dms_cells: Vec::new(),
             rules: OrderRules::default(),
             sequence_by: spec

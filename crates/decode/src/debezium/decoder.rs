@@ -209,25 +209,32 @@ impl<'p> Decoder<'p> {
         self.add_change(&mut record, operation, entry, place)
     }
 
-    /// Fails the batch, whatever `on_invalid` is, for a connector none of whose events could be applied.
-    fn check_connector(&self, source: &SourceBlock<'_>, place: Place) -> Result<()> {
-        let (connector, hint) = match plain(source.connector) {
+    /// Reports a connector none of whose events can be applied.
+    fn check_connector(&mut self, source: &SourceBlock<'_>, place: Place) -> Result<()> {
+        let (connector, code, hint) = match plain(source.connector) {
             Some(name @ "mongodb") => (
                 name,
+                Code::InvalidRecord,
                 "flatten its events with ExtractNewDocumentState, and use format debezium-flat with sequence_by",
             ),
             Some(name) if self.plan.change.sequence_by.is_empty() => (
                 name,
+                Code::NullSequence,
                 "positions are known for postgresql, mysql, mariadb, sqlserver, db2 and oracle; for other connectors \
                  set sequence_by, for example to _source_offset",
             ),
             _ => return Ok(()),
         };
+        let problem = format!("unsupported Debezium connector {connector:?}");
+        if code == Code::NullSequence && self.plan.change.quarantines {
+            self.warn("UNKNOWN_CONNECTOR", &format!("{problem}; {hint}"), place);
+            return Ok(());
+        }
         let message = format!(
-            "{} {place}: unsupported Debezium connector {connector:?}",
+            "{} {place}, field source: {problem}",
             self.rows.source().file
         );
-        Err(Error::new(Code::InvalidRecord, message).with_hint(hint))
+        Err(Error::new(code, message).with_hint(hint))
     }
 
     pub(crate) fn warn(&mut self, code: &str, message: &str, place: Place) {

@@ -185,12 +185,12 @@ fn incremental_copies_have_a_position_and_rank_lowest() {
     assert_eq!(positions.len(), 48);
     for (position, operation) in positions.iter().zip(whole.operations()) {
         let rank = if operation == SourceOperation::Copy {
-            "\"rank\":0}"
+            "\"rank\":0,\"record_lsn\":null}"
         } else {
-            "\"rank\":1}"
+            "\"rank\":1,\"record_lsn\":null}"
         };
         assert!(
-            position.starts_with("{\"lsn\":3") && position.ends_with(rank),
+            position.starts_with("{\"epoch\":null,\"lsn\":3") && position.ends_with(rank),
             "{position}"
         );
     }
@@ -310,7 +310,7 @@ fn mysql_positions_have_file_row_and_rank() {
         assert_eq!(whole.operations().len(), 15);
         assert_eq!(
             whole.positions()[0],
-            "{\"file\":2,\"pos\":8596,\"rank\":0,\"row\":0}"
+            "{\"epoch\":null,\"file\":2,\"pos\":8596,\"rank\":0,\"row\":0,\"stream_file\":null,\"stream_offset\":null}"
         );
         assert_eq!(whole.old_keys(), ["{\"id\":3}"]);
         assert!(whole.column("bal").contains(&"\"3.00\"".to_owned()));

@@ -53,7 +53,7 @@ fn rows_without_envelope_are_refused_whatever_their_columns_are_called() {
         r#"{"topic":"t","offset":3,"value":{"id":1,"message":"hello"}}"#,
     ] {
         let whole = decode(&resolved(SPEC), None, line.as_bytes().to_vec());
-        let refused = "INVALID_RECORD row 0 line 1: no Debezium change event";
+        let refused = "INVALID_RECORD row 0 line 1: expected a Debezium change event";
         assert_eq!(whole.invalid(), [refused], "{line}");
     }
 }
