@@ -61,7 +61,7 @@ impl<T> Watched<T> {
                     tracing::info!(target: "tidegate::node", setting, "reloaded");
                 }
                 Err(error) => {
-                    tracing::error!(setting, %error, "failed to reload; the previous version stays in effect")
+                    tracing::error!(setting, %error, "failed to reload; the previous version stays in effect");
                 }
             }
         }

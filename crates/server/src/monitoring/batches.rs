@@ -38,10 +38,10 @@ impl CommitObserver for CommitLog {
                 );
             }
             Ok(None) => {
-                tracing::info!(target: "tidegate::commit", table, version, operation, "committed")
+                tracing::info!(target: "tidegate::commit", table, version, operation, "committed");
             }
             Err(error) => {
-                tracing::warn!(target: "tidegate::commit", table, version, operation, %error, "committed")
+                tracing::warn!(target: "tidegate::commit", table, version, operation, %error, "committed");
             }
         }
     }
