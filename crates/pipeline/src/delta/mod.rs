@@ -155,10 +155,9 @@ fn next_version(session: &mut Session, origin: &Origin, table: &str) -> Option<u
     stored.max(skipped).or(session.spec.starting_version)
 }
 
-/// Reads what is new for a table, if anything is.
-async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Option<Step>> {
-    let position = format!("{NEXT_VERSION}{}", origin.id);
-    let stored = session.position(table, &position);
+/// Fails if the source is not the table that `position` refers to, or is the target itself.
+fn check_origin(session: &mut Session, origin: &Origin, table: &str, position: &str) -> Result<()> {
+    let stored = session.position(table, position);
     let follows_another = stored.is_none()
         && session
             .positions(NEXT_VERSION)
@@ -181,6 +180,13 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
                 .with_hint("set another `name`"),
         );
     }
+    Ok(())
+}
+
+/// Reads what is new for a table, if anything is.
+async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Option<Step>> {
+    let position = format!("{NEXT_VERSION}{}", origin.id);
+    check_origin(session, origin, table, &position)?;
     let first = next_version(session, origin, table);
     let (mut rows, last) = match first {
         None => (origin.snapshot().await?, origin.version),

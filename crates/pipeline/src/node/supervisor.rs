@@ -91,7 +91,7 @@ async fn own(node: NodeHandle, host: Host, name: String, definition: String, sto
     match node.run(work).await {
         Ok(_) => {}
         Err(error) if error.code() == Code::Fenced => {
-            tracing::debug!(pipeline = name, %error, "pipeline fenced")
+            tracing::debug!(pipeline = name, %error, "pipeline fenced");
         }
         Err(error) => {
             tracing::warn!(pipeline = name, %error, "pipeline stopped; restarting it");

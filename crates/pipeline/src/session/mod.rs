@@ -244,7 +244,7 @@ impl Session {
         match (&self.options.observer, event) {
             (Some(observer), _) => observer(event),
             (None, Event::Failed(error)) => {
-                tracing::warn!(pipeline = self.spec.name(), %error, "pipeline error")
+                tracing::warn!(pipeline = self.spec.name(), %error, "pipeline error");
             }
             (None, Event::Notice(text)) => tracing::warn!(pipeline = self.spec.name(), "{text}"),
             (None, Event::Committed(_)) => {}

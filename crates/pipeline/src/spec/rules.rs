@@ -88,7 +88,7 @@ fn overlay(base: &mut Fields, fields: &Fields) {
     for (name, value) in fields {
         match (base.get_mut(name), value) {
             (Some(Value::Object(known)), Value::Object(new)) if name == "source" => {
-                known.extend(new.clone())
+                known.extend(new.clone());
             }
             _ => drop(base.insert(name.clone(), value.clone())),
         }
