@@ -46,13 +46,19 @@ CASES = {
     "guarded_division": Case("WHEN MATCHED AND s.n <> 5 THEN UPDATE SET n = 100 / (s.n - 5)"),
     "insert_some_columns": Case("WHEN NOT MATCHED BY TARGET THEN INSERT (n, id) VALUES (n * 2, id)"),
     "null_condition": Case("WHEN MATCHED AND s.n > t.n THEN UPDATE SET *"),
-    "first_clause_wins": Case(f"WHEN MATCHED AND s.n > 20 THEN DELETE WHEN MATCHED AND s.n > 0 THEN UPDATE SET * {INSERT}"),
-    "two_inserts": Case(f"WHEN NOT MATCHED AND n > 45 THEN INSERT (id) VALUES (id) {INSERT}", source=SOURCE + ", (5, 'E', 50)"),
+    "first_clause_wins": Case(
+        f"WHEN MATCHED AND s.n > 20 THEN DELETE WHEN MATCHED AND s.n > 0 THEN UPDATE SET * {INSERT}"
+    ),
+    "two_inserts": Case(
+        f"WHEN NOT MATCHED AND n > 45 THEN INSERT (id) VALUES (id) {INSERT}", source=SOURCE + ", (5, 'E', 50)"
+    ),
     "no_clause_applies": Case("WHEN MATCHED AND s.n < 0 THEN DELETE WHEN NOT MATCHED AND s.n < 0 THEN INSERT *"),
     "equal_values": Case(UPSERT, source=TARGET),
     "by_source_delete": Case(f"{BY_SOURCE} THEN DELETE"),
     "by_source_update": Case(f"{BY_SOURCE} THEN UPDATE SET v = upper(v)"),
-    "by_source_conditions": Case(f"{BY_SOURCE} AND n > 10 THEN DELETE {BY_SOURCE} THEN UPDATE SET n = 0", source="(9, 'z', 9)"),
+    "by_source_conditions": Case(
+        f"{BY_SOURCE} AND n > 10 THEN DELETE {BY_SOURCE} THEN UPDATE SET n = 0", source="(9, 'z', 9)"
+    ),
     "full_sync": Case(f"{UPSERT} {BY_SOURCE} THEN DELETE"),
     "empty_source": Case(f"{UPSERT} {BY_SOURCE} AND id = 1 THEN DELETE", using="(SELECT * FROM updates WHERE id < 0)"),
     "empty_target": Case(UPSERT, target=""),
@@ -71,11 +77,14 @@ CASES = {
     "multiple_none_applies": Case("WHEN MATCHED AND s.n = 9 THEN UPDATE SET *", source=TWICE),
     "multiple_insert_only": Case(INSERT, source=TWICE),
     "multiple_by_source_only": Case(f"{BY_SOURCE} THEN DELETE", source=TWICE),
-    "multiple_null_safe": Case(UPDATE, on="t.id <=> s.id", target=NULL_TARGET, source=NULL_SOURCE + ", (NULL, 'x', 2)", unique=False),
+    "multiple_null_safe": Case(
+        UPDATE, on="t.id <=> s.id", target=NULL_TARGET, source=NULL_SOURCE + ", (NULL, 'x', 2)", unique=False
+    ),
     "deduplicated_source": Case(
         UPSERT,
         source=TWICE,
-        using="(SELECT * FROM (SELECT *, row_number() OVER (PARTITION BY id ORDER BY n DESC) r FROM updates) WHERE r = 1)",
+        using="(SELECT * FROM "
+        "(SELECT *, row_number() OVER (PARTITION BY id ORDER BY n DESC) r FROM updates) WHERE r = 1)",
     ),
     "duplicate_inserts": Case(UPSERT, source=NEW_TWICE, unique=False),
     "duplicate_targets": Case(UPSERT, target=TARGET + ", (2, 'b', 20)", unique=False),

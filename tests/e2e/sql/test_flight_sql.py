@@ -26,7 +26,11 @@ def test_adbc(serve):
         assert cursor.execute("USE shop; SELECT price FROM t").fetchall() == [(Decimal("2.50"),)]
         assert cursor.execute("SELECT * FROM range(100000)").fetch_arrow_table().num_rows == 100000
         assert cursor.adbc_execute_schema("SELECT v FROM tidegate.shop.t").names == ["v"]
-        for statement, message in [("SELECT * FROM absent", "absent"), ("USE shop", "between"), ("SELECT ?", "no value")]:
+        for statement, message in [
+            ("SELECT * FROM absent", "absent"),
+            ("USE shop", "between"),
+            ("SELECT ?", "no value"),
+        ]:
             with pytest.raises(dbapi.Error, match=message):
                 cursor.execute(statement)
 

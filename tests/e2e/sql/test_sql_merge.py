@@ -35,12 +35,13 @@ def connect(node):
 def test_merge_agrees_with_delta_for_spark(serve, key):
     sql, recorded = connect(serve()), json.loads(RECORDED.read_text())
     assert recorded.keys() == CASES.keys()
-    for name, case in CASES.items():
+    for number, (name, case) in enumerate(CASES.items()):
         if key and not case.unique:
             continue
         expected, merge = recorded[name], f"{case.view()}; {case.statement(name)}"
         fill = f"INSERT INTO {name} VALUES {case.target}" if case.target else ""
-        sql(f"CREATE TABLE {name} ({COLUMNS}{key}) TBLPROPERTIES (delta.enableChangeDataFeed = true); {fill}")
+        feed = "TBLPROPERTIES (delta.enableChangeDataFeed = true)" if number % 2 else ""
+        sql(f"CREATE TABLE {name} ({COLUMNS}{key}) {feed}; {fill}")
         if "error" in expected:
             with pytest.raises(pyarrow.ArrowException, match=ERRORS[expected["error"]]):
                 sql(merge)
@@ -50,7 +51,9 @@ def test_merge_agrees_with_delta_for_spark(serve, key):
         assert [list(row.values()) for row in sql(f"SELECT * FROM {name} ORDER BY id, v, n")] == expected["rows"], name
         replayed = Counter()
         for row in sql(f"SELECT * FROM table_changes('{name}', 0)"):
-            replayed[row["id"], row["v"], row["n"]] += 1 if row["_change_type"] in ("insert", "update_postimage") else -1
+            replayed[row["id"], row["v"], row["n"]] += (
+                1 if row["_change_type"] in ("insert", "update_postimage") else -1
+            )
         assert replayed == Counter(map(tuple, expected["rows"])), name
 
 
@@ -107,7 +110,9 @@ def test_edits_beyond_their_share_of_memory(cli):
     script = """CREATE TABLE t (id BIGINT PRIMARY KEY, n BIGINT); INSERT INTO t SELECT id, id FROM range(40000);
         UPDATE t SET id = id + 20000; SELECT count(*) n, min(id - n) low, max(id - n) high FROM t"""
     assert cli.json("sql", script, "--memory", "4MiB") == [{"n": 40000, "low": 20000, "high": 20000}]
-    assert "DUPLICATE_KEY" in cli.fails("sql", "INSERT INTO t SELECT -(id % 39999), 0 FROM range(40000)", "--memory", "4MiB")
+    assert "DUPLICATE_KEY" in cli.fails(
+        "sql", "INSERT INTO t SELECT -(id % 39999), 0 FROM range(40000)", "--memory", "4MiB"
+    )
     cli.run("verify", "t", "--index")
 
 
@@ -119,3 +124,14 @@ def test_vacuum_follows_the_retention_of_the_table(cli):
     assert any(row["path"].endswith(".parquet") for row in cli.json("sql", "VACUUM t DRY RUN"))
     assert cli.json("sql", "SELECT * FROM t@v1; VACUUM t RETAIN 0 HOURS") == [{"n": 1}]
     assert "EXPIRED" in cli.fails("sql", "SELECT * FROM t@v1")
+
+
+def test_updates_through_every_node_of_a_cluster_are_serialized(cli, serve, free_port, eventually):
+    ports = [free_port() for _ in range(3)]
+    options = ("--peers", ",".join(f"http://127.0.0.1:{port}" for port in ports), "--lake", cli.cwd / "lake")
+    nodes = [serve(*options, data=f"node-{port}", port=port) for port in ports]
+    eventually(lambda: all(node.run("sql", "SHOW TABLES", code=None).returncode == 0 for node in nodes))
+    nodes[0].run("sql", "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (1, 0)")
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(lambda node: node.run("sql", "UPDATE t SET n = n + 1 WHERE id = 1;" * 3), nodes))
+    assert [node.json("sql", "SELECT n FROM t") for node in nodes] == [[{"n": 9}]] * 3

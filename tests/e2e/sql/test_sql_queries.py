@@ -29,6 +29,8 @@ EXPRESSIONS = {
     "from_unixtime(60)": "1970-01-01 00:01:00",
     "date_format(to_timestamp('31/01/2025 13:05', 'dd/MM/yyyy HH:mm') + INTERVAL 1 DAY, 'yyyyMMdd-HH')": "20250201-13",
     "datediff(date_add('2024-02-28', 2), to_date('2024-02-01'))": 29,
+    "CASE WHEN false THEN 0.0 ELSE 1e-30 END": 1e-30,
+    "1e30 IN (0.5, 1.5)": False,
     "1e300 / 10L > 1e298": True,
     "year(nvl(timestamp(NULL), '9999-12-31'))": 9999,
     "extract(DOW FROM DATE '2025-01-05')": 1,

@@ -35,6 +35,7 @@ use crate::writing::attempt_output::AttemptOutput;
 use crate::writing::feed_decision::{FeedDecision, FeedOutline, decide_feed};
 use crate::writing::open_files::OpenFiles;
 use crate::writing::slice_output::Output;
+pub use rules::needs_stored_values;
 
 /// Computes the edits of one statement.
 pub trait RowEditor: Debug + Send + Sync {
@@ -66,7 +67,8 @@ pub enum RowEdit {
 /// Live rows of the edited version.
 #[derive(Debug)]
 pub struct TargetRows {
-    /// The rows with their hidden columns, in `TableLayout::file_schema()`.
+    /// The rows with their hidden columns, in `TableLayout::file_schema()`. Unless [`needs_stored_values`] holds,
+    /// all columns but the keys may be NULL.
     pub rows: RecordBatch,
     /// The data file and position of each row.
     pub addresses: Vec<(Arc<str>, u32)>,

@@ -1,7 +1,9 @@
 //! Which edits a table accepts.
 
 use tidegate_change::spec::layout::SequenceSource;
-use tidegate_change::spec::{LatePolicy, ResolvedSpec, ScdType, TableLayout, TableMode};
+use tidegate_change::spec::{
+    FeedMode, LatePolicy, ResolvedSpec, ScdType, TableLayout, TableMode, TableSpec,
+};
 use tidegate_change::{Code, Error, Result};
 use tidegate_index::is_said_twice;
 
@@ -32,6 +34,16 @@ pub(super) fn is_unsequenced(table: &TableView) -> bool {
         TableMode::InsertOnly => table.layout.sequence_by == SequenceSource::None,
         TableMode::Cdc | TableMode::Snapshot => false,
     }
+}
+
+/// Whether edits need more of the stored rows than their keys. Without a sequence there is no hidden state to keep,
+/// and an inferred feed drops rewrites of equal values by itself (R-C9).
+#[must_use]
+pub fn needs_stored_values(spec: &TableSpec) -> bool {
+    spec.mode != TableMode::InsertOnly
+        || spec.sequence_by.is_some()
+        || spec.has_derived_sequence()
+        || spec.change_data_feed == FeedMode::True
 }
 
 fn keeps_tombstones(table: &TableView) -> bool {

@@ -10,7 +10,7 @@ use tidegate_change::spec::TableLayout;
 use tidegate_delta::cdc::change_type::{UPDATE_POSTIMAGE, UPDATE_PREIMAGE};
 use tidegate_merge::foreign::{ForeignRows, adopt};
 
-use super::{Pass, TargetRows, failed};
+use super::{Pass, TargetRows, failed, needs_stored_values};
 use crate::writing::slice_output::Output;
 
 /// First byte of the position of a row that a statement wrote; sources use lower ones (`tidegate_change::position`).
@@ -18,7 +18,11 @@ const STATEMENT_POSITION: u8 = 0x80;
 
 impl Pass<'_> {
     pub(super) async fn update(&mut self, old: &TargetRows, new: &RecordBatch) -> Result<()> {
-        let changed = differing(old.rows.columns(), new.columns(), new.num_rows())?;
+        let has_values = needs_stored_values(&self.table.resolved.spec);
+        let changed = match has_values {
+            true => differing(old.rows.columns(), new.columns(), new.num_rows())?,
+            false => BooleanBuffer::new_set(new.num_rows()),
+        };
         let count = changed.count_set_bits();
         self.output.counters.updated += count as u64;
         self.output.counters.unchanged += (new.num_rows() - count) as u64;
@@ -43,7 +47,7 @@ impl Pass<'_> {
         let (old, new) = (old.select(&in_place)?, select(new, &in_place)?);
         self.remove(&old)?;
         self.record_updates(&old.rows, &new)?;
-        self.write(&new, Some(&old.rows)).await
+        self.write(&new, has_values.then_some(&old.rows)).await
     }
 
     /// Marks rows as deleted in their files.

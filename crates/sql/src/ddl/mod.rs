@@ -151,30 +151,7 @@ pub(crate) async fn manage(
         TableCommand::Vacuum {
             retain_hours,
             dry_run,
-        } => {
-            check_retention(&reader.resolved(&table).boxed().await?.spec, retain_hours)?;
-            let done = writer.vacuum(&table, dry_run).boxed().await?;
-            if dry_run {
-                return rows_of(
-                    &[("path", Utf8)],
-                    &done
-                        .paths
-                        .iter()
-                        .map(|path| json!([path]))
-                        .collect::<Vec<_>>(),
-                )
-                .map(Outcome::query);
-            }
-            let rest = if done.has_more {
-                "; more remain for the next run"
-            } else {
-                ""
-            };
-            Outcome::status(format!(
-                "vacuumed table {table}: {} files deleted{rest}",
-                done.files
-            ))
-        }
+        } => vacuum(&writer, &reader, &table, retain_hours, dry_run).await,
         TableCommand::RestoreVersion(version) => {
             restore(&writer, &table, TableVersion(version)).await
         }
@@ -238,6 +215,37 @@ async fn drop_table(
         ""
     };
     Outcome::status(format!("dropped table {table}{note}"))
+}
+
+async fn vacuum(
+    writer: &Embedded,
+    reader: &Reader,
+    table: &str,
+    retain_hours: Option<u64>,
+    dry_run: bool,
+) -> Result<Outcome> {
+    check_retention(&reader.resolved(table).boxed().await?.spec, retain_hours)?;
+    let done = writer.vacuum(table, dry_run).boxed().await?;
+    if dry_run {
+        return rows_of(
+            &[("path", Utf8)],
+            &done
+                .paths
+                .iter()
+                .map(|path| json!([path]))
+                .collect::<Vec<_>>(),
+        )
+        .map(Outcome::query);
+    }
+    let rest = if done.has_more {
+        "; more remain for the next run"
+    } else {
+        ""
+    };
+    Outcome::status(format!(
+        "vacuumed table {table}: {} files deleted{rest}",
+        done.files
+    ))
 }
 
 async fn restore(writer: &Embedded, table: &str, version: TableVersion) -> Result<Outcome> {

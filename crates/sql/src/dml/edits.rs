@@ -58,10 +58,10 @@ impl EditQuery {
                 .stored
                 .fields()
                 .iter()
-                .map(|field| target.column(field.name())),
+                .map(|field| target.old_value(field)),
         );
         for (position, field) in target.visible.fields().iter().enumerate() {
-            values.push(self.new_value(position, target.column(field.name())));
+            values.push(self.new_value(position, target.old_value(field)));
         }
         let mut inputs: Vec<_> = self
             .rows
@@ -100,6 +100,7 @@ impl EditQuery {
     fn new_value(&self, position: usize, stored: Expr) -> Expr {
         let values = (0_i64..)
             .zip(&self.clauses)
+            .filter(|(_, (action, _))| !matches!(action, Action::Delete))
             .map(|(number, (_, values))| (number, &values[position]));
         let changes = values.filter(|(_, value)| **value != stored);
         let branches: Vec<_> = changes

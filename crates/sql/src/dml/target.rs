@@ -6,6 +6,7 @@ use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{Field, SchemaRef};
 use datafusion::common::{Column, DFSchema, ScalarValue, TableReference};
 use datafusion::logical_expr::{Expr, LogicalPlanBuilder, lit};
+use tidegate_apply::edit::needs_stored_values;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableSpec, json};
 use tidegate_delta::actions::SPEC_DOMAIN;
@@ -65,6 +66,14 @@ impl Target {
         ))
     }
 
+    /// A stored column, or NULL if the edit does not need it, so that it is not read.
+    pub(super) fn old_value(&self, field: &Field) -> Expr {
+        if needs_stored_values(&self.spec) || self.spec.keys.contains(field.name()) {
+            return self.column(field.name());
+        }
+        Function::Cast(field.data_type().clone()).call(vec![lit(ScalarValue::Null)])
+    }
+
     /// The new value of each visible column. Expressions see `scope`, and `*` takes the columns of `source`.
     pub(super) async fn values(
         &self,
@@ -77,7 +86,7 @@ impl Target {
         match action {
             Action::Delete => {}
             Action::Insert(Values::Star(except)) | Action::Update(Values::Star(except)) => {
-                assigned = self.star(except, source)?
+                assigned = self.star(except, source)?;
             }
             Action::Insert(Values::Assigned(values)) | Action::Update(Values::Assigned(values)) => {
                 for (name, value) in values {

@@ -68,23 +68,7 @@ pub(super) async fn run(context: &Context, table: &str, flow: &Flow) -> Result<V
     };
     let version = match &flow.kind {
         FlowKind::Append | FlowKind::Changes => None,
-        FlowKind::Snapshots { version: None } => {
-            let last = last_version(context, table).await?;
-            let number = if last.is_empty() {
-                Some(0)
-            } else {
-                json::value_at(&last, 0)?.as_i64()
-            };
-            let number = number.ok_or_else(|| {
-                invalid(format!(
-                    "table {table} needs WITH VERSION: its versions are not numbers"
-                ))
-            })?;
-            Some(Version {
-                column: "version".to_owned(),
-                value: json::scalar(&DataType::Int64, &number.saturating_add(1).into())?,
-            })
-        }
+        FlowKind::Snapshots { version: None } => Some(next_number(context, table).await?),
         FlowKind::Snapshots { version: Some(_) } if flow.once => {
             return Err(unsupported("ONCE together with WITH VERSION"));
         }
@@ -115,6 +99,25 @@ pub(super) async fn run(context: &Context, table: &str, flow: &Flow) -> Result<V
             .boxed()
             .await?,
     ])
+}
+
+/// Without `WITH VERSION`, snapshots are numbered from 1.
+async fn next_number(context: &Context, table: &str) -> Result<Version> {
+    let last = last_version(context, table).await?;
+    let number = if last.is_empty() {
+        Some(0)
+    } else {
+        json::value_at(&last, 0)?.as_i64()
+    };
+    let number = number.ok_or_else(|| {
+        invalid(format!(
+            "table {table} needs WITH VERSION: its versions are not numbers"
+        ))
+    })?;
+    Ok(Version {
+        column: "version".to_owned(),
+        value: json::scalar(&DataType::Int64, &number.saturating_add(1).into())?,
+    })
 }
 
 async fn last_version(context: &Context, table: &str) -> Result<ArrayRef> {

@@ -22,7 +22,7 @@ use tidegate_change::types::parse_type;
 
 use crate::error::to_datafusion;
 pub(crate) use cast::{convert, table_type};
-pub(crate) use widened::widened;
+pub(crate) use widened::{FloatsWin, widened};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Function {

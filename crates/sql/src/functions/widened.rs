@@ -3,10 +3,14 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef};
-use datafusion::common::Result;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result};
+use datafusion::config::ConfigOptions;
+use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{
-    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+    ColumnarValue, Expr, ExprSchemable, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
+    ScalarUDFImpl, Signature, cast,
 };
 
 /// The function with Spark's argument types, where they differ.
@@ -67,5 +71,47 @@ impl ScalarUDFImpl for Widened {
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
         self.0.invoke_with_args(call)
+    }
+}
+
+/// Makes `CASE` and `IN` over a float and a decimal, such as the literal `0.0`, use `DOUBLE`. DataFusion would round
+/// the float to a decimal.
+#[derive(Debug)]
+pub(crate) struct FloatsWin;
+
+impl FunctionRewrite for FloatsWin {
+    fn name(&self) -> &str {
+        "floats_win"
+    }
+
+    fn rewrite(
+        &self,
+        mut expression: Expr,
+        schema: &DFSchema,
+        _: &ConfigOptions,
+    ) -> Result<Transformed<Expr>> {
+        let mut values: Vec<&mut Expr> = Vec::new();
+        match &mut expression {
+            Expr::Case(case) => {
+                values.extend(case.when_then_expr.iter_mut().map(|(_, then)| &mut **then));
+                values.extend(case.else_expr.as_deref_mut());
+            }
+            Expr::InList(test) => {
+                values.push(&mut *test.expr);
+                values.extend(test.list.iter_mut());
+            }
+            _ => {}
+        }
+        let has_float = values
+            .iter()
+            .any(|value| value.get_type(schema).is_ok_and(|own| own.is_floating()));
+        let mut is_changed = false;
+        for value in values {
+            if has_float && matches!(value.get_type(schema), Ok(DataType::Decimal128(..))) {
+                *value = cast(std::mem::take(value), DataType::Float64);
+                is_changed = true;
+            }
+        }
+        Ok(Transformed::new_transformed(expression, is_changed))
     }
 }

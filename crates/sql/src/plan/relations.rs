@@ -52,7 +52,8 @@ impl Planner<'_> {
         if relation.version.is_some() && (!is_table || is_stream) {
             return Err(unsupported("time travel on a view, a function or a stream"));
         }
-        if !relation.options.is_empty() && !(is_table && is_stream) {
+        let takes_options = is_table && is_stream;
+        if !takes_options && !relation.options.is_empty() {
             return Err(unsupported("WITH (...) on anything but STREAM(table)"));
         }
         if let Some((name, view)) = view {

@@ -62,7 +62,7 @@ impl Planner<'_> {
         for argument in arguments {
             match argument {
                 FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => {
-                    values.positional.push(self.constant(value).await?)
+                    values.positional.push(self.constant(value).await?);
                 }
                 FunctionArg::Named {
                     name,

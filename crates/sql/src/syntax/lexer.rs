@@ -47,7 +47,7 @@ pub(super) fn tokenize(text: &str, line_offset: u64) -> Result<Vec<TokenWithSpan
                 push(Token::Placeholder(format!("${parameters}")));
             }
             Token::Word(word) if word.quote_style.is_none() && is_long(&word.value) => {
-                push(Token::Number(word.value.replace(['l', 'L'], ""), false))
+                push(Token::Number(word.value.replace(['l', 'L'], ""), false));
             }
             Token::LParen if take_history(&mut rest) => {
                 raw_tokens(&format!("(SELECT * FROM {HISTORY}."))?
@@ -177,7 +177,7 @@ fn check_depth(tokens: &[TokenWithSpan]) -> Result<()> {
                 (depth.chain, depth.inner) = (depth.chain + 1, depth.inner.max(inner));
             }
             _ if *token == Token::Comma || is_any(&["WHEN", "SELECT"]) => {
-                (depth.chain, depth.inner) = (0, 0)
+                (depth.chain, depth.inner) = (0, 0);
             }
             _ => depth.chain += 1,
         }
