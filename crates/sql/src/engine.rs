@@ -49,7 +49,8 @@ pub(crate) struct Context {
 ///
 /// # Errors
 /// `INVALID_EXPRESSION` or `UNSUPPORTED`, with the position.
-pub async fn split(script: String) -> Result<Vec<ScriptPart>> {
+pub async fn split(script: &str) -> Result<Vec<ScriptPart>> {
+    let script = script.to_owned();
     spawn(Box::pin(async move { syntax::split(&script) })).await
 }
 
