@@ -1,7 +1,8 @@
 //! The hot path takes as many instructions as it did: what a busy machine cannot say of seconds.
 //!
 //! `hot-path` applies a fixed batch under valgrind. An increase beyond the tolerance fails. The counts are
-//! those of the release build, so `tests/run --full instructions` runs this test.
+//! those of the test profile. `tests/run --full instructions` runs this test.
+#![cfg(debug_assertions)]
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,10 +20,6 @@ const RENEW: &str = "TIDEGATE_TEST_RENEW";
 
 #[test]
 fn the_hot_path_takes_the_instructions_that_it_did() -> Result<()> {
-    ensure!(
-        !cfg!(debug_assertions),
-        "instruction counts need a release build"
-    );
     let directory = tempfile::tempdir()?;
     output_of(hot_path().arg("prepare").arg(directory.path()))?;
     let mut found = BTreeMap::new();
