@@ -94,3 +94,19 @@ def test_an_empty_snapshot_warns_and_a_zero_byte_csv_fails(cli):
     assert "expected a CSV header" in cli.fails("apply", "t", cli.write("failed.csv", ""), "--snapshot-version", 2)
     result = cli.apply("t", cli.write("empty.csv", "id,v\n"), "--snapshot-version", 2)
     assert (result["deleted"], [own["code"] for own in result["warnings"]]) == (2, ["EMPTY_SNAPSHOT"])
+
+
+def test_an_scd_2_table_is_resynced_over_workers(serve, free_port, eventually, tmp_path):
+    port, env = free_port(), {"TIDEGATE_CLUSTER_BYTES_PER_WORKER": "1"}
+    cluster = ("--peers", f"http://127.0.0.1:{port}", "--lake", tmp_path / "lake")
+    node = serve(*cluster, "--roles", "meta,coordinator", port=port, env=env)
+    for name in ("worker-1", "worker-2"):
+        serve(*cluster, "--roles", "worker", data=name, env=env)
+    eventually(lambda: node.run("cluster", "status", "-o", "json", code=None).stdout.count('"worker"') >= 2)
+    streamed = {"mode": "cdc", "sequence_by": "seq", "except_column_list": ["seq"], "keys": ["v"]}
+    node.create(spec(("seq", "long"), stored_as_scd_type=2, max_delete_fraction=0.2, **streamed))
+    content = rows([f"k{key:02}" for key in range(50)])
+    node.apply("t", [row | {"seq": 1} for row in content])
+    content[-1]["id"] = -1
+    assert counts(node.apply("t", content[10:], "--snapshot-position", 5)) == (1, 11, 0, 39)
+    assert node.rows("t", "--as-of", 5, "--columns", "id,v") == content[10:]
