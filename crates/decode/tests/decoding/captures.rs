@@ -75,7 +75,8 @@ fn records_are_classified_as_the_captures_say() {
             assert_eq!(whole.invalid(), [""; 0], "{kind} {shape:?}");
             assert_eq!(whole.count(SourceOperation::Copy), 4);
             assert_eq!(whole.count(SourceOperation::Delete), 4);
-            assert_eq!(whole.findings.tables.len(), 1);
+            // A filter may select several tables, so none is checked for mixing.
+            assert!(whole.findings.tables.is_empty());
         }
     }
 }
