@@ -75,7 +75,7 @@ impl Runner<'_> {
 }
 
 async fn run_script(context: &Context, script: &str, session: &mut Option<String>) -> Result<()> {
-    let parts = split(script.into()).await?;
+    let parts = split(script).await?;
     let queries = parts.iter().filter(|part| part.is_query).count();
     if context.format == OutputFormat::Parquet && queries > 1 {
         let message = format!("--output parquet holds the result of one query, found {queries}");
