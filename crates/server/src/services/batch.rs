@@ -153,7 +153,7 @@ impl BatchApi {
             )),
             Some((batch, _)) => Ok(Found::Ended(Box::new(batch))),
             None => {
-                let message = format!("table {table}: batch {batch_id} is not known");
+                let message = format!("table {table}: batch {batch_id} not found");
                 Err(Error::new(Code::NotFound, message))
             }
         }
