@@ -154,7 +154,7 @@ fn verify_names_what_is_lost_and_fails() -> Result<()> {
     ensure!(output.status.code() == Some(1), "{output:?}");
     let found: Value = serde_json::from_slice(&output.stdout)?;
     let differences = found["differences"].to_string();
-    ensure!(differences.contains(".parquet: is not there"), "{found}");
+    ensure!(differences.contains(".parquet: missing"), "{found}");
     ensure!(differences.contains("deletion_vector"), "{found}");
     let told = String::from_utf8_lossy(&output.stderr);
     ensure!(told.contains("error[CORRUPT]"), "{told}");
