@@ -192,22 +192,19 @@ async fn files_of_one_name_are_told_apart_by_their_number() {
             ("file", strings(["a.jsonl", "a.jsonl"])),
             (
                 "chunk",
-                bytes([
-                    &LINES[..LINES.len() - 1],
-                    "{\"id\":3,\"seq\":1,\"name\":\"d\"}",
-                ]),
+                bytes([&LINES[..LINES.len() - 2], &LINES[LINES.len() - 2..]]),
             ),
             ("file_number", longs(numbers)),
         ])
     };
-    // One file: its third line goes on with the next piece and is no JSON.
+    // The pieces split the last record, so they are valid only as one file.
     let refused = bench
-        .put(json!({}), vec![pieces([0, 0])])
+        .put(json!({}), vec![pieces([0, 1])])
         .await
         .unwrap_err();
     assert_eq!(error_of(&refused).code(), Code::InvalidRecord);
-    let result = bench.put(json!({}), vec![pieces([0, 1])]).await.unwrap();
-    assert_eq!(result["events"], json!(4));
+    let result = bench.put(json!({}), vec![pieces([0, 0])]).await.unwrap();
+    assert_eq!(result["events"], json!(3));
 }
 
 #[tokio::test]
