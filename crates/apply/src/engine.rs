@@ -82,7 +82,6 @@ fn read_all(work: &Work, mut spec: ReadSpec, means: &PhaseMeans) -> Result<(Read
 /// # Errors
 /// `UNSUPPORTED` for a mode or a source format that this build does not have.
 pub fn check_supported(spec: &TableSpec) -> Result<()> {
-    crate::timing::check_horizon(spec)?;
     tidegate_decode::check_options(&ResolvedSpec::declared(spec.clone()))?;
     match DecodePlan::new(&ResolvedSpec::declared(spec.clone())) {
         Err(e) if e.code() == Code::Unsupported => Err(e),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::TableMode;
-use tidegate_change::{Code, Counters, Error, Result, TableSpec, Warning};
+use tidegate_change::{Counters, TableSpec, Warning};
 
 /// What a table or a batch knows about source times, in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +54,11 @@ impl Timing {
         warnings: &mut Vec<Warning>,
     ) {
         let Some(column) = dedup_column(spec) else {
+            if spec.dedup_horizon.is_some() {
+                let message =
+                    "`dedup_horizon` has no effect without `event_time` and `mode: insert_only`";
+                warnings.push(Warning::new("UNUSED_SETTING", message));
+            }
             return;
         };
         let others = counters.inserted + counters.quarantined + counters.ignored;
@@ -75,19 +80,4 @@ impl Timing {
 pub(crate) fn dedup_column(spec: &TableSpec) -> Option<&str> {
     let applies = spec.mode == TableMode::InsertOnly && spec.dedup_horizon.is_some();
     spec.event_time.as_deref().filter(|_| applies)
-}
-
-/// Rejects a horizon that would have no effect.
-///
-/// # Errors
-/// `INVALID_SPEC`.
-pub(crate) fn check_horizon(spec: &TableSpec) -> Result<()> {
-    if spec.dedup_horizon.is_none() || dedup_column(spec).is_some() {
-        return Ok(());
-    }
-    let message = format!(
-        "table {}: dedup_horizon requires event_time and mode: insert_only",
-        spec.name
-    );
-    Err(Error::new(Code::InvalidSpec, message))
 }

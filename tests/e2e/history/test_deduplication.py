@@ -1,6 +1,5 @@
 """Insert-only tables with `event_time` and `dedup_horizon`."""
 
-import json
 
 SPEC = {
     "name": "t",
@@ -31,6 +30,6 @@ def test_duplicates_are_dropped_within_and_beyond_the_horizon(any_cli):
     ]
 
 
-def test_a_horizon_requires_an_event_time(cli):
-    spec = json.dumps(SPEC | {"event_time": None})
-    assert "dedup_horizon requires" in cli.fails("table", "create", "-f", "-", stdin=spec, code=2)
+def test_a_horizon_without_an_event_time_warns(cli):
+    cli.create({"name": "t", "mode": "append", "schema": [{"name": "id", "type": "long"}], "dedup_horizon": "1h"})
+    assert [warning["code"] for warning in cli.apply("t", [{"id": 1}])["warnings"]] == ["UNUSED_SETTING"]
