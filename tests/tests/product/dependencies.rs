@@ -22,7 +22,12 @@ const SINGLE: [&str; 11] = [
 ];
 
 /// Second versions that the dependencies bring and that no choice of ours avoids, with the reason.
-const SEVERAL: [(&str, &str); 18] = [
+const SEVERAL: [(&str, &str); 23] = [
+    ("block-buffer", "follows digest"),
+    ("crypto-common", "follows digest"),
+    ("digest", "follows md-5 and sha2"),
+    ("md-5", "object_store is on 0.10, datafusion on 0.11"),
+    ("sha2", "datafusion is on 0.11, others on 0.10"),
     (
         "base64",
         "object_store is on 0.22, parquet and arrow on 0.23",

@@ -152,7 +152,8 @@ fn every_dependency_is_used() -> Result<()> {
             .map(|path| std::fs::read_to_string(workspace::root().join(path)))
             .collect::<Result<_, _>>()?;
         for name in names.filter(|name| !name.is_empty()) {
-            let word = name.replace('-', "_");
+            // The library of the package md-5 is named md5.
+            let word = name.replace("md-5", "md5").replace('-', "_");
             let is_named = ["::", ";", " as "]
                 .iter()
                 .any(|end| sources.contains(&format!("{word}{end}")));
