@@ -222,7 +222,7 @@ fn functions_that_are_no_function_of_the_row_are_refused() {
         let error = error(sql);
         assert_eq!(error.code(), Code::InvalidExpression, "{sql}");
         assert!(
-            error.to_string().contains("not a function of the row"),
+            error.to_string().contains("not deterministic"),
             "{sql}: {error}"
         );
     }

@@ -135,7 +135,10 @@ fn jobs<'a>(cases: &'a [Case], captures: &'a [Capture]) -> Vec<(Job<'a>, Cell)> 
     let of_captures = captures
         .iter()
         .filter(|capture| capture.name != LARGE_PG.name);
-    let of_captures = of_captures.cycle().take(WORKERS.len()).enumerate();
+    let of_captures = of_captures
+        .cycle()
+        .take(tidegate_simulation::tier::by_tier(1, WORKERS.len()))
+        .enumerate();
     let of_captures = of_captures
         .filter_map(|(number, capture)| Some((Job::Capture(capture), cell(4 + number * 8)?)));
     of_cases.chain(of_captures).collect()

@@ -50,6 +50,7 @@ fn pg_string_equals_its_source_at_every_stage() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: run by `tests/run --full seeds`"]
 fn large_pg_equals_its_source_at_every_stage() -> Result<()> {
     equals_its_source_at_every_stage(&LARGE_PG)
 }
@@ -61,6 +62,7 @@ fn pg_default_equals_its_source_in_no_memory() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: run by `tests/run --full seeds`"]
 fn large_pg_equals_its_source_in_little_memory() -> Result<()> {
     replay(&LARGE_PG, &InProcess::with_memory(8 << 20)?)
 }

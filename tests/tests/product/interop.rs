@@ -2,6 +2,7 @@
 //! the captures are compared where they are made.
 
 use anyhow::Result;
+use tidegate_simulation::tier::by_tier;
 use tidegate_tests::binary::Binary;
 use tidegate_tests::case;
 use tidegate_tests::readers;
@@ -10,7 +11,8 @@ use tidegate_tests::workspace;
 #[test]
 fn other_readers_see_equal_rows_and_changes_of_the_cases() -> Result<()> {
     let tidegate = Binary::new()?;
-    for case in case::discover(&workspace::tests_dir("cases"))? {
+    let cases = case::discover(&workspace::tests_dir("cases"))?;
+    for case in cases.into_iter().step_by(by_tier(3, 1)) {
         // What a case expects is checked elsewhere; here its table is wanted.
         if !case.expects_refusal() {
             case.run(&tidegate)?;

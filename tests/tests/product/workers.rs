@@ -124,6 +124,7 @@ fn pg_default_equals_its_source_on_workers() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: run by `tests/run --full seeds`"]
 fn large_pg_equals_its_source_on_workers_with_little_memory() -> Result<()> {
     replay(&LARGE_PG, 2, 8 << 20)
 }
