@@ -52,7 +52,7 @@ pub(super) fn tokenize(text: &str, line_offset: u64) -> Result<Vec<TokenWithSpan
             Token::LParen if take_history(&mut rest) => {
                 raw_tokens(&format!("(SELECT * FROM {HISTORY}."))?
                     .into_iter()
-                    .for_each(|t| push(t.token))
+                    .for_each(|t| push(t.token));
             }
             Token::AtSign => match take_version(&mut rest) {
                 Some(version) => raw_tokens(&format!(" VERSION AS OF {version}"))?
