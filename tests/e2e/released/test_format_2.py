@@ -1,0 +1,33 @@
+"""A data directory written by commit c6d4f27 (format 2) opens and continues. Never regenerate it.
+
+Each table received 1.csv and 2.csv as the batches b1 and b2. `latest` was then restored, and received b2 again.
+"""
+
+import tarfile
+from pathlib import Path
+
+import pytest
+
+LATE = [{"id": 1, "seq": 20, "v": "x"}, {"id": 2, "seq": 20, "v": "y"}]
+
+
+@pytest.mark.parametrize(
+    ("table", "version", "before", "after"),
+    [
+        ("latest", 4, "c", "c"),
+        ("history", 2, "a c b", "a x c b y"),
+        ("log", 2, "a b c gone", "a b c gone x y"),
+        ("dump", 2, "c gone", "x y"),
+    ],
+)
+def test_table_opens_and_continues(cli, table, version, before, after):
+    def snapshot(number):
+        return ["--snapshot", "--snapshot-version", number] if table == "dump" else []
+
+    with tarfile.open(Path(__file__).parent / "c6d4f27/data.tar.xz") as archive:
+        archive.extractall(cli.cwd)
+    assert [row["v"] for row in cli.rows(table)] == before.split()
+    assert cli.apply(table, "2.csv", "--batch-id", "b2", *snapshot(2))["version"] == version
+    cli.apply(table, LATE, *snapshot(3))
+    assert [row["v"] for row in cli.rows(table)] == after.split()
+    cli.run("verify", table, "--index")
