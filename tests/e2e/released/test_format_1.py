@@ -170,7 +170,7 @@ def test_cluster_starts_and_continues(released, serve, eventually):
 def test_flags_are_still_listed(cli):
     for page in PLAN["pages"]:
         text = cli.run(*page.split(), "--help").stdout
-        found = dict.fromkeys(re.findall(r"\[env: (\w+)", text), True)
+        found = dict.fromkeys(re.findall(r"\[env:\s+(\w+)", text), True)
         for short, long, value in re.findall(r"^ {2,6}(?:(-\w), )?(--[\w-]+)( <)?", text, re.M):
             found |= dict.fromkeys((short, long), "takes a value" if value else "switch")
         check(f"help: tidegate {page}", found)

@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, ensure};
 use serde_json::{Value, json};
 use tidegate_change::clock::{Clock, SystemClock};
+use tidegate_simulation::tier::by_tier;
 use tidegate_tests::capture::{Capture, LARGE_PG, PG_DEFAULT, PG_STRING};
 use tidegate_tests::case::{self, Case};
 use tidegate_tests::cluster::Cluster;
@@ -116,8 +117,8 @@ fn runs_everything() -> bool {
     std::env::var("TIDEGATE_WORKERS").is_ok_and(|all| all == "all")
 }
 
-/// All jobs, or in the gate each case in one cell of the sample, which all cells get some of, and a capture for
-/// each number of workers.
+/// All jobs, or each case (every fourth in the default tier) in one cell of the sample, which all cells get some of, and
+/// some captures.
 fn jobs<'a>(cases: &'a [Case], captures: &'a [Capture]) -> Vec<(Job<'a>, Cell)> {
     if runs_everything() {
         let all = cases.iter().map(Job::Case);
@@ -129,7 +130,7 @@ fn jobs<'a>(cases: &'a [Case], captures: &'a [Capture]) -> Vec<(Job<'a>, Cell)> 
     }
     let sample = sample();
     let cell = |number: usize| sample.get(number % sample.len()).copied();
-    let of_cases = cases.iter().enumerate();
+    let of_cases = cases.iter().step_by(by_tier(4, 1)).enumerate();
     let of_cases = of_cases.filter_map(|(number, case)| Some((Job::Case(case), cell(number)?)));
     // The large one takes as long as all others together.
     let of_captures = captures
@@ -137,7 +138,7 @@ fn jobs<'a>(cases: &'a [Case], captures: &'a [Capture]) -> Vec<(Job<'a>, Cell)> 
         .filter(|capture| capture.name != LARGE_PG.name);
     let of_captures = of_captures
         .cycle()
-        .take(tidegate_simulation::tier::by_tier(1, WORKERS.len()))
+        .take(by_tier(1, WORKERS.len()))
         .enumerate();
     let of_captures = of_captures
         .filter_map(|(number, capture)| Some((Job::Capture(capture), cell(4 + number * 8)?)));

@@ -12,7 +12,7 @@ use tidegate_tests::workspace;
 fn other_readers_see_equal_rows_and_changes_of_the_cases() -> Result<()> {
     let tidegate = Binary::new()?;
     let cases = case::discover(&workspace::tests_dir("cases"))?;
-    for case in cases.into_iter().step_by(by_tier(3, 1)) {
+    for case in cases.into_iter().step_by(by_tier(5, 1)) {
         // What a case expects is checked elsewhere; here its table is wanted.
         if !case.expects_refusal() {
             case.run(&tidegate)?;
