@@ -307,6 +307,10 @@ fn deep_and_long_expressions_are_bounded() {
     let schema = batch().schema();
     let deep = format!("{}id{} = 1", "(".repeat(5000), ")".repeat(5000));
     assert_eq!(error(&deep).code(), Code::InvalidExpression);
+    for depth in [60, 1000] {
+        let cases = "CASE WHEN true THEN ".repeat(depth) + "id = 0" + &" END".repeat(depth);
+        assert!(error(&cases).to_string().contains("nested too deeply"));
+    }
     // Chains that the parser builds without recursion.
     for link in [
         " AT TIME ZONE 'UTC'",

@@ -11,6 +11,8 @@ use tidegate_change::{Code, Error, Result};
 const TEXT_BYTES_MAX: usize = 64 << 10;
 /// Most operators: the depth of the tree is at most their number, and planning recurses over it.
 const OPERATORS_MAX: usize = 500;
+/// The parser's default recursion limit.
+const RECURSION_LIMIT: isize = 50;
 /// Operators up to which planning fits the stack of any thread.
 pub(crate) const OPERATORS_SHALLOW: usize = 24;
 
@@ -39,6 +41,10 @@ pub(crate) fn parse(sql: &str) -> Result<Parsed> {
             format!("an expression of {operators} operators is too deep, at most {OPERATORS_MAX}");
         return Err(Error::new(Code::InvalidExpression, message)
             .with_hint("write a list of alternatives as column IN (a, b, …)"));
+    }
+    // At its recursion limit the parser retries `CASE` as a column name, and would report a syntax error.
+    if nesting(tokens.iter().map(|t| &t.token)) >= RECURSION_LIMIT {
+        return Err(invalid(sql, "nested too deeply"));
     }
     let mut parser = Parser::new(&dialect).with_tokens_with_locations(tokens);
     let tree = parser.parse_expr().map_err(|e| refused(sql, e))?;
@@ -83,6 +89,21 @@ fn refused(sql: &str, error: ParserError) -> Error {
             invalid(sql, &text.replace(", Column:", ", column"))
         }
     }
+}
+
+/// The deepest nesting of parentheses and `CASE`.
+fn nesting<'a>(tokens: impl Iterator<Item = &'a Token>) -> isize {
+    let depths = tokens.scan(0, |depth, token| {
+        *depth += match token {
+            Token::LParen => 1,
+            Token::RParen => -1,
+            Token::Word(word) if word.keyword == Keyword::CASE => 1,
+            Token::Word(word) if word.keyword == Keyword::END => -1,
+            _ => 0,
+        };
+        Some(*depth)
+    });
+    depths.max().unwrap_or(0)
 }
 
 fn is_operator(token: &Token) -> bool {
