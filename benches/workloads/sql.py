@@ -8,10 +8,11 @@ import tempfile
 from pathlib import Path
 
 import deltalake
-import duckdb
-import duckdb_extensions
 import pyarrow.parquet
 from _orders import COLUMNS, Tidegate, arguments, cpu_seconds, export, orders, require_equal
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "interop"))
+from readers import open_duckdb
 
 TABLE = """CREATE TABLE orders (id BIGINT PRIMARY KEY, customer BIGINT, status STRING, amount DECIMAL(12, 2),
     note STRING, ordered_at TIMESTAMP) TBLPROPERTIES (tidegate.maintenance = manual)"""
@@ -36,14 +37,13 @@ def merge(tidegate: Tidegate, rows: int) -> None:
 
 
 def read_by_key(tidegate: Tidegate, key: int) -> None:
-    duckdb_extensions.import_extension("delta")
-    duckdb.execute("LOAD delta")
+    database = open_duckdb()
     query = f"SELECT * FROM orders WHERE id = {key}"
     scan = query.replace("orders", f"delta_scan('{tidegate.directory}/data/lake/orders')")
     found = json.loads(subprocess.check_output(tidegate.command("sql", query, "-o", "json")))
-    if [row["note"] for row in found] != duckdb.execute(scan).to_arrow_table()["note"].to_pylist() or not found:
+    if [row["note"] for row in found] != database.execute(scan).to_arrow_table()["note"].to_pylist() or not found:
         sys.exit("results differ")
-    other = statistics.median(cpu_seconds(lambda: duckdb.execute(scan).to_arrow_table()) for _ in range(5))
+    other = statistics.median(cpu_seconds(lambda: database.execute(scan).to_arrow_table()) for _ in range(5))
     print(f"Read by key: DuckDB {other:.3f} s CPU in a running process; results equal")
     for words in (["sql", query], ["read", "orders", "--where", f"id = {key}"]):
         own = statistics.median(tidegate.measure(*words)[0] for _ in range(5))
