@@ -6,16 +6,14 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
+use tidegate_change::TableSpec;
 use tidegate_change::spec::{ResolvedSpec, TableLayout};
-use tidegate_change::{CanonicalKeys, TableSpec};
 use tidegate_merge::{
     EventKind, Events, Grouped, MergeContext, MergeRules, Merged, PayloadColumn, Stored, StoredRef,
     group, resolve,
 };
 
 use crate::load::{self, Form, KeyKind};
-
-const BUCKETS: u32 = 16;
 
 /// Events, and the rows that the table has of their keys.
 #[derive(Debug)]
@@ -124,7 +122,6 @@ fn events_of(layout: &TableLayout, rows: &RecordBatch) -> Result<Events> {
     });
     Ok(Events {
         payload_rows: None,
-        buckets: CanonicalKeys::encode(&keys)?.buckets(BUCKETS),
         sequence: column("_seq")?,
         payload: payload.collect::<Result<_>>()?,
         kinds,

@@ -17,6 +17,8 @@ const MERGE_FACTOR: u64 = 6;
 
 /// Bytes of a data file at which no more rows go to it, about.
 pub(crate) const FILE_BYTES: u64 = 512 << 20;
+/// Rows at which a data file ends, so that a compaction job can hold several files of narrow rows.
+pub(crate) const FILE_ROWS: u64 = 16 << 20;
 /// Bytes of stored rows that are in memory at once however little of it there is, so that files do not become tiny,
 /// and however much: a column of strings ends at 2 GiB.
 const STORED_BYTES: (usize, usize) = (1 << 20, 512 << 20);

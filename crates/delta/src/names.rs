@@ -21,7 +21,7 @@ pub enum FileLevel {
     Fresh,
     /// Merged once.
     Merged,
-    /// One bucket and one range of keys.
+    /// One key range of a large compaction.
     Base,
 }
 

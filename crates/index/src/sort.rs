@@ -144,7 +144,12 @@ impl Sorter {
         let Some(spill) = &self.spill else {
             return Ok(());
         };
-        sort(&mut self.entries, self.is_alone);
+        // In two halves, so that the radix sort's copy is no larger than what the merge of the halves takes.
+        let half = self.entries.len().div_ceil(2).max(1);
+        for entries in self.entries.chunks_mut(half) {
+            sort_by_hash(entries, |entry| entry.hash.high, Ord::cmp);
+        }
+        self.entries.sort();
         let name = format!("entries-{}", self.pieces.len());
         let path: Path = spill
             .prefix

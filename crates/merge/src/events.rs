@@ -5,7 +5,6 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, BooleanArray, UInt32Array, new_null_array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{concat, take};
-use tidegate_change::KeyBucket;
 
 use crate::sequences::{NONE, handle, position};
 use crate::{Error, MergeRules, Result};
@@ -42,8 +41,6 @@ pub struct Events {
     /// Where the payload of each event stands in its columns, which others may share; None = at the event's own place.
     /// Who authors a column is told by event.
     pub payload_rows: Option<UInt32Array>,
-    /// The bucket of each key.
-    pub buckets: Vec<KeyBucket>,
 }
 
 impl Events {
@@ -115,10 +112,6 @@ impl Events {
                 })
                 .collect::<Result<_>>()?,
             payload_rows: None,
-            buckets: rows
-                .iter()
-                .map(|row| self.buckets.get(picked(row)).copied().ok_or_else(missing))
-                .collect::<Result<_>>()?,
         })
     }
 
@@ -153,7 +146,6 @@ impl Events {
             kinds: parts.iter().flat_map(|part| part.kinds.clone()).collect(),
             payload,
             payload_rows: None,
-            buckets: parts.iter().flat_map(|part| part.buckets.clone()).collect(),
         })
     }
 
@@ -231,7 +223,6 @@ impl Events {
             (false, _, _) => "key columns",
             (true, false, _) => "the sequence",
             (true, true, false) => "payload columns",
-            (true, true, true) if self.buckets.len() != len => "buckets",
             (true, true, true) if u32::try_from(len).is_err() => "the number of events",
             (true, true, true) => return Ok(()),
         };

@@ -9,6 +9,7 @@ use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, StructArray, U
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
 use arrow::datatypes::{DataType, FieldRef};
+use arrow::error::ArrowError;
 use arrow::row::{RowConverter, Rows, SortField};
 use tidegate_change::sequence::normalize_floats;
 
@@ -33,6 +34,15 @@ impl Comparable {
 
     pub(crate) fn compare(&self, row: usize, other: &Self, other_row: usize) -> Ordering {
         self.0.row(row).data().cmp(other.0.row(other_row).data())
+    }
+}
+
+/// Like `take`, without a copy if `rows` selects the whole array in order, as it does for sorted input.
+pub(crate) fn take_or_share(array: &ArrayRef, rows: &UInt32Array) -> Result<ArrayRef, ArrowError> {
+    let is_whole = rows.len() == array.len() && rows.null_count() == 0;
+    match is_whole && rows.values().iter().copied().eq(0..handle(array.len())) {
+        true => Ok(Arc::clone(array)),
+        false => take(array, rows, None),
     }
 }
 

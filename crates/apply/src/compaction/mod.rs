@@ -1,7 +1,7 @@
 //! Clustering and compaction: fewer and sorted files without dead rows, while batches go on (key index
 //! document, "Compaction").
 //!
-//! 1. [`plan`] chooses files of a version, a pure function.
+//! 1. [`plan`] chooses files of a version, a pure function; `clustering` adds those whose key ranges overlap.
 //! 2. [`rewrite`] merges their live rows as of that version, with bounded memory and without the table's lock:
 //!    `file_runs` and `sorted` read a file in order, `merged_rows` merges files, `tombstones` does the same for hidden state,
 //!    `moves` remembers what each row became, and the index run of the new files is written.
@@ -11,6 +11,7 @@
 //!
 //! No visible value and no hidden column changes.
 
+mod clustering;
 mod file_runs;
 mod finish;
 mod merged_rows;

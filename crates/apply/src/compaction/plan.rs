@@ -8,12 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{AttemptId, Result};
-use tidegate_delta::actions::AddFile;
+use tidegate_delta::actions::{AddFile, SPEC_DOMAIN};
+use tidegate_delta::data::ROW_GROUP_ROWS;
 use tidegate_delta::names::{self, FileLevel};
 use tidegate_delta::{TableSnapshot, path};
 use tidegate_index::IndexManifest;
 
+use super::clustering::{self, Goal, Span};
 use crate::limits;
 use crate::table::progress;
 use crate::table::progress::{StateFile, StateManifest};
@@ -34,6 +37,8 @@ const DEAD_ROWS_DUE: u64 = 100_000;
 const FRACTION_RANGE: (f64, f64) = (0.02, 0.30);
 /// The dead fraction from which a deletion vector has a bit for each row, and grows no more.
 const DENSE_FRACTION: f64 = 1.0 / 16.0;
+/// Files below this fraction of the target size are left to size classes: reading them whole is cheap.
+const CLUSTERED_FRACTION: u64 = 128;
 /// Bytes of tombstones that need no merging with others.
 const STATE_BYTES: u64 = 16 << 20;
 /// Encoded bytes of an input that are in memory while it is read: a row group.
@@ -148,26 +153,30 @@ pub fn plan(
             .or_default()
             .push(file);
     }
-    partitions.retain(|_, files| may_be_due(files, scope, bounds.files_due));
+    let candidates = partitions
+        .values()
+        .filter(|files| may_be_due(files, scope, bounds.files_due));
+    let candidates: Vec<_> = candidates.collect();
     let mut budget = Budget {
         rows: bounds.rows_max,
         held_bytes: bounds.held_bytes_max,
         is_whole: true,
     };
-    let fraction = match partitions.is_empty() {
+    let fraction = match candidates.is_empty() {
         true => FRACTION_RANGE.1,
         false => dead_fraction_due(snapshot)?,
     };
     let mut groups = Vec::new();
-    for files in partitions.into_values() {
+    for files in candidates {
         let mut sizes = files
-            .into_iter()
+            .iter()
+            .copied()
             .map(Size::of)
             .collect::<Result<Vec<_>>>()?;
         sizes.sort_by(|a, b| (a.bytes, &a.file.path).cmp(&(b.bytes, &b.file.path)));
         let chosen = choose(&sizes, scope, bounds, fraction);
         let chosen = budget.cut(chosen, scope);
-        groups.extend(group(&chosen, bounds));
+        groups.extend(group(&chosen, scope, bounds));
     }
     if scope == CompactionScope::Young {
         return Ok(CompactionPlan {
@@ -175,12 +184,77 @@ pub fn plan(
             ..CompactionPlan::default()
         });
     }
+    if groups.is_empty() {
+        let mut jobs = partitions
+            .values()
+            .filter_map(|files| overlapping(files, scope, bounds).transpose());
+        if let Some(job) = jobs.next().transpose()?
+            && has_keys(snapshot)?
+        {
+            groups.push(job);
+        }
+    }
     let states: StateManifest = snapshot.domain(progress::STATE)?;
     Ok(CompactionPlan {
         groups,
         states: crowded_states(&states, scope, bounds.files_due),
         merges_runs,
     })
+}
+
+/// Files of a partition that are rewritten because their key ranges overlap.
+fn overlapping(
+    files: &[&Arc<AddFile>],
+    scope: CompactionScope,
+    bounds: CompactionBounds,
+) -> Result<Option<FileGroup>> {
+    let is_full = matches!(scope, CompactionScope::All { .. });
+    let bytes = |file: &AddFile| u64::try_from(file.size).unwrap_or_default();
+    // A full rewrite ignores the files of concurrent batches, or it would never end.
+    let counts = |file: &&Arc<AddFile>| match is_full {
+        true => FileLevel::of(&file.path) == Some(FileLevel::Base) && file.key_range().is_some(),
+        false => bytes(file) >= bounds.target_bytes / CLUSTERED_FRACTION,
+    };
+    let sizes = files
+        .iter()
+        .copied()
+        .filter(counts)
+        .map(Size::of)
+        .collect::<Result<Vec<_>>>()?;
+    let spans: Vec<_> = sizes
+        .iter()
+        .map(|size| Span {
+            range: size.file.key_range(),
+            bytes: size.bytes,
+        })
+        .collect();
+    let fit = |job: &[usize]| {
+        let (mut rows, mut held) = (0, 0);
+        let fitting = job.iter().take_while(|file| {
+            rows += sizes[**file].rows;
+            held += sizes[**file].held_bytes();
+            rows <= bounds.rows_max && held <= bounds.held_bytes_max
+        });
+        // A requested job always makes progress.
+        fitting
+            .count()
+            .max(if scope == CompactionScope::Due { 0 } else { 2 })
+    };
+    let goal = if is_full {
+        Goal::Disjoint
+    } else {
+        Goal::Bounded
+    };
+    let chosen: Vec<_> = clustering::choose(&spans, goal, fit)
+        .into_iter()
+        .map(|file| sizes[file])
+        .collect();
+    Ok(group(&chosen, scope, bounds))
+}
+
+fn has_keys(snapshot: &TableSnapshot) -> Result<bool> {
+    let resolved: Option<ResolvedSpec> = snapshot.domain(SPEC_DOMAIN)?;
+    Ok(resolved.is_some_and(|resolved| !resolved.spec.keys.is_empty()))
 }
 
 fn has_runs_due(snapshot: &TableSnapshot) -> bool {
@@ -223,9 +297,14 @@ impl<'a> Size<'a> {
     fn held_bytes(&self) -> u64 {
         let row_bytes = limits::row_bytes(self.file.size, self.rows);
         let decoded = row_bytes.saturating_mul(self.rows.min(OPEN_ROWS));
+        // A sorted file is read one row group at a time.
+        let groups = self
+            .file
+            .key_range()
+            .map_or(1, |_| self.rows / ROW_GROUP_ROWS as u64);
         OPEN_BYTES
             .max(decoded)
-            .saturating_add(self.bytes.min(HELD_BYTES_MAX))
+            .saturating_add((self.bytes / groups.max(1)).min(HELD_BYTES_MAX))
     }
 
     fn is_dying(&self, fraction: f64) -> bool {
@@ -244,11 +323,14 @@ fn choose<'a>(
         let is_done = |size: &&Size<'_>| {
             path::decode(&size.file.path).is_ok_and(|path| is_written_since(&path, since))
         };
-        return sizes
+        let mut rest: Vec<_> = sizes
             .iter()
             .filter(|size| !is_done(size))
             .copied()
             .collect();
+        // Neighbours go into one job, so that disjoint files stay disjoint.
+        rest.sort_by_key(|size| size.file.key_range());
+        return rest;
     }
     let (files_due, dead_due) = match scope {
         CompactionScope::Due => (bounds.files_due, DEAD_ROWS_DUE),
@@ -429,13 +511,17 @@ impl Budget {
     }
 }
 
-fn group(chosen: &[Size<'_>], bounds: CompactionBounds) -> Option<FileGroup> {
+fn group(
+    chosen: &[Size<'_>],
+    scope: CompactionScope,
+    bounds: CompactionBounds,
+) -> Option<FileGroup> {
     if chosen.is_empty() {
         return None;
     }
     let bytes = chosen.iter().map(|size| size.bytes).sum();
-    let level = match class_of(bytes, bounds.target_bytes) {
-        0 => FileLevel::Base,
+    let level = match (class_of(bytes, bounds.target_bytes), scope) {
+        (0, _) | (_, CompactionScope::All { .. }) => FileLevel::Base,
         _ => FileLevel::Merged,
     };
     let files = chosen.iter().map(|size| Arc::clone(size.file)).collect();

@@ -17,7 +17,7 @@ use super::moves::Input;
 use super::plan::{CompactionPlan, FileGroup};
 use super::sorted;
 use super::tombstones::{self, MergedTombstones};
-use crate::limits::Limits;
+use crate::limits::{FILE_ROWS, Limits};
 use crate::spill::SpillDirectory;
 use crate::table::{Attempt, TableView, state_files};
 use crate::writing::attempt_output::AttemptOutput;
@@ -214,7 +214,8 @@ impl Rewriting<'_> {
             let stored = crate::snapshot::known_rows::with_digests(self.table, &merged.rows)?;
             file.writer.write(&stored).await?;
             let place = (Arc::clone(&file.path), file.first);
-            let is_full = file.writer.bytes() as u64 >= self.work.target_bytes;
+            let is_full = file.writer.bytes() as u64 >= self.work.target_bytes
+                || file.writer.rows() >= FILE_ROWS;
             self.note(merged, place).await?;
             if is_full && let Some(file) = open.take() {
                 self.close(file).await?;
@@ -239,6 +240,7 @@ impl Rewriting<'_> {
         let options = WriterOptions {
             data_change: false,
             is_sparse,
+            is_sorted: true,
             has_dictionaries: true,
             ..state_files::writer_options(table, self.work.now_ms)
         };

@@ -1,8 +1,7 @@
-//! The live rows of one file in the order of data files: by bucket, then by key.
+//! The live rows of one file in key order.
 //!
-//! Files of compaction, and of batches that fit into memory, are in that order already, and those of larger batches
-//! slice by slice. Others (rows that came from other engines, or a table whose number of buckets changed) are sorted
-//! piece by piece first.
+//! Compacted files are in that order already. Other files consist of sorted runs, one per slice or, in the layout of
+//! format 1, per bucket. A file with too many runs is sorted in pieces first.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -25,8 +24,8 @@ use crate::table::TableView;
 pub(super) const BATCH_ROWS: usize = 8192;
 /// Bytes that these may take however many inputs share the memory: what the plan reckons with.
 const BATCH_BYTES_MIN: usize = 1 << 20;
-/// Bytes of a key that are compared before the rest of it; the bucket stands before them.
-const PREFIX_BYTES: usize = 14;
+/// Bytes of a key that are compared before the rest of it.
+const PREFIX_BYTES: usize = 16;
 /// Column that holds, in sorted pieces, which live row of its file each row is.
 const ORDINAL: &str = "__tidegate_ordinal";
 
@@ -53,16 +52,12 @@ impl SortKeys {
             .map(|key| SortField::new(key.data_type().clone()));
         let converter = RowConverter::new(fields.collect()).map_err(failed)?;
         let rows = converter.convert_columns(&keys).map_err(failed)?;
-        let buckets = canonical.buckets(table.resolved.spec.buckets.count());
-        let prefixes = buckets.iter().zip(&rows).map(|(bucket, row)| {
+        let prefixes = rows.iter().map(|row| {
             let mut bytes = [0; PREFIX_BYTES];
             for (to, from) in bytes.iter_mut().zip(row.data()) {
                 *to = *from;
             }
-            let key = bytes
-                .iter()
-                .fold(0, |key, byte| (key << 8) | u128::from(*byte));
-            (u128::from(bucket.0) << (8 * PREFIX_BYTES)) | key
+            u128::from_be_bytes(bytes)
         });
         Ok(Self {
             prefixes: prefixes.collect(),
@@ -236,9 +231,9 @@ async fn sorted_pieces(
             let mut piece = KeptBatches::new(directory, limits.list_bytes());
             let row_bytes = rows.get_array_memory_size() / rows.num_rows().max(1);
             let at_once = options.rows_at_once(row_bytes).max(1);
-            for start in (0..rows.num_rows()).step_by(at_once) {
-                piece.push(rows.slice(start, at_once.min(rows.num_rows() - start)))?;
-            }
+            let starts = (0..rows.num_rows()).step_by(at_once);
+            let batch = |start| rows.slice(start, at_once.min(rows.num_rows() - start));
+            piece.extend(starts.map(batch).collect())?;
             pieces.push(piece);
         }
         if is_last {

@@ -1,6 +1,7 @@
 //! Events that were read and wait for the merge: in memory as they came, and once they exceed their share
-//! of it in temporary files by ranges of the key hash.
+//! of it in temporary files by ranges of the key hash. Sorted input keeps its key ranges instead.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::{Array, RecordBatch};
@@ -11,6 +12,7 @@ use tidegate_merge::PayloadColumn;
 
 use crate::events::bucket_set::BucketSet;
 use crate::events::event_part::{EventPart, EventSchema};
+use crate::events::ordered::{Key, KeyRanges, OrderedEvents, OrderedPart};
 use crate::events::partition::{Picked, Regrouped, places_by_group};
 use crate::limits::Limits;
 use crate::spill;
@@ -18,6 +20,10 @@ use crate::spill::{SpillDirectory, SpilledBatch};
 
 /// Bits of the key hash that tell ranges apart when events go to files.
 const RANGE_BITS: u32 = 6;
+/// Events from which a batch in memory is checked for key order.
+const ORDERED_EVENTS_MIN: u64 = 100_000;
+/// The size of a temporary file of sorted input. Each is deleted as soon as it is merged.
+const ORDERED_FILE_BYTES: u64 = 256 << 20;
 /// Ranges of the key hash.
 pub(crate) const RANGES: usize = 1 << RANGE_BITS;
 
@@ -29,6 +35,7 @@ pub(crate) fn range_of(hash: KeyHash) -> usize {
 /// A place among the events of a backlog.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cursor {
+    ordered: usize,
     range: usize,
     batch: usize,
     part: usize,
@@ -45,6 +52,12 @@ pub(crate) struct Backlog {
     bytes: usize,
     /// In files, by range of the key hash, in order of arrival; empty while nothing is.
     ranges: Vec<Vec<SpilledBatch>>,
+    /// The key ranges of `ordered`; None once the input turned out not to be sorted.
+    key_ranges: Option<KeyRanges>,
+    /// Parts of sorted input in files, with their first keys, in order of arrival.
+    ordered: Vec<(Key, SpilledBatch)>,
+    /// The largest part that can be merged without being split.
+    part_bytes_max: usize,
     /// Which payload columns some part carries (R-N5).
     carried: Vec<bool>,
     events: u64,
@@ -60,6 +73,8 @@ pub(crate) enum Waiting {
     Held(Vec<EventPart>),
     /// In files.
     Spilled(SpilledEvents),
+    /// In disjoint key ranges.
+    Ordered(OrderedEvents),
 }
 
 /// Events in files, by range of the key hash.
@@ -139,6 +154,9 @@ impl Backlog {
             parts: Vec::new(),
             bytes: 0,
             ranges: Vec::new(),
+            key_ranges: Some(KeyRanges::default()),
+            ordered: Vec::new(),
+            part_bytes_max: limits.slice_bytes(1),
             carried: vec![false; layout.payload_columns().count()],
             events: 0,
             has_key_changes: false,
@@ -168,16 +186,81 @@ impl Backlog {
         let old_keys = part.old_keys.as_ref();
         self.has_key_changes |= old_keys.is_some_and(|old| old.null_count() < old.len());
         self.parts.push(part);
-        if self.bytes > self.held_bytes_max {
+        // Sorted parts gain nothing from waiting, and the next ones can reuse their memory.
+        if self.bytes > self.held_bytes_max || !self.ordered.is_empty() {
             self.spill()?;
         }
         Ok(())
     }
 
+    /// The first keys of the parts in memory, if the input is still sorted with them.
+    fn check_order(&mut self) -> Result<Option<Vec<Key>>> {
+        let fits = self
+            .parts
+            .iter()
+            .all(|part| part.bytes() <= self.part_bytes_max);
+        let firsts = match &mut self.key_ranges {
+            Some(ranges) if fits && !self.has_key_changes => ranges.add_all(&self.parts)?,
+            _ => None,
+        };
+        if firsts.is_none() {
+            self.key_ranges = None;
+        }
+        Ok(firsts)
+    }
+
     /// Moves everything from memory to a file.
     fn spill(&mut self) -> Result<()> {
+        let firsts = self.check_order()?;
         let parts = std::mem::take(&mut self.parts);
         self.bytes = 0;
+        if let Some(firsts) = firsts {
+            return self.spill_ordered(firsts, parts);
+        }
+        self.spill_by_hash(parts)?;
+        self.repartition_ordered()
+    }
+
+    fn spill_ordered(&mut self, firsts: Vec<Key>, parts: Vec<EventPart>) -> Result<()> {
+        let schema = EventSchema::new(&self.layout);
+        let file = match self.ordered.last().map(|(_, batch)| batch.file()) {
+            Some(file) if file.bytes() < ORDERED_FILE_BYTES => Arc::clone(file),
+            _ => Arc::new(self.directory.file()?),
+        };
+        for (first, part) in firsts.into_iter().zip(parts) {
+            let (bytes, rows, size) = encode(&schema, &part)?;
+            self.ordered.push((
+                first,
+                SpilledBatch::new(&file, file.append(&bytes)?, (rows, size)),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Partitions the sorted start of an unsorted input by hash, ahead of the events that arrived later.
+    fn repartition_ordered(&mut self) -> Result<()> {
+        if self.ordered.is_empty() {
+            return Ok(());
+        }
+        let later = std::mem::take(&mut self.ranges);
+        let reader = self.reader();
+        let (mut parts, mut bytes) = (Vec::new(), 0);
+        for (_, batch) in std::mem::take(&mut self.ordered) {
+            parts.push(reader.load(&batch)?);
+            bytes += batch.bytes;
+            if bytes > self.held_bytes_max {
+                self.spill_by_hash(std::mem::take(&mut parts))?;
+                bytes = 0;
+            }
+        }
+        self.spill_by_hash(parts)?;
+        for (range, later) in self.ranges.iter_mut().zip(later) {
+            range.extend(later);
+        }
+        Ok(())
+    }
+
+    fn spill_by_hash(&mut self, parts: Vec<EventPart>) -> Result<()> {
         if parts.is_empty() {
             return Ok(());
         }
@@ -193,7 +276,7 @@ impl Backlog {
             true => Ok(None),
             false => encode(&schema, &source.gather(&Picked::Places(places))?).map(Some),
         };
-        let mut file = self.directory.file()?;
+        let file = self.directory.file()?;
         let mut written = Vec::with_capacity(RANGES);
         let mut places = places_by_group(&parts, RANGES, range_of).into_iter();
         let at_once = rayon::current_num_threads().max(1);
@@ -225,7 +308,8 @@ impl Backlog {
     /// What the disk or the callback says.
     pub(crate) fn visit(&self, mut visit: impl FnMut(&EventPart) -> Result<()>) -> Result<()> {
         let reader = self.reader();
-        for batch in self.ranges.iter().flatten() {
+        let ordered = self.ordered.iter().map(|(_, batch)| batch);
+        for batch in ordered.chain(self.ranges.iter().flatten()) {
             visit(&reader.load(batch)?)?;
         }
         self.parts.iter().try_for_each(visit)
@@ -282,13 +366,19 @@ impl Backlog {
         at: &mut Cursor,
         wanted: &BucketSet,
     ) -> Result<Option<RecordBatch>> {
+        while let Some((_, batch)) = self.ordered.get(at.ordered) {
+            at.ordered += 1;
+            if let Some(own) = wanted.pick(batch.load()?)? {
+                return Ok(Some(own));
+            }
+        }
         while let Some(batches) = self.ranges.get(at.range) {
             let next = batches.get(at.batch);
             let Some(batch) = next.filter(|_| wanted.meets_range(at.range, RANGES)) else {
                 *at = Cursor {
                     range: at.range + 1,
                     batch: 0,
-                    part: at.part,
+                    ..*at
                 };
                 continue;
             };
@@ -322,7 +412,7 @@ impl Backlog {
 
     /// Whether some events are in files.
     pub(crate) fn has_spilled(&self) -> bool {
-        !self.ranges.is_empty()
+        !self.ranges.is_empty() || !self.ordered.is_empty()
     }
 
     /// How the events in files are read.
@@ -340,6 +430,22 @@ impl Backlog {
     /// # Errors
     /// As [`Self::take`].
     pub(crate) fn finish(mut self) -> Result<Waiting> {
+        if (self.has_spilled() || self.events >= ORDERED_EVENTS_MIN)
+            && let Some(firsts) = self.check_order()?
+        {
+            let reader = self.reader();
+            let held = self
+                .parts
+                .into_iter()
+                .map(|part| OrderedPart::Held(Box::new(part)));
+            let spilled = self
+                .ordered
+                .into_iter()
+                .map(|(first, batch)| (first, OrderedPart::Spilled(batch)));
+            let parts: BTreeMap<_, _> = firsts.into_iter().zip(held).chain(spilled).collect();
+            let parts = parts.into_values().collect();
+            return Ok(Waiting::Ordered(OrderedEvents { parts, reader }));
+        }
         if !self.has_spilled() {
             return Ok(Waiting::Held(self.parts));
         }

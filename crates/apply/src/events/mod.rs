@@ -3,6 +3,7 @@
 pub(crate) mod backlog;
 pub(crate) mod bucket_set;
 pub(crate) mod event_part;
+pub(crate) mod ordered;
 pub(crate) mod partition;
 pub(crate) mod regrouping;
 pub(crate) mod spilled_slices;

@@ -10,7 +10,7 @@ use arrow::compute::{concat, interleave};
 use arrow::datatypes::DataType;
 use rayon::iter::{IntoParallelIterator, ParallelIterator};
 use tidegate_change::spec::TableLayout;
-use tidegate_change::{Error, KeyBucket, KeyHash, Result};
+use tidegate_change::{Error, KeyHash, Result};
 use tidegate_merge::{EventKind, Events, PayloadColumn};
 
 use crate::events::event_part::{EventPart, Places, Sources};
@@ -81,7 +81,7 @@ pub(crate) fn slice_by_bucket(
     let slices = filled.map(|own| {
         let rows: Vec<u32> = own.iter().map(row_of).collect::<Result<_>>()?;
         let own = source.gather_with(&Picked::Places(own), shared.clone())?;
-        Ok(into_slice(own, Some(rows.into()), cut.buckets))
+        Ok(into_slice(own, Some(rows.into())))
     });
     slices.collect()
 }
@@ -90,14 +90,15 @@ pub(crate) fn slice_by_bucket(
 ///
 /// # Errors
 /// `INTERNAL` when parts disagree on types.
-pub(crate) fn one_slice(parts: &[EventPart], layout: &TableLayout, buckets: u32) -> Result<Slice> {
-    let whole = Regrouped { parts, layout }.gather(&Picked::All)?;
-    Ok(into_slice(whole, None, buckets))
+pub(crate) fn one_slice(parts: &[EventPart], layout: &TableLayout) -> Result<Slice> {
+    let whole = match parts {
+        [only] if only.old_keys.is_none() => only.clone(),
+        _ => Regrouped { parts, layout }.gather(&Picked::All)?,
+    };
+    Ok(into_slice(whole, None))
 }
 
-fn into_slice(part: EventPart, payload_rows: Option<UInt32Array>, buckets: u32) -> Slice {
-    let bucket = |hash: &KeyHash| hash.bucket(buckets);
-    let buckets: Vec<KeyBucket> = part.hashes.iter().map(bucket).collect();
+fn into_slice(part: EventPart, payload_rows: Option<UInt32Array>) -> Slice {
     Slice {
         events: Some(Events {
             keys: part.keys,
@@ -105,7 +106,6 @@ fn into_slice(part: EventPart, payload_rows: Option<UInt32Array>, buckets: u32) 
             kinds: part.kinds,
             payload: part.payload,
             payload_rows,
-            buckets,
         }),
         old_keys: part.old_keys,
         places: part.places,

@@ -128,8 +128,7 @@ impl SliceQueue {
         Ok(None)
     }
 
-    /// A chunk with those behind it that fit into the same slice. Chunks of one key hash stay apart from
-    /// others, so that rows stay sorted.
+    /// A chunk with those behind it that fit into the same slice. Chunks of one key hash stay apart from others.
     fn joined(&mut self, mut chunk: Chunk) -> Chunk {
         let mut bytes = chunk.bytes();
         while let Some(next) = self.waiting.front() {

@@ -264,7 +264,7 @@ pub(super) async fn fill_group(
         }
         all
     };
-    let mut slice = one_slice(parts, &table.layout, table.resolved.spec.buckets.count())?;
+    let mut slice = one_slice(parts, &table.layout)?;
     let mut events = slice.take_events()?;
     // What is known of the batch is known of its chains: a column that another source carries is open
     // here, one that none carries is no unavailable value (R-N5).

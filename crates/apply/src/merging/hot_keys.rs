@@ -102,7 +102,7 @@ impl Pieces<'_> {
         };
         let parts = batches.iter().map(|batch| reader.load(batch));
         let parts: Vec<EventPart> = parts.collect::<Result<_>>()?;
-        one_slice(&parts, &table.layout, table.resolved.spec.buckets.count()).map(Some)
+        one_slice(&parts, &table.layout).map(Some)
     }
 }
 

@@ -4,6 +4,7 @@ mod carry_windows;
 pub(crate) mod carrying;
 pub(crate) mod hot_keys;
 pub(crate) mod merged;
+mod ordered;
 pub(crate) mod part;
 pub(crate) mod slice;
 
@@ -165,6 +166,7 @@ impl Merging<'_> {
                     false => self.run_slices(slices, merged).await?,
                 }
             }
+            Waiting::Ordered(events) => self.run_ordered(events, merged).await?,
             Waiting::Spilled(events) => self.run_spilled(events, threads, merged).await?,
         }
         let mut rest = Output::default();
@@ -188,7 +190,7 @@ impl Merging<'_> {
         // The keys of a slice lie all over the index: each would ask the store for most of it.
         let asks = count < FILE_EVENTS_MIN && self.means.table.index.asks_for_ranges();
         if slices < 2 || asks {
-            return Ok(vec![one_slice(&parts, layout, buckets)?]);
+            return Ok(vec![one_slice(&parts, layout)?]);
         }
         slice_by_bucket(&parts, layout, Cut { buckets, slices })
     }
@@ -337,14 +339,13 @@ impl Merging<'_> {
                 }
                 let Some(next) = queue.next()? else { break };
                 let reader = Arc::clone(queue.reader());
-                let buckets = self.buckets();
                 tasks.spawn(async move {
                     let (Next::Slice(chunk) | Next::HotKey(chunk)) = &next;
                     let share = chunk.share;
                     let done = match next {
                         Next::Slice(chunk) => {
                             let parts = chunk.load(&reader)?;
-                            let slice = one_slice(&parts, &means.table.layout, buckets)?;
+                            let slice = one_slice(&parts, &means.table.layout)?;
                             drop((parts, chunk));
                             slice::run(&means, slice, stored_bytes).await?
                         }

@@ -3,7 +3,7 @@
 use arrow::array::{AsArray, BooleanArray};
 use arrow::compute::filter_record_batch;
 use tidegate_change::sequence::SequenceBytes;
-use tidegate_change::{CanonicalKeys, Code, Error, Result, hidden};
+use tidegate_change::{Code, Error, Result, hidden};
 use tidegate_delta::data::{ReadOptions, read_file};
 use tidegate_merge::snapshot::{presence_column, present};
 use tidegate_merge::{EventKind, Events, PayloadColumn};
@@ -112,7 +112,6 @@ pub(crate) async fn delete(
         .map_err(|e| Error::internal("failed to filter rows").with_source(e))?;
         let (keys, count) = (table.keys_of(&rows)?, rows.num_rows());
         let events = Events {
-            buckets: CanonicalKeys::encode(&keys)?.buckets(table.resolved.spec.buckets.count()),
             keys,
             sequence: table
                 .encoder

@@ -36,6 +36,11 @@ impl SpilledBatch {
         }
     }
 
+    /// The file that holds the batch.
+    pub(crate) fn file(&self) -> &Arc<SpillFile> {
+        &self.file
+    }
+
     /// The batch.
     ///
     /// # Errors
@@ -51,9 +56,11 @@ impl SpilledBatch {
 /// `INTERNAL` when Arrow cannot write the batch.
 pub(crate) fn encode(batch: &RecordBatch) -> Result<Vec<u8>> {
     let written = || -> Result<Vec<u8>, ArrowError> {
+        // Metadata, padding and the validity bitmap that IPC always writes. Growing would copy the whole buffer.
+        let overhead = 1024 + batch.num_rows() / 8;
         let columns = batch.columns().iter();
         let bytes = columns.map(|column| column.to_data().get_slice_memory_size().unwrap_or(0));
-        let bytes = Vec::with_capacity(bytes.sum());
+        let bytes = Vec::with_capacity(bytes.map(|bytes| bytes + overhead).sum());
         let mut writer = StreamWriter::try_new(bytes, batch.schema_ref())?;
         writer.write(batch)?;
         writer.into_inner()

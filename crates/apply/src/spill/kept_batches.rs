@@ -44,17 +44,23 @@ impl KeptBatches {
     /// `STORAGE_FULL` or what else the disk says; `RESOURCE_EXHAUSTED` when memory is exceeded and the
     /// attempt may not spill.
     pub(crate) fn push(&mut self, batch: RecordBatch) -> Result<()> {
-        if batch.num_rows() == 0 {
-            return Ok(());
-        }
-        self.rows += batch.num_rows() as u64;
-        self.bytes += allocated_bytes(batch.columns());
-        self.held.push(batch);
+        self.extend(vec![batch])
+    }
+
+    /// Adds batches, which may be slices of one allocation.
+    ///
+    /// # Errors
+    /// As [`Self::push`].
+    pub(crate) fn extend(&mut self, mut batches: Vec<RecordBatch>) -> Result<()> {
+        batches.retain(|batch| batch.num_rows() > 0);
+        self.rows += batches.iter().map(RecordBatch::num_rows).sum::<usize>() as u64;
+        self.bytes += allocated_bytes(batches.iter().flat_map(RecordBatch::columns));
+        self.held.append(&mut batches);
         if self.bytes <= self.bytes_max {
             return Ok(());
         }
         self.bytes = 0;
-        let mut file = self.directory.file()?;
+        let file = self.directory.file()?;
         let mut written = Vec::with_capacity(self.held.len());
         for batch in std::mem::take(&mut self.held) {
             let extent = file.append(&spill::encode(&batch)?)?;

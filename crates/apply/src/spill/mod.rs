@@ -95,7 +95,7 @@ impl SpillDirectory {
         Ok(SpillFile {
             file,
             path,
-            length: 0,
+            length: AtomicU64::new(0),
             _directory: Arc::clone(self),
         })
     }
@@ -124,7 +124,7 @@ pub(crate) struct Extent {
 pub(crate) struct SpillFile {
     file: File,
     path: PathBuf,
-    length: u64,
+    length: AtomicU64,
     /// Keeps the directory until the file is gone.
     _directory: Arc<SpillDirectory>,
 }
@@ -134,16 +134,20 @@ impl SpillFile {
     ///
     /// # Errors
     /// `STORAGE_FULL`, or what else the disk says.
-    pub(crate) fn append(&mut self, bytes: &[u8]) -> Result<Extent> {
+    pub(crate) fn append(&self, bytes: &[u8]) -> Result<Extent> {
         let extent = Extent {
-            start: self.length,
+            start: self.length.fetch_add(bytes.len() as u64, Ordering::Relaxed),
             length: bytes.len(),
         };
         self.file
-            .write_all_at(bytes, self.length)
+            .write_all_at(bytes, extent.start)
             .map_err(|e| failed(&self.path, e))?;
-        self.length += bytes.len() as u64;
         Ok(extent)
+    }
+
+    /// Bytes appended so far.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.length.load(Ordering::Relaxed)
     }
 
     /// The bytes at a place.
@@ -195,7 +199,7 @@ mod tests {
             fs::metadata(root.path().join("spill")).is_err(),
             "made too early"
         );
-        let mut file = directory.file().unwrap();
+        let file = directory.file().unwrap();
         let (first, second) = (file.append(b"one").unwrap(), file.append(b"").unwrap());
         let third = file.append(b"three").unwrap();
         assert_eq!(file.read(third).unwrap(), b"three");

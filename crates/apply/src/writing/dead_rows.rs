@@ -84,7 +84,7 @@ impl DeadRows {
 
     fn spill(&mut self) -> Result<()> {
         self.bytes = 0;
-        let mut file = self.directory.file()?;
+        let file = self.directory.file()?;
         let mut written = Vec::with_capacity(self.held.len());
         for (path, dead) in std::mem::take(&mut self.held) {
             let extent = file.append(&dead.positions.to_bytes()?)?;

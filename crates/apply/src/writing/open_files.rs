@@ -12,21 +12,23 @@ use tidegate_delta::data::{
 };
 use tidegate_delta::names::{self, FileLevel};
 
-use crate::limits::{FILE_BYTES, Limits};
+use crate::limits::{FILE_BYTES, FILE_ROWS, Limits};
 use crate::table::{TableView, state_files};
 
 /// Rows that are encoded at once.
 const PIECE_ROWS: usize = 64 << 10;
 /// Bytes in memory of rows that are encoded at once, whatever their number: larger files go to the store in parts.
 const WHOLE_BYTES_MAX: usize = 8 << 20;
-/// Rows of a file at which it ends however small they are: their positions have 32 bits.
-const FILE_ROWS: u64 = 1 << 30;
+/// Files of a batch in memory that are uploaded concurrently.
+const CONCURRENT_WRITES: usize = 16;
 
 /// The data files of an attempt that more rows may go to.
 #[derive(Debug, Default)]
 pub(crate) struct OpenFiles {
     /// None where each file ends with the rows that it was opened for.
     held_bytes_max: Option<usize>,
+    /// Whether rows arrive in key order.
+    is_sorted: bool,
     waiting: Mutex<Vec<OpenFile>>,
 }
 
@@ -54,8 +56,22 @@ impl OpenFiles {
     pub(crate) fn within(limits: &Limits) -> Self {
         Self {
             held_bytes_max: Some(limits.open_files_bytes()),
-            waiting: Mutex::default(),
+            ..Self::default()
         }
+    }
+
+    /// The same for one of several lanes that each write in key order.
+    pub(crate) fn sorted(limits: &Limits, lanes: usize) -> Self {
+        Self {
+            held_bytes_max: Some(limits.open_files_bytes() / lanes),
+            is_sorted: true,
+            ..Self::default()
+        }
+    }
+
+    /// How many partitions may be written concurrently. Files that stay open share a memory budget instead.
+    pub(crate) fn concurrent_writes(&self) -> usize {
+        self.held_bytes_max.map_or(CONCURRENT_WRITES, |_| 1)
     }
 
     /// Writes rows of one partition in file schema, one batch behind the other.
@@ -161,6 +177,7 @@ impl OpenFiles {
         };
         WriterOptions {
             is_sparse: rows.iter().any(has_sparse_rows),
+            is_sorted: self.is_sorted,
             zstd_level: zstd_level(rows_expected),
             has_dictionaries: self.held_bytes_max.is_some(),
             ..state_files::writer_options(table, table.now_ms)

@@ -96,14 +96,27 @@ impl Output {
                 }
             }
         }
-        for (partition, (rows, hashes)) in partitions {
-            let place = files.write(table, &partition, &rows).await?;
-            self.placed_rows.push(PlacedRows {
-                path: place.path,
-                first: place.first,
-                hashes,
-            });
-            self.take_files(place.ended)?;
+        let mut partitions = partitions.into_iter().peekable();
+        while partitions.peek().is_some() {
+            let some: Vec<_> = partitions
+                .by_ref()
+                .take(files.concurrent_writes())
+                .collect();
+            let writes: Vec<_> = some
+                .iter()
+                .map(|(partition, (rows, _))| files.write(table, partition, rows))
+                .collect();
+            // All writes finish before a failure is returned, so that cleanup finds their files.
+            let places = futures::future::join_all(writes).await;
+            for (place, (_, (_, hashes))) in places.into_iter().zip(some) {
+                let place = place?;
+                self.placed_rows.push(PlacedRows {
+                    path: place.path,
+                    first: place.first,
+                    hashes,
+                });
+                self.take_files(place.ended)?;
+            }
         }
         Ok(())
     }

@@ -146,6 +146,8 @@ pub mod tags {
     pub const MIN_SEQUENCE: &str = "tidegate.min_seq";
     /// Greatest sequence of the file's rows, as JSON.
     pub const MAX_SEQUENCE: &str = "tidegate.max_seq";
+    /// First and last key of a file that is sorted by key.
+    pub const KEY_RANGE: &str = "tidegate.key_range";
     /// Whether some row has a floor, leaf sequences or deletes of its own.
     pub const SPARSE: &str = "tidegate.sparse";
     /// Where the floors stand that rows got after the file was written, see [`FloorsPart`](super::FloorsPart).
@@ -222,6 +224,12 @@ impl AddFile {
     #[must_use]
     pub fn max_sequence(&self) -> Option<&str> {
         self.tag(tags::MAX_SEQUENCE)
+    }
+
+    /// The first and last key if the file is sorted, as text that compares like the keys. Long keys are truncated.
+    #[must_use]
+    pub fn key_range(&self) -> Option<(&str, &str)> {
+        self.tag(tags::KEY_RANGE)?.split_once('-')
     }
 
     /// Whether some row has hidden state besides its sequence; true where the file does not say.

@@ -14,6 +14,7 @@ mod compression;
 #[cfg(test)]
 mod data_test;
 mod floors;
+mod key_range;
 mod metadata_cache;
 mod object;
 mod plain;
@@ -29,7 +30,8 @@ pub use metadata_cache::MetadataCache;
 pub use plain::{RowsFile, look_up_rows, read_rows, write_rows};
 pub use reader::{FileBatch, FileStream, ReadOptions, RowSelection, read_file, read_rest};
 pub use writer::{
-    DataFileWriter, EncodedFile, SPARSE_COLUMNS, WriterOptions, encode_file, has_sparse_rows,
+    DataFileWriter, EncodedFile, ROW_GROUP_ROWS, SPARSE_COLUMNS, WriterOptions, encode_file,
+    has_sparse_rows,
 };
 
 pub(crate) use compression::compression;

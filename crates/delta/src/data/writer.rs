@@ -14,6 +14,7 @@ use parquet::schema::types::ColumnPath;
 use tidegate_change::{Error, Result, hidden};
 
 use super::compression::{ZSTD_LEVEL, compression};
+use super::key_range::KeyRange;
 use super::row_group::encode_row_group;
 use super::stats::{SequenceBounds, StatsCollector};
 use crate::actions::{AddFile, tags};
@@ -27,6 +28,9 @@ use crate::upload::Upload;
 /// Columns that most rows leave NULL, so that files without any such row leave them out.
 pub const SPARSE_COLUMNS: [&str; 3] = [hidden::FLOOR, hidden::LEAVES, hidden::DELETES];
 
+/// Most rows of a row group, the unit that readers skip by key.
+pub const ROW_GROUP_ROWS: usize = 128 << 10;
+
 /// Bytes of a dictionary at most: who reads a single row decodes it too.
 const DICTIONARY_BYTES_MAX: usize = 128 << 10;
 /// Most delta-packed columns of a file: the encoder allocates 1 MiB for each, even for one row.
@@ -39,6 +43,8 @@ pub struct WriterOptions {
     pub keys: Vec<String>,
     /// Whether the table is clustered.
     pub is_clustered: bool,
+    /// Whether rows are written in key order. The file then records its key range.
+    pub is_sorted: bool,
     /// Whether rows change with the file; false for compaction.
     pub data_change: bool,
     /// The file's time, ms since the epoch.
@@ -67,24 +73,23 @@ impl WriterOptions {
         Self {
             keys,
             is_clustered: false,
+            is_sorted: false,
             data_change: true,
             modified_ms,
             is_sparse: true,
             zstd_level: Some(ZSTD_LEVEL),
             has_dictionaries: false,
             page_rows_max: 1024,
-            row_group_rows_max: 512 << 10,
+            row_group_rows_max: ROW_GROUP_ROWS,
             row_group_bytes_max: 64 << 20,
         }
     }
 
-    /// The same with smaller pages and row groups, for tables most of whose changes read whole rows of the files: less is
-    /// decoded for each, and a reader's effort for a row group grows with the square of the pages that it takes of it.
+    /// The same with smaller pages, for tables whose changes read whole rows: less is decoded for each.
     #[must_use]
     pub fn for_single_rows(self) -> Self {
         Self {
             page_rows_max: 512,
-            row_group_rows_max: 128 << 10,
             ..self
         }
     }
@@ -274,6 +279,7 @@ struct Encoder {
     writer: Option<ArrowWriter<Vec<u8>>>,
     stats: StatsCollector,
     sequence: SequenceBounds,
+    key_range: KeyRange,
     has_sparse_rows: bool,
 }
 
@@ -300,6 +306,7 @@ impl Encoder {
             options,
             writer: None,
             sequence: SequenceBounds::default(),
+            key_range: KeyRange::default(),
             has_sparse_rows: false,
         }
     }
@@ -332,6 +339,9 @@ impl Encoder {
             return Err(Error::internal(message));
         }
         self.has_sparse_rows |= has_sparse_rows;
+        if self.options.is_sorted && !self.options.keys.is_empty() {
+            self.key_range.add(&self.options.keys, batch)?;
+        }
         let mut physical = self.schema.to_physical(batch)?;
         if !self.options.is_sparse {
             physical = without_sparse_columns(&physical)?;
@@ -366,7 +376,11 @@ impl Encoder {
             Some(self.has_sparse_rows.to_string()),
         );
         let (least, greatest) = self.sequence.finish()?;
-        for (name, bound) in [(tags::MIN_SEQUENCE, least), (tags::MAX_SEQUENCE, greatest)] {
+        for (name, bound) in [
+            (tags::MIN_SEQUENCE, least),
+            (tags::MAX_SEQUENCE, greatest),
+            (tags::KEY_RANGE, self.key_range.finish()),
+        ] {
             if bound.is_some() {
                 tags.insert(name.to_owned(), bound);
             }

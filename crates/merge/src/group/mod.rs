@@ -1,6 +1,6 @@
 //! Distinct keys of a batch and the reduced state of each.
 //!
-//! [`order`] sorts the events by (bucket, key, sequence), [`instants`] finds the ties, [`reduce`] names the
+//! [`order`] sorts the events by (key, sequence), [`instants`] finds the ties, [`reduce`] names the
 //! events that supply each key's state. Values are only looked at where events tie.
 
 pub(crate) mod authored;
@@ -9,7 +9,6 @@ pub(crate) mod order;
 pub(crate) mod reduce;
 
 use arrow::array::{ArrayRef, UInt32Array};
-use tidegate_change::KeyBucket;
 use tidegate_change::sequence::SequenceBytes;
 
 use crate::resolve::state::schema_number;
@@ -21,7 +20,7 @@ use instants::{Instants, bound};
 use order::Order;
 use reduce::{Reduced, Reducer};
 
-/// The distinct keys of a batch in (bucket, key) order, each with its events and their join.
+/// The distinct keys of a batch in key order, each with its events and their join.
 #[derive(Debug)]
 pub struct Grouped {
     pub(crate) events: Events,
@@ -31,32 +30,25 @@ pub struct Grouped {
     pub(crate) keys: Vec<ArrayRef>,
     order: Order,
     pool: Pool,
-    buckets: Vec<KeyBucket>,
 }
 
 impl Grouped {
     /// Number of distinct keys.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.buckets.len()
+        self.order.starts.len().saturating_sub(1)
     }
 
     /// Whether there is no key.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.buckets.is_empty()
+        self.len() == 0
     }
 
     /// Distinct keys in key column order, one row per group.
     #[must_use]
     pub fn key_columns(&self) -> &[ArrayRef] {
         &self.keys
-    }
-
-    /// The bucket of each group, ascending.
-    #[must_use]
-    pub fn buckets(&self) -> &[KeyBucket] {
-        &self.buckets
     }
 
     /// The events that were grouped.
@@ -220,7 +212,6 @@ impl Grouped {
             kinds: Vec::new(),
             payload: vec![crate::PayloadColumn::default(); rules.payload.len()],
             payload_rows: None,
-            buckets: Vec::new(),
         };
         Ok(Self {
             leaves: EventLeaves::new(rules, &events)?,
@@ -231,7 +222,6 @@ impl Grouped {
                 starts: vec![0; groups + 1],
             },
             pool: Pool::new(&rules.encoder, &[])?,
-            buckets: vec![KeyBucket(0); groups],
             keys,
             events,
         })
@@ -268,15 +258,11 @@ pub fn group(rules: &MergeRules, events: Events) -> Result<Grouped> {
         .take(groups)
         .filter_map(|start| order.rows.get(position(*start)).copied())
         .collect();
-    let buckets = firsts
-        .iter()
-        .filter_map(|row| events.buckets.get(position(*row)).copied())
-        .collect();
     let firsts = UInt32Array::from(firsts);
     let keys = events
         .keys
         .iter()
-        .map(|column| arrow::compute::take(column, &firsts, None))
+        .map(|column| crate::values::take_or_share(column, &firsts))
         .collect::<Result<Vec<_>, _>>()
         .map_err(|e| Error::internal("keys cannot be gathered").with_source(e))?;
     Ok(Grouped {
@@ -286,7 +272,6 @@ pub fn group(rules: &MergeRules, events: Events) -> Result<Grouped> {
         keys,
         order,
         pool,
-        buckets,
         events,
     })
 }

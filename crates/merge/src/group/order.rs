@@ -1,4 +1,4 @@
-//! The order of the events: bucket, key, sequence, deletes before upserts (R-T1), position.
+//! The order of the events: key, sequence, deletes before upserts (R-T1), position.
 
 use std::cmp::Ordering;
 
@@ -15,7 +15,7 @@ use crate::{Error, Events, Result};
 const PARALLEL_EVENTS_MIN: usize = 1 << 15;
 /// Below this many events comparing them alone is as fast as going by digits.
 const DIGIT_EVENTS_MIN: usize = 1 << 12;
-/// Most digits of a bucket and key; where they have more, comparing is as fast.
+/// Most digits of a key; where they have more, comparing is as fast.
 const DIGITS_MAX: u32 = 4;
 
 /// Events in order, and where each key starts.
@@ -32,7 +32,6 @@ pub(super) struct Order {
 struct Entry<K> {
     key: K,
     sequence: u64,
-    bucket: u32,
     row: u32,
 }
 
@@ -89,29 +88,27 @@ fn prefixes(rows: &Rows) -> Vec<u128> {
     rows.iter().map(|row| prefix(row.data())).collect()
 }
 
-/// Brings events into the order of their buckets and keys without comparing them: digit by digit, from the lowest on.
+/// Brings events into key order without comparing them: digit by digit, from the lowest on.
 ///
 /// Returns false, and leaves them, where they are few or their keys lie far apart.
 fn join_by_digits(entries: &mut Vec<Entry<u64>>) -> bool {
     if entries.len() < DIGIT_EVENTS_MIN {
         return false;
     }
-    if entries.is_sorted_by_key(|entry| (entry.bucket, entry.key)) {
+    if entries.is_sorted_by_key(|entry| entry.key) {
         return true;
     }
-    let (mut least, mut greatest, mut buckets) = (u64::MAX, 0u64, 0u32);
+    let (mut least, mut greatest) = (u64::MAX, 0u64);
     for entry in entries.iter() {
         least = least.min(entry.key);
         greatest = greatest.max(entry.key);
-        buckets |= entry.bucket;
     }
-    let key_bits = u64::BITS - (greatest - least).leading_zeros();
-    let bits = key_bits + u32::BITS - buckets.leading_zeros();
+    let bits = u64::BITS - (greatest - least).leading_zeros();
     let digits = bits.div_ceil(DIGIT_BITS).max(1);
     if digits > DIGITS_MAX {
         return false;
     }
-    let code = |entry: &Entry<u64>| (u64::from(entry.bucket) << key_bits) | (entry.key - least);
+    let code = |entry: &Entry<u64>| entry.key - least;
     let digit_bits = bits.div_ceil(digits);
     let mut moved = entries.clone();
     for digit in 0..digits {
@@ -123,7 +120,7 @@ fn join_by_digits(entries: &mut Vec<Entry<u64>>) -> bool {
     true
 }
 
-/// Sorts the events. `join` may bring them into the order of their buckets and keys before, and says whether it did.
+/// Sorts the events. `join` may bring them into key order before, and says whether it did.
 fn sorted<K: Ord + Copy + Send + Sync>(
     events: &Events,
     pool: &Pool,
@@ -135,20 +132,15 @@ fn sorted<K: Ord + Copy + Send + Sync>(
     let mut entries: Vec<Entry<K>> = keys
         .into_iter()
         .zip(sequences)
-        .zip(&events.buckets)
         .enumerate()
-        .map(|(row, ((key, sequence), bucket))| Entry {
+        .map(|(row, (key, sequence))| Entry {
             key,
             sequence,
-            bucket: bucket.0,
             row: handle(row),
         })
         .collect();
-    let same_key = |a: &Entry<K>, b: &Entry<K>| {
-        (a.bucket.cmp(&b.bucket))
-            .then_with(|| a.key.cmp(&b.key))
-            .then_with(|| rest_of_key(a.row, b.row))
-    };
+    let same_key =
+        |a: &Entry<K>, b: &Entry<K>| a.key.cmp(&b.key).then_with(|| rest_of_key(a.row, b.row));
     let kind = |row: u32| events.kinds.get(position(row));
     let compare = |a: &Entry<K>, b: &Entry<K>| {
         same_key(a, b)
@@ -209,21 +201,19 @@ mod tests {
     }
 
     /// Events of these keys, with few sequences, so that many tie.
-    fn events_of(keys: &[i64], buckets: u32) -> Events {
+    fn events_of(keys: &[i64]) -> Events {
         let numbers = || (0i64..).zip(keys).map(|(n, _)| random(n));
         let kinds = numbers().map(|number| match number % 3 {
             0 => EventKind::Delete,
             _ => EventKind::Upsert,
         });
         let sequences = numbers().map(|number| number % 4);
-        let bucket = |key: &i64| KeyHash::of_integer(*key).bucket(buckets);
         Events {
             keys: vec![Arc::new(Int64Array::from(keys.to_vec()))],
             sequence: Arc::new(Int64Array::from_iter_values(sequences)),
             kinds: kinds.collect(),
             payload: Vec::new(),
             payload_rows: None,
-            buckets: keys.iter().map(bucket).collect(),
         }
     }
 
@@ -242,13 +232,13 @@ mod tests {
         ];
         let encoder = SequenceEncoder::new(&DataType::Int64).unwrap();
         for (number, spread) in spreads.into_iter().enumerate() {
-            for (count, buckets) in [(0, 64), (100, 64), (5_000, 1), (5_000, 64), (70_000, 64)] {
+            for count in [0, 100, 5_000, 70_000] {
                 let keys: Vec<i64> = (0..count).map(spread).collect();
-                let events = events_of(&keys, buckets);
+                let events = events_of(&keys);
                 let pool = Pool::new(&encoder, std::slice::from_ref(&events.sequence)).unwrap();
                 let found = order(&events, &pool).unwrap();
 
-                let key = |row: u32| (events.buckets[position(row)], keys[position(row)]);
+                let key = |row: u32| keys[position(row)];
                 let mut rows: Vec<u32> = (0..handle(keys.len())).collect();
                 rows.sort_by(|a, b| {
                     let kind = |row: u32| events.kinds[position(row)];
@@ -262,7 +252,7 @@ mod tests {
                     end += handle(own.len());
                     starts.push(end);
                 }
-                let case = format!("spread {number}, {count} events, {buckets} buckets");
+                let case = format!("spread {number}, {count} events");
                 assert!(found.rows == rows, "rows: {case}");
                 assert!(found.starts == starts, "starts: {case}");
             }

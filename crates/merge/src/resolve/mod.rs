@@ -27,7 +27,7 @@ use ties::StoredTies;
 /// What a batch does to a set of keys.
 #[derive(Clone, Debug)]
 pub struct Merged {
-    /// Rows to write, in `TableLayout::file_schema()`, sorted as the groups are: by bucket and key.
+    /// Rows to write, in `TableLayout::file_schema()`, sorted as the groups are: by key.
     pub rows: RecordBatch,
     /// The group of each row.
     pub row_groups: Vec<u32>,

@@ -7,7 +7,7 @@ use arrow::array::{
     StructArray, UInt32Array, new_null_array,
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
-use arrow::compute::{interleave, take};
+use arrow::compute::interleave;
 use arrow::datatypes::{DataType, Field, Schema};
 use rayon::iter::{IntoParallelIterator, ParallelIterator};
 use tidegate_change::spec::layout::ColumnRole;
@@ -16,6 +16,7 @@ use tidegate_change::{hidden, types};
 use crate::resolve::decide::{Outcome, Plan};
 use crate::resolve::state::{State, null_sequences};
 use crate::sequences::{NONE, position};
+use crate::values::take_or_share;
 use crate::{Error, Grouped, MergeRules, Result, Stored, StoredRef};
 
 /// Where the rows of an output come from, for one leaf or all of them.
@@ -85,7 +86,7 @@ impl Gatherer<'_> {
     fn key(&self, at: usize, groups: &UInt32Array) -> Result<ArrayRef> {
         let column = self.grouped.keys.get(at);
         let column = column.ok_or_else(|| Error::internal("a key column is missing"))?;
-        take(column, groups, None).map_err(failed)
+        take_or_share(column, groups).map_err(failed)
     }
 
     fn gather_leaves(&self, outcomes: &[&Outcome]) -> Result<Vec<ArrayRef>> {
@@ -133,7 +134,7 @@ impl Gatherer<'_> {
             Some(None) | None => own.nulls(0),
         };
         match sources {
-            Sources::Events(places) => take(&events, places, None).map_err(failed),
+            Sources::Events(places) => take_or_share(&events, places).map_err(failed),
             Sources::Mixed(places) => {
                 let stored = self.state.rows.values.get(leaf).ok_or_else(missing)?;
                 let null = own.nulls(1);

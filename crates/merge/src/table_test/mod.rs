@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::spec::layout::{ColumnRole, ResolvedColumn};
 use tidegate_change::spec::{ColumnSpec, ResolvedSpec, TableLayout};
-use tidegate_change::{Counters, KeyBucket, TableSpec, hidden};
+use tidegate_change::{Counters, TableSpec, hidden};
 
 use crate::sequences::handle;
 use crate::{
@@ -330,7 +330,6 @@ impl Table {
             kinds: kinds.collect(),
             payload: payload.collect(),
             payload_rows: is_turned.then_some(rows),
-            buckets: vec![KeyBucket(0); objects.len()],
         }
     }
 
@@ -479,7 +478,6 @@ fn empty_events(rules: &MergeRules) -> Events {
         kinds: vec![],
         payload: vec![PayloadColumn::default(); rules.payload.len()],
         payload_rows: None,
-        buckets: vec![],
     }
 }
 

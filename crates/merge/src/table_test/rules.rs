@@ -488,23 +488,20 @@ fn arrays_and_maps_are_whole_values_beside_others_r_n2() {
 }
 
 #[test]
-fn groups_come_in_the_order_of_bucket_and_key() {
+fn groups_come_in_key_order() {
     use arrow::array::{Array, AsArray};
     use arrow::datatypes::Int64Type;
-    use tidegate_change::KeyBucket;
     let table = one_column(json!({}));
     let rules = table.rules(vec![], 0);
     let objects: Vec<_> = [5, -3, 9, 5, 0]
         .iter()
         .map(|id| json!({"id": id, "seq": 1}))
         .collect();
-    let mut events = table.events(&objects);
-    events.buckets = [1, 1, 0, 1, 0].map(KeyBucket).to_vec();
+    let events = table.events(&objects);
     let grouped = group(&rules, events).unwrap();
     let keys = grouped.key_columns()[0].as_primitive::<Int64Type>();
-    assert_eq!(keys.values().as_ref(), [0, 9, -3, 5]);
-    assert_eq!(grouped.buckets(), [0, 0, 1, 1].map(KeyBucket));
-    assert_eq!(grouped.event_rows(3).collect::<Vec<_>>(), [0, 3]);
+    assert_eq!(keys.values().as_ref(), [-3, 0, 5, 9]);
+    assert_eq!(grouped.event_rows(2).collect::<Vec<_>>(), [0, 3]);
     assert_eq!((grouped.len(), keys.null_count()), (4, 0));
 }
 

@@ -13,7 +13,7 @@ use arrow::datatypes::{DataType, Int64Type, Schema, SchemaRef};
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder, normalize_floats};
 use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{ColumnSpec, ResolvedSpec, TableLayout};
-use tidegate_change::{Code, Error, KeyBucket, hidden};
+use tidegate_change::{Code, Error, hidden};
 use tidegate_merge::{
     CHANGE_TYPE, EventKind, Events, FileBounds, MergeContext, MergeRules, Merged, PayloadColumn,
     Stored, StoredRef, group, resolve, truncate,
@@ -275,7 +275,6 @@ impl MergeDriver {
                 authored: (!all || self.dice.percent(30)).then_some(authored),
             }
         });
-        let buckets = self.history.spec.buckets.unwrap_or(16);
         let last = u32::try_from(events.len()).unwrap_or(u32::MAX);
         Events {
             keys: keys.collect(),
@@ -292,10 +291,6 @@ impl MergeDriver {
                 .collect(),
             payload: payload.collect(),
             payload_rows: is_turned.then(|| UInt32Array::from_iter_values((0..last).rev())),
-            buckets: events
-                .iter()
-                .map(|event| bucket(&event.key, buckets))
-                .collect(),
         }
     }
 
@@ -499,20 +494,6 @@ impl Driver for MergeDriver {
 fn encode(encoder: &SequenceEncoder, value: &Value) -> Result<SequenceBytes, Error> {
     let rows = encoder.encode(&to_array(encoder.data_type(), std::slice::from_ref(value)))?;
     Ok(SequenceBytes::from_row(rows.row(0)))
-}
-
-/// Any function of the key will do; equal keys must meet.
-fn bucket(key: &[Value], buckets: u32) -> KeyBucket {
-    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-    let text = key.iter().map(|value| match value {
-        Value::Float(f) if f.is_nan() => "NaN".to_owned(),
-        Value::Float(f) => format!("{:?}", f + 0.0),
-        other => format!("{other:?}"),
-    });
-    for byte in text.flat_map(String::into_bytes) {
-        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    }
-    KeyBucket(u32::try_from(hash % u64::from(buckets)).unwrap_or(0))
 }
 
 /// The row under a newer schema, as a reader of an older file gives it.
