@@ -1,10 +1,14 @@
 //! Inputs cut into chunks of whole records, so that decoding can go on in parallel.
 
+use std::collections::VecDeque;
 use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use arrow::array::RecordBatch;
+use arrow::error::ArrowError;
+use arrow::ipc::reader::StreamReader;
 use bytes::Bytes;
 use tidegate_change::{Code, Error, Result};
 
@@ -70,6 +74,7 @@ pub(crate) enum Content {
         file: ParquetFile,
         rows: GroupRows,
     },
+    Arrow(RecordBatch),
 }
 
 impl Chunk {
@@ -94,7 +99,7 @@ impl Chunk {
             Content::Lines(bytes) | Content::Records(bytes) | Content::Csv { bytes, .. } => {
                 bytes.len()
             }
-            Content::Parquet { .. } => 0,
+            Content::Parquet { .. } | Content::Arrow(_) => 0,
         }
     }
 }
@@ -123,6 +128,7 @@ enum Cutter {
         header: Option<Arc<CsvLayout>>,
     },
     Parquet(ParquetCutter),
+    Arrow(Box<StreamReader<std::io::Take<Box<dyn Read + Send>>>>),
 }
 
 impl std::fmt::Debug for Chunks {
@@ -204,6 +210,12 @@ fn open_with(
                 },
             }
         }
+        Opened::Arrow(input) => {
+            plan.check_kind(FileFormat::Arrow)?;
+            // The limit only counts the bytes read.
+            let reader = StreamReader::try_new(input.take(u64::MAX), None);
+            Cutter::Arrow(Box::new(reader.map_err(unreadable_upload)?))
+        }
         Opened::Parquet(input) => {
             let cutter = plan.check_kind(FileFormat::Parquet);
             let cutter = cutter.and_then(|()| ParquetCutter::new(input));
@@ -219,6 +231,10 @@ fn open_with(
         path: path.into(),
         failed: false,
     })
+}
+
+fn unreadable_upload(error: ArrowError) -> Error {
+    Error::new(Code::Io, "failed to read the spooled upload").with_source(error)
 }
 
 impl Iterator for Chunks {
@@ -297,6 +313,13 @@ impl Chunks {
                     lines,
                 )))
             }
+            Cutter::Arrow(reader) => {
+                let batch = reader.next().transpose().map_err(unreadable_upload)?;
+                self.taken
+                    .store(u64::MAX - reader.get_ref().limit(), Ordering::Relaxed);
+                let rows = batch.as_ref().map_or(0, RecordBatch::num_rows) as u64;
+                Ok(batch.map(|batch| self.chunk(Content::Arrow(batch), rows, rows)))
+            }
             Cutter::Parquet(cutter) => {
                 let Some((file, rows, bytes)) = cutter.next() else {
                     return Ok(None);
@@ -342,6 +365,8 @@ struct Piece {
 struct TextCutter {
     reader: Box<dyn Read + Send>,
     rest: Vec<u8>,
+    /// The buffers of earlier chunks, oldest first; each is reused once its chunk is dropped.
+    lent: VecDeque<Bytes>,
     context: Context,
     started: bool,
     ended: bool,
@@ -352,6 +377,7 @@ impl TextCutter {
         Self {
             reader,
             rest: Vec::new(),
+            lent: VecDeque::new(),
             context: Context::Start,
             started: false,
             ended: false,
@@ -478,8 +504,17 @@ impl TextCutter {
     }
 
     fn take(&mut self, bytes: usize) -> Bytes {
-        let tail = self.rest.split_off(bytes);
-        std::mem::replace(&mut self.rest, tail).into()
+        let free = self
+            .lent
+            .iter()
+            .position(Bytes::is_unique)
+            .and_then(|at| self.lent.remove(at));
+        let mut tail = free.map(Vec::from).unwrap_or_default();
+        tail.clear();
+        tail.extend(self.rest.drain(bytes..));
+        let chunk = Bytes::from(std::mem::replace(&mut self.rest, tail));
+        self.lent.push_back(chunk.clone());
+        chunk
     }
 
     /// Reads more, because the buffer holds no complete record.

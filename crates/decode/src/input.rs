@@ -39,6 +39,8 @@ pub enum FileFormat {
     Records,
     /// An Avro object container file.
     Avro,
+    /// An Arrow IPC stream of bounded batches that a node spooled itself. Never inferred from content or name.
+    Arrow,
 }
 
 impl FileFormat {
@@ -98,6 +100,8 @@ pub(crate) enum Opened {
     Text(OpenedText),
     /// A Parquet file: bytes in memory or a file.
     Parquet(Input),
+    /// An Arrow IPC stream.
+    Arrow(Box<dyn Read + Send>),
 }
 
 /// Text of a known format.
@@ -120,6 +124,13 @@ pub(crate) fn identify(
     encoding: Option<&'static Encoding>,
 ) -> Result<Opened> {
     let failed = |e| Error::io(name, e);
+    if format == Some(FileFormat::Arrow) {
+        return Ok(Opened::Arrow(match input {
+            Input::Read(reader) => reader,
+            Input::File(file) => Box::new(file),
+            Input::Bytes(bytes) => Box::new(Cursor::new(bytes)),
+        }));
+    }
     let (start, input) = peek(input).map_err(failed)?;
     if start.starts_with(b"PAR1") || format == Some(FileFormat::Parquet) {
         return Ok(Opened::Parquet(match input {
@@ -399,6 +410,7 @@ mod tests {
                 opened.reader.read_to_string(&mut text).unwrap();
                 (opened.format, text)
             }
+            Opened::Arrow(_) => unreachable!("Arrow is never inferred"),
             Opened::Parquet(_) => panic!("taken for Parquet"),
         }
     }

@@ -21,7 +21,7 @@ pub fn json_lines(
     let plan = DecodePlan::new(&ResolvedSpec::declared(any_table))?;
     let lines = |chunk: Chunk| match chunk.content {
         Content::Lines(bytes) | Content::Records(bytes) => Ok(bytes),
-        Content::Csv { .. } | Content::Parquet { .. } => Err(Error::new(
+        Content::Csv { .. } | Content::Parquet { .. } | Content::Arrow(_) => Err(Error::new(
             Code::Unsupported,
             "expected JSON or Avro, found CSV or Parquet",
         )

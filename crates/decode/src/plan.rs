@@ -191,10 +191,16 @@ impl DecodePlan {
             (Content::Csv { header, bytes }, Envelope::Flat) => {
                 flat::decode_csv(self, chunk, header, bytes).map_err(named)
             }
+            (Content::Arrow(batch), Envelope::Flat) => {
+                parquet_file::decode_batch(self, chunk, batch).map_err(named)
+            }
             (Content::Parquet { file, rows }, Envelope::Flat) => {
                 parquet_file::decode(self, chunk, file, *rows).map_err(named)
             }
-            (Content::Csv { .. } | Content::Parquet { .. }, Envelope::Debezium) => {
+            (
+                Content::Csv { .. } | Content::Parquet { .. } | Content::Arrow(_),
+                Envelope::Debezium,
+            ) => {
                 Err(Error::internal("a chunk does not match its plan's format")
                     .context(&chunk.name))
             }
@@ -207,7 +213,10 @@ impl DecodePlan {
     /// `UNSUPPORTED` where it is not.
     pub(crate) fn check_kind(&self, kind: FileFormat) -> Result<()> {
         if self.of_rows().envelope == Envelope::Flat
-            || !matches!(kind, FileFormat::Csv | FileFormat::Parquet)
+            || !matches!(
+                kind,
+                FileFormat::Csv | FileFormat::Parquet | FileFormat::Arrow
+            )
         {
             return Ok(());
         }

@@ -206,3 +206,15 @@ def test_threads_share_a_connection(lake):
     with ThreadPoolExecutor(4) as pool:
         results = list(pool.map(lambda n: lake.apply("t", [{"id": n, "seq": 1, "city": "x"}]), range(6)))
     assert len({result.version for result in results}) == len(rows(lake)) == 6
+
+
+def test_large_arrow_uploads_keep_their_values_however_they_are_cut(lake):
+    count = 70_000
+    ids = pa.array(range(count))
+    columns = {"id": ids, "seq": ids.cast(pa.uint32()), "city": ids.cast(pa.large_string())}
+    data = pa.table(columns | {"at": ids.cast(pa.timestamp("ms", "Asia/Tokyo"))})
+    for name, size in [("whole", count), ("small", 100)]:
+        lake.create_table({"name": name, "keys": ["id"], "sequence_by": "seq"})
+        assert lake.apply(name, data.to_reader(max_chunksize=size)).inserted == count
+        found = lake.read(name, order=True)
+        assert found == data.cast(found.schema)

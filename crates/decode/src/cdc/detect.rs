@@ -122,7 +122,7 @@ pub fn detect_input(name: &str, input: Input, scratch: Option<&Path>) -> Result<
             detect_format(name, Sample::Json(&String::from_utf8_lossy(bytes)))
         }
         Content::Csv { header, .. } => detect_format(name, Sample::Columns(&header.names)),
-        Content::Parquet { .. } => {
+        Content::Parquet { .. } | Content::Arrow(_) => {
             let fields = plan.decode(&chunk)?.findings.fields;
             detect_format(
                 name,

@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Fields};
 use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use tidegate_change::source::{Place, RawRecords};
@@ -58,7 +58,7 @@ pub(crate) fn decode(
     guarded(|| {
         let mut fields = FieldOrder::new(plan, &chunk.name);
         fields.at(chunk.first_row + 1);
-        let (wanted, warnings) = select(plan, chunk, file, &mut fields)?;
+        let (wanted, warnings) = select(plan, chunk, file.metadata.schema().fields(), &mut fields)?;
         let mask = ProjectionMask::roots(file.metadata.parquet_schema(), wanted);
         let metadata = file.metadata.clone();
         let reader = ParquetRecordBatchReaderBuilder::new_with_metadata(file.clone(), metadata)
@@ -91,14 +91,35 @@ pub(crate) fn decode(
     })
 }
 
+/// Decodes an uploaded record batch by the same rules.
+pub(crate) fn decode_batch(
+    plan: &DecodePlan,
+    chunk: &Chunk,
+    batch: &RecordBatch,
+) -> Result<Decoded> {
+    let mut fields = FieldOrder::new(plan, &chunk.name);
+    fields.at(chunk.first_row + 1);
+    let (wanted, warnings) = select(plan, chunk, batch.schema_ref().fields(), &mut fields)?;
+    let batch = batch
+        .project(&wanted)
+        .map_err(|e| Error::internal("failed to select columns").with_source(e))?;
+    let mut rows = add_batch(plan, chunk, &fields, &batch, chunk.first_row)?;
+    if chunk.first_row == 0 {
+        rows.warnings.add(&warnings);
+    }
+    Ok(Decoded {
+        batches: vec![fields.take(rows)?],
+        findings: fields.findings(),
+    })
+}
+
 /// The file's columns that the table has. The others are noted as findings or, if unsupported, as warnings.
 fn select(
     plan: &DecodePlan,
     chunk: &Chunk,
-    file: &ParquetFile,
+    schema: &Fields,
     fields: &mut FieldOrder<'_>,
 ) -> Result<(Vec<usize>, Warnings)> {
-    let schema = file.metadata.schema().fields();
     let names: Vec<&String> = schema.iter().map(|field| field.name()).collect();
     let mut seen = HashSet::new();
     if let Some(name) = names.iter().find(|name| !seen.insert(**name)) {
@@ -162,10 +183,12 @@ fn add_batch<'p>(
     };
     let mut rows = Rows::new(plan, &source)?.with_path(&chunk.path);
     for (index, column) in plan.columns.iter().enumerate() {
-        if let Some(Some(array)) = arrays.get(index)
-            && cast::is_ready(array, &column.data_type)
-        {
-            rows.set_ready(index, array);
+        match arrays.get(index) {
+            Some(Some(array)) if cast::is_ready(array, &column.data_type) => {
+                rows.set_ready(index, array);
+            }
+            Some(None) if column.default.is_none() => rows.set_missing(index),
+            _ => {}
         }
     }
     if rows.push_ready(first_row, batch.num_rows()) {

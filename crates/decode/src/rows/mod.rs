@@ -241,6 +241,16 @@ impl<'p> Rows<'p> {
         }
     }
 
+    /// Declares, before the first event, that no event has a column. A partition directory may still fill it.
+    pub(crate) fn set_missing(&mut self, index: usize) {
+        if !self.from_path.contains_key(&index)
+            && let Some(lacking) = self.lacking.get_mut(index)
+        {
+            *lacking = true;
+            self.open.retain(|open| *open != index);
+        }
+    }
+
     /// Number of events so far, those at fault included.
     pub(crate) fn len(&self) -> usize {
         self.operations.len()

@@ -1,4 +1,4 @@
-//! The source's columns as they are: one Parquet file, read like any other.
+//! The source's columns as they are: digested and spooled to one file.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -6,27 +6,21 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use parquet::arrow::ArrowWriter;
-use parquet::arrow::arrow_writer::ArrowWriterOptions;
-use parquet::basic::Compression;
-use parquet::file::properties::WriterProperties;
 use tidegate_change::{Code, Digest, Error, Result};
-use tidegate_decode::FileFormat;
 
 use super::canonical::{append_values, type_tag};
+use super::column_file::ColumnFile;
 use super::{Content, Written, source_file, stream_name};
 use crate::spool::SpoolDirectory;
 
 /// Begins every digest of columns, so that a change of what is hashed changes all of them.
 const DIGEST_CONTEXT: &str = "tidegate column digest 1";
-/// Rows of a row group: what is read at one time.
-const ROW_GROUP_ROWS: usize = 128 << 10;
 
-/// Columns as a Parquet file.
+/// Columns on their way to a file.
 pub(super) struct Columns {
     path: PathBuf,
     schema: SchemaRef,
-    writer: ArrowWriter<File>,
+    writer: ColumnFile,
     /// One a column: each is hashed down its rows, so that the cut into batches does not matter.
     hashers: Vec<blake3::Hasher>,
     rows_count: u64,
@@ -34,22 +28,13 @@ pub(super) struct Columns {
 
 impl Columns {
     pub(super) fn new(schema: &Schema, directory: PathBuf) -> Result<Self> {
-        let path = directory.join("columns.parquet");
+        let path = directory.join("columns");
         let file = File::create(&path).map_err(|e| Error::io(path.display(), e))?;
         let schema: SchemaRef = Arc::new(plain(schema));
-        let properties = WriterProperties::builder()
-            .set_compression(Compression::SNAPPY)
-            .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
-            .build();
-        // What only Arrow knows of types is of no use to a source.
-        let options = ArrowWriterOptions::new()
-            .with_properties(properties)
-            .with_skip_arrow_metadata(true);
-        let writer = ArrowWriter::try_new_with_options(file, Arc::clone(&schema), options)
-            .map_err(|e| {
-                let message = "the upload has a column of an unsupported type";
-                Error::new(Code::Unsupported, message).with_source(e)
-            })?;
+        let writer = ColumnFile::new(file, &schema).map_err(|e| {
+            let message = "the upload has a column of an unsupported type";
+            Error::new(Code::Unsupported, message).with_source(e)
+        })?;
         let hasher = || blake3::Hasher::new_derive_key(DIGEST_CONTEXT);
         Ok(Self {
             path,
@@ -60,7 +45,7 @@ impl Columns {
         })
     }
 
-    fn failed(&self, error: parquet::errors::ParquetError) -> Error {
+    fn failed(&self, error: arrow::error::ArrowError) -> Error {
         Error::new(Code::Io, format!("failed to write {}", self.path.display())).with_source(error)
     }
 }
@@ -83,18 +68,15 @@ impl Content for Columns {
             let message = "the uploaded columns do not match their schema";
             Error::new(Code::InvalidArgument, message).with_source(e)
         })?;
-        let before = self.writer.bytes_written() + self.writer.in_progress_size();
         let written = self.writer.write(&batch);
-        written.map_err(|e| self.failed(e))?;
-        let after = self.writer.bytes_written() + self.writer.in_progress_size();
-        spool.reserve(after.saturating_sub(before) as u64)?;
+        spool.reserve(written.map_err(|e| self.failed(e))? as u64)?;
         self.rows_count += batch.num_rows() as u64;
         Ok(())
     }
 
     fn finish(mut self: Box<Self>) -> Result<Written> {
         let finished = self.writer.finish();
-        finished.map_err(|e| self.failed(e))?;
+        let format = finished.map_err(|e| self.failed(e))?;
         let mut hasher = blake3::Hasher::new_derive_key(DIGEST_CONTEXT);
         hasher.update(&self.rows_count.to_le_bytes());
         for (field, column) in self.schema.fields().iter().zip(&self.hashers) {
@@ -106,7 +88,7 @@ impl Content for Columns {
         let input_digest = Digest(*hasher.finalize().as_bytes());
         let name = stream_name(input_digest);
         Ok(Written {
-            files: vec![source_file(&name, self.path, Some(FileFormat::Parquet))],
+            files: vec![source_file(&name, self.path, Some(format))],
             input_digest,
         })
     }

@@ -5,6 +5,7 @@
 //! caller cuts the same content into messages, it has the same digest.
 
 mod canonical;
+mod column_file;
 mod columns;
 mod files;
 pub(super) mod guard;
