@@ -60,6 +60,7 @@ impl<'a> Raw<'a> {
     }
 
     /// The text of a string, unescaped.
+    #[inline]
     pub(crate) fn string(self) -> Option<Cow<'a, str>> {
         if self.kind() != Kind::String {
             return None;
@@ -174,7 +175,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Scans one value.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn value(&mut self) -> Scanned<Raw<'a>> {
         let first = self.peek();
         let start = self.position;
@@ -196,12 +197,13 @@ impl<'a> Scanner<'a> {
     }
 
     /// Steps over a text, if it stands here.
+    #[inline]
     pub(crate) fn skip_text(&mut self, known: &str) -> bool {
         let stands = self
             .text
             .as_bytes()
             .get(self.position..)
-            .is_some_and(|rest| rest.starts_with(known.as_bytes()));
+            .is_some_and(|rest| starts_with(rest, known.as_bytes()));
         if stands {
             self.position += known.len();
         }
@@ -302,6 +304,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    #[inline]
     fn number(&mut self) -> Scanned<()> {
         let bytes = self.text.as_bytes();
         let whole = self.position + usize::from(bytes.get(self.position) == Some(&b'-'));
@@ -328,6 +331,18 @@ impl<'a> Scanner<'a> {
         let text = self.text.get(start..end).ok_or(Malformed)?;
         Ok(Quoted { text, escaped })
     }
+}
+
+/// `slice::starts_with` without a call to `memcmp` for prefixes of 8 to 16 bytes, as most field names are.
+#[inline]
+fn starts_with(text: &[u8], prefix: &[u8]) -> bool {
+    let words =
+        |bytes: &[u8]| Some([*bytes.first_chunk()?, *bytes.last_chunk()?].map(u64::from_ne_bytes));
+    text.get(..prefix.len())
+        .is_some_and(|start| match prefix.len() {
+            8..=16 => words(start) == words(prefix),
+            _ => start == prefix,
+        })
 }
 
 /// Whether the text exceeds the nesting limit; used to explain a failed scan.
@@ -481,6 +496,20 @@ mod tests {
         ] {
             let expected = serde_json::from_str::<serde_json::Value>(text).is_ok();
             assert_eq!(Scanner::document(text).is_ok(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn every_byte_of_a_prefix_counts() {
+        let text = b"abcdefghijklmnopqrst";
+        for length in 1..=text.len() {
+            assert!(starts_with(text, &text[..length]));
+            assert!(!starts_with(&text[..length - 1], &text[..length]));
+            for at in 0..length {
+                let mut other = text[..length].to_vec();
+                other[at] = b'_';
+                assert!(!starts_with(text, &other));
+            }
         }
     }
 

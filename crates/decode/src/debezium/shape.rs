@@ -92,8 +92,12 @@ impl Shapes {
         line: &'a str,
         record: &mut Record<'a>,
     ) -> Scanned<()> {
-        for shape in &self.known {
+        for (position, shape) in self.known.iter().enumerate().rev() {
             if shape.read(plan, schemas, line, record).is_some() {
+                // Frequent shapes move to the end, where they are tried first and evicted last.
+                if position + 1 < self.known.len() {
+                    self.known.swap(position, position + 1);
+                }
                 return Ok(());
             }
         }

@@ -111,7 +111,9 @@ impl EarlyChanges {
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
-        self.lowest = self.lowest.into_iter().chain(other.lowest).min();
+        if other.lowest.is_some() && (self.lowest.is_none() || other.lowest < self.lowest) {
+            self.lowest = other.lowest;
+        }
         if let Some((time, change)) = other.first
             && self
                 .first
