@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::ObjectStore;
 use object_store::path::Path;
 use tidegate_change::key::IndexHash;
@@ -21,6 +22,9 @@ use crate::run::{Hit, Probe, Run, TAIL_BYTES};
 use crate::sort::sort_by_hash;
 use crate::tiers;
 use crate::writer::{Order, RunWriter, Target, entries_of, missing, write_merged};
+
+/// Runs that are opened concurrently.
+const CONCURRENT_OPENS: usize = 10;
 
 /// The index of one table version.
 ///
@@ -162,6 +166,7 @@ impl Index {
             return Ok(answer.finish());
         }
         let mut probes = probes(hashes)?;
+        self.open_runs(&probes).await?;
         for position in 0..self.runs.len() {
             let newest = self.runs.len() - 1 - position;
             let position = if is_on(Mutant::OldestRunWins) {
@@ -190,6 +195,18 @@ impl Index {
             }
         }
         Ok(answer.finish())
+    }
+
+    /// Opens the runs that a lookup may need, concurrently.
+    async fn open_runs(&self, probes: &[Probe]) -> Result<()> {
+        let closed = self
+            .runs
+            .iter()
+            .filter(|slot| !slot.open.initialized() && slot.may_know(probes));
+        let opening: Vec<_> = closed.map(|slot| slot.run(&self.target).boxed()).collect();
+        let mut opened = stream::iter(opening).buffer_unordered(CONCURRENT_OPENS);
+        while opened.try_next().await?.is_some() {}
+        Ok(())
     }
 
     /// Writes the changes of a commit and returns the index of the version that the commit makes.

@@ -346,5 +346,6 @@ impl Embedded {
 /// Where the tables of a directory lie.
 pub(crate) fn lake_of(directory: &Path, options: &OpenOptions) -> Result<Lake> {
     let hook = options.step_hook.clone();
-    Lake::of(directory, options.lake.as_deref(), &options.stores, hook)
+    let lake = Lake::of(directory, options.lake.as_deref(), &options.stores, hook)?;
+    Ok(lake.cached(directory, options.stores.cache()))
 }

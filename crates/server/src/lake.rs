@@ -16,10 +16,13 @@ use tidegate_delta::TableRoot;
 use tidegate_delta::data::MetadataCache;
 use tidegate_delta::store::{LocalStore, StepHook, probe};
 
-use crate::stores::{Address, RemoteStores, metered};
+use crate::config::ObjectCache;
+use crate::stores::{Address, CachedStore, RemoteStores, metered};
 
 /// Name of the lake's directory.
 const LAKE_DIRECTORY: &str = "lake";
+/// Default name of the object cache's directory.
+const CACHE_DIRECTORY: &str = "object-cache";
 /// Name of the file that holds the address of a lake in an object store.
 const ADDRESS_FILE: &str = "lake.address";
 
@@ -27,6 +30,7 @@ const ADDRESS_FILE: &str = "lake.address";
 #[derive(Clone, Debug)]
 pub struct Lake {
     place: Place,
+    cache: Option<CachedStore>,
     metadata: MetadataCache,
     is_unconfirmed: Arc<AtomicBool>,
 }
@@ -52,6 +56,7 @@ impl Lake {
     fn of_place(place: Place) -> Self {
         Self {
             place,
+            cache: None,
             metadata: MetadataCache::default(),
             is_unconfirmed: Arc::default(),
         }
@@ -85,10 +90,38 @@ impl Lake {
     #[must_use]
     pub fn shared(mut self) -> Self {
         self.set_confirmed(false);
+        self.cache = self.cache.map(CachedStore::revalidating);
         if let Place::Local { is_shared, .. } = &mut self.place {
             *is_shared = true;
         }
         self
+    }
+
+    /// The same lake behind the disk cache of a data directory, if it is in an object store.
+    pub(crate) fn cached(mut self, directory: &Path, options: &ObjectCache) -> Self {
+        if let Place::Remote { address, store, .. } = &self.place
+            && options.size.0 > 0
+        {
+            let path = options
+                .directory
+                .clone()
+                .unwrap_or_else(|| directory.join(CACHE_DIRECTORY));
+            self.cache = Some(CachedStore::new(
+                Arc::clone(store),
+                &address.root(),
+                path,
+                options.size.0,
+            ));
+        }
+        self
+    }
+
+    /// The same lake without its disk cache.
+    pub(crate) fn uncached(self) -> Self {
+        Self {
+            cache: None,
+            ..self
+        }
     }
 
     /// The lake that a directory has: the one in a store that it began with, else the given address or
@@ -343,7 +376,10 @@ impl Stores for Lake {
             Place::Remote { address, store, .. } => {
                 let mut path = address.path().clone();
                 path.extend(below.parts());
-                TableRoot::new(Arc::clone(store), path)
+                match &self.cache {
+                    Some(cache) => TableRoot::new(Arc::new(cache.clone()), path),
+                    None => TableRoot::new(Arc::clone(store), path),
+                }
             }
         };
         Ok(root.with_metadata(self.metadata.clone()))

@@ -50,7 +50,8 @@ impl Reader {
 
     pub(crate) fn new(lake: Lake, state: &State) -> Self {
         Self {
-            lake,
+            // `verify` must see what the store has, and scans must not displace the index.
+            lake: lake.uncached(),
             tables: Catalog::of(state).tables,
             heads: Heads::of(state),
         }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, new_null_array};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{FieldRef, Int64Type};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use tidegate_change::key::CanonicalKeys;
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::{Error, Result, hidden};
@@ -336,13 +337,20 @@ async fn read_tombstones(
     let schema = state_files::tombstone_schema(&table.layout);
     let mut parts = Vec::with_capacity(wanted.len());
     let mut next = 0u32;
-    for (path, mut positions) in wanted {
-        positions.sort_unstable();
-        let rows: Vec<u32> = positions.iter().map(|(row, _)| *row).collect();
-        let wanted = rows.len();
-        let file = table.state_file(&path)?;
-        let part = state_files::look_up_tombstones(&table.root, file, &schema, rows).await?;
-        check_count(&path, part.num_rows(), wanted)?;
+    let read = |(path, mut positions): (Arc<str>, Vec<(u32, usize)>)| {
+        let schema = &schema;
+        async move {
+            positions.sort_unstable();
+            let rows = positions.iter().map(|(row, _)| *row).collect();
+            let file = table.state_file(&path)?;
+            let part = state_files::look_up_tombstones(&table.root, file, schema, rows).await?;
+            check_count(&path, part.num_rows(), positions.len()).map(|()| (part, positions))
+        }
+        .boxed()
+    };
+    let reads: Vec<_> = wanted.into_iter().map(read).collect();
+    let mut reads = stream::iter(reads).buffered(READS_AT_ONCE);
+    while let Some((part, positions)) = reads.try_next().await? {
         let arrived = arrivals(&part)?;
         for (row, (_, key)) in positions.into_iter().enumerate() {
             if !is_purged(table, arrived.as_primitive::<Int64Type>().value(row)) {

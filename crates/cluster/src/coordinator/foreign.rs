@@ -53,10 +53,14 @@ impl Coordinator {
     pub(super) async fn sync_log(&self, id: &TableId) -> Result<()> {
         let mut table = self.known_table(id).await?;
         let log = self.log(&table)?;
-        let is_head_there = match table.head {
-            Some(head) => is_there(&log, &names::commit(head)).await?,
-            None => false,
-        };
+        let (is_head_there, next) = futures::join!(
+            self.has_head(id, &table, &log),
+            log.read_commit_if_there(table.next_version())
+        );
+        let is_head_there = is_head_there?;
+        if is_head_there && next?.is_none() {
+            return Ok(());
+        }
         if !is_head_there {
             // An old head may have been cleaned away behind others' commits: the group knows the newest.
             table = self.table(id).await?;
@@ -80,6 +84,19 @@ impl Coordinator {
             }
             table = self.known_table(id).await?;
         }
+    }
+
+    /// Whether the head's commit is in the log, checked as by [`Self::check_head`].
+    async fn has_head(&self, id: &TableId, table: &TableState, log: &DeltaLog) -> Result<bool> {
+        let Some(head) = table.head else {
+            return Ok(false);
+        };
+        let name = names::commit(head);
+        let (is_there, checked) = futures::join!(
+            is_there(log, &name),
+            Box::pin(self.check_head(id, table, log))
+        );
+        checked.and(is_there)
     }
 
     /// Handles a version after the head that Tidegate wrote, or whose commit has expired.

@@ -185,9 +185,11 @@ impl SnapshotCache {
         let (snapshot, found) = match advanced {
             Some(advanced) => advanced,
             None => {
-                let found = digest_at(log, version).await?;
+                let (found, snapshot) =
+                    futures::join!(digest_at(log, version), log.snapshot(Some(version)));
+                let found = found?;
                 require(version, found, digest)?;
-                (Arc::new(log.snapshot(Some(version)).await?), found)
+                (Arc::new(snapshot?), found)
             }
         };
         require(version, found, digest)?;

@@ -27,7 +27,7 @@ pub const REASON_BYTES_MAX: usize = 2_048;
 /// Bytes of a watermark's JSON.
 pub const WATERMARK_BYTES_MAX: usize = 8_192;
 /// Bytes of a commit that may ride in `Prepare` itself.
-pub const INLINE_COMMIT_BYTES_MAX: usize = 32 << 10;
+pub const INLINE_COMMIT_BYTES_MAX: usize = 128 << 10;
 /// Age beyond which an attempt cannot be prepared any more: foreign VACUUM may have taken its files.
 pub const ATTEMPT_AGE_MS_MAX: i64 = 24 * 3_600_000;
 /// Metadata nodes that a group remembers as removed.

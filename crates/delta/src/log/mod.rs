@@ -19,6 +19,7 @@ mod snapshot;
 mod time;
 
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{ObjectStore, PutMode, PutPayload};
 use tidegate_change::{Code, Error, Result, TableVersion};
 
@@ -34,6 +35,9 @@ use crate::actions::{CommitInfo, parse_commit};
 use crate::error::storage;
 use crate::names;
 use crate::table::TableRoot;
+
+/// Commits that are requested concurrently: all between two checkpoints, at the default interval.
+const CONCURRENT_READS: usize = 100;
 
 /// What became of an attempt to write a commit. Nothing but [`Self::Created`] tells whose commit is there.
 #[derive(Debug)]
@@ -166,17 +170,27 @@ impl DeltaLog {
             Some((version, parts)) => (snapshot::Builder::at(*version), parts.as_slice()),
             None => (snapshot::Builder::default(), &[][..]),
         };
-        for part in parts {
-            checkpoint::read_part(&self.root, part, &mut |action| builder.apply(action)).await?;
-        }
-        if segment.commits.is_empty()
+        let reads = stream::iter(segment.commits.clone()).map(|version| self.read_commit(version));
+        let mut commits = reads.buffered(CONCURRENT_READS).boxed();
+        let checkpoint = Box::pin(async {
+            for part in parts {
+                checkpoint::read_part(&self.root, part, &mut |action| builder.apply(action))
+                    .await?;
+            }
+            Ok::<_, Error>(())
+        });
+        // Waiting for the first commit starts the other requests too.
+        let (checkpoint, first) = futures::join!(checkpoint, commits.next());
+        checkpoint?;
+        if first.is_none()
             && let Some((version, _)) = segment.checkpoint
         {
             builder.in_commit_timestamp(self.commit_info(version).await?);
         }
+        let mut commits = stream::iter(first).chain(commits);
         let mut untimed = None;
-        for version in segment.commits {
-            let commit = self.read_commit(version).await?;
+        while let Some(commit) = commits.try_next().await? {
+            let version = commit.version;
             if commit.info().is_none() {
                 untimed = Some(version);
             }

@@ -21,7 +21,7 @@ pub(crate) use auth::{is_loopback_host, provider_url};
 pub use cluster::Cluster;
 pub use load::{Overrides, VARIABLE_PREFIX};
 pub use quantity::{Bytes, Span};
-pub use stores::{Azure, Gcs, S3, SecretPlace, Stores};
+pub use stores::{Azure, Gcs, ObjectCache, S3, SecretPlace, Stores};
 
 /// Longest drain; a supervisor that stops a node waits no longer than ten seconds.
 const DRAIN_MS_MAX: u64 = 9_000;

@@ -7,7 +7,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use tidegate_change::{Code, Error, Result};
 
-use super::Span;
+use super::{Bytes, Span};
 
 /// How object stores are reached; what is not given comes from the usual variables of each provider.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +17,8 @@ pub struct Stores {
     /// all. The pauses grow, and differ by chance.
     #[serde(rename = "retry_timeout", alias = "patience")]
     pub patience: Span,
+    /// The local cache of a lake in an object store.
+    pub cache: ObjectCache,
     /// Amazon S3 and stores that speak like it.
     pub s3: S3,
     /// Google Cloud Storage.
@@ -29,9 +31,29 @@ impl Default for Stores {
     fn default() -> Self {
         Self {
             patience: Span::from_ms(60_000),
+            cache: ObjectCache::default(),
             s3: S3::default(),
             gcs: Gcs::default(),
             azure: Azure::default(),
+        }
+    }
+}
+
+/// The disk cache of a lake's immutable objects.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ObjectCache {
+    /// Defaults to `object-cache` in the data directory.
+    pub directory: Option<PathBuf>,
+    /// The size limit; 0 disables the cache.
+    pub size: Bytes,
+}
+
+impl Default for ObjectCache {
+    fn default() -> Self {
+        Self {
+            directory: None,
+            size: Bytes(20 << 30),
         }
     }
 }

@@ -9,6 +9,7 @@
 
 mod address;
 mod aws_profile;
+mod cache;
 mod download;
 mod endpoint;
 mod metered;
@@ -16,6 +17,7 @@ mod objects;
 mod remote;
 
 pub use address::Address;
+pub(crate) use cache::CachedStore;
 pub(crate) use metered::metered;
 pub use objects::ListedObject;
 pub(crate) use objects::fetch;

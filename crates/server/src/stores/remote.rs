@@ -14,7 +14,7 @@ use tidegate_delta::store::CheckedStore;
 use super::address::{Address, Provider};
 use super::aws_profile::with_profile;
 use super::{endpoint, metered};
-use crate::config::{SecretPlace, Stores};
+use crate::config::{ObjectCache, SecretPlace, Stores};
 
 /// Object stores that are open, by bucket. Clones are one and the same; the default is reached by the usual
 /// variables of each provider.
@@ -69,6 +69,11 @@ impl RemoteStores {
         let store: Arc<dyn ObjectStore> = Arc::new(CheckedStore::new(metered(built)));
         open.insert(root, Arc::clone(&store));
         Ok(store)
+    }
+
+    /// The settings of the disk cache.
+    pub(crate) fn cache(&self) -> &ObjectCache {
+        &self.options.cache
     }
 
     fn retry(&self) -> RetryConfig {

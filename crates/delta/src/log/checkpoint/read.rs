@@ -7,8 +7,9 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, MapArray, RecordBatch
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::{Int32Type, Int64Type};
 use futures::TryStreamExt;
+use object_store::GetOptions;
 use parquet::arrow::ProjectionMask;
-use parquet::arrow::async_reader::ParquetRecordBatchStreamBuilder;
+use parquet::arrow::async_reader::{AsyncFileReader, ParquetRecordBatchStreamBuilder};
 use tidegate_change::{Error, Result};
 
 use super::BATCH_ROWS;
@@ -22,14 +23,35 @@ use crate::table::TableRoot;
 /// The columns of files, which are decoded one by one.
 const FILE_COLUMNS: [&str; 2] = ["add", "remove"];
 
+/// A part up to this size is read with one request.
+const WHOLE_BYTES_MAX: u64 = 8 << 20;
+
+async fn open(root: &TableRoot, path: &str) -> Result<Box<dyn AsyncFileReader>> {
+    let location = root.location(path)?;
+    let failed = |e| error::storage(&location, e);
+    let answer = root
+        .store()
+        .get_opts(&location, GetOptions::default())
+        .await
+        .map_err(failed)?;
+    let size = answer.meta.size;
+    Ok(match size <= WHOLE_BYTES_MAX {
+        true => Box::new(std::io::Cursor::new(answer.bytes().await.map_err(failed)?)),
+        false => Box::new(ObjectReader::new(
+            Arc::clone(root.store()),
+            location,
+            Some(size),
+        )),
+    })
+}
+
 /// Reads a part of a checkpoint and hands over its actions.
 pub(in crate::log) async fn read_part(
     root: &TableRoot,
     path: &str,
     apply: &mut (dyn FnMut(Action) + Send),
 ) -> Result<()> {
-    let location = root.location(path)?;
-    let reader = ObjectReader::new(Arc::clone(root.store()), location, None);
+    let reader = open(root, path).await?;
     let builder = ParquetRecordBatchStreamBuilder::new(reader)
         .await
         .map_err(|e| error::parquet(path, e))?;

@@ -1,0 +1,73 @@
+"""What a batch requests from S3, with a warm, lost, corrupt and disabled cache."""
+
+import shutil
+from collections import Counter
+
+import boto3
+import pytest
+from recorded_s3 import recorded_s3
+
+SPEC = {"name": "t", "keys": ["id"], "sequence_by": "seq", "apply_as_deletes": "op = 'D'", "maintenance": "manual"}
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with recorded_s3(tmp_path_factory.mktemp("s3")) as running:
+        yield running
+
+
+@pytest.fixture
+def store(server, cli, tmp_path):
+    cli.env |= server.env | {"TIDEGATE_LAKE": f"s3://lake/{tmp_path.name}"}
+    cli.create(SPEC)
+    cli.apply("t", [{"id": key, "seq": key % 2, "op": "U"} for key in range(100)])
+    return server
+
+
+def apply(cli, store, number):
+    """Needs the index, a deletion vector, a tombstone and a stored row; returns the requests outside and in the log."""
+    store.take()
+    events = [(number, number + 1, "D"), (number - 1, number + 1, "U"), (99, 0, "U")]
+    result = cli.apply("t", [{"id": key, "seq": seq, "op": op} for key, seq, op in events])
+    assert (result["deleted"], result["late"]) == (1, 1)
+    requests = store.take()
+    return [
+        Counter(own.method for own in requests if ("/_delta_log/" in own.path) == in_log) for in_log in (False, True)
+    ]
+
+
+def test_a_warm_node_downloads_only_from_the_log(store, serve):
+    node = serve(data="data")
+    apply(node, store, 1)
+    for number in range(2, 6):
+        files, log = apply(node, store, number)
+        assert (files["PUT"], files["HEAD"], files["GET"], log["PUT"]) == (4, 4, 0, 1)
+        assert log.total() <= 10
+
+
+def test_commands_share_the_cache_and_survive_its_loss(store, cli):
+    cache = cli.cwd / "data/object-cache"
+    for number in (1, 2):
+        assert apply(cli, store, number)[0] == {"PUT": 4, "HEAD": 4, "LIST": 2}
+    for file in cache.iterdir():
+        file.write_bytes(b"\xff" * 8 + file.read_bytes()[8:])
+    assert apply(cli, store, 3)[0]["GET"] > 0
+    shutil.rmtree(cache)
+    assert apply(cli, store, 4)[0]["GET"] > apply(cli, store, 5)[0]["GET"]
+    shutil.rmtree(cache)
+    cli.env["TIDEGATE_STORES_CACHE_SIZE"] = "0"
+    apply(cli, store, 6)
+    assert not cache.exists()
+    expected = {key: key + 2 if key < 6 else key % 2 for key in range(100) if key != 6}
+    assert {row["id"]: row["seq"] for row in cli.rows("t")} == expected
+
+
+def test_verify_reads_the_store_and_not_the_cache(store, serve):
+    run = [request.path for request in store.take() if request.path.endswith(".run")][-1]
+    client = boto3.client(
+        "s3", "us-east-1", endpoint_url=store.url, aws_access_key_id="test", aws_secret_access_key="test"
+    )
+    where = {"Bucket": "lake", "Key": run.removeprefix("/lake/")}
+    client.put_object(**where, Body=bytes(client.head_object(**where)["ContentLength"]))
+    done = serve(data="data").run("verify", "t", "--index", code=None)
+    assert done.returncode != 0 and "checksum" in done.stdout + done.stderr
