@@ -1,4 +1,4 @@
-"""The table, the command line and the measurements of the SCD 2 and snapshot workloads."""
+"""The table, the command line and the measurements that the workloads share."""
 
 import argparse
 import json
@@ -22,10 +22,10 @@ print(usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024)
 """
 
 
-def arguments(description: str | None) -> argparse.Namespace:
+def arguments(description: str | None, rows: int = 10_000_000) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("--bin", type=Path, required=True, help="the tidegate binary")
-    parser.add_argument("--rows", type=int, default=10_000_000, help="rows in the table; one in 1,000 changes")
+    parser.add_argument("--rows", type=int, default=rows, help="rows in the table")
     return parser.parse_args()
 
 
