@@ -1,7 +1,9 @@
 //! A run that is open for reading: its directory, filter and file table are in memory, small ones as a whole.
 //! Large ones are mapped where the store has them as files.
 
+use std::fs::File;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -25,6 +27,9 @@ use crate::mapping;
 
 /// Bytes at the end of a run that are read to open it; a run that is no longer stays in memory.
 pub(crate) const TAIL_BYTES: u64 = 1 << 20;
+/// A larger local run is read with `pread`. Lookups rarely return to its pages, so a mapping would cost a page fault for
+/// each key and grow the resident set to the size of the run.
+const MAPPED_BYTES_MAX: u64 = 1 << 30;
 /// Bytes that merges read at a time.
 const READ_BYTES: u64 = 1 << 20;
 /// Bytes of the run that one round of a look-up reaches over; a store may read all that lies between.
@@ -48,6 +53,8 @@ pub(crate) struct Run {
     whole: Option<Bytes>,
     /// All bytes of a large run on this machine, for reads here and there.
     mapped: Option<Bytes>,
+    /// A local run that is too large to map.
+    file: Option<File>,
     /// Which blocks of the bytes above were right when they were first read.
     checked: Checked,
 }
@@ -87,13 +94,23 @@ impl Run {
         root: &Path,
         descriptor: &RunDescriptor,
     ) -> Result<Self> {
+        Self::open_mapping(store, root, descriptor, MAPPED_BYTES_MAX).await
+    }
+
+    async fn open_mapping(
+        store: &Arc<dyn ObjectStore>,
+        root: &Path,
+        descriptor: &RunDescriptor,
+        mapped_bytes_max: u64,
+    ) -> Result<Self> {
         let path = path_below(root, &descriptor.path)?;
         let bytes = descriptor.bytes;
         let mut start = bytes.saturating_sub(TAIL_BYTES);
-        let (mut tail, mapped) = match start {
+        let (mut tail, local) = match start {
             0 => (read(store.as_ref(), &path, 0..bytes).await?, None),
             _ => read_or_map(store.as_ref(), &path, start..bytes).await?,
         };
+        let (mapped, file) = local.unzip();
         let footer = tail
             .last_chunk::<FOOTER_BYTES>()
             .and_then(|chunk| Footer::open(chunk, bytes))
@@ -131,7 +148,8 @@ impl Run {
             filter,
             files: files.into(),
             whole: (start == 0).then_some(tail),
-            mapped,
+            mapped: mapped.filter(|_| bytes <= mapped_bytes_max),
+            file: file.filter(|_| bytes > mapped_bytes_max),
             checked: Checked::new(slots),
         })
     }
@@ -159,7 +177,7 @@ impl Run {
 
     /// Whether entries are read from the store at every look-up.
     pub(crate) fn asks_for_ranges(&self) -> bool {
-        self.whole.is_none() && self.mapped.is_none()
+        self.whole.is_none() && self.mapped.is_none() && self.file.is_none()
     }
 
     /// Reads what is mapped, in order, as look-ups would here and there.
@@ -283,7 +301,10 @@ impl Run {
                 .collect(),
             None if ranges.is_empty() => Vec::new(),
             None => {
-                let read = self.store.get_ranges(&self.path, ranges).await;
+                let read = match &self.file {
+                    Some(file) => read_file(file, ranges),
+                    None => self.store.get_ranges(&self.path, ranges).await,
+                };
                 read.map_err(|e| error::storage(&self.path, e))?
             }
         };
@@ -351,6 +372,19 @@ pub(crate) fn path_below(root: &Path, relative: &str) -> Result<Path> {
     Ok(root.parts().chain(below.parts()).collect())
 }
 
+fn read_file(file: &File, ranges: &[Range<u64>]) -> object_store::Result<Vec<Bytes>> {
+    let read = |range: &Range<u64>| {
+        let mut bytes = vec![0; usize::try_from(range.end - range.start)?];
+        file.read_exact_at(&mut bytes, range.start)?;
+        Ok(Bytes::from(bytes))
+    };
+    let pieces: Result<_, _> = ranges.iter().map(read).collect();
+    pieces.map_err(|source| object_store::Error::Generic {
+        store: "local file",
+        source,
+    })
+}
+
 /// Reads exactly these bytes.
 async fn read(store: &dyn ObjectStore, path: &Path, range: Range<u64>) -> Result<Bytes> {
     if range.is_empty() {
@@ -367,7 +401,7 @@ async fn read_or_map(
     store: &dyn ObjectStore,
     path: &Path,
     tail: Range<u64>,
-) -> Result<(Bytes, Option<Bytes>)> {
+) -> Result<(Bytes, Option<(Bytes, File)>)> {
     let mut options = GetOptions {
         range: Some(tail.clone().into()),
         ..GetOptions::default()
@@ -380,7 +414,7 @@ async fn read_or_map(
     match answer.payload {
         GetResultPayload::File(file, _) if answer.meta.size >= tail.end => {
             match mapping::map(&file, tail.end) {
-                Ok(run) => Ok((slice(&run, 0, &tail).unwrap_or_default(), Some(run))),
+                Ok(run) => Ok((slice(&run, 0, &tail).unwrap_or_default(), Some((run, file)))),
                 // Not every file system can: ranges are read as from other stores.
                 Err(_) => Ok((read(store, path, tail).await?, None)),
             }
@@ -418,4 +452,53 @@ fn slice(bytes: &Bytes, start: u64, range: &Range<u64>) -> Option<Bytes> {
     let from = usize::try_from(range.start.checked_sub(start)?).ok()?;
     let to = usize::try_from(range.end.checked_sub(start)?).ok()?;
     (from <= to && to <= bytes.len()).then(|| bytes.slice(from..to))
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::local::LocalFileSystem;
+    use tidegate_change::IndexHash;
+
+    use super::*;
+    use crate::merge::Merger;
+    use crate::writer::{Order, RunWriter, Target, write_merged};
+
+    #[tokio::test]
+    async fn a_run_too_large_to_map_is_searched_in_its_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Arc::new(LocalFileSystem::new_with_prefix(&directory).unwrap());
+        let target = Target {
+            store,
+            root: Path::default(),
+        };
+        let hashes: Vec<_> = (0..150_000)
+            .map(|key| IndexHash::of_integer(key, 1))
+            .collect();
+        let mut changes = RunWriter::new();
+        let file = changes.file(&FileRef::data("a"));
+        changes.push_rows(file, 0, &hashes).unwrap();
+        let order = Order {
+            path: "a.run".into(),
+            level: 0,
+            entries_max: wide(hashes.len()),
+            is_oldest: true,
+        };
+        let merger = Merger::new(vec![changes.into_source().await.unwrap()]);
+        let written = write_merged(merger, &target, order, None)
+            .await
+            .unwrap()
+            .unwrap();
+        let run = Run::open_mapping(&target.store, &target.root, &written, 0)
+            .await
+            .unwrap();
+        assert!(run.mapped.is_none() && run.file.is_some());
+        let probe = |(place, hash)| Probe {
+            hash: StoredHash::of(hash),
+            place,
+        };
+        let mut probes: Vec<_> = (0..).zip(hashes).step_by(1_000).map(probe).collect();
+        probes.sort_by_key(|probe| probe.hash);
+        let hits = run.search(&probes).await.unwrap();
+        assert_eq!(hits.iter().filter(|hit| hit.row == hit.place).count(), 150);
+    }
 }
