@@ -31,13 +31,16 @@ class Node:
 def node(tidegate: Tidegate) -> Iterator[Node]:
     with socket.create_server(("127.0.0.1", 0)) as probe:
         host, port = probe.getsockname()
-    with subprocess.Popen(tidegate.command("serve", "--listen", f"{host}:{port}")) as process:
+    command, log = tidegate.command("serve", "--listen", f"{host}:{port}"), tidegate.directory / "node.log"
+    with log.open("w") as output, subprocess.Popen(command, stderr=output) as process:
         try:
             while process.poll() is None:
                 with socket.socket() as probe:
                     if probe.connect_ex((host, port)) == 0:
                         break
                 time.sleep(0.05)
+            else:
+                raise SystemExit(f"the node failed to start:\n{log.read_text()}")
             yield Node([str(tidegate.binary), "--quiet", "--endpoint", f"http://{host}:{port}"], process.pid)
         finally:
             process.terminate()

@@ -501,14 +501,13 @@ mod tests {
 
     #[test]
     fn every_byte_of_a_prefix_counts() {
-        let text = b"abcdefghijklmnopqrst";
-        for length in 1..=text.len() {
-            assert!(starts_with(text, &text[..length]));
-            assert!(!starts_with(&text[..length - 1], &text[..length]));
+        for length in 1..=20 {
+            let prefix: Vec<u8> = (0..length).collect();
+            assert!(starts_with(&(0..30).collect::<Vec<u8>>(), &prefix));
+            assert!(!starts_with(&(0..length - 1).collect::<Vec<u8>>(), &prefix));
             for at in 0..length {
-                let mut other = text[..length].to_vec();
-                other[at] = b'_';
-                assert!(!starts_with(text, &other));
+                let other: Vec<u8> = (0..30).map(|byte| byte + u8::from(byte == at)).collect();
+                assert!(!starts_with(&other, &prefix));
             }
         }
     }

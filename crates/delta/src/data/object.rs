@@ -7,11 +7,13 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
 use parquet::arrow::arrow_reader::ArrowReaderOptions;
 use parquet::arrow::async_reader::AsyncFileReader;
 use parquet::errors::Result;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
+
+use crate::store::SizeWanted;
 
 /// Bytes read at the end of a file in the hope that they hold all metadata.
 const FOOTER_BYTES: usize = 64 << 10;
@@ -51,7 +53,11 @@ impl AsyncFileReader for ObjectReader {
         async move {
             let size = match self.size {
                 Some(size) => size,
-                None => self.store.head(&self.location).await?.size,
+                None => {
+                    let mut head = GetOptions::default().with_head(true);
+                    head.extensions.insert(SizeWanted);
+                    self.store.get_opts(&self.location, head).await?.meta.size
+                }
             };
             let mut reader = ParquetMetaDataReader::new().with_prefetch_hint(Some(FOOTER_BYTES));
             if let Some(options) = options {

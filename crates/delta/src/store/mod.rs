@@ -17,3 +17,7 @@ pub use checked::CheckedStore;
 pub use local::LocalStore;
 pub use probe::probe;
 pub use step::{Step, StepHook, StepKind};
+
+/// Extension of a HEAD request that needs an object's size but no proof that it still exists, so a cache may answer.
+#[derive(Clone, Copy, Debug)]
+pub struct SizeWanted;

@@ -29,6 +29,7 @@ use object_store::{
 use quick_cache::sync::Cache;
 use tidegate_change::store::FileWanted;
 use tidegate_delta::names::{self, FileLevel};
+use tidegate_delta::store::SizeWanted;
 
 use disk::{Disk, VERIFIED_BYTES_MAX};
 use entry::Entry;
@@ -71,7 +72,7 @@ impl CachedStore {
         }
     }
 
-    /// Checks the ETag of each entry of an earlier process once. A cluster that was restored from a backup reuses names, and
+    /// Checks the ETag of each entry of an earlier process once. A cluster that was restored from a backup can reuse names, and
     /// another node may have written the new object.
     pub(crate) fn revalidating(self) -> Self {
         Self {
@@ -111,7 +112,7 @@ impl fmt::Display for CachedStore {
 
 fn is_plain_read(options: &GetOptions) -> bool {
     let tags = [&options.if_match, &options.if_none_match, &options.version];
-    !options.head
+    (!options.head || options.extensions.get::<SizeWanted>().is_some())
         && tags.iter().all(|tag| tag.is_none())
         && options
             .if_modified_since
@@ -122,6 +123,7 @@ fn is_plain_read(options: &GetOptions) -> bool {
 fn answer(entry: Entry, location: Path, options: &GetOptions) -> io::Result<GetResult> {
     let range = match &options.range {
         Some(range) => range.as_range(entry.size).map_err(io::Error::other)?,
+        None if options.head => 0..0,
         None => 0..entry.size,
     };
     let last_modified = entry.file.metadata()?.modified()?.into();
