@@ -321,7 +321,9 @@ fn bulky_events(count: u64) -> Vec<EventFile> {
         let value: String = (0..64)
             .map(|_| format!("{:016x}", random.random::<u64>()))
             .collect();
-        serde_json::json!({"id": seq * 4_099, "seq": seq, "op": "U", "v": value}).to_string()
+        // Unsorted keys spill in small batches. Sorted ones are sent a chunk at a time, and each file has only two.
+        let id = (seq % 2 * count + seq) * 4_099;
+        serde_json::json!({"id": id, "seq": seq, "op": "U", "v": value}).to_string()
     };
     let lines: Vec<String> = (1..=count).map(&mut line).collect();
     let files = lines.chunks(lines.len().div_ceil(2)).enumerate();
