@@ -37,6 +37,7 @@ mod open_indexes;
 mod prepared;
 mod rebuild;
 mod run;
+mod scattered;
 mod sort;
 mod tiers;
 mod upload;

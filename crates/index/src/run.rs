@@ -3,7 +3,6 @@
 
 use std::fs::File;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -23,7 +22,7 @@ use crate::format::filter::Filter;
 use crate::format::footer::{self, FOOTER_BYTES, Footer};
 use crate::format::{SlotBits, wide};
 use crate::manifest::RunDescriptor;
-use crate::mapping;
+use crate::{mapping, scattered};
 
 /// Bytes at the end of a run that are read to open it; a run that is no longer stays in memory.
 pub(crate) const TAIL_BYTES: u64 = 1 << 20;
@@ -34,6 +33,8 @@ const MAPPED_BYTES_MAX: u64 = 1 << 30;
 const READ_BYTES: u64 = 1 << 20;
 /// Bytes of the run that one round of a look-up reaches over; a store may read all that lies between.
 const ROUND_BYTES: u64 = 8 << 20;
+/// Bytes of blocks in one round of a lookup in a local file, which is read without the bytes between them.
+const FILE_ROUND_BYTES: u64 = 1 << 20;
 /// Rounds that wait for the store at a time.
 const ROUNDS_AT_ONCE: usize = 8;
 /// Bytes between two blocks that are read along: copying them costs less than another read. Stores with dear
@@ -238,7 +239,7 @@ impl Run {
     /// Cuts the way of the probes through the run into rounds.
     fn rounds<'p>(&self, mut probes: &'p [Probe]) -> Vec<Round<'p>> {
         let mut rounds = Vec::new();
-        let (mut round, mut end) = (Round::default(), 0);
+        let (mut round, mut end, mut bytes) = (Round::default(), 0, 0);
         while let Some(first) = probes.first() {
             let slot = self.slots.slot(first.hash);
             let inside = |probe: &&Probe| self.slots.slot(probe.hash) == slot;
@@ -249,10 +250,15 @@ impl Run {
             if range.is_empty() {
                 continue;
             }
-            if range.end > end {
-                end = range.start + ROUND_BYTES;
+            let is_full = match self.file {
+                Some(_) => bytes >= FILE_ROUND_BYTES,
+                None => range.end > end,
+            };
+            if is_full {
+                (end, bytes) = (range.start + ROUND_BYTES, 0);
                 rounds.push(std::mem::take(&mut round));
             }
+            bytes += range.end - range.start;
             round.visits.push(Visit {
                 slot,
                 probes: known,
@@ -302,7 +308,12 @@ impl Run {
             None if ranges.is_empty() => Vec::new(),
             None => {
                 let read = match &self.file {
-                    Some(file) => read_file(file, ranges),
+                    Some(file) => {
+                        scattered::read(file, ranges).map_err(|e| object_store::Error::Generic {
+                            store: "local file",
+                            source: e.into(),
+                        })
+                    }
                     None => self.store.get_ranges(&self.path, ranges).await,
                 };
                 read.map_err(|e| error::storage(&self.path, e))?
@@ -370,19 +381,6 @@ pub(crate) fn path_below(root: &Path, relative: &str) -> Result<Path> {
         Error::corrupt(format!("index manifest: invalid path {relative:?}")).with_source(e)
     })?;
     Ok(root.parts().chain(below.parts()).collect())
-}
-
-fn read_file(file: &File, ranges: &[Range<u64>]) -> object_store::Result<Vec<Bytes>> {
-    let read = |range: &Range<u64>| {
-        let mut bytes = vec![0; usize::try_from(range.end - range.start)?];
-        file.read_exact_at(&mut bytes, range.start)?;
-        Ok(Bytes::from(bytes))
-    };
-    let pieces: Result<_, _> = ranges.iter().map(read).collect();
-    pieces.map_err(|source| object_store::Error::Generic {
-        store: "local file",
-        source,
-    })
 }
 
 /// Reads exactly these bytes.
