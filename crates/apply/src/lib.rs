@@ -7,6 +7,7 @@
 //! - `merging` resolves the events slice by slice against stored rows (`lookup`) and writes them (`writing`);
 //! - `composing` combines the work of all owners into the actions of one commit.
 //!
+//! A sorted first load is merged while it is read (`load`).
 //! Where the key index is lost, `index_rebuild` makes it anew before anything is merged. [`integrate`] takes in
 //! what other engines committed (`foreign`), [`compaction`] merges files while batches go on. [`verify`] compares
 //! a version with its files and its index.
@@ -30,6 +31,7 @@ mod events;
 mod foreign;
 mod history;
 mod index_rebuild;
+mod load;
 mod lookup;
 mod merging;
 mod plan;

@@ -50,6 +50,7 @@ pub use options::check_options;
 pub use order::{
     Advance, Observed, OrderRules, SourceState, append_identity, without_unused_members,
 };
+pub use parquet_file::AscendingFile;
 pub use paths::{is_data_file, partitions_above};
 pub use plan::{DecodePlan, Decoded};
 pub use rows::{NANOSECONDS, SEQUENCE_TRUNCATED};

@@ -21,7 +21,7 @@ use crate::spill::{SpillDirectory, SpilledBatch};
 /// Bits of the key hash that tell ranges apart when events go to files.
 const RANGE_BITS: u32 = 6;
 /// Events from which a batch in memory is checked for key order.
-const ORDERED_EVENTS_MIN: u64 = 100_000;
+pub(crate) const ORDERED_EVENTS_MIN: u64 = 100_000;
 /// The size of a temporary file of sorted input. Each is deleted as soon as it is merged.
 const ORDERED_FILE_BYTES: u64 = 256 << 20;
 /// Ranges of the key hash.

@@ -39,7 +39,11 @@ impl KeyRanges {
     }
 }
 
-fn range_of(part: &EventPart) -> Result<Option<(Key, Key)>> {
+/// The least and the greatest key of a part; None without events.
+///
+/// # Errors
+/// `INTERNAL` for keys without an order.
+pub(crate) fn range_of(part: &EventPart) -> Result<Option<(Key, Key)>> {
     let fields = part
         .keys
         .iter()

@@ -42,7 +42,7 @@ impl Merged {
         })
     }
 
-    pub(super) async fn take(&mut self, part: SliceOutput) -> Result<()> {
+    pub(crate) async fn take(&mut self, part: SliceOutput) -> Result<()> {
         self.output.take(part.output).await?;
         if !part.rejects.is_empty() {
             self.rejects.push(reject::reject_rows(&part.rejects)?)?;

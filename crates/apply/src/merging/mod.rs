@@ -4,7 +4,7 @@ mod carry_windows;
 pub(crate) mod carrying;
 pub(crate) mod hot_keys;
 pub(crate) mod merged;
-mod ordered;
+pub(crate) mod ordered;
 pub(crate) mod part;
 pub(crate) mod slice;
 

@@ -18,7 +18,7 @@ use crate::writing::open_files::OpenFiles;
 use crate::writing::slice_output::Output;
 
 /// The slice size for an empty table. Without lookups to share, joining larger parts would only copy them.
-const LOAD_SLICE_BYTES: usize = 4 << 20;
+pub(crate) const LOAD_SLICE_BYTES: usize = 4 << 20;
 
 struct Lane {
     means: SliceMeans,

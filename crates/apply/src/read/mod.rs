@@ -6,6 +6,7 @@
 //! so that all its events are read by one schema (R-E1). A round that turns out to be such a first look
 //! keeps no events.
 
+pub(crate) mod chunks;
 mod mismatch;
 pub(crate) mod order;
 pub(crate) mod settle;
@@ -16,23 +17,16 @@ pub(crate) mod summary;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::DataType;
 use rayon::iter::{IntoParallelIterator, ParallelIterator};
-use tidegate_change::sequence::SequenceEncoder;
-use tidegate_change::source::InvalidEvent;
-use tidegate_change::spec::TableLayout;
 use tidegate_change::{AttemptId, Result, Warning};
-use tidegate_decode::{Chunk, Chunks, DecodePlan, Findings, Input, evolve, open, open_path};
+use tidegate_decode::{DecodePlan, Findings, evolve};
 
-use crate::classify::Classifier;
 use crate::events::backlog::{Backlog, Cursor};
 use crate::events::bucket_set::BucketSet;
-use crate::events::event_part::EventPart;
 use crate::observer::Progressing;
-use crate::read::settle::known_or_empty;
+use crate::read::chunks::{Classifying, Decoded, SourceChunk};
 use crate::read::spec::ReadSpec;
 use crate::read::summary::ReadSummary;
-use crate::reject;
 use crate::spill::SpillDirectory;
 use crate::spill::kept_batches::KeptBatches;
 use crate::work::{PhaseMeans, SourceFile, SourceInput};
@@ -68,26 +62,11 @@ pub fn read(
     means: &PhaseMeans,
 ) -> Result<ReadPart> {
     let directory = SpillDirectory::new(&means.limits, attempt);
-    let plan = snapshot::decode_plan(spec, sources.len(), |plan, at| {
-        Round::open_source(plan, sources[at].source, &directory)
-    })?;
-    let plan = plan.with_order(spec.order.rules.clone());
-    // The layout does not resolve while columns that it names are still to be inferred.
-    let layout = spec.resolved.layout();
-    let known = match spec.without_order {
-        true => Some(known_or_empty(&spec.resolved, layout)?),
-        false => layout.ok().filter(|own| own.sequence_type.is_some()),
-    };
-    // Whether conditions compile is told when the columns are settled.
-    let classifier = known
-        .as_ref()
-        .and_then(|layout| Classifier::new(&spec.resolved.spec, layout).ok());
-    let classifier = classifier.map(|own| own.for_batch(spec)).transpose()?;
-    let classifier = classifier.map(|own| own.with_order(&spec.order.rules));
-    let kept = match (&known, &classifier) {
-        (Some(layout), Some(classifier)) => Some(Kept::new(layout, classifier, means, &directory)?),
-        _ => None,
-    };
+    let (plan, classifying) = chunks::prepare(spec, sources, &directory)?;
+    let kept = classifying.as_ref().map(|classifying| Kept {
+        classifying,
+        backlog: Backlog::new(&classifying.layout, &means.limits, &directory),
+    });
     let progressing = Progressing::new(means.observer.clone(), source_bytes(sources));
     progressing.begin_reading();
     sources.iter().for_each(|own| own.source.prefetch());
@@ -119,7 +98,7 @@ pub fn read(
 pub struct EventCursor(Cursor);
 
 /// Bytes of all sources; None where one does not tell.
-fn source_bytes(sources: &[NumberedSource<'_>]) -> Option<u64> {
+pub(crate) fn source_bytes(sources: &[NumberedSource<'_>]) -> Option<u64> {
     let sizes = sources.iter().map(|own| match &own.source.input {
         SourceInput::Bytes(bytes) => Some(bytes.len() as u64),
         SourceInput::Object(object) => Some(object.version().bytes),
@@ -169,25 +148,8 @@ impl ReadPart {
 
 /// What a round classifies and keeps.
 struct Kept<'a> {
-    classifier: &'a Classifier,
-    encoder: SequenceEncoder,
+    classifying: &'a Classifying,
     backlog: Backlog,
-}
-
-impl<'a> Kept<'a> {
-    fn new(
-        layout: &TableLayout,
-        classifier: &'a Classifier,
-        means: &PhaseMeans,
-        directory: &Arc<SpillDirectory>,
-    ) -> Result<Self> {
-        let sequence = layout.sequence_type.clone().unwrap_or(DataType::Int64);
-        Ok(Self {
-            classifier,
-            encoder: SequenceEncoder::new(&sequence)?,
-            backlog: Backlog::new(layout, &means.limits, directory),
-        })
-    }
 }
 
 /// One reading of some sources.
@@ -203,19 +165,6 @@ struct Round<'a> {
     rejects: KeptBatches,
     kept: Option<Kept<'a>>,
     events: u64,
-}
-
-/// A chunk of a source.
-struct SourceChunk {
-    source: u32,
-    chunk: Chunk,
-}
-
-/// What one chunk gave, before it is put in order.
-struct Decoded {
-    summary: ReadSummary,
-    parts: Vec<EventPart>,
-    rejects: Vec<RecordBatch>,
 }
 
 impl<'a> Round<'a> {
@@ -237,7 +186,8 @@ impl<'a> Round<'a> {
             let explained = |error| {
                 mismatch::explained(error, || mismatch::format_hint(spec, own.source, scratch))
             };
-            let mut chunks = self.chunks_of(own.source).map_err(explained)?;
+            let chunks = chunks::of_source(self.plan, own.source, self.directory, limits);
+            let mut chunks = chunks.map_err(explained)?;
             while let Some(chunk) = chunks.next() {
                 pending.push(SourceChunk {
                     source: own.number,
@@ -283,33 +233,10 @@ impl<'a> Round<'a> {
         self.progressing.read(self.events, bytes);
     }
 
-    fn open_source(
-        plan: &DecodePlan,
-        source: &SourceFile,
-        directory: &SpillDirectory,
-    ) -> Result<Chunks> {
-        let (format, name, scratch) = (source.format, &source.name, directory.path());
-        match &source.input {
-            SourceInput::Object(object) => open_path(plan, format, name, &object.fetch()?, scratch),
-            SourceInput::Bytes(bytes) => {
-                open(plan, format, name, Input::Bytes(bytes.clone()), scratch)
-            }
-            SourceInput::Path(path) | SourceInput::Shared(path) => {
-                open_path(plan, format, name, path, scratch)
-            }
-        }
-    }
-
-    fn chunks_of(&self, source: &SourceFile) -> Result<Chunks> {
-        let chunks = Self::open_source(self.plan, source, self.directory)?;
-        let readers = rayon::current_num_threads();
-        Ok(chunks.for_readers(readers, self.means.limits.chunk_bytes(readers)))
-    }
-
     fn decode(&mut self, chunks: Vec<SourceChunk>) -> Result<()> {
-        let kept = self.kept.as_ref();
+        let classifying = self.kept.as_ref().map(|kept| kept.classifying);
         let plan = self.plan;
-        let one = |chunk: SourceChunk| decode_chunk(plan, &chunk, kept, self.spec);
+        let one = |chunk: SourceChunk| chunks::decode(plan, &chunk, classifying, self.spec);
         let decoded: Vec<Decoded> = match chunks.len() {
             0 | 1 => chunks.into_iter().map(one).collect::<Result<_>>()?,
             _ => chunks.into_par_iter().map(one).collect::<Result<_>>()?,
@@ -345,60 +272,5 @@ impl<'a> Round<'a> {
             }
         }
         Ok(())
-    }
-}
-
-fn decode_chunk(
-    plan: &DecodePlan,
-    chunk: &SourceChunk,
-    kept: Option<&Kept<'_>>,
-    spec: &ReadSpec,
-) -> Result<Decoded> {
-    let decoded = plan.decode(&chunk.chunk)?;
-    // Positions of another type than the table's are not classified: settling upgrades the type, or rejects them.
-    let is_derived =
-        spec.resolved.spec.sequence_by.is_none() && spec.resolved.sequence_type.is_some();
-    let found = decoded.findings.position.as_ref().filter(|_| is_derived);
-    let kept = kept.filter(|kept| found.is_none_or(|found| found == kept.encoder.data_type()));
-    let mut own = Decoded {
-        summary: ReadSummary {
-            findings: decoded.findings,
-            ..ReadSummary::new(chunk.source)
-        },
-        parts: Vec::with_capacity(decoded.batches.len()),
-        rejects: Vec::new(),
-    };
-    for batch in decoded.batches {
-        own.summary.take_source(&batch);
-        let on_invalid = spec.resolved.spec.on_invalid;
-        let Some(kept) = kept else {
-            own.summary.take_unread(&batch, on_invalid);
-            own.rejects.extend(rejects_of(&batch.invalid)?);
-            continue;
-        };
-        let mut classified = kept.classifier.classify(&batch)?;
-        let ReadSummary {
-            findings,
-            warnings,
-            fingerprint,
-            ..
-        } = &mut own.summary;
-        kept.classifier
-            .check_operation_columns(&batch, findings, spec.established, warnings)?;
-        spec.deliveries
-            .identify(chunk.source, &mut classified.keys, fingerprint);
-        let part = EventPart::of(chunk.source, &mut classified)?;
-        own.summary
-            .take_classified(&classified, &part, &kept.encoder, on_invalid)?;
-        own.rejects.extend(rejects_of(&classified.rejects)?);
-        own.parts.push(spec.without_unchanged(part)?);
-    }
-    Ok(own)
-}
-
-fn rejects_of(events: &[InvalidEvent]) -> Result<Option<RecordBatch>> {
-    match events {
-        [] => Ok(None),
-        events => reject::reject_rows(events).map(Some),
     }
 }

@@ -1,0 +1,168 @@
+//! Cuts sources into chunks, and turns a chunk into classified events. Chunks are independent of each other.
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::DataType;
+use tidegate_change::Result;
+use tidegate_change::sequence::SequenceEncoder;
+use tidegate_change::source::InvalidEvent;
+use tidegate_change::spec::TableLayout;
+use tidegate_decode::{Chunk, Chunks, DecodePlan, Input, open, open_path};
+
+use super::settle::known_or_empty;
+use super::spec::ReadSpec;
+use super::summary::ReadSummary;
+use super::{NumberedSource, snapshot};
+use crate::classify::Classifier;
+use crate::events::event_part::EventPart;
+use crate::limits::Limits;
+use crate::reject;
+use crate::spill::SpillDirectory;
+use crate::work::{SourceFile, SourceInput};
+
+/// What classifying events needs.
+pub(crate) struct Classifying {
+    pub layout: TableLayout,
+    classifier: Classifier,
+    encoder: SequenceEncoder,
+}
+
+/// A chunk of a source.
+pub(crate) struct SourceChunk {
+    pub source: u32,
+    pub chunk: Chunk,
+}
+
+/// What one chunk gave, before it is put in order.
+pub(crate) struct Decoded {
+    pub summary: ReadSummary,
+    pub parts: Vec<EventPart>,
+    pub rejects: Vec<RecordBatch>,
+}
+
+/// How a round decodes its sources, and how it classifies their events once the columns are known.
+///
+/// # Errors
+/// A spec that no source can be read by.
+pub(crate) fn prepare(
+    spec: &ReadSpec,
+    sources: &[NumberedSource<'_>],
+    directory: &SpillDirectory,
+) -> Result<(DecodePlan, Option<Classifying>)> {
+    let plan = snapshot::decode_plan(spec, sources.len(), |plan, at| {
+        open_source(plan, sources[at].source, directory)
+    })?;
+    let plan = plan.with_order(spec.order.rules.clone());
+    // The layout does not resolve while columns that it names are still to be inferred.
+    let layout = spec.resolved.layout();
+    let known = match spec.without_order {
+        true => Some(known_or_empty(&spec.resolved, layout)?),
+        false => layout.ok().filter(|own| own.sequence_type.is_some()),
+    };
+    // Conditions that do not compile are reported when the columns are settled.
+    let classifier = known
+        .as_ref()
+        .and_then(|layout| Classifier::new(&spec.resolved.spec, layout).ok());
+    let Some((layout, classifier)) = known.zip(classifier) else {
+        return Ok((plan, None));
+    };
+    let sequence = layout.sequence_type.clone().unwrap_or(DataType::Int64);
+    let classifying = Classifying {
+        classifier: classifier.for_batch(spec)?.with_order(&spec.order.rules),
+        encoder: SequenceEncoder::new(&sequence)?,
+        layout,
+    };
+    Ok((plan, Some(classifying)))
+}
+
+/// The chunks of a source, sized for the memory of one thread.
+///
+/// # Errors
+/// A file that cannot be read or contradicts its format.
+pub(crate) fn of_source(
+    plan: &DecodePlan,
+    source: &SourceFile,
+    directory: &SpillDirectory,
+    limits: &Limits,
+) -> Result<Chunks> {
+    let readers = rayon::current_num_threads();
+    Ok(open_source(plan, source, directory)?.for_readers(readers, limits.chunk_bytes(readers)))
+}
+
+fn open_source(
+    plan: &DecodePlan,
+    source: &SourceFile,
+    directory: &SpillDirectory,
+) -> Result<Chunks> {
+    let (format, name, scratch) = (source.format, &source.name, directory.path());
+    match &source.input {
+        SourceInput::Object(object) => open_path(plan, format, name, &object.fetch()?, scratch),
+        SourceInput::Bytes(bytes) => open(plan, format, name, Input::Bytes(bytes.clone()), scratch),
+        SourceInput::Path(path) | SourceInput::Shared(path) => {
+            open_path(plan, format, name, path, scratch)
+        }
+    }
+}
+
+/// Decodes a chunk. Without `classifying` its events are only counted.
+///
+/// # Errors
+/// `TRUNCATE_REFUSED`; a file that contradicts its format.
+pub(crate) fn decode(
+    plan: &DecodePlan,
+    chunk: &SourceChunk,
+    classifying: Option<&Classifying>,
+    spec: &ReadSpec,
+) -> Result<Decoded> {
+    let decoded = plan.decode(&chunk.chunk)?;
+    // Positions of another type than the table's are not classified: settling upgrades the type, or rejects them.
+    let is_derived =
+        spec.resolved.spec.sequence_by.is_none() && spec.resolved.sequence_type.is_some();
+    let found = decoded.findings.position.as_ref().filter(|_| is_derived);
+    let classifying =
+        classifying.filter(|own| found.is_none_or(|found| found == own.encoder.data_type()));
+    let mut own = Decoded {
+        summary: ReadSummary {
+            findings: decoded.findings,
+            ..ReadSummary::new(chunk.source)
+        },
+        parts: Vec::with_capacity(decoded.batches.len()),
+        rejects: Vec::new(),
+    };
+    for batch in decoded.batches {
+        own.summary.take_source(&batch);
+        let on_invalid = spec.resolved.spec.on_invalid;
+        let Some(Classifying {
+            classifier,
+            encoder,
+            ..
+        }) = classifying
+        else {
+            own.summary.take_unread(&batch, on_invalid);
+            own.rejects.extend(rejects_of(&batch.invalid)?);
+            continue;
+        };
+        let mut classified = classifier.classify(&batch)?;
+        let ReadSummary {
+            findings,
+            warnings,
+            fingerprint,
+            ..
+        } = &mut own.summary;
+        classifier.check_operation_columns(&batch, findings, spec.established, warnings)?;
+        spec.deliveries
+            .identify(chunk.source, &mut classified.keys, fingerprint);
+        let part = EventPart::of(chunk.source, &mut classified)?;
+        own.summary
+            .take_classified(&classified, &part, encoder, on_invalid)?;
+        own.rejects.extend(rejects_of(&classified.rejects)?);
+        own.parts.push(spec.without_unchanged(part)?);
+    }
+    Ok(own)
+}
+
+fn rejects_of(events: &[InvalidEvent]) -> Result<Option<RecordBatch>> {
+    match events {
+        [] => Ok(None),
+        events => reject::reject_rows(events).map(Some),
+    }
+}
