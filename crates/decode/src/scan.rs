@@ -73,6 +73,30 @@ impl<'a> Raw<'a> {
         .ok()
     }
 
+    /// The text of a string that has no escapes.
+    #[inline]
+    pub(crate) fn unescaped(self) -> Option<&'a str> {
+        let text = self.0.strip_prefix('"')?.strip_suffix('"')?;
+        (!has_escape(self.0.as_bytes())).then_some(text)
+    }
+
+    /// The value of 1 to 18 digits, which cannot overflow. They are parsed eight at a time.
+    #[inline]
+    pub(crate) fn digits(self) -> Option<i64> {
+        if !(1..=18).contains(&self.0.len()) {
+            return None;
+        }
+        let (words, rest) = self.0.as_bytes().as_chunks();
+        let value = words.iter().try_fold(0, |value, word| {
+            (other_than_digits(*word) == 0).then(|| value * 100_000_000 + eight_digits(*word))
+        })?;
+        let value = rest.iter().try_fold(value, |value, byte| {
+            byte.is_ascii_digit()
+                .then(|| value * 10 + u64::from(byte - b'0'))
+        })?;
+        Some(value.cast_signed())
+    }
+
     /// The members of an object, in order; nothing for other values.
     pub(crate) fn members(
         self,
@@ -416,6 +440,15 @@ fn other_than_digits(word: [u8; 8]) -> u64 {
     (sums | word) & HIGHS
 }
 
+/// Joins neighbouring digits, then pairs, then groups of four. No sum carries into its neighbour.
+#[inline]
+fn eight_digits(word: [u8; 8]) -> u64 {
+    let digits = u64::from_le_bytes(word) ^ u64::from_ne_bytes([b'0'; 8]);
+    let pairs = (digits * 10 + (digits >> 8)) & 0x00ff_00ff_00ff_00ff;
+    let fours = (pairs * 100 + (pairs >> 16)) & 0x0000_ffff_0000_ffff;
+    (fours * 10_000 + (fours >> 32)) & 0xffff_ffff
+}
+
 /// The top bit of each byte that is a quote, a backslash or a control character.
 #[inline]
 fn marks(word: [u8; 8]) -> u64 {
@@ -508,6 +541,22 @@ mod tests {
             for at in 0..length {
                 let other: Vec<u8> = (0..30).map(|byte| byte + u8::from(byte == at)).collect();
                 assert!(!starts_with(&other, &prefix));
+            }
+        }
+    }
+
+    #[test]
+    fn up_to_eighteen_digits_are_parsed_as_the_standard_library_does() {
+        for all in ["9".repeat(19), "1029384756019283746".into(), "0".repeat(19)] {
+            for text in (0..=19).map(|length| &all[..length]) {
+                let expected = text.parse().ok().filter(|_| text.len() < 19);
+                assert_eq!(Raw(text).digits(), expected, "{text}");
+                for at in 0..text.len() {
+                    for other in ["-", "+", ".", "/", ":", "e", "é"] {
+                        let text = format!("{}{other}{}", &text[..at], &text[at + 1..]);
+                        assert_eq!(Raw(&text).digits(), None, "{text}");
+                    }
+                }
             }
         }
     }

@@ -280,10 +280,10 @@ impl Reader<'_> {
         if !self.tables.select(&source).is_taken() {
             return Ok(Err(Skip::Other("other_table")));
         }
-        let position = entry.map(|entry| {
-            self.tracker.position(&entry.of(operation), &place, || {
-                digests(values, row, operation)
-            })
+        let position = entry.map(|mut entry| {
+            entry.set_operation(operation);
+            self.tracker
+                .position(&entry, &place, || digests(values, row, operation))
         });
         let Ok(position) = position.transpose() else {
             return Ok(Err(Skip::Other("superseded")));

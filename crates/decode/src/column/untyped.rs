@@ -9,6 +9,23 @@ use super::{Column, Notes, TextRules, Values, note};
 use crate::scan::{Kind, Malformed, Raw, Scanner};
 
 impl Column {
+    /// Adds a value that needs no conversion beyond parsing, as most do. For any other it adds nothing and returns
+    /// false, and [`Self::append_json`] decides.
+    #[inline]
+    pub(crate) fn append_plain(&mut self, raw: Raw<'_>) -> bool {
+        let added = match (&mut self.values, raw.kind()) {
+            (Values::Text(values), Kind::String) => {
+                raw.unescaped().map(|text| values.append_value(text))
+            }
+            (Values::Long(values), Kind::Number) => {
+                raw.digits().map(|value| values.append_value(value))
+            }
+            (_, Kind::Number) => self.try_append_literal(raw).ok(),
+            _ => None,
+        };
+        added.is_some()
+    }
+
     /// Adds a JSON value by the column's type; else NULL.
     ///
     /// # Errors
@@ -136,14 +153,14 @@ impl Column {
                 values.append_value(number::parse_decimal(text, *precision, *scale)?);
             }
             Values::Date(values) => {
-                let days = i32::try_from(number::parse_integer(text)?);
+                let days = i32::try_from(parse_whole(text)?);
                 values.append_value(time::date_in_range(
                     days.map_err(|_| Failure::Unrepresentable)?,
                 )?);
             }
             Values::Timestamp { values, .. } => {
                 let epoch = rules.encoding.ok_or(Failure::Invalid)?;
-                values.append_value(epoch_micros(number::parse_integer(text)?, epoch)?);
+                values.append_value(epoch_micros(parse_whole(text)?, epoch)?);
             }
             _ => return Err(Failure::Invalid),
         }
@@ -245,8 +262,14 @@ pub(crate) fn variable_scale(raw: Raw<'_>) -> Parsed<(Vec<u8>, i32)> {
     }
 }
 
+fn parse_whole(text: &str) -> Parsed<i64> {
+    Raw(text)
+        .digits()
+        .map_or_else(|| number::parse_integer(text), Ok)
+}
+
 fn parse_integer<T: TryFrom<i64>>(text: &str) -> Parsed<T> {
-    T::try_from(number::parse_integer(text)?).map_err(|_| Failure::Invalid)
+    T::try_from(parse_whole(text)?).map_err(|_| Failure::Invalid)
 }
 
 fn parse_long(text: &str, rules: &TextRules) -> Parsed<i64> {

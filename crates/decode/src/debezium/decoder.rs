@@ -136,7 +136,7 @@ struct Context<'r, 'a> {
     record: &'r Record<'a>,
     source: &'r SourceBlock<'a>,
     place: Place,
-    position: Option<Position<'r>>,
+    position: Option<&'r Position<'r>>,
     commit_micros: Option<i64>,
     binding: Option<Arc<Binding>>,
 }
@@ -260,7 +260,7 @@ impl<'p> Decoder<'p> {
         &mut self,
         record: &mut Record<'_>,
         operation: SourceOperation,
-        entry: Option<LogEntry<'_>>,
+        mut entry: Option<LogEntry<'_>>,
         place: Place,
     ) -> Result<()> {
         if !self.takes_table(record.source.get_or_insert_default(), place) {
@@ -272,9 +272,12 @@ impl<'p> Decoder<'p> {
             return Ok(());
         };
         let digests = || record.digests(operation, &self.plan.keys);
-        let position =
-            entry.map(|entry| self.tracker.position(&entry.of(operation), &place, digests));
-        let Ok(position) = position.transpose() else {
+        // By reference from here on: both are large.
+        let position = entry.as_mut().map(|entry| {
+            entry.set_operation(operation);
+            self.tracker.position(entry, &place, digests)
+        });
+        let Ok(position) = position.as_ref().map(|own| own.as_ref()).transpose() else {
             self.rows.other.count("superseded");
             return Ok(());
         };
@@ -290,7 +293,7 @@ impl<'p> Decoder<'p> {
                 .ok_or_else(|| Error::internal("a change has no source"))?,
             place,
             position,
-            commit_micros: entry.and_then(|entry| entry.commit_micros),
+            commit_micros: entry.as_ref().and_then(|entry| entry.commit_micros),
             binding,
         };
         let (field, added) = match operation {

@@ -57,22 +57,25 @@ impl Placeholder {
     }
 
     /// Whether a value is the placeholder; `bytes` is true if the value is known to be binary.
+    #[inline]
     pub(crate) fn matches(&self, raw: Raw<'_>, bytes: bool) -> bool {
+        let is_possible = match raw.0.as_bytes() {
+            [b'"', first, ..] => self.first_bytes.get(usize::from(*first)) == Some(&true),
+            [b'[' | b'{', ..] => true,
+            _ => false,
+        };
+        is_possible && self.is_any_form(raw, bytes)
+    }
+
+    #[inline(never)]
+    fn is_any_form(&self, raw: Raw<'_>, bytes: bool) -> bool {
         if raw.0.len() > self.bytes.len().saturating_mul(16) + 64 {
             return false;
         }
         match raw.kind() {
-            Kind::String => {
-                let first = raw
-                    .0
-                    .as_bytes()
-                    .get(1)
-                    .and_then(|byte| self.first_bytes.get(usize::from(*byte)));
-                first == Some(&true)
-                    && raw
-                        .string()
-                        .is_some_and(|text| self.is_string(&text, bytes) || self.is_map(Raw(&text)))
-            }
+            Kind::String => raw
+                .string()
+                .is_some_and(|text| self.is_string(&text, bytes) || self.is_map(Raw(&text))),
             Kind::Array => self.is_array(raw),
             Kind::Object => self.is_map(raw),
             Kind::Null | Kind::Boolean | Kind::Number => false,

@@ -42,7 +42,7 @@ pub(crate) type SourcePlace = for<'s, 'a> fn(&'s mut SourceBlock<'a>) -> &'s mut
 /// A value as a whole number; numbers may come as strings.
 pub(crate) fn whole(raw: Option<Raw<'_>>) -> Option<i64> {
     let raw = raw?;
-    unquoted(raw).parse().ok()
+    raw.digits().or_else(|| unquoted(raw).parse().ok())
 }
 
 /// A value as text that is not empty.

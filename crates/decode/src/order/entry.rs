@@ -66,12 +66,11 @@ impl<'a> LogEntry<'a> {
         }
     }
 
-    /// The entry of an event with this operation.
-    pub(crate) fn of(mut self, operation: SourceOperation) -> Self {
+    /// Makes this the entry of an event with this operation.
+    pub(crate) fn set_operation(&mut self, operation: SourceOperation) {
         if operation == SourceOperation::Copy && self.role == Role::Change {
             self.role = Role::AdHoc;
         }
-        self
     }
 
     pub(crate) fn has_position(&self) -> bool {
@@ -89,10 +88,12 @@ impl<'a> LogEntry<'a> {
     pub(crate) fn offset(&self) -> Option<Offset> {
         use Member::{Number, Text};
         use PositionKind::{GoldenGate, Maxwell, MySql, Oracle, Postgres, SqlServer};
-        match (self.kind, self.log, self.last_commit) {
+        match (self.kind, &self.log, self.last_commit) {
             (Postgres, _, LastCommit::At(counter))
-            | (Postgres | Oracle, [Number(counter), ..], _) => Some([counter, 0]),
-            (MySql | Maxwell | GoldenGate, [Number(file), Number(pos), ..], _) => Some([file, pos]),
+            | (Postgres | Oracle, &[Number(counter), ..], _) => Some([counter, 0]),
+            (MySql | Maxwell | GoldenGate, &[Number(file), Number(pos), ..], _) => {
+                Some([file, pos])
+            }
             (SqlServer, [Text(lsn), ..], _) => hex_offset(lsn),
             _ => None,
         }

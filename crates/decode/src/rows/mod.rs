@@ -76,7 +76,7 @@ impl Cell<'_> {
 pub(crate) struct Event<'a> {
     pub(crate) place: Place,
     pub(crate) operation: SourceOperation,
-    pub(crate) position: Option<Position<'a>>,
+    pub(crate) position: Option<&'a Position<'a>>,
     pub(crate) topic: Option<&'a str>,
 }
 
@@ -150,6 +150,7 @@ impl Authored {
         }
     }
 
+    #[inline]
     fn push(&mut self, authored: bool) {
         if authored != self.last {
             self.end_run();
@@ -159,6 +160,7 @@ impl Authored {
         self.any |= authored;
     }
 
+    #[inline(never)]
     fn end_run(&mut self) {
         let bits = self
             .bits
@@ -278,7 +280,16 @@ impl<'p> Rows<'p> {
             let Some(index) = self.open.get(place).copied() else {
                 break;
             };
-            let added = self.push_cell(index, cells(index), event, upsert);
+            let cell = cells(index);
+            if let Cell::Json(raw) = cell
+                && let Some(builder) = self.columns.get_mut(index)
+                && let Some(authors) = self.authored.get_mut(index)
+                && builder.append_plain(raw)
+            {
+                authors.push(true);
+                continue;
+            }
+            let added = self.push_cell(index, cell, event, upsert);
             if added.is_some() && fault.is_none() {
                 fault = added;
             }
@@ -459,7 +470,7 @@ impl<'p> Rows<'p> {
     }
 
     fn push_position(&mut self, event: &Event<'_>) -> Result<()> {
-        let position = event.position.as_ref();
+        let position = event.position;
         let line = event.place.line.unwrap_or(event.place.row + 1);
         if let (None, Some(position)) = (&self.positions, position) {
             self.positions = Some(Positions::new(position.kind, self.operations.len())?);
