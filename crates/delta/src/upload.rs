@@ -20,7 +20,8 @@ const PART_BYTES: usize = 8 << 20;
 pub(crate) struct Upload {
     root: TableRoot,
     location: Path,
-    buffer: Vec<u8>,
+    /// Less than a part, in the buffers that the bytes came in.
+    waiting: Vec<Bytes>,
     multipart: Option<Box<dyn MultipartUpload>>,
     bytes: u64,
 }
@@ -48,7 +49,7 @@ impl Upload {
         Ok(Self {
             root: root.clone(),
             location,
-            buffer: Vec::new(),
+            waiting: Vec::new(),
             multipart: None,
             bytes: 0,
         })
@@ -56,32 +57,32 @@ impl Upload {
 
     /// Bytes that wait until they fill a part.
     pub(crate) fn held_bytes(&self) -> usize {
-        self.buffer.len()
+        self.waiting.iter().map(Bytes::len).sum()
     }
 
     /// Takes the bytes out of an encoder's buffer and sends them once they fill a part.
     pub(crate) async fn take(&mut self, buffer: &mut Vec<u8>) -> Result<()> {
         self.bytes += u64::try_from(buffer.len()).unwrap_or_default();
-        if self.buffer.is_empty() {
-            self.buffer = std::mem::take(buffer);
-        } else {
-            self.buffer.append(buffer);
+        let mut rest = Bytes::from(std::mem::take(buffer));
+        let length = rest.len();
+        while self.held_bytes() + rest.len() >= PART_BYTES {
+            let missing = PART_BYTES - self.held_bytes();
+            self.waiting.push(rest.split_to(missing));
+            self.send().await?;
         }
-        if self.buffer.len() < PART_BYTES {
-            return Ok(());
+        match rest.len() {
+            0 => {}
+            // A small remainder must not keep a large buffer alive.
+            left if left < length / 2 => self.waiting.push(Bytes::copy_from_slice(&rest)),
+            _ => self.waiting.push(rest),
         }
-        let mut whole = Bytes::from(std::mem::take(&mut self.buffer));
-        while whole.len() >= PART_BYTES {
-            self.send(whole.split_to(PART_BYTES)).await?;
-        }
-        self.buffer = whole.to_vec();
         Ok(())
     }
 
     /// Ends the file; returns its bytes.
     pub(crate) async fn finish(mut self) -> Result<u64> {
         if self.multipart.is_none() {
-            let payload = PutPayload::from(Bytes::from(std::mem::take(&mut self.buffer)));
+            let payload = PutPayload::from_iter(self.waiting.drain(..));
             let store = self.root.store();
             let put = store
                 .put_opts(&self.location, payload, PutMode::Overwrite.into())
@@ -89,9 +90,8 @@ impl Upload {
             put.map_err(|e| storage(&self.location, e))?;
             return Ok(self.bytes);
         }
-        if !self.buffer.is_empty() {
-            let rest = Bytes::from(std::mem::take(&mut self.buffer));
-            self.send(rest).await?;
+        if !self.waiting.is_empty() {
+            self.send().await?;
         }
         if let Some(multipart) = &mut self.multipart {
             let completed = multipart.complete().await;
@@ -101,7 +101,7 @@ impl Upload {
         Ok(self.bytes)
     }
 
-    async fn send(&mut self, part: Bytes) -> Result<()> {
+    async fn send(&mut self) -> Result<()> {
         let failed = |e| storage(&self.location, e);
         let multipart = match &mut self.multipart {
             Some(multipart) => multipart,
@@ -113,7 +113,7 @@ impl Upload {
                 slot.insert(made.map_err(failed)?)
             }
         };
-        let part = PutPayload::from(part);
+        let part = PutPayload::from_iter(self.waiting.drain(..));
         multipart.put_part(part).await.map_err(failed)
     }
 }
@@ -251,6 +251,26 @@ mod tests {
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
             assert_eq!(aborted.load(Ordering::Relaxed), before + 1);
+        }
+    }
+
+    #[tokio::test]
+    async fn pieces_of_any_size_arrive_in_order() {
+        let root = TableRoot::new(Arc::new(InMemory::new()), Path::from("t"));
+        let part = PART_BYTES;
+        for sizes in [&[3, 0, 5][..], &[part], &[1, part + 9, part / 2, 2 * part]] {
+            let (mut upload, mut expected) = (Upload::new(&root, "a").unwrap(), Vec::new());
+            for (byte, size) in (0..).zip(sizes) {
+                let mut piece = vec![byte; *size];
+                expected.extend_from_slice(&piece);
+                upload.take(&mut piece).await.unwrap();
+                assert_eq!(upload.held_bytes(), expected.len() % part);
+            }
+            assert_eq!(
+                upload.finish().await.unwrap().try_into(),
+                Ok(expected.len())
+            );
+            assert!(root.read("a").await.unwrap() == expected, "{sizes:?}");
         }
     }
 

@@ -22,6 +22,8 @@ use crate::upload::{PART_BYTES, Upload};
 /// Top bits of a hash that tell its cell.
 const CELL_BITS: u32 = 12;
 const CELLS: usize = 1 << CELL_BITS;
+/// Bytes of an entry in a piece: hash, code and row.
+const STORED_ENTRY_BYTES: usize = 20;
 /// Fewest entries that are put aside at a time.
 const ENTRIES_MIN: usize = 16;
 /// More entries than these are sorted by several threads, where they are sorted in place.
@@ -214,7 +216,8 @@ impl Sorted {
             return Ok(Vec::new());
         };
         let cells = self.next_cells(spill);
-        let mut entries = Vec::new();
+        let stored = usize::try_from(self.bytes_of(cells.clone())).unwrap_or(0);
+        let mut entries = Vec::with_capacity(stored / STORED_ENTRY_BYTES);
         for piece in &self.pieces {
             let range = piece.range(cells.clone());
             if range.is_empty() {
@@ -244,17 +247,18 @@ impl Sorted {
         Ok(entries)
     }
 
+    fn bytes_of(&self, cells: Range<usize>) -> u64 {
+        let ranges = self.pieces.iter().map(|piece| piece.range(cells.clone()));
+        ranges.map(|range| range.end - range.start).sum()
+    }
+
     /// As many cells as memory holds, at least one.
     fn next_cells(&self, spill: &Spill) -> Range<usize> {
         let first = self.next_cell;
         let mut end = first + 1;
-        let bytes = |cells: Range<usize>| -> u64 {
-            let ranges = self.pieces.iter().map(|piece| piece.range(cells.clone()));
-            ranges.map(|range| range.end - range.start).sum()
-        };
         // Sorting takes half as much again, and whoever asks holds some besides.
         let most = wide(spill.entries_max() * size_of::<RawEntry>() / 2);
-        while end < CELLS && bytes(first..end + 1) <= most {
+        while end < CELLS && self.bytes_of(first..end + 1) <= most {
             end += 1;
         }
         first..end

@@ -12,6 +12,7 @@ use arrow::datatypes::{
 use arrow::row::Rows;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 
+use crate::values::take_or_share;
 use crate::{Error, Result};
 
 /// No row, no sequence, no slot.
@@ -54,6 +55,7 @@ impl Pool {
         Ok(Self { values, codes })
     }
 
+    #[inline]
     pub(crate) fn compare(&self, left: u32, right: u32) -> Ordering {
         match (left == NONE, right == NONE) {
             (true, true) => Ordering::Equal,
@@ -61,10 +63,7 @@ impl Pool {
             (false, true) => Ordering::Greater,
             (false, false) => match &self.codes {
                 Codes::Words(words) => words[position(left)].cmp(&words[position(right)]),
-                Codes::Rows(rows) => rows
-                    .row(position(left))
-                    .data()
-                    .cmp(rows.row(position(right)).data()),
+                Codes::Rows(rows) => compare_rows(rows, left, right),
             },
         }
     }
@@ -122,11 +121,12 @@ impl Pool {
         if handles.iter().all(|handle| *handle == NONE) {
             return Ok(new_null_array(self.values.data_type(), handles.len()));
         }
-        let positions: UInt32Array = handles
-            .iter()
-            .map(|handle| (*handle != NONE).then_some(*handle))
-            .collect();
-        arrow::compute::take(&self.values, &positions, None)
+        let known = |handle: &u32| (*handle != NONE).then_some(*handle);
+        let positions: UInt32Array = match handles.contains(&NONE) {
+            true => handles.iter().map(known).collect(),
+            false => handles.to_vec().into(),
+        };
+        take_or_share(&self.values, &positions)
             .map_err(|e| Error::internal("sequences cannot be gathered").with_source(e))
     }
 
@@ -142,6 +142,13 @@ impl Pool {
         let rows = encoder.encode(&self.values.slice(position(handle), 1))?;
         Ok(Some(SequenceBytes::from_row(rows.row(0))))
     }
+}
+
+/// Out of line, so that comparing words is small enough to inline.
+#[inline(never)]
+fn compare_rows(rows: &Rows, left: u32, right: u32) -> Ordering {
+    let bytes = |row| rows.row(position(row)).data();
+    bytes(left).cmp(bytes(right))
 }
 
 /// A position as an index.
