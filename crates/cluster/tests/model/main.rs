@@ -4,8 +4,7 @@
 //! do, with the product's own state machine inside: every entry goes through `metadata::apply`. The rules must
 //! be searched to the end without a violation, and each known shortcut must be refuted.
 //!
-//! `TIDEGATE_MODEL=large cargo --config 'profile.dev.package.tidegate-cluster.opt-level=3' test
-//! -p tidegate-cluster --test model` searches the large configurations too.
+//! `tests/run --full model` searches the large configurations.
 
 #[cfg(test)]
 mod actions;
