@@ -199,7 +199,8 @@ fn open_with(
                 FileFormat::Csv => {
                     plan.check_kind(FileFormat::Csv)
                         .map_err(|e| e.context(name))?;
-                    let header = text.header(plan.of_rows(), &path, opened.is_guessed, &mut line);
+                    let header =
+                        text.header(plan.of_rows(), name, &path, opened.is_guessed, &mut line);
                     let header = header.map_err(|e| e.context(format!("{name} line {line}")))?;
                     Cutter::Csv { text, header }
                 }
@@ -398,12 +399,13 @@ impl TextCutter {
     fn header(
         &mut self,
         plan: &DecodePlan,
+        name: &str,
         path: &[PathValue],
         is_guessed: bool,
         line: &mut u64,
     ) -> Result<Option<Arc<CsvLayout>>> {
         self.fill(CHUNK_BYTES)?;
-        let header = Header::find(plan, &self.rest, path)?;
+        let header = Header::find(plan, name, &self.rest, path)?;
         if !self.ended
             && header
                 .as_ref()

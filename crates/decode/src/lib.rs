@@ -39,12 +39,15 @@ mod syntax;
 mod type_text;
 
 pub use avro::{AvroSchema, avro_lines};
-pub use cdc::{Detection, Sample, TableFilter, detect_format, detect_input};
+pub use cdc::{
+    Detection, Sample, TableFilter, detect_format, detect_input, is_change_file, is_load_file,
+    is_transaction_file,
+};
 pub use chunk::{Chunk, Chunks, open, open_path};
 pub use evolve::evolve;
 pub use findings::{Findings, FoundAt, SeenField};
 pub use input::{FileFormat, Input};
-pub use lines::json_lines;
+pub use lines::{json_lines, transaction_records};
 pub use metadata::metadata_columns;
 pub use options::check_options;
 pub use order::{

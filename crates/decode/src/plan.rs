@@ -8,7 +8,7 @@ use tidegate_change::spec::{
 };
 use tidegate_change::{Code, Error, Result, SourceBatch};
 
-use crate::cdc::{ChangeFormat, Tabular};
+use crate::cdc::{ChangeFormat, Tabular, has_dms_messages};
 use crate::chunk::{Chunk, Content};
 use crate::column::{Column, TextRules};
 use crate::debezium::Placeholder;
@@ -37,7 +37,6 @@ pub struct DecodePlan {
     pub(crate) change: ChangeFormat,
     tabular: Option<Box<Tabular>>,
     pub(crate) placeholder: Placeholder,
-    pub(crate) null_value: Option<String>,
     /// Columns that a header must name.
     pub(crate) needs: Needs,
 }
@@ -90,7 +89,7 @@ impl DecodePlan {
         let sequence = table.sequence_by.iter().flat_map(|by| by.names());
         let strict: Vec<&String> = table.keys.iter().chain(sequence).collect();
         let mut columns = Vec::with_capacity(spec.columns.len());
-        let mut names = ColumnNames::new(source.columns.keys());
+        let mut names = ColumnNames::new(source.columns.keys()).with_former_names(spec);
         for (position, resolved) in spec.columns.iter().enumerate() {
             let column = &resolved.column;
             let metadata = source
@@ -130,14 +129,13 @@ impl DecodePlan {
             columns,
             names,
             files: FileOptions::of(spec)?,
-            renames: source.columns.clone(),
+            renames: crate::names::renames(spec),
             envelope,
             absent: table.absent_fields,
             unrepresentable: table.on_unrepresentable,
             change: ChangeFormat::new(spec),
             tabular: Tabular::new(spec)?,
             placeholder: Placeholder::new(source.unavailable_value.as_deref()),
-            null_value: source.null_value.clone(),
             needs: Needs::of(spec, |name| {
                 source_names.get(name).copied().unwrap_or(name).to_owned()
             }),
@@ -168,7 +166,19 @@ impl DecodePlan {
     /// What stops the whole source: a file that contradicts its format, mixed tables without
     /// `source.table`. Records that are at fault alone are in [`SourceBatch::invalid`].
     pub fn decode(&self, chunk: &Chunk) -> Result<Decoded> {
+        if crate::paths::is_sink_sidecar(&chunk.name) {
+            return Ok(Decoded {
+                batches: Vec::new(),
+                findings: Findings::default(),
+            });
+        }
         let named = |e: Error| e.context(&chunk.name);
+        if let Content::Lines(bytes) | Content::Records(bytes) = &chunk.content
+            && self.change.source.format == SourceFormat::Dms
+            && has_dms_messages(bytes)
+        {
+            return debezium::decode_lines(self, chunk, bytes);
+        }
         if let Some(tabular) = &self.tabular
             && (self.envelope == Envelope::Flat || !matches!(chunk.content, Content::Lines(_)))
         {
@@ -189,7 +199,7 @@ impl DecodePlan {
                 debezium::decode_lines(self, chunk, bytes)
             }
             (Content::Csv { header, bytes }, Envelope::Flat) => {
-                flat::decode_csv(self, chunk, header, bytes).map_err(named)
+                flat::decode_csv(self, chunk, header, bytes, |_| false).map_err(named)
             }
             (Content::Arrow(batch), Envelope::Flat) => {
                 parquet_file::decode_batch(self, chunk, batch).map_err(named)

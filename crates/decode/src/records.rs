@@ -107,25 +107,18 @@ impl RawRecords for LineRecords {
 pub(crate) struct CsvTexts {
     bytes: Bytes,
     header: Arc<CsvLayout>,
-    null_value: Option<String>,
     first_line: u64,
     index: Index,
 }
 
 impl CsvTexts {
     /// The records of a chunk of CSV.
-    pub(crate) fn of(
-        chunk: &Chunk,
-        bytes: &Bytes,
-        header: &Arc<CsvLayout>,
-        null_value: Option<&String>,
-    ) -> RecordSource {
+    pub(crate) fn of(chunk: &Chunk, bytes: &Bytes, header: &Arc<CsvLayout>) -> RecordSource {
         RecordSource {
             file: Arc::clone(&chunk.name),
             records: Arc::new(Self {
                 bytes: bytes.clone(),
                 header: Arc::clone(header),
-                null_value: null_value.cloned(),
                 first_line: chunk.first_line,
                 index: Index::new(chunk),
             }),
@@ -168,7 +161,7 @@ impl RawRecords for CsvTexts {
                 .all(|(name, cell)| !name.is_empty() || cell.text.is_empty());
         Some(if is_whole {
             self.header.detach(&mut cells);
-            cells_json(self.null_value.as_deref(), &self.header.names, &cells)
+            cells_json(&self.header, &cells)
         } else {
             json_text(escape_invalid(text).trim_matches(['\r', '\n']))
         })

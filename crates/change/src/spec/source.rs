@@ -59,9 +59,10 @@ impl TableSpec {
                 &source.op_column,
                 &source.commit_time_column,
                 &source.change_seq_column,
+                &source.before_prefix,
             ])
         {
-            "op_column, commit_time_column and change_seq_column require source.format dms"
+            "op_column, commit_time_column, change_seq_column and before_prefix require source.format dms"
         } else if source.format != SourceFormat::Envelope
             && any_set(&[
                 &source.operation_field,
@@ -130,6 +131,9 @@ pub struct SourceSpec {
     /// DMS: the column that holds `AR_H_CHANGE_SEQ`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change_seq_column: Option<String>,
+    /// DMS: the prefix of the columns that hold a row's previous values, `BI_` by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before_prefix: Option<String>,
     /// Envelope: another name for `operation`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation_field: Option<String>,
@@ -148,6 +152,9 @@ pub struct SourceSpec {
     /// Text that stands for NULL in CSV.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub null_value: Option<String>,
+    /// False if an empty CSV cell is an empty string, because NULL is always spelled out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub empty_is_null: Option<bool>,
     /// The CSV delimiter; detected by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delimiter: Option<String>,

@@ -9,7 +9,7 @@ use tidegate_change::{Result, TableSpec};
 
 use super::messages::table_of;
 use super::object::Object;
-use super::{dms, flattened, operation_named, parse_micros};
+use super::{dms, dms_messages, flattened, operation_named, parse_micros};
 use crate::chunk::{Content, open};
 use crate::debezium::{Record, SourceBlock, text, unwrapped};
 use crate::scan::Raw;
@@ -163,6 +163,12 @@ impl Detection {
             }
             SourceFormat::DebeziumFlat => flattened::restore(message, &mut record),
             SourceFormat::SqlServerCdc => return,
+            SourceFormat::Dms => match dms_messages::metadata_of(message) {
+                Some(metadata) if !dms_messages::is_internal(&metadata) => {
+                    record.source = Some(dms_messages::table_of(&metadata));
+                }
+                _ => return,
+            },
             _ => record.source = Some(table_of(message)),
         }
         let table = record.source.as_ref().and_then(|source| {
@@ -210,7 +216,13 @@ fn keys_of(message: &Object<'_>, key: Option<Raw<'_>>) -> Option<Vec<String>> {
     }
     let names = ["pkNames", "primary_keys", "primary_key_columns"]
         .iter()
-        .find_map(|field| message.list(field))?;
+        .find_map(|field| message.list(field))
+        .or_else(|| {
+            message
+                .object("control")?
+                .object("table-def")?
+                .list("primary-key")
+        })?;
     names
         .into_iter()
         .map(|name| Some(name.string()?.into_owned()))
@@ -233,6 +245,8 @@ fn source_of(message: &Object<'_>) -> Option<SourceSpec> {
         SourceFormat::Debezium
     } else if message.has("__op") || message.has("__deleted") {
         SourceFormat::DebeziumFlat
+    } else if dms_messages::metadata_of(message).is_some() {
+        SourceFormat::Dms
     } else if has_all(&["__$operation", "__$start_lsn"]) {
         SourceFormat::SqlServerCdc
     } else if has_all(&["type", "table", "es"]) && message.list("data").is_some() {

@@ -1,13 +1,24 @@
 //! The files that AWS DMS writes to S3.
 
+use std::collections::BTreeSet;
+
+use arrow::datatypes::DataType;
 use tidegate_change::source::SourceOperation;
 use tidegate_change::spec::{SourceSpec, TableSpec};
+use tidegate_change::{Code, Error, Result};
 
 use super::object::Object;
-use super::{operation_named, parse_micros};
-use crate::DecodePlan;
+use super::{TableFilter, operation_named, parse_micros};
+use crate::chunk::{Chunk, Content};
+use crate::debezium::SourceBlock;
 use crate::names::same_name;
 use crate::order::{LogEntry, Member, PositionKind};
+use crate::scan::Raw;
+use crate::syntax::csv::CsvCell;
+use crate::{DecodePlan, FileFormat};
+
+/// Our names for the second and third cell of a transaction file.
+const TABLE_CELLS: [&str; 2] = ["__dms_table", "__dms_schema"];
 
 /// The name of a file without its directories.
 fn base_name(file: &str) -> &str {
@@ -15,7 +26,8 @@ fn base_name(file: &str) -> &str {
 }
 
 /// Whether a file is named like `LOAD0000000A.csv`.
-pub(super) fn is_load_file(file: &str) -> bool {
+#[must_use]
+pub fn is_load_file(file: &str) -> bool {
     let counter = base_name(file)
         .split_once("LOAD")
         .and_then(|(_, rest)| rest.get(..8));
@@ -23,7 +35,8 @@ pub(super) fn is_load_file(file: &str) -> bool {
 }
 
 /// Whether a file is named like `20260501-101500123.csv`.
-pub(super) fn is_change_file(file: &str) -> bool {
+#[must_use]
+pub fn is_change_file(file: &str) -> bool {
     let is_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     let parts = base_name(file).split_once('-');
     parts.is_some_and(|(day, time)| {
@@ -31,15 +44,98 @@ pub(super) fn is_change_file(file: &str) -> bool {
     })
 }
 
-/// The schema and table in a path `[schema/]table/[date partitions/]file`.
-pub(super) fn table_in(file: &str) -> (Option<&str>, Option<&str>) {
+/// Whether a file is named like `CDC_TXN-20260501101500123.csv`. With `PreserveTransactions`, such files hold the
+/// changes of all tables.
+#[must_use]
+pub fn is_transaction_file(file: &str) -> bool {
+    base_name(file).starts_with("CDC_TXN-")
+}
+
+/// The schema and table in a path `[schema/]table/[date partitions/]file`, or in a parallel load's
+/// `[schema/]table/partition/file`. Only a filter that names the schema can tell the second from the first.
+fn table_in<'a>(filter: Option<&TableFilter>, file: &'a str) -> (Option<&'a str>, Option<&'a str>) {
     let is_date = |part: &&str| {
         part.bytes()
             .all(|byte| matches!(byte, b'0'..=b'9' | b'-' | b'_'))
     };
     let mut parts = file.rsplit('/').skip(1).skip_while(is_date);
-    let table = parts.next();
-    (parts.next(), table)
+    let (table, schema, above) = (parts.next(), parts.next(), parts.next());
+    match (filter, schema, table) {
+        (Some(filter), Some(parent), Some(own))
+            if is_load_file(file)
+                && !filter.matches(None, schema, own)
+                && filter.matches_qualified(above, parent) =>
+        {
+            (above, schema)
+        }
+        _ => (schema, table),
+    }
+}
+
+/// Whether a file's path shows that it belongs to another table. Transaction files and messages name their tables
+/// themselves.
+pub(super) fn is_other_table(filter: &TableFilter, file: &str) -> bool {
+    let is_tabular = matches!(
+        FileFormat::from_name(file),
+        Some(FileFormat::Csv | FileFormat::Parquet)
+    );
+    let (schema, table) = table_in(Some(filter), file);
+    is_tabular
+        && !is_transaction_file(file)
+        && table.is_some_and(|table| !filter.matches(None, schema, table))
+}
+
+/// The part of a load file's path that names its segment of a parallel load: a partition's directory, or a prefix.
+pub(super) fn segment_of<'a>(file: &'a str, table: Option<&str>) -> Option<&'a str> {
+    let directory = file.rsplit('/').nth(1);
+    let partition = directory.filter(|directory| table.is_some_and(|table| table != *directory));
+    partition.or_else(|| Some(base_name(file).split_once("_LOAD")?.0))
+}
+
+/// Names the schema, table and segment of a load file.
+pub(super) fn load_name(filter: Option<&TableFilter>, file: &str) -> String {
+    let (schema, table) = table_in(filter, file);
+    [schema, table, segment_of(file, table)]
+        .map(Option::unwrap_or_default)
+        .join("/")
+}
+
+/// The table of a row: from its own cells, or else from its file's path.
+pub(super) fn table_of_row<'a>(
+    filter: Option<&TableFilter>,
+    control: &Object<'a>,
+    file: &'a str,
+) -> Option<SourceBlock<'a>> {
+    let (schema, table) = match TABLE_CELLS.map(|name| control.get(name)) {
+        [Some(table), schema] => (schema, Some(table)),
+        [None, _] => {
+            let (schema, table) = table_in(filter, file);
+            (Some(Raw(schema?)), table.map(Raw))
+        }
+    };
+    Some(SourceBlock {
+        schema,
+        table,
+        ..SourceBlock::default()
+    })
+}
+
+/// The table of a transaction file's record; None if the record is invalid.
+pub(crate) fn table_of_record<'a>(cells: &'a [CsvCell<'_>]) -> Option<SourceBlock<'a>> {
+    match cells {
+        [op, table, schema, _, ..] if is_operation(&op.text) && !table.text.is_empty() => {
+            Some(SourceBlock {
+                schema: Some(Raw(&schema.text)),
+                table: Some(Raw(&table.text)),
+                ..SourceBlock::default()
+            })
+        }
+        _ => None,
+    }
+}
+
+fn is_operation(cell: &str) -> bool {
+    matches!(cell, "I" | "U" | "D")
 }
 
 pub(super) fn op_column(source: &SourceSpec) -> &str {
@@ -54,6 +150,7 @@ pub(super) fn control_columns(source: &SourceSpec) -> Vec<String> {
     optional
         .cloned()
         .chain([op_column(source).to_owned()])
+        .chain(TABLE_CELLS.map(str::to_owned))
         .collect()
 }
 
@@ -82,20 +179,110 @@ pub(super) fn cells(spec: &TableSpec) -> Vec<String> {
         .collect()
 }
 
-/// The field names of a DMS file whose first record is data. Full-load files may lack the operation.
-pub(crate) fn headerless_names(plan: &DecodePlan, first: &[String]) -> Option<Vec<String>> {
+/// The field names of a DMS file whose first record is data. Full loads and inserts-only files may lack the operation.
+pub(crate) fn headerless_names(
+    plan: &DecodePlan,
+    file: &str,
+    first: &[String],
+) -> Result<Option<Vec<String>>> {
     let cells = &plan.change.dms_cells;
-    let (_, without_op) = cells.split_first()?;
-    if first.len() == cells.len() && matches!(first.first()?.as_str(), "I" | "U" | "D") {
-        return Some(cells.clone());
-    }
-    let named: Vec<&usize> = first
+    let Some((_, without_op)) = cells.split_first() else {
+        return Ok(None);
+    };
+    let has_op = first.first().is_some_and(|cell| is_operation(cell));
+    Ok(match plan.change.source.header {
+        Some(true) => None,
+        _ if has_op && first.len() == cells.len() => Some(cells.clone()),
+        // More likely a change that lacks a column than an insert whose first value is such a letter.
+        _ if has_op && is_change_file(file) => None,
+        _ if first.len() != without_op.len() => None,
+        None if is_header(plan, without_op, first)? => None,
+        _ => Some(without_op.to_vec()),
+    })
+}
+
+/// Whether a record with a cell for each declared column is a header, and not a row with a value such as `ID`.
+fn is_header(plan: &DecodePlan, declared: &[String], first: &[String]) -> Result<bool> {
+    let named: Vec<usize> = first
         .iter()
-        .filter_map(|cell| plan.names.get(cell))
+        .filter_map(|cell| plan.names.get(cell).copied())
         .collect();
-    let is_header = !named.is_empty() && plan.keys.iter().all(|key| named.contains(&key));
-    (first.len() == without_op.len() && (!is_header || plan.files.headerless.is_some()))
-        .then(|| without_op.to_vec())
+    let distinct: BTreeSet<&usize> = named.iter().collect();
+    if named.is_empty() || !plan.keys.iter().all(|key| named.contains(key)) {
+        return Ok(false);
+    }
+    let in_place = first
+        .iter()
+        .zip(declared)
+        .filter(|(cell, name)| same_name(cell, name))
+        .count();
+    let is_text = |column: &usize| {
+        plan.columns
+            .get(*column)
+            .is_some_and(|own| own.data_type == DataType::Utf8)
+    };
+    if distinct.len() * 2 > first.len() {
+        Ok(true)
+    } else if in_place < named.len() {
+        Ok(false)
+    } else if named.iter().all(is_text) {
+        Err(Error::new(
+            Code::InvalidRecord,
+            "the first line could be a header or a row",
+        )
+        .with_hint("set source.header to the endpoint's AddColumnName, true or false"))
+    } else {
+        Ok(true)
+    }
+}
+
+/// The field names of a transaction file, which never has a header; None for other files.
+///
+/// # Errors
+/// `INVALID_SPEC` if the table declares no columns.
+pub(crate) fn transaction_names(plan: &DecodePlan, file: &str) -> Result<Option<Vec<String>>> {
+    let Some((op, rest)) = plan
+        .change
+        .dms_cells
+        .split_first()
+        .filter(|_| is_transaction_file(file))
+    else {
+        return Ok(None);
+    };
+    if plan.columns.iter().all(|column| column.rules.is_inferred) {
+        return Err(Error::new(
+            Code::InvalidSpec,
+            "a DMS transaction file (PreserveTransactions) has no header",
+        )
+        .with_hint("list every column in `schema`, in the source's order"));
+    }
+    let names = std::iter::once(op.clone()).chain(TABLE_CELLS.map(str::to_owned));
+    Ok(Some(names.chain(rest.iter().cloned()).collect()))
+}
+
+/// Whether these are the field names of a transaction file.
+pub(crate) fn names_tables(names: &[String]) -> bool {
+    names.iter().skip(1).take(2).eq(TABLE_CELLS)
+}
+
+/// Whether a chunk may be from a change file of `CdcInsertsOnly`: it has the declared columns and nothing else, and
+/// the first is not an operation under another name.
+pub(super) fn is_inserts_only(plan: &DecodePlan, chunk: &Chunk) -> bool {
+    match (&chunk.content, plan.change.dms_cells.split_first()) {
+        (Content::Csv { header, bytes }, Some((_, columns))) => {
+            let mut first = Vec::new();
+            header.records(bytes).next(&mut first);
+            let has_op =
+                chunk.first_row == 0 && first.first().is_some_and(|cell| is_operation(&cell.text));
+            !has_op
+                && header.names.len() == columns.len()
+                && header
+                    .names
+                    .iter()
+                    .all(|name| columns.iter().any(|column| same_name(column, name)))
+        }
+        _ => false,
+    }
 }
 
 /// The operation and position of a row. `text` holds the position's text member.
@@ -103,6 +290,7 @@ pub(super) fn interpret<'a>(
     source: &SourceSpec,
     control: &Object<'_>,
     (file, row): (&str, u64),
+    is_inserts_only: bool,
     text: &'a mut String,
 ) -> Result<(SourceOperation, Option<LogEntry<'a>>), &'static str> {
     let time = source
@@ -116,9 +304,17 @@ pub(super) fn interpret<'a>(
     let operation = match control.word(op_column(source)).map(operation_named) {
         None | Some(Some(SourceOperation::Upsert)) if is_load_file(file) => SourceOperation::Copy,
         Some(Some(operation)) => operation,
-        None if !is_change_file(file) && change_seq.flatten().is_none() => SourceOperation::Copy,
+        None if is_inserts_only && is_change_file(file) => SourceOperation::Upsert,
+        None if !is_change_file(file)
+            && !is_transaction_file(file)
+            && change_seq.flatten().is_none() =>
+        {
+            SourceOperation::Copy
+        }
         None | Some(None) => {
-            return Err("expected I, U or D in the operation column; check source.op_column");
+            return Err(
+                "expected I, U or D in the operation column; check source.op_column, or set IncludeOpForFullLoad on the endpoint",
+            );
         }
     };
     let is_load = operation == SourceOperation::Copy;

@@ -54,6 +54,7 @@ impl Decoder<'_> {
                 self.add_envelope(&message, record, place)
             }
             (Ok(Some(message)), SourceFormat::Maxwell) => self.add_maxwell(&message, record, place),
+            (Ok(Some(message)), SourceFormat::Dms) => self.add_dms(&message, record, place),
             (Ok(Some(message)), SourceFormat::Canal) => self.add_canal(&message, &record, place),
             (Ok(Some(message)), SourceFormat::GoldenGate) => {
                 self.add_goldengate(&message, record, place)
@@ -178,6 +179,8 @@ impl Decoder<'_> {
         if let (Some(before), Some(after)) = (&record.before, &mut record.after) {
             after.fill_from(before);
         }
+        // GoldenGate logs only the key and the changed columns by default.
+        record.is_partial = operation == SourceOperation::Update;
         let mut source = table_of(message);
         (source.commit_scn, source.pos) = (message.get("csn"), message.get("pos"));
         record.source = Some(source);

@@ -1,10 +1,13 @@
 //! Change formats other than Debezium's envelope, and what all change formats have in common.
 //!
-//! JSON messages (`messages`, `flattened`) are translated to Debezium's record and share its decoder. Formats whose
+//! JSON messages (`messages`, `dms_messages`, `flattened`) are translated to Debezium's record and share its decoder. Formats whose
 //! events are rows with control columns (`tabular`) are read as `flat` and then interpreted.
 
+mod before_image;
+mod change_table;
 mod detect;
 mod dms;
+mod dms_messages;
 mod flattened;
 mod messages;
 mod mysql_json;
@@ -17,7 +20,9 @@ use tidegate_change::spec::{OnInvalid, ResolvedSpec, SourceFormat, SourceSpec};
 use tidegate_change::text::time;
 
 pub use detect::{Detection, Sample, detect_format, detect_input};
-pub(crate) use dms::headerless_names;
+pub(crate) use dms::{headerless_names, names_tables, table_of_record, transaction_names};
+pub use dms::{is_change_file, is_load_file, is_transaction_file};
+pub(crate) use dms_messages::has_dms_messages;
 pub use table_filter::TableFilter;
 pub(crate) use tabular::Tabular;
 
@@ -66,16 +71,18 @@ impl ChangeFormat {
 
     /// DMS keeps each table in a directory of its own.
     pub(crate) fn skips_file(&self, name: &str) -> bool {
-        match (self.source.format, &self.filter, dms::table_in(name)) {
-            (SourceFormat::Dms, Some(filter), (schema, Some(table))) => {
-                !filter.matches(None, schema, table)
-            }
-            _ => false,
-        }
+        self.source.format == SourceFormat::Dms
+            && self
+                .filter
+                .as_ref()
+                .is_some_and(|filter| dms::is_other_table(filter, name))
     }
 
     /// The names of the fields that hold the row before and after a change.
     pub(crate) fn image_fields(&self) -> (&str, &str) {
+        if self.source.format == SourceFormat::Dms {
+            return ("data", "data");
+        }
         let SourceSpec {
             before_field,
             after_field,

@@ -26,6 +26,12 @@ impl Decoder<'_> {
             }
             _ => None,
         };
+        if let (Some("bootstrap-start"), Some(ts)) = (message.word("type"), message.number("ts")) {
+            if !self.takes_table(&table_of(message), place) {
+                return Ok(());
+            }
+            self.tracker.observe_load(&table_of(message), ts);
+        }
         if let Some(class) = class {
             self.rows.other.count(class);
             return Ok(());
@@ -34,6 +40,8 @@ impl Decoder<'_> {
             return Ok(());
         };
         let [data, old] = ["data", "old"].map(|field| Some(self.row(&message.object(field)?)));
+        record.is_partial =
+            operation == SourceOperation::Update && self.may_be_minimal(old.as_ref());
         fill(&mut record, message, operation, data, old);
 
         let binlog = message
@@ -46,6 +54,15 @@ impl Decoder<'_> {
             .or_else(|| message.get("commit").map(|_| i64::from(i32::MAX)));
         let members = match binlog {
             Some((file, pos)) => [Some(file), Some(pos), None, None, xoffset],
+            // A bootstrap reads one snapshot, but dates each row when it sends it. A row whose start is unknown ranks
+            // below every change. In an append table, the position only identifies the row.
+            None if operation == SourceOperation::Copy && !self.plan.keys.is_empty() => {
+                let rules = &self.plan.change.rules;
+                let start = message
+                    .number("ts")
+                    .and_then(|ts| rules.load_start(&table_of(message), ts));
+                [None, None, start.or(Some(0)), None, None]
+            }
             None => [
                 None,
                 None,
@@ -60,6 +77,20 @@ impl Decoder<'_> {
             .and_then(|ts| ts.checked_mul(1_000_000));
         entry.server = message.number("server_id");
         self.add_change(&mut record, operation, Some(entry), place)
+    }
+
+    /// With `binlog_row_image=MINIMAL`, `old` has at most the key. In a full image it has every changed column, so
+    /// that under either setting such an update does not change the columns that it omits.
+    fn may_be_minimal(&self, old: Option<&RowFields<'_>>) -> bool {
+        old.is_none_or(|old| {
+            let mut named = old
+                .slots
+                .iter()
+                .enumerate()
+                .filter(|(_, slot)| slot.is_some());
+            named.clone().next().is_some()
+                && named.all(|(column, _)| self.plan.keys.contains(&column))
+        })
     }
 
     pub(super) fn add_canal<'a>(

@@ -93,6 +93,18 @@ impl TableFilter {
         })
     }
 
+    /// Like [`Self::matches`], for the entries that name a schema.
+    pub(super) fn matches_qualified(&self, schema: Option<&str>, table: &str) -> bool {
+        let mut qualified = self
+            .patterns
+            .iter()
+            .filter(|(whole, _)| whole.text.contains('.'));
+        qualified.any(|(whole, bare)| match schema {
+            Some(schema) => whole.matches(&[schema, table]),
+            None => bare.glob.is_none() && bare.matches(&[table]),
+        })
+    }
+
     /// The name, if the filter is neither a list nor a pattern.
     pub(crate) fn single(&self) -> Option<&str> {
         self.single.as_deref()

@@ -12,14 +12,14 @@ use tidegate_change::json::Encoder;
 use tidegate_change::source::{InvalidEvent, Place, SourceOperation};
 use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{ResolvedSpec, SourceFormat};
-use tidegate_change::text::binary;
 use tidegate_change::{Code, Error, Result, SourceBatch, Warning};
 
+use super::change_table::{self, HexPlans};
 use super::object::Object;
-use super::{dms, flattened, parse_micros};
-use crate::chunk::Chunk;
+use super::{before_image, dms, flattened, parse_micros};
+use crate::chunk::{Chunk, Content};
 use crate::column::Column;
-use crate::debezium::{Record, SourceBlock, Tables, envelope_value};
+use crate::debezium::{Record, SourceBlock, Tables, envelope_value, plain};
 use crate::findings::{FoundAt, two_positions};
 use crate::order::{
     Digests, LogEntry, Member, OtherKind, PositionKind, Positions, StreamFile, Tracker,
@@ -28,31 +28,24 @@ use crate::plan::{DecodePlan, Decoded, PlanColumn};
 use crate::rows::keep;
 use crate::scan::Raw;
 
-const CHANGE_TABLE_COLUMNS: [&str; 6] = [
-    "__$operation",
-    "__$start_lsn",
-    "__$end_lsn",
-    "__$seqval",
-    "__$update_mask",
-    "__$command_id",
-];
 const FEED_COLUMNS: [&str; 3] = ["_change_type", "_commit_version", "_commit_timestamp"];
 
 /// How the rows of such a format are read.
 #[derive(Debug)]
 pub(crate) struct Tabular {
     pub(crate) flat: DecodePlan,
+    hex: Option<HexPlans>,
     /// Control columns, by their names in the source and in `flat`.
     controls: Vec<(String, String)>,
 }
 
 /// Why a row is not an event.
-enum Skip {
+pub(super) enum Skip {
     Other(&'static str),
     Invalid(&'static str),
 }
 
-type Interpreted<'a> = Result<(SourceOperation, Option<LogEntry<'a>>), Skip>;
+pub(super) type Interpreted<'a> = Result<(SourceOperation, Option<LogEntry<'a>>), Skip>;
 
 impl Tabular {
     /// None if the spec's format has no tabular form.
@@ -61,7 +54,7 @@ impl Tabular {
         let names = match source.format {
             SourceFormat::Dms => dms::control_columns(source),
             SourceFormat::DebeziumFlat => flattened::control_columns(),
-            SourceFormat::SqlServerCdc => CHANGE_TABLE_COLUMNS.map(str::to_owned).into(),
+            SourceFormat::SqlServerCdc => change_table::COLUMNS.map(str::to_owned).into(),
             SourceFormat::Delta => FEED_COLUMNS.map(str::to_owned).into(),
             _ => return Ok(None),
         };
@@ -91,21 +84,41 @@ impl Tabular {
             .into_iter()
             .map(|name| Ok((name.clone(), add_control(&mut flat, &name)?)));
         let controls = controls.collect::<Result<_>>()?;
+        let hex = match source.format {
+            SourceFormat::SqlServerCdc => HexPlans::new(&flat)?,
+            _ => None,
+        };
         let mut flat = DecodePlan::new(&flat)?;
-        if source.format == SourceFormat::Dms && source.header != Some(true) {
+        if source.format == SourceFormat::Dms {
             flat.change.dms_cells = dms::cells(&spec.spec);
             if let Some(names) = &mut flat.files.headerless {
                 names.clone_from(&flat.change.dms_cells);
             }
         }
-        Ok(Some(Box::new(Self { flat, controls })))
+        Ok(Some(Box::new(Self {
+            flat,
+            hex,
+            controls,
+        })))
     }
 
     pub(crate) fn decode(&self, plan: &DecodePlan, chunk: &Chunk) -> Result<Decoded> {
+        let mut tables = Tables::new(&plan.change);
+        let hex = self.hex.as_ref().and_then(|hex| hex.of(chunk));
+        let flat = hex.unwrap_or(&self.flat);
         let Decoded {
             batches,
             mut findings,
-        } = self.flat.decode(chunk)?;
+        } = match &chunk.content {
+            Content::Csv { header, bytes } if header.mixes_tables => {
+                let decoded = crate::flat::decode_csv(flat, chunk, header, bytes, |cells| {
+                    dms::table_of_record(cells)
+                        .is_some_and(|table| !tables.select(&table).is_taken())
+                });
+                decoded.map_err(|e| e.context(&chunk.name))?
+            }
+            _ => flat.decode(chunk)?,
+        };
         findings
             .fields
             .retain(|field| !plan.change.is_control(&field.name));
@@ -113,14 +126,22 @@ impl Tabular {
         let mut reader = Reader {
             plan,
             tracker: Tracker::new(&plan.change.rules, &file),
-            tables: Tables::new(&plan.change),
+            tables,
+            is_inserts_only: dms::is_inserts_only(flat, chunk),
+            warning: match plan.change.source.format {
+                SourceFormat::Dms => before_image::check_known(plan, &findings),
+                _ => None,
+            },
             positions: None,
             metadata: Vec::new(),
         };
         let batches = batches
             .into_iter()
             .map(|batch| reader.convert(&self.controls, batch));
-        let batches = batches.collect::<Result<Vec<_>>>()?;
+        let mut batches = batches.collect::<Result<Vec<_>>>()?;
+        if let Some((first, warning)) = batches.first_mut().zip(reader.warning.take()) {
+            first.warnings.push(warning.at(&*chunk.name));
+        }
         let position = batches.iter().find_map(|batch| batch.position.as_ref());
         findings.position = position.map(|position| position.data_type().clone());
         findings.order = reader.tracker.finish();
@@ -159,6 +180,10 @@ struct Reader<'p> {
     plan: &'p DecodePlan,
     tracker: Tracker<'p>,
     tables: Tables<'p>,
+    /// Whether the chunk is from a DMS file that has no operation column.
+    is_inserts_only: bool,
+    /// About the chunk as a whole.
+    warning: Option<Warning>,
     /// Of the current batch's events.
     positions: Option<Positions>,
     metadata: Vec<(&'p PlanColumn, Column)>,
@@ -185,6 +210,7 @@ impl Reader<'_> {
             }
         }
         let values = self.drop_controls(&mut batch)?;
+        self.check_undated_load(&batch, &values);
         let (mut kept, mut operations) = (Vec::new(), Vec::new());
         for row in 0..batch.len() {
             let mut control = Object::default();
@@ -276,6 +302,7 @@ impl Reader<'_> {
                 Ok(event) => event,
                 Err(skip) => return Ok(Err(skip)),
             };
+        self.check_start(&record, operation, entry.as_ref(), (file, place.row));
         let source = record.source.take().unwrap_or_default();
         if !self.tables.select(&source).is_taken() {
             return Ok(Err(Skip::Other("other_table")));
@@ -320,6 +347,51 @@ impl Reader<'_> {
         Ok(Ok(operation))
     }
 
+    fn check_undated_load(&mut self, batch: &SourceBatch, values: &[(bool, Encoder)]) {
+        let (format, file) = (&self.plan.change, &*batch.origin.file);
+        if format.source.format != SourceFormat::Dms
+            || format.source.commit_time_column.is_some()
+            || !file.contains("LOAD00000001.")
+            || batch.origin.rows.first() != Some(&0)
+        {
+            return;
+        }
+        let (mut digest, mut text) = (0, Vec::new());
+        for row in 0..batch.len() {
+            for (_, encoder) in values {
+                text.clear();
+                encoder.write_text(row, &mut text);
+                digest = Digests::chain(digest, &text);
+            }
+        }
+        self.tracker
+            .observe_first_rows(dms::load_name(format.filter.as_ref(), file), digest);
+    }
+
+    /// Looks at the first row of a full load or snapshot.
+    fn check_start(
+        &mut self,
+        record: &Record<'_>,
+        operation: SourceOperation,
+        entry: Option<&LogEntry<'_>>,
+        (file, row): (&str, u64),
+    ) {
+        let Some(entry) = entry.filter(|_| row == 0 && operation == SourceOperation::Copy) else {
+            return;
+        };
+        if file.contains("LOAD00000001.") {
+            let table = record
+                .source
+                .as_ref()
+                .and_then(|source| plain(source.table));
+            self.tracker
+                .observe_first_row(entry, dms::segment_of(file, table));
+        }
+        if let Some(warning) = flattened::check_snapshot(&self.plan.change, record, operation) {
+            self.warning = Some(warning);
+        }
+    }
+
     fn interpret<'a>(
         &self,
         control: &Object<'a>,
@@ -331,16 +403,11 @@ impl Reader<'_> {
         match spec.format {
             SourceFormat::Dms => {
                 record.op = control.get(dms::op_column(spec));
-                if let (schema @ Some(_), table) = dms::table_in(at.0) {
-                    record.source = Some(SourceBlock {
-                        schema: schema.map(Raw),
-                        table: table.map(Raw),
-                        ..SourceBlock::default()
-                    });
-                }
-                dms::interpret(spec, control, at, &mut texts[0]).map_err(Skip::Invalid)
+                record.source = dms::table_of_row(self.plan.change.filter.as_ref(), control, at.0);
+                dms::interpret(spec, control, at, self.is_inserts_only, &mut texts[0])
+                    .map_err(Skip::Invalid)
             }
-            SourceFormat::SqlServerCdc => change_table_row(control, record, texts),
+            SourceFormat::SqlServerCdc => change_table::interpret(control, record, texts),
             SourceFormat::Delta => feed_row(control, record),
             _ => {
                 flattened::restore(control, record);
@@ -370,8 +437,10 @@ impl Reader<'_> {
         batch.columns =
             RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), arrays, &options)
                 .map_err(failed)?;
-        if self.plan.change.source.format == SourceFormat::Dms
-            && !dms::is_load_file(&batch.origin.file)
+        if self.plan.change.source.format != SourceFormat::Dms {
+            return Ok(batch);
+        }
+        if !dms::is_load_file(&batch.origin.file)
             && batch.operations.contains(&SourceOperation::Copy)
         {
             let message = "rows without an operation were read as a full load; if they are changes, set source.op_column";
@@ -379,7 +448,7 @@ impl Reader<'_> {
                 .warnings
                 .push(Warning::new("ASSUMED_FULL_LOAD", message).at(&*batch.origin.file));
         }
-        Ok(batch)
+        before_image::split_key_changes(self.plan, batch)
     }
 }
 
@@ -415,68 +484,6 @@ fn digests(values: &[(bool, Encoder)], row: usize, operation: SourceOperation) -
         (operation == SourceOperation::Delete).then_some(all),
         Some(all),
     )
-}
-
-fn change_table_row<'a>(
-    control: &Object<'a>,
-    record: &mut Record<'a>,
-    texts: &'a mut [String; 2],
-) -> Interpreted<'a> {
-    record.op = control.get("__$operation");
-    let serial = control.number("__$operation");
-    let operation = match serial {
-        Some(1) => SourceOperation::Delete,
-        Some(2 | 5) => SourceOperation::Upsert,
-        Some(3) => return Err(Skip::Other("before_image")),
-        Some(4) => SourceOperation::Update,
-        _ => return Err(Skip::Invalid("expected 1, 2, 3, 4 or 5 in __$operation")),
-    };
-    for (text, name) in texts.iter_mut().zip(["__$start_lsn", "__$seqval"]) {
-        if let Some(lsn) = control.word(name) {
-            *text = lsn_text(lsn).ok_or(Skip::Invalid(
-                "expected 10 bytes, hex or base64 in __$start_lsn and __$seqval",
-            ))?;
-        }
-    }
-    let [commit, change] = texts
-        .each_ref()
-        .map(|text| Some(text.as_str()).filter(|text| !text.is_empty()));
-    record.source = Some(SourceBlock {
-        commit_lsn: commit.map(Raw),
-        change_lsn: change.map(Raw),
-        ..SourceBlock::default()
-    });
-    let members = [
-        commit.into(),
-        control.number("__$command_id").into(),
-        change.into(),
-        serial.into(),
-    ];
-    Ok((
-        operation,
-        commit.map(|_| LogEntry::new(PositionKind::ChangeTable, &members)),
-    ))
-}
-
-/// An LSN in SQL Server's notation, `0000002a:000001f0:0003`, from hex or base64.
-fn lsn_text(lsn: &str) -> Option<String> {
-    let value = match lsn.ends_with("==") {
-        true => {
-            let bytes = <[u8; 10]>::try_from(binary::parse_base64(lsn).ok()?).ok()?;
-            bytes
-                .iter()
-                .fold(0, |value, byte| value << 8 | u128::from(*byte))
-        }
-        false => u128::from_str_radix(&lsn.rsplit(['x', 'X']).next()?.replace(':', ""), 16).ok()?,
-    };
-    (value >> 80 == 0).then(|| {
-        format!(
-            "{:08x}:{:08x}:{:04x}",
-            value >> 48,
-            (value >> 16) & 0xffff_ffff,
-            value & 0xffff
-        )
-    })
 }
 
 fn feed_row<'a>(control: &Object<'a>, record: &mut Record<'a>) -> Interpreted<'a> {

@@ -12,6 +12,8 @@ use super::dates::DateFormat;
 pub(crate) struct TextRules {
     /// How a timestamp comes as a number, or binary as text.
     pub(crate) encoding: Option<TimestampEncoding>,
+    /// Without an `encoding`, binary text that starts with this is hex instead of base64.
+    pub(crate) hex_prefix: Option<&'static str>,
     /// Base64 of the unscaled integer with this scale stands for a decimal.
     pub(crate) scale: Option<i8>,
     /// Debezium's iso modes add a `Z` to values without zone.
@@ -63,6 +65,7 @@ impl TextRules {
         let declared = table.schema.as_deref().unwrap_or_default();
         Ok(Self {
             encoding: column.encoding,
+            hex_prefix: None,
             scale: column.scale,
             stray_z,
             format: format.transpose()?,

@@ -320,6 +320,12 @@ fn parse_timestamp(text: &str, rules: &TextRules, zoned: bool) -> Parsed<i64> {
 fn parse_bytes(text: &str, rules: &TextRules) -> Parsed<Vec<u8>> {
     match rules.encoding {
         Some(TimestampEncoding::Hex) => binary::parse_hex(text),
+        None if rules
+            .hex_prefix
+            .is_some_and(|prefix| text.starts_with(prefix)) =>
+        {
+            binary::parse_hex(text)
+        }
         _ => binary::parse_base64(text),
     }
 }

@@ -1,4 +1,4 @@
-//! CSV by RFC 4180 with a header: an empty cell is NULL, `""` the empty string.
+//! CSV by RFC 4180 with a header: by default an empty cell is NULL, and `""` the empty string.
 
 use std::sync::Arc;
 
@@ -15,15 +15,15 @@ use crate::records::CsvTexts;
 use crate::rows::{BATCH_EVENTS, Cell, Event, Rows};
 use crate::syntax::csv::CsvCell;
 
-/// Decodes records under a header.
+/// Decodes records under a header. Those of another table are only counted, whatever their cells.
 pub(crate) fn decode_csv(
     plan: &DecodePlan,
     chunk: &Chunk,
     header: &Arc<CsvLayout>,
     bytes: &Bytes,
+    mut is_other_table: impl FnMut(&[CsvCell<'_>]) -> bool,
 ) -> Result<Decoded> {
-    let null_value = plan.null_value.as_deref();
-    let source = CsvTexts::of(chunk, bytes, header, plan.null_value.as_ref());
+    let source = CsvTexts::of(chunk, bytes, header);
     let mut fields = FieldOrder::new(plan, &chunk.name);
     let positions = Positions::of(plan, header);
     fields.require_known(positions.by_column.iter().any(Option::is_some), &chunk.path)?;
@@ -50,18 +50,17 @@ pub(crate) fn decode_csv(
             rows.refuse(place, describe(broken));
         } else if header.is_filler(&cells) {
             rows.other.count("empty_row");
+        } else if is_other_table(&cells) {
+            rows.other.count("other_table");
         } else if let Some(fault) = positions.fault(header, &cells) {
             rows.refuse(place, &fault);
         } else {
             for (position, name) in &positions.unknown {
-                if let Some(cell) = cells
-                    .get(*position)
-                    .filter(|cell| !is_null(null_value, cell))
-                {
+                if let Some(cell) = cells.get(*position).filter(|cell| !header.is_null(cell)) {
                     observe(&mut fields, header, name, cell);
                 }
             }
-            push(&mut rows, null_value, place, &cells, &positions.by_column)?;
+            push(&mut rows, header, place, &cells, &positions.by_column)?;
         }
         row += 1;
         if rows.len() >= BATCH_EVENTS {
@@ -143,14 +142,14 @@ fn observe(fields: &mut FieldOrder<'_>, header: &CsvLayout, name: &str, cell: &C
 
 fn push(
     rows: &mut Rows<'_>,
-    null_value: Option<&str>,
+    header: &CsvLayout,
     place: Place,
     cells: &[CsvCell<'_>],
     by_column: &[Option<usize>],
 ) -> Result<()> {
     let cell = |index: usize| match by_column.get(index) {
         Some(Some(position)) => match cells.get(*position) {
-            Some(cell) if is_null(null_value, cell) => Cell::Null,
+            Some(cell) if header.is_null(cell) => Cell::Null,
             Some(cell) => Cell::Text(&cell.text),
             None => Cell::Null,
         },
@@ -160,18 +159,11 @@ fn push(
     rows.push(&Event::flat(place), cell, None)
 }
 
-fn is_null(null_value: Option<&str>, cell: &CsvCell<'_>) -> bool {
-    !cell.quoted && (cell.text.is_empty() || null_value == Some(&*cell.text))
-}
-
 /// A record as a JSON object of its cells.
-pub(crate) fn cells_json(
-    null_value: Option<&str>,
-    header: &[String],
-    cells: &[CsvCell<'_>],
-) -> String {
+pub(crate) fn cells_json(header: &CsvLayout, cells: &[CsvCell<'_>]) -> String {
     let mut out = b"{".to_vec();
     for (name, cell) in header
+        .names
         .iter()
         .zip(cells)
         .filter(|(name, _)| !name.is_empty())
@@ -181,7 +173,7 @@ pub(crate) fn cells_json(
         }
         json::write_string(name, &mut out);
         out.push(b':');
-        if is_null(null_value, cell) {
+        if header.is_null(cell) {
             out.extend_from_slice(b"null");
         } else {
             json::write_string(&cell.text, &mut out);

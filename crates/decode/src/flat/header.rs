@@ -13,6 +13,8 @@ pub(crate) struct Needs {
     keys: Vec<String>,
     /// One of them, since a sequence is NULL only if all its members are (R-S3).
     sequence: Vec<String>,
+    /// Earlier names of renamed columns, each with today's name.
+    former: Vec<(String, String)>,
 }
 
 impl Needs {
@@ -33,13 +35,20 @@ impl Needs {
         } else {
             members().map(|name| source_name(name)).collect()
         };
-        match table.mode {
-            TableMode::Append => Self {
-                keys: Vec::new(),
-                sequence,
+        let former = spec.former_names();
+        Self {
+            keys: match table.mode {
+                TableMode::Append => Vec::new(),
+                _ => keys,
             },
-            _ => Self { keys, sequence },
+            sequence,
+            former: former.map(|(old, new)| (old.into(), new.into())).collect(),
         }
+    }
+
+    fn fills(&self, field: &str, column: &str) -> bool {
+        let mut former = self.former.iter();
+        same_name(field, column) || former.any(|(old, new)| new == column && same_name(old, field))
     }
 
     /// Whether a field is a key or sequence column.
@@ -47,7 +56,7 @@ impl Needs {
         self.keys
             .iter()
             .chain(&self.sequence)
-            .any(|needed| same_name(needed, name))
+            .any(|needed| self.fills(name, needed))
     }
 
     /// Checks a header, together with the partition directories of its file.
@@ -59,7 +68,7 @@ impl Needs {
             header
                 .iter()
                 .chain(path.iter().map(|directory| &directory.name))
-                .any(|found| same_name(found, name))
+                .any(|found| self.fills(found, name))
         };
         let lack = match self.keys.iter().find(|key| !names(key)) {
             Some(key) => format!("the key column {key}"),

@@ -1,10 +1,11 @@
 //! JSON lines: one object a row.
 
 use bytes::Bytes;
-use tidegate_change::Result;
 use tidegate_change::source::Place;
+use tidegate_change::{Result, Warning};
 
 use crate::chunk::{Chunk, Content};
+use crate::debezium::FLAT_TOMBSTONE;
 use crate::findings::{FieldOrder, Findings, Infer};
 use crate::plan::{DecodePlan, Decoded};
 use crate::records::LineRecords;
@@ -59,6 +60,11 @@ pub(super) fn decode_rows<'a>(
     let mut has_known = false;
     for (row, text) in (chunk.first_row..).zip(texts) {
         fields.at(text.line);
+        if text.bytes.is_none() && !plan.keys.is_empty() {
+            let at = format!("{} line {}", chunk.name, text.line);
+            rows.warnings
+                .push(Warning::new("TOMBSTONE_SKIPPED", FLAT_TOMBSTONE).at(at));
+        }
         add_row(&mut rows, &mut fields, &mut slots, row, &text)?;
         has_known = has_known || slots.iter().any(Option::is_some);
         if rows.len() >= BATCH_EVENTS {

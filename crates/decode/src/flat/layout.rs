@@ -27,6 +27,11 @@ pub(crate) struct CsvLayout {
     pub(crate) dialect: Dialect,
     /// Declared, or evident from the first records.
     pub(crate) decimal_separator: Option<char>,
+    /// `source.null_value`.
+    null_value: Option<String>,
+    empty_is_null: bool,
+    /// Whether this is a DMS transaction file, whose records belong to several tables.
+    pub(crate) mixes_tables: bool,
     /// By position: the type of the column, if there is one.
     types: Vec<Option<DataType>>,
     /// The decimal separator, unless it is declared.
@@ -42,6 +47,12 @@ impl CsvLayout {
         CsvRecords::new(bytes, self.dialect)
     }
 
+    pub(crate) fn is_null(&self, cell: &CsvCell<'_>) -> bool {
+        !cell.quoted
+            && ((self.empty_is_null && cell.text.is_empty())
+                || self.null_value.as_deref() == Some(&*cell.text))
+    }
+
     /// Whether a record has a cell for each name, and no data after them.
     pub(crate) fn fits(&self, cells: &[CsvCell<'_>]) -> bool {
         let extra = cells.get(self.width..);
@@ -54,8 +65,9 @@ impl CsvLayout {
             match data_type {
                 None | Some(DataType::Utf8 | DataType::Binary) => {}
                 Some(_) if is_blank(cell) => {
+                    let null = self.null_value.clone().filter(|_| !self.empty_is_null);
                     *cell = CsvCell {
-                        text: "".into(),
+                        text: null.unwrap_or_default().into(),
                         quoted: false,
                     }
                 }
@@ -108,25 +120,27 @@ impl<'a> Header<'a> {
     /// The most plausible header of a file; None if it has no records.
     pub(crate) fn find(
         plan: &DecodePlan,
+        file: &str,
         bytes: &'a [u8],
         path: &[PathValue],
     ) -> Result<Option<Self>> {
+        if let Some(names) = crate::cdc::transaction_names(plan, file)? {
+            // The delimiter follows the operation's letter.
+            let seen = bytes.iter().take(8).find(|byte| DELIMITERS.contains(byte));
+            let declared = plan.files.delimiter.as_ref();
+            let delimiter = *declared.or(seen).unwrap_or(&b',');
+            let (dialect, data) = start_of(plan, bytes, delimiter);
+            return Ok(Some(Self::given(names, dialect, 0, data)));
+        }
         let declared = plan.files.delimiter.as_ref().map(std::slice::from_ref);
         let mut readings = Vec::new();
         for delimiter in declared.unwrap_or(DELIMITERS) {
             let (dialect, start) = start_of(plan, bytes, *delimiter);
             let rows = Self::candidates(start.clone(), dialect);
-            let given = rows
-                .first()
-                .and_then(|first| Some((first.line, given_names(plan, &first.names)?)));
-            if let Some((line, names)) = given {
-                return Ok(Some(Self {
-                    names,
-                    broken: None,
-                    dialect,
-                    line,
-                    data: start,
-                }));
+            if let Some(first) = rows.first()
+                && let Some(names) = given_names(plan, file, &first.names)?
+            {
+                return Ok(Some(Self::given(names, dialect, first.line, start)));
             }
             readings.push(rows);
         }
@@ -138,12 +152,8 @@ impl<'a> Header<'a> {
         if let Some(names) = &plan.files.headerless {
             // The first record has the wrong number of cells; it is rejected like any other.
             let (_, data) = start_of(plan, bytes, fallback.dialect.delimiter);
-            return Ok(Some(Self {
-                names: names.clone(),
-                broken: None,
-                data,
-                ..fallback.clone()
-            }));
+            let header = Self::given(names.clone(), fallback.dialect, fallback.line, data);
+            return Ok(Some(header));
         }
         let named = readings
             .iter()
@@ -158,6 +168,17 @@ impl<'a> Header<'a> {
             header => header,
         };
         Ok(Some(header.unwrap_or(fallback).clone()))
+    }
+
+    /// The names of a file that has no header.
+    fn given(names: Vec<String>, dialect: Dialect, line: u64, data: CsvRecords<'a>) -> Self {
+        Self {
+            names,
+            broken: None,
+            dialect,
+            line,
+            data,
+        }
     }
 
     fn candidates(mut records: CsvRecords<'a>, dialect: Dialect) -> Vec<Self> {
@@ -227,10 +248,15 @@ impl<'a> Header<'a> {
                 .into_iter()
                 .map(|column| Some(plan.columns.get(column?)?.data_type.clone()))
                 .collect(),
+            null_value: plan.change.source.null_value.clone(),
+            empty_is_null: plan.change.source.empty_is_null != Some(false),
+            mixes_tables: crate::cdc::names_tables(&self.names),
             detected_separator: None,
             width_max: self.names.len(),
         };
-        self.sample(&mut layout);
+        if !layout.mixes_tables {
+            self.sample(&mut layout);
+        }
         Ok(layout)
     }
 
@@ -265,12 +291,11 @@ impl<'a> Header<'a> {
 }
 
 /// The field names of a file without a header, if `first` is its first data record.
-fn given_names(plan: &DecodePlan, first: &[String]) -> Option<Vec<String>> {
-    plan.files
-        .headerless
-        .clone()
-        .filter(|names| names.len() == first.len())
-        .or_else(|| crate::cdc::headerless_names(plan, first))
+fn given_names(plan: &DecodePlan, file: &str, first: &[String]) -> Result<Option<Vec<String>>> {
+    match &plan.files.headerless {
+        Some(names) if names.len() == first.len() => Ok(Some(names.clone())),
+        _ => crate::cdc::headerless_names(plan, file, first),
+    }
 }
 
 /// The dialect for a delimiter, and the records after `source.skip_rows`.

@@ -21,7 +21,7 @@ const SHORT_TAIL: usize = 8;
 /// Digests of a change's key and row images.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Digests {
-    key: u64,
+    pub(super) key: u64,
     before: u64,
     after: u64,
 }

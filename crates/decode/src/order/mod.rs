@@ -7,6 +7,9 @@
 mod deliveries;
 mod entry;
 mod epochs;
+mod loads;
+mod overtaking;
+mod partitions;
 mod position;
 mod snapshots;
 mod state;
@@ -14,6 +17,7 @@ mod tracker;
 
 pub(crate) use deliveries::Digests;
 pub(crate) use entry::{LastCommit, LogEntry, Role, binlog_number};
+pub(crate) use partitions::{Orphan, OwnedPosition, PartitionRun, Partitions};
 pub(crate) use position::{Member, OtherKind, Position, PositionKind, Positions, is_upgrade};
 pub use position::{append_identity, without_unused_members};
 pub use state::{Advance, OrderRules, SourceState};

@@ -10,6 +10,7 @@ use arrow::array::{Array, ArrayRef, AsArray, StructArray};
 use arrow::compute::is_not_null;
 use arrow::compute::kernels::zip::zip;
 use arrow::datatypes::{DataType, Field, Fields};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::{Error, Result, types};
 
@@ -25,7 +26,8 @@ const REFINEMENTS: [&str; 5] = [
 ];
 
 /// The log that positions refer to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum PositionKind {
     Postgres,
     MySql,
@@ -39,6 +41,7 @@ pub(crate) enum PositionKind {
     ChangeTable,
     DmsSequence,
     DmsFile,
+    DmsMessage,
     Delta,
 }
 
@@ -111,6 +114,7 @@ impl PositionKind {
             ],
             Self::DmsSequence => &[Text("change_seq")],
             Self::DmsFile => &[Time("commit_time"), Text("file"), Long("row")],
+            Self::DmsMessage => &[Time("commit_time"), Time("timestamp"), StreamFile, StreamOffset, Rank],
             Self::Delta => &[Long("_commit_version"), Rank],
         }
     }
@@ -124,7 +128,10 @@ impl PositionKind {
 
     /// Whether positions are so coarse that changes are expected to share them.
     pub(super) fn is_coarse(self) -> bool {
-        matches!(self, Self::Canal | Self::Timestamp | Self::Counter)
+        matches!(
+            self,
+            Self::Canal | Self::Timestamp | Self::Counter | Self::DmsMessage
+        )
     }
 
     fn fields(self) -> Fields {

@@ -8,8 +8,12 @@ use tidegate_change::{Code, Error, Result, TableSpec, Warning};
 use super::deliveries::{Continuation, Recent};
 use super::entry::{Offset, stored_offset};
 use super::epochs::{Boundary, Epoch, Point, Span, is_large_fall};
+use super::loads::Loads;
+use super::overtaking::MISORDERED;
+use super::partitions::{Partitions, Tombstones};
 use super::snapshots::{EarlyChanges, SNAPSHOTS_MAX, Snapshot, SnapshotRows};
 use super::tracker::Observed;
+use crate::debezium::SourceBlock;
 use crate::findings::FoundAt;
 
 /// Everything besides an event itself that its sequence depends on.
@@ -22,9 +26,14 @@ pub struct OrderRules {
     pub(super) shares_positions: bool,
     /// A `source.table` that a source table matched exactly. Names that differ in case are then other tables.
     pub(crate) exact_table: Option<OneOrMany>,
+    #[serde(skip_serializing_if = "is_default")]
+    loads: Loads,
     /// Valid for one batch.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) continuation: Continuation,
+    /// Valid for one batch.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) tombstones: Tombstones,
     /// The sequence of the first snapshot that repeated the table under `on_resnapshot: sync`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_resync: Option<Value>,
@@ -40,6 +49,11 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 impl OrderRules {
     pub(super) fn epoch(&self) -> u32 {
         self.epochs.last().map_or(0, |epoch| epoch.number)
+    }
+
+    /// When the full load started that sent a row at this time, in epoch seconds.
+    pub(crate) fn load_start(&self, source: &SourceBlock<'_>, sent: i64) -> Option<i64> {
+        self.loads.start(source, sent)
     }
 
     fn current_snapshots(&self) -> impl Iterator<Item = &Snapshot> + Clone {
@@ -64,6 +78,8 @@ pub struct SourceState {
     early: EarlyChanges,
     #[serde(skip_serializing_if = "is_default")]
     recent: Recent,
+    #[serde(skip_serializing_if = "is_default")]
+    partitions: Partitions,
     /// The latest snapshot that completed under `on_resnapshot: sync`.
     #[serde(skip_serializing_if = "Option::is_none")]
     completed: Option<Offset>,
@@ -73,6 +89,8 @@ pub struct SourceState {
     /// When the latest DMS full load started.
     #[serde(skip_serializing_if = "Option::is_none")]
     full_load_ms: Option<i64>,
+    #[serde(skip_serializing_if = "is_default")]
+    segments: Loads,
 }
 
 /// The outcome of reading a batch.
@@ -89,6 +107,12 @@ pub struct Advance {
 }
 
 impl SourceState {
+    /// The commit time of the latest change, ms.
+    #[must_use]
+    pub fn latest_commit_ms(&self) -> Option<i64> {
+        self.highest.as_ref().map(|point| point.time_ms)
+    }
+
     /// Whether there is nothing to store.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -181,13 +205,7 @@ impl SourceState {
         if batch.has_exact_table {
             state.rules.exact_table.clone_from(&spec.source.table);
         }
-        let mut warnings = Vec::new();
-        state.full_load_ms = self.full_load_ms.max(batch.full_load_ms);
-        if self.full_load_ms.is_some() && state.full_load_ms != self.full_load_ms {
-            let message = "a second full load neither deletes rows nor replaces earlier changes; apply it with \
-                --snapshot and --snapshot-position to resync the table";
-            warnings.push(Warning::new("RESNAPSHOT", message));
-        }
+        let mut warnings = Vec::from_iter(state.add_loads(batch));
         for rows in &batch.snapshots {
             if state.rules.snapshot(rows.snapshot.offset).is_none() {
                 warnings.extend(state.add_snapshot(spec, rows, &self.early)?);
@@ -196,18 +214,36 @@ impl SourceState {
         if spec.source.on_resnapshot == Some(OnResnapshot::Sync) {
             warnings.extend(state.sync(batch));
         }
+        let early = if batch.snapshots.is_empty() {
+            &batch.early
+        } else {
+            &state.early
+        };
+        let snapshots = state.rules.current_snapshots().filter(|_| is_derived);
+        warnings.extend(snapshots.filter_map(|known| known.check_hidden(early)));
         let mut continuation = Continuation::default();
         if is_derived && spec.mode != TableMode::Append {
             state.rules.shares_positions |= spec.source.shared_positions == Some(true)
                 || batch.deliveries.are_shared
                 || self.recent.collides_with(&batch.deliveries);
+            let overtaken = batch.overtaken.as_ref();
+            warnings.extend(
+                overtaken.map(|at| Warning::new("MISORDERED", MISORDERED).at(at.to_string())),
+            );
             continuation = state
                 .recent
                 .advance(&batch.deliveries, state.rules.shares_positions);
         }
+        let partitions = &mut state.partitions;
         Ok(Advance {
             rules: OrderRules {
                 continuation,
+                tombstones: partitions.advance(
+                    spec,
+                    &batch.partitions,
+                    !self.is_empty(),
+                    &mut warnings,
+                ),
                 ..state.rules.clone()
             },
             sweep: state
@@ -218,6 +254,21 @@ impl SourceState {
             state,
             warnings,
         })
+    }
+
+    /// Notes the full loads of DMS and Maxwell; warns of a second one.
+    fn add_loads(&mut self, batch: &Observed) -> Option<Warning> {
+        let repeats = [
+            self.full_load_ms.is_some() && batch.full_load_ms > self.full_load_ms,
+            self.segments.extend(&batch.segments),
+            self.rules.loads.extend(&batch.loads),
+        ];
+        self.full_load_ms = self.full_load_ms.max(batch.full_load_ms);
+        let message = "a second full load deletes no rows, and may not replace earlier changes; apply it with \
+            --snapshot and --snapshot-position to resync the table";
+        repeats
+            .contains(&true)
+            .then(|| Warning::new("RESNAPSHOT", message))
     }
 
     fn span_with(&self, batch: &Observed) -> Option<Span> {

@@ -9,9 +9,13 @@ use tidegate_change::source::Place;
 use super::deliveries::{Deliveries, Delivery, Digests, Exception, StreamPlace};
 use super::entry::{LastCommit, LogEntry, Offset, Role};
 use super::epochs::{Point, Span};
+use super::loads::{Loads, name_of};
+use super::overtaking::Overtaking;
+use super::partitions::Partitions;
 use super::position::{Member, Position, PositionKind};
 use super::snapshots::{Change, EarlyChanges, SNAPSHOTS_MAX, Snapshot, SnapshotRows};
 use super::state::OrderRules;
+use crate::debezium::SourceBlock;
 use crate::findings::FoundAt;
 
 /// What consecutive events show about their source's log.
@@ -23,10 +27,20 @@ pub struct Observed {
     pub(super) early: EarlyChanges,
     pub(super) snapshots: Vec<SnapshotRows>,
     pub(super) deliveries: Deliveries,
+    #[serde(default)]
+    pub(crate) partitions: Partitions,
     /// Whether an event's table is spelled exactly like `source.table`.
     pub(crate) has_exact_table: bool,
     /// The time of the first row of a DMS full load.
     pub(super) full_load_ms: Option<i64>,
+    #[serde(default)]
+    pub(super) loads: Loads,
+    /// The segments of DMS loads, each with its time or, without one, a digest of its first rows.
+    #[serde(default)]
+    pub(super) segments: Loads,
+    /// The first change that arrived after a later-dated one of its key.
+    #[serde(default)]
+    pub(super) overtaken: Option<FoundAt>,
 }
 
 impl Observed {
@@ -38,11 +52,15 @@ impl Observed {
         }
         self.has_exact_table |= next.has_exact_table;
         self.full_load_ms = self.full_load_ms.max(next.full_load_ms);
+        self.loads.extend(&next.loads);
+        self.segments.extend(&next.segments);
+        self.overtaken = self.overtaken.take().or(next.overtaken);
         self.early.merge(&next.early);
         for rows in next.snapshots {
             self.add_snapshot(rows.snapshot.offset, rows.has_last, || rows);
         }
         self.deliveries.extend(next.deliveries);
+        self.partitions.extend(next.partitions);
     }
 
     fn add_snapshot(
@@ -102,6 +120,7 @@ pub(crate) struct Tracker<'p> {
     observed: Observed,
     /// The first change at each position and row, until a shared position is found.
     seen: HashMap<(u64, i64), Delivery>,
+    overtaking: Overtaking,
 }
 
 impl<'p> Tracker<'p> {
@@ -111,11 +130,31 @@ impl<'p> Tracker<'p> {
             file,
             observed: Observed::default(),
             seen: HashMap::new(),
+            overtaking: Overtaking::default(),
         }
     }
 
     pub(crate) fn finish(self) -> Observed {
         self.observed
+    }
+
+    /// Notes that a full load of a source table started, in epoch seconds.
+    pub(crate) fn observe_load(&mut self, source: &SourceBlock<'_>, start: i64) {
+        self.observed.loads.insert(name_of(source), start);
+    }
+
+    /// Notes the first row of a DMS full load, or of one segment of a parallel one.
+    pub(crate) fn observe_first_row(&mut self, entry: &LogEntry<'_>, segment: Option<&str>) {
+        match (segment, entry.time_ms()) {
+            (None, time) => self.observed.full_load_ms = time,
+            (Some(name), Some(time)) => self.observed.segments.insert(name.to_owned(), time / 1000),
+            (Some(_), None) => {}
+        }
+    }
+
+    /// Notes the first rows of a DMS load that has no times, whose content alone tells it from an earlier one.
+    pub(crate) fn observe_first_rows(&mut self, segment: String, digest: u64) {
+        self.observed.segments.insert(segment, digest.cast_signed());
     }
 
     /// The sequence of the next event.
@@ -131,6 +170,12 @@ impl<'p> Tracker<'p> {
         let mut position = self.log_position(entry, place);
         if entry.role == Role::Change && entry.kind.can_share() && position.is_known() {
             let delivery = self.delivery(entry, place, digests());
+            if self.overtaking.is_overtaken(entry, &delivery) {
+                self.observed.overtaken.get_or_insert_with(|| FoundAt {
+                    file: Arc::clone(&self.file.name),
+                    line: place.line.unwrap_or(place.row + 1),
+                });
+            }
             let stream = self.stream_members(entry, &delivery);
             self.observe_delivery(entry, delivery);
             position.stream = stream?;
@@ -225,9 +270,6 @@ impl<'p> Tracker<'p> {
                         has_last: is_last,
                         at: at(),
                     });
-            }
-            (Role::AdHoc, None) if place.row == 0 && self.file.name.contains("LOAD00000001.") => {
-                self.observed.full_load_ms = entry.time_ms();
             }
             (Role::AdHoc, _) | (_, None) => {}
         }

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Error, Result};
-use tidegate_decode::{FileFormat, Input, json_lines};
+use tidegate_decode::{FileFormat, Input, is_transaction_file, json_lines, transaction_records};
 
-use crate::routing::{Route, Router, key_columns};
+use crate::routing::{DumpedTombstones, Route, Router, key_columns};
 use crate::staging::source_file;
 
 /// Records of a table that are searched for its key columns.
@@ -33,6 +33,15 @@ struct Buffer {
 }
 
 impl Buffer {
+    fn push(&mut self, format: SourceFormat, record: &[u8]) {
+        if self.keys.is_none() && self.records < KEY_SAMPLES {
+            self.keys = key_columns(format, record);
+        }
+        self.records += 1;
+        self.lines.extend_from_slice(record);
+        self.lines.push(b'\n');
+    }
+
     fn spill(&mut self, directory: &Path) -> std::io::Result<()> {
         let path = match &mut self.spilled {
             Some(path) => path,
@@ -62,7 +71,7 @@ pub(super) fn split(
         }
         SourceInput::Object(object) => Input::File(File::open(object.fetch()?).map_err(failed)?),
     };
-    let mut buffers = BTreeMap::new();
+    let mut buffers = BTreeMap::<String, Buffer>::new();
     let (mut held, mut has_spilled) = (0, false);
     let spill_all = |buffers: &mut BTreeMap<String, Buffer>| {
         buffers
@@ -70,15 +79,19 @@ pub(super) fn split(
             .try_for_each(|buffer| buffer.spill(scratch))
             .map_err(|e| Error::io(scratch.display(), e))
     };
-    for lines in json_lines(file.format, &file.name, input)? {
-        let lines = lines?;
-        distribute(&lines, format, &mut buffers);
-        held += lines.len();
+    let kind = route_records(file, format, input, |source, record| {
+        let buffer = match buffers.get_mut(source) {
+            Some(buffer) => buffer,
+            None => buffers.entry(source.to_owned()).or_default(),
+        };
+        buffer.push(format, record);
+        held += record.len();
         if held > memory {
             spill_all(&mut buffers)?;
             (held, has_spilled) = (0, true);
         }
-    }
+        Ok(())
+    })?;
     file.require_unchanged()?;
     // A file of one table is passed on whole, so that errors have its own line numbers.
     let is_whole = buffers.keys().filter(|source| !source.is_empty()).count() == 1;
@@ -95,7 +108,7 @@ pub(super) fn split(
         let file = if is_whole {
             file.clone()
         } else {
-            source_file(&file.name, input, Some(FileFormat::JsonLines))
+            source_file(&file.name, input, Some(kind))
         };
         Part {
             file,
@@ -109,25 +122,39 @@ pub(super) fn split(
         .collect())
 }
 
-fn distribute(lines: &[u8], format: SourceFormat, buffers: &mut BTreeMap<String, Buffer>) {
-    let mut router = Router::new(format);
-    let mut start = 0;
-    for end in memchr::memchr_iter(b'\n', lines).chain([lines.len()]) {
-        let record = &lines[std::mem::replace(&mut start, end + 1)..end];
-        let source = match router.route(record) {
-            Route::Table => router.table(),
-            Route::Null | Route::Control => continue,
-            Route::Unknown => "",
-        };
-        let buffer = match buffers.get_mut(source) {
-            Some(buffer) => buffer,
-            None => buffers.entry(source.to_owned()).or_default(),
-        };
-        if buffer.keys.is_none() && buffer.records < KEY_SAMPLES {
-            buffer.keys = key_columns(format, record);
-        }
-        buffer.records += 1;
-        buffer.lines.extend_from_slice(record);
-        buffer.lines.push(b'\n');
+/// Passes each record to `take` with its source table. Returns the file format of the records.
+fn route_records(
+    file: &SourceFile,
+    format: SourceFormat,
+    input: Input,
+    mut take: impl FnMut(&str, &[u8]) -> Result<()>,
+) -> Result<FileFormat> {
+    if format == SourceFormat::Dms && is_transaction_file(&file.name) {
+        return transaction_records(&file.name, input, take).map(|()| FileFormat::Csv);
     }
+    let (mut router, mut tombstones) = (Router::new(format), DumpedTombstones::new());
+    for lines in json_lines(file.format, &file.name, input)? {
+        let (lines, mut start, mut last) = (lines?, 0, &[][..]);
+        for end in memchr::memchr_iter(b'\n', &lines).chain([lines.len()]) {
+            let record = &lines[std::mem::replace(&mut start, end + 1)..end];
+            let previous = std::mem::replace(&mut last, record);
+            match router.route(record) {
+                Route::Table => {
+                    let waiting = tombstones.add_change(record, router.table());
+                    for line in waiting.split_inclusive(|byte| *byte == b'\n') {
+                        take(router.table(), line.trim_ascii_end())?;
+                    }
+                    take(router.table(), record)?;
+                }
+                Route::Null if format == SourceFormat::Debezium => {
+                    for (table, line) in tombstones.route(record, previous) {
+                        take(&table, line.trim_ascii_end())?;
+                    }
+                }
+                Route::Null | Route::Control => {}
+                Route::Unknown => take("", record)?,
+            }
+        }
+    }
+    Ok(FileFormat::JsonLines)
 }
