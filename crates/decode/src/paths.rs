@@ -19,6 +19,27 @@ pub fn is_data_file(path: &str) -> bool {
             || (part.starts_with('_') && !part.contains('=') && !has_data_extension(part))
             || part.ends_with("_$folder$")
             || part.ends_with("._COPYING_")
+            || is_sink_sidecar(part)
+    })
+}
+
+/// Whether a file holds the keys or headers that Kafka's S3 sink stores beside a file of values, such as
+/// `orders+0+0000000042.keys.json`.
+pub(crate) fn is_sink_sidecar(name: &str) -> bool {
+    let is_digit = |c: char| c.is_ascii_digit();
+    let name = name.rsplit('/').next().unwrap_or(name);
+    [".keys.", ".headers."].iter().any(|kind| {
+        let Some((stem, _)) = name.rsplit_once(kind) else {
+            return false;
+        };
+        // The delimiter is configurable, and the offset is padded to ten digits.
+        let rest = stem.trim_end_matches(is_digit);
+        let is_offset =
+            stem.len() - rest.len() >= 10 || (rest.len() < stem.len() && rest.ends_with('+'));
+        is_offset
+            && rest
+                .trim_end_matches(|c: char| c.is_ascii_punctuation())
+                .ends_with(is_digit)
     })
 }
 

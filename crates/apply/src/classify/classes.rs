@@ -6,7 +6,7 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use tidegate_change::source::{InvalidEvent, SourceBatch, SourceOperation};
 use tidegate_change::spec::layout::SequenceSource;
-use tidegate_change::spec::{OnTruncate, TableMode};
+use tidegate_change::spec::{OnTruncate, SourceFormat, TableMode};
 use tidegate_change::{Code, Error, Result, json};
 use tidegate_delta::path::partition_directory;
 use tidegate_expression::Compiled;
@@ -128,7 +128,11 @@ impl Classifier {
         }
         // In the order in which Spark's AUTO CDC looks, for an event that lacks both.
         if part.null_sequence.value(row) {
-            return reject(Code::NullSequence, self.sequence_field());
+            reject(Code::NullSequence, self.sequence_field());
+            if let Some((event, remedy)) = rejects.last_mut().zip(self.position_remedy()) {
+                event.detail = format!("the event has no log position; {remedy}");
+            }
+            return Class::Rejected;
         }
         if let Class::Change(_) = class
             && let Some(position) = part.keys.iter().position(|key| key.is_null(row))
@@ -158,6 +162,44 @@ impl Classifier {
         };
         let found = self.text_partitions.iter().find(is_too_long);
         found.map(|(name, _)| name.as_str())
+    }
+
+    /// How to get a sequence, if it is derived from the source's position.
+    fn position_remedy(&self) -> Option<&'static str> {
+        if self.layout.sequence_by != SequenceSource::Position {
+            return None;
+        }
+        Some(match self.spec.source.format {
+            SourceFormat::Debezium => {
+                "keep the position fields of `source` (lsn; file and pos; commit_lsn and change_lsn; scn) in the \
+                 connector's transforms, or set sequence_by, for example to _source_offset"
+            }
+            SourceFormat::DebeziumFlat => {
+                "add the position to the transformation's add.fields (source.lsn; source.file, source.pos and source.row; \
+                 source.commit_lsn and source.change_lsn; source.scn), or set sequence_by, for example to _source_offset"
+            }
+            SourceFormat::Maxwell => {
+                "run Maxwell with output_binlog_position=true, or set sequence_by"
+            }
+            SourceFormat::Canal => {
+                "run Canal with flatMessage=true, which sends `es` and `id`, or set sequence_by"
+            }
+            SourceFormat::GoldenGate => {
+                "add ${position[pos]} to the handler's metaColumnsTemplate, or set sequence_by"
+            }
+            SourceFormat::Dms => {
+                "set TimestampColumnName on the DMS endpoint and name that column in source.commit_time_column, or set \
+                 sequence_by"
+            }
+            SourceFormat::Envelope => {
+                "name the field with the event's time in source.timestamp_field, or set sequence_by"
+            }
+            SourceFormat::SqlServerCdc => {
+                "select __$start_lsn and __$seqval from the change table, or set sequence_by"
+            }
+            SourceFormat::Delta => "include the change feed's _commit_version, or set sequence_by",
+            SourceFormat::Flat => "set sequence_by",
+        })
     }
 
     /// The fields of an event that its sequence is made of.

@@ -254,6 +254,9 @@ impl<'a> Parser<'a> {
             self.types += name.len() / 64;
             let mut own = self.parse(required(field, "type")?, namespace, depth + 1)?;
             set(&mut own.connect, "field", name.into());
+            if let Some(default) = connect_default(field, &own.connect) {
+                set(&mut own.connect, "default", default);
+            }
             encodings.push((Value::from(name).to_string(), own.encoding));
             fields.push(own.connect);
         }
@@ -282,6 +285,22 @@ impl<'a> Parser<'a> {
             encoding: Encoding::Union(encodings.collect()),
             connect: only.map_or_else(|| json!({ "type": "string" }), |only| only.connect.clone()),
         })
+    }
+}
+
+/// The default of a field of a primitive type, as Connect's JSON writes it.
+fn connect_default(field: &Value, connect: &Value) -> Option<Value> {
+    let is_instant = text(connect, "name") == Some("io.debezium.time.ZonedTimestamp");
+    match (text(connect, "type")?, field.get("default")?) {
+        ("bytes", Value::String(chars)) => {
+            let bytes: Option<Vec<u8>> = chars.chars().map(|c| u8::try_from(c).ok()).collect();
+            let mut encoded = Vec::new();
+            tidegate_change::text::binary::write_base64(&bytes?, &mut encoded);
+            String::from_utf8(encoded).ok().map(Value::from)
+        }
+        ("string", default) => default.is_string().then(|| default.clone()),
+        (_, default @ (Value::Bool(_) | Value::Number(_))) if !is_instant => Some(default.clone()),
+        _ => None,
     }
 }
 

@@ -9,17 +9,18 @@ use tidegate_change::source::{Place, SourceOperation};
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result, Warning};
 
+use super::avro_json::{is_flattened_avro_json, plain_line};
 use super::envelope::envelope_value;
 use super::image::{Image, is_document, unwrapped};
-use super::key_change::{FirstHalf, old_key_header};
+use super::key_change::{FirstHalf, old_key_header, unnamed_old_key};
 use super::record::{Known, Record, RowFields};
 use super::schema::{Binding, Described, RowSchema, Schemas};
 use super::shape::Shapes;
 use super::source_block::{SourceBlock, plain, whole};
 use super::tables::{Selection, Tables};
 use crate::chunk::Chunk;
-use crate::findings::FieldOrder;
-use crate::order::{LogEntry, Position, StreamFile, Tracker};
+use crate::findings::{FieldOrder, Findings};
+use crate::order::{LogEntry, Partitions, Position, StreamFile, Tracker};
 use crate::paths::PathValue;
 use crate::plan::{DecodePlan, Decoded};
 use crate::records::LineRecords;
@@ -67,12 +68,15 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
         shapes: Shapes::default(),
         first_half: None,
         offsets: Vec::new(),
+        partitions: Partitions::default(),
         has_metadata: plan.columns.iter().any(|column| column.metadata.is_some()),
         tables: Tables::new(&plan.change),
         tracker: Tracker::new(&plan.change.rules, &file),
         rewrites_deletes: false,
         has_checked_key: false,
     };
+    let has_wrappers = format == SourceFormat::DebeziumFlat
+        && memchr::memmem::find(bytes, b"{\"string\"").is_some();
     let mut batches = Vec::new();
     let lines = lines_of(bytes.strip_suffix(b"\n").unwrap_or(bytes));
     for ((row, line_number), line) in (chunk.first_row..).zip(chunk.lines()).zip(lines) {
@@ -84,6 +88,9 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
         decoder.fields.at(line_number);
         match line {
             Some(line) if format == SourceFormat::Debezium => decoder.add_line(line, place)?,
+            Some(line) if has_wrappers && is_flattened_avro_json(line) => {
+                decoder.add_avro_json(line, place)?;
+            }
             Some(line) => decoder.add_message(line, place)?,
             None => decoder.rows.refuse_encoding(place),
         }
@@ -101,12 +108,7 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
             .map_err(|e| e.context(&chunk.name))?;
         decoder.fields.observe_path(path);
     }
-    let mut findings = decoder.fields.findings();
-    findings.order = decoder.tracker.finish();
-    decoder
-        .tables
-        .finish(&mut findings)
-        .map_err(|e| e.context(&chunk.name))?;
+    let findings = decoder.finish().map_err(|e| e.context(&chunk.name))?;
     Ok(Decoded { batches, findings })
 }
 
@@ -123,9 +125,10 @@ pub(crate) struct Decoder<'p> {
     first_half: Option<FirstHalf>,
     /// Topic, partition and next offset.
     offsets: Vec<(String, i64, i64)>,
+    pub(super) partitions: Partitions,
     has_metadata: bool,
     tables: Tables<'p>,
-    tracker: Tracker<'p>,
+    pub(crate) tracker: Tracker<'p>,
     /// Whether flattened rows have `__deleted`, so that tombstones are redundant.
     pub(crate) rewrites_deletes: bool,
     pub(super) has_checked_key: bool,
@@ -142,6 +145,14 @@ struct Context<'r, 'a> {
 }
 
 impl<'p> Decoder<'p> {
+    fn finish(self) -> Result<Findings> {
+        let mut findings = self.fields.findings();
+        findings.order = self.tracker.finish();
+        findings.order.partitions = self.partitions;
+        self.tables.finish(&mut findings)?;
+        Ok(findings)
+    }
+
     fn take_batch(&mut self) -> Result<tidegate_change::SourceBatch> {
         let next = Rows::new(self.plan, &self.rows.source())?.with_path(self.path);
         let mut full = std::mem::replace(&mut self.rows, next);
@@ -175,13 +186,20 @@ impl<'p> Decoder<'p> {
         }
         self.note_offset(&record);
         if record.is_null {
-            self.rows.other.count("null");
-            return Ok(());
+            return self.add_null(&record, place);
+        }
+        if record.is_avro_json() {
+            return self.add_avro_json(line, place);
         }
         let op = plain(record.op).unwrap_or_default();
         let Some(operation) = operation_of(op) else {
             match other_class(&record, op) {
-                Some(class) => self.rows.other.count(class),
+                Some(class) => {
+                    if class == "schema_change" {
+                        self.fields.observe_ddl(line);
+                    }
+                    self.rows.other.count(class);
+                }
                 None => self.rows.refuse(place, "expected a Debezium change event"),
             }
             return Ok(());
@@ -207,6 +225,23 @@ impl<'p> Decoder<'p> {
             return Ok(());
         }
         self.add_change(&mut record, operation, entry, place)
+    }
+
+    /// Adds a record in Avro's JSON encoding.
+    fn add_avro_json(&mut self, line: &str, place: Place) -> Result<()> {
+        let is_flattened = self.plan.change.source.format == SourceFormat::DebeziumFlat;
+        if let Ok(line) = plain_line(self.plan, line, is_flattened) {
+            if is_flattened {
+                return self.add_message(&line, place);
+            }
+            let mut record = Record::default();
+            if self.scan(&line, &mut record).is_ok() && !record.is_avro_json() {
+                return self.add_line(&line, place);
+            }
+        }
+        self.rows
+            .refuse(place, "expected a valid record in Avro's JSON encoding");
+        Ok(())
     }
 
     /// Reports a connector none of whose events can be applied.
@@ -263,7 +298,9 @@ impl<'p> Decoder<'p> {
         mut entry: Option<LogEntry<'_>>,
         place: Place,
     ) -> Result<()> {
-        if !self.takes_table(record.source.get_or_insert_default(), place) {
+        let is_own = self.takes_table(record.source.get_or_insert_default(), place);
+        self.track_change(record, operation, is_own);
+        if !is_own {
             return Ok(());
         }
         let Ok(binding) = self.binding(record) else {
@@ -281,6 +318,9 @@ impl<'p> Decoder<'p> {
             self.rows.other.count("superseded");
             return Ok(());
         };
+        if let Some((run, _)) = self.run_of(record) {
+            run.add_own(position);
+        }
         if operation == SourceOperation::Update && record.before.is_none() {
             self.check_update_key(record, place);
         }
@@ -509,6 +549,31 @@ impl<'p> Decoder<'p> {
         Ok(Ok(()))
     }
 
+    /// Adds a delete of which only the key is known.
+    pub(super) fn delete_key(
+        &mut self,
+        record: &Record<'_>,
+        place: Place,
+        position: Option<&Position<'_>>,
+        key: &Image<'_>,
+    ) -> Result<()> {
+        self.first_half = None;
+        let context = Context {
+            record,
+            source: &SourceBlock::default(),
+            place,
+            position,
+            commit_micros: None,
+            binding: None,
+        };
+        let keys = &self.plan.keys;
+        let cell = |column: usize| match keys.contains(&column) {
+            true => key.cell(column),
+            false => Cell::NotAuthored,
+        };
+        self.push(&context, SourceOperation::Delete, cell, None)
+    }
+
     fn add_truncate(&mut self, context: &Context<'_, '_>) -> Result<Scanned<()>> {
         self.first_half = None;
         let cell = |_: usize| Cell::NotAuthored;
@@ -550,13 +615,7 @@ impl<'p> Decoder<'p> {
             let cell = cells(index);
             match cell {
                 _ if format == SourceFormat::Flat => cell,
-                // GoldenGate logs only the key and the changed columns by default.
-                Cell::Absent
-                    if format == SourceFormat::GoldenGate
-                        && operation == SourceOperation::Update =>
-                {
-                    Cell::Unavailable
-                }
+                Cell::Absent if record.is_partial => Cell::Unavailable,
                 Cell::Typed(raw, source) => {
                     let bytes = matches!(source, super::SourceType::Bytes);
                     if plan.placeholder.matches(raw, bytes) {
@@ -579,7 +638,9 @@ impl<'p> Decoder<'p> {
                 other => other,
             }
         };
-        self.rows.push(&event, cell, old_cells.as_deref())
+        let unnamed = unnamed_old_key(record, context.source);
+        self.rows
+            .push(&event, cell, old_cells.as_deref().or(unnamed))
     }
 }
 

@@ -4,9 +4,10 @@
 //! - `schema`: Connect schemas, parsed once; `types`: their types; `typed`: how values decode.
 //! - `decoder`: what a record is, and the events that it makes; `key_change`: which two belong together;
 //!   `image`: rows and keys by column.
-//! - `envelope`: metadata columns.
+//! - `envelope`: metadata columns; `tombstone`: records without a value; `avro_json`: Avro printed as JSON.
 //! - `tables`: `source.table`; `identity`: keys that deletes lack; `placeholder`: unavailable values (R-K6).
 
+mod avro_json;
 mod decoder;
 mod envelope;
 mod identity;
@@ -18,6 +19,7 @@ mod schema;
 mod shape;
 mod source_block;
 mod tables;
+mod tombstone;
 mod typed;
 mod types;
 
@@ -29,5 +31,6 @@ pub(crate) use record::{Record, RowFields};
 pub(crate) use shape::OF_DUMPS;
 pub(crate) use source_block::{SourceBlock, plain, text, whole};
 pub(crate) use tables::Tables;
+pub(crate) use tombstone::FLAT_TOMBSTONE;
 pub(crate) use typed::append_typed;
 pub(crate) use types::SourceType;

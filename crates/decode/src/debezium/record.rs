@@ -31,6 +31,8 @@ pub(crate) struct Record<'a> {
     pub(crate) is_null: bool,
     /// Text that holds the value as JSON, as some dumps write it.
     pub(crate) wrapped: Option<Raw<'a>>,
+    /// Whether an update lists only the columns that changed, so that the others keep their values.
+    pub(crate) is_partial: bool,
     pub(crate) signs: Signs,
 }
 

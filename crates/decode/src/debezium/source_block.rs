@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use tidegate_change::source::SourceOperation;
 
+use super::avro_json::without_branch;
 use crate::order::{LastCommit, LogEntry, Member, PositionKind, Role, binlog_number};
 use crate::scan::{Raw, Scanned};
 
@@ -99,7 +100,7 @@ impl<'a> SourceBlock<'a> {
         let mut block = Self::default();
         object.members(|name, value| {
             if let Some(place) = name.plain().and_then(Self::place_of) {
-                *place(&mut block) = (!value.is_null()).then_some(value);
+                *place(&mut block) = (!value.is_null()).then(|| without_branch(value));
             }
             Ok(())
         })?;

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tidegate_change::Warning;
 
 use super::entry::Offset;
 use super::epochs::{Boundary, Point};
@@ -64,6 +65,18 @@ impl Snapshot {
             (true, true) => delay_ms.is_some_and(|delay| delay > 0),
             (true, false) => false,
         }
+    }
+
+    /// Warns if a PostgreSQL change is ordered below this snapshot although it was read later.
+    pub(super) fn check_hidden(&self, early: &EarlyChanges) -> Option<Warning> {
+        let change = early
+            .lowest
+            .filter(|change| !change.has_sequence && change.offset < self.offset)?;
+        let is_later = change.processed_ms? > self.point?.time_ms;
+        let message = "changes without source.sequence are ordered below a snapshot that may lack them; keep that field \
+            (Debezium 1.5 or later) in the connector's transforms, and snapshot again";
+        (is_later && self.sequence.get("lsn").is_some())
+            .then(|| Warning::new("SNAPSHOT_ORDER", message))
     }
 
     /// Orders the rows below a stored change that the snapshot lacks.

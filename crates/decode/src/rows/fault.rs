@@ -24,6 +24,12 @@ pub(super) struct Fault {
     pub(super) policy: Option<OnInvalid>,
 }
 
+/// Why a pipeline could not convert the value of a Kafka record to JSON. It appends this to the record's line.
+fn reported_problem(line: &str) -> Option<String> {
+    let (_, problem) = line.strip_suffix('}')?.rsplit_once(",\"unreadable\":")?;
+    serde_json::from_str(problem).ok()
+}
+
 impl Rows<'_> {
     /// Notes a record that is no event, because it cannot be read.
     pub(crate) fn refuse(&mut self, place: Place, detail: &str) {
@@ -66,6 +72,7 @@ impl Rows<'_> {
     }
 
     fn invalid_event(&self, place: Place, code: Code, detail: String) -> InvalidEvent {
+        let raw = self.source.records.json(place.row).unwrap_or_default();
         InvalidEvent {
             code,
             file: Arc::clone(&self.source.file),
@@ -74,8 +81,8 @@ impl Rows<'_> {
                 ..place
             },
             field: None,
-            detail,
-            raw: self.source.records.json(place.row).unwrap_or_default(),
+            detail: reported_problem(&raw).unwrap_or(detail),
+            raw,
             policy: None,
         }
     }

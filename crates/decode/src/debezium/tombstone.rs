@@ -1,0 +1,132 @@
+//! Kafka tombstones. One that follows its delete is skipped; one that compaction left alone is the delete.
+
+use tidegate_change::Result;
+use tidegate_change::source::{Place, SourceOperation};
+use tidegate_change::spec::SourceFormat;
+
+use super::decoder::Decoder;
+use super::image::{Image, unwrapped};
+use super::record::Record;
+use super::source_block::{plain, whole};
+use crate::findings::FoundAt;
+use crate::order::{Digests, Orphan, OwnedPosition, PartitionRun};
+use crate::scan::Raw;
+
+/// The warning for a tombstone among plain rows.
+pub(crate) const FLAT_TOMBSTONE: &str = "a record without a value deletes nothing in source.format flat; send deletes \
+    as rows that `apply_as_deletes` selects";
+
+fn key_digest(record: &Record<'_>) -> u64 {
+    record
+        .key
+        .map_or(0, |key| Digests::chain(0, unwrapped(key).as_bytes()))
+}
+
+/// The topic that a record would have had, which Debezium's topic router adds to the key.
+fn original_topic(key: &str) -> Option<&str> {
+    let (_, rest) = key.rsplit_once("\"__dbz__physicalTableIdentifier\":")?;
+    rest.split('"').nth(1)
+}
+
+impl Decoder<'_> {
+    /// The partition and the offset of a record, in the formats that have tombstones.
+    pub(super) fn run_of(&mut self, record: &Record<'_>) -> Option<(&mut PartitionRun, i64)> {
+        let format = self.plan.change.source.format;
+        if !matches!(format, SourceFormat::Debezium | SourceFormat::DebeziumFlat) {
+            return None;
+        }
+        let (topic, offset) = plain(record.topic).zip(whole(record.offset))?;
+        let partition = whole(record.partition).unwrap_or(0);
+        Some((self.partitions.run(topic, partition)?, offset))
+    }
+
+    /// Notes a change in its partition.
+    pub(super) fn track_change(
+        &mut self,
+        record: &Record<'_>,
+        operation: SourceOperation,
+        is_own: bool,
+    ) {
+        let Some((run, offset)) = self.run_of(record) else {
+            self.partitions.has_untracked |= is_own;
+            return;
+        };
+        run.add_change(offset, operation == SourceOperation::Delete, || {
+            key_digest(record)
+        });
+        if !is_own {
+            run.add_other_table();
+        }
+    }
+
+    /// Adds a record without a value.
+    pub(crate) fn add_null(&mut self, record: &Record<'_>, place: Place) -> Result<()> {
+        let plan = self.plan;
+        if plan.change.source.format == SourceFormat::Flat
+            && place.offset.is_some()
+            && !plan.keys.is_empty()
+        {
+            self.warn("TOMBSTONE_SKIPPED", FLAT_TOMBSTONE, place);
+        }
+        let (Some(key), Some(topic)) = (record.key.map(unwrapped), plain(record.topic)) else {
+            self.rows.other.count("null");
+            return Ok(());
+        };
+        let digest = key_digest(record);
+        let is_orphan = self
+            .run_of(record)
+            .is_some_and(|(run, _)| !run.follows_delete(digest));
+        let is_orphan = is_orphan && original_topic(&key).is_none_or(|name| self.may_select(name));
+        let image = is_orphan.then(|| self.key_columns(Raw(&key))).flatten();
+        let orphan = is_orphan.then(|| Orphan {
+            key: digest,
+            has_key_columns: image.is_some(),
+            may_be_selected: self.may_select(topic),
+            at: FoundAt {
+                file: self.rows.source().file,
+                line: place.line.unwrap_or(place.row + 1),
+            },
+            ..Orphan::default()
+        });
+        if let Some((run, offset)) = self.run_of(record) {
+            run.add_tombstone(offset, orphan);
+        }
+        let tombstones = &plan.change.rules.tombstones;
+        let delete = place
+            .offset
+            .and_then(|offset| tombstones.get(topic, place.partition.unwrap_or(0), offset));
+        let Some((after, key)) = delete.zip(image) else {
+            self.rows.other.count("null");
+            return Ok(());
+        };
+        let position = after.as_ref().map(OwnedPosition::successor);
+        self.delete_key(record, place, position.as_ref(), &key)
+    }
+
+    /// A record's key, if it has all key columns of the table.
+    fn key_columns<'a>(&mut self, key: Raw<'a>) -> Option<Image<'a>> {
+        let image = self.key_image(key, None).ok()?;
+        let has_default = |key: usize| {
+            self.plan
+                .columns
+                .get(key)
+                .is_some_and(|own| own.default.is_some())
+        };
+        let keys = &self.plan.keys;
+        let is_complete = keys.iter().any(|key| image.raw(*key).is_some())
+            && keys
+                .iter()
+                .all(|key| image.raw(*key).is_some() || has_default(*key));
+        is_complete.then_some(image)
+    }
+
+    /// Topics are named prefix.schema.table, unless they were rerouted.
+    fn may_select(&self, topic: &str) -> bool {
+        let mut parts = topic.rsplit('.');
+        let (table, qualifier) = (parts.next().unwrap_or_default(), parts.next());
+        let filter = self.plan.change.filter.as_ref();
+        filter.is_none_or(|own| {
+            own.matches(None, qualifier, table) || own.matches(qualifier, None, table)
+        })
+    }
+}
