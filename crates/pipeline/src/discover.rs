@@ -19,6 +19,9 @@ pub(crate) struct Inventory(BTreeMap<String, (Vec<String>, Option<u64>)>);
 
 impl Inventory {
     pub(crate) fn add(&mut self, source: &str, keys: Vec<String>, records: Option<u64>) {
+        if crate::routing::altered_table(source).is_some() {
+            return;
+        }
         let (known, count) = self.0.entry(source.to_owned()).or_default();
         if known.is_empty() {
             *known = keys;

@@ -1,7 +1,6 @@
 //! Kafka records as the JSON lines that the engine decodes, held in memory.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
@@ -11,14 +10,20 @@ use serde::de::IgnoredAny;
 use tidegate_change::json::write_string;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Error, Result};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::broker::Partition;
-use super::registry::Registry;
-use crate::routing::{Route, Router, key_columns, names_its_table};
-use crate::spec::{KafkaSpec, invalid};
+use super::registry::{Converted, Part, Registry, convert};
+use crate::routing::{Route, Router, altered_table, key_columns, names_its_table, physical_table};
+use crate::spec::KafkaSpec;
 
 /// The only header that decoding uses.
 const OLD_KEY_HEADER: &str = "__debezium.oldkey";
+/// Headers that hold a schema id instead of a prefix.
+const KEY_SCHEMA_HEADER: &str = "__key_schema_id";
+const VALUE_SCHEMA_HEADER: &str = "__value_schema_id";
+/// A key that names no columns. The table warns about such a tombstone instead of applying it.
+const UNKNOWN_KEY: &[u8] = b"{}";
 
 /// The records of one source table in one partition.
 #[derive(Debug, Default)]
@@ -47,8 +52,15 @@ impl Records {
     pub(super) fn keys(&self, format: SourceFormat) -> Vec<String> {
         let mut lines = self.lines.split(|byte| *byte == b'\n').take(100);
         lines
-            .find_map(|line| key_columns(format, line))
+            .find_map(|line| key_columns(format, line).filter(|keys| !keys.is_empty()))
             .unwrap_or_default()
+    }
+
+    /// Why the first record could not be converted to JSON.
+    pub(super) fn problem(&self) -> Option<String> {
+        let line = self.lines.split(|byte| *byte == b'\n').next()?;
+        let record: serde_json::Value = serde_json::from_slice(line).ok()?;
+        Some(record.get("unreadable")?.as_str()?.to_owned())
     }
 }
 
@@ -66,16 +78,29 @@ pub(super) struct PartitionBuffer {
     sources: BTreeMap<String, Records<Vec<u8>>>,
     /// The source table of the previous record.
     previous: String,
+    /// Digest of the previous record's key.
+    previous_key: Option<u64>,
+    /// The source tables that the topic had before it was assigned.
+    known: BTreeSet<String>,
+    /// Whether keys of eight bytes are in the wire format, once a key has shown it. They may be binary integers.
+    has_framed_keys: Option<bool>,
     pub(super) last_ms: Option<i64>,
 }
 
 impl PartitionBuffer {
-    pub(super) fn new(partition: &Partition, source: Option<String>) -> Self {
+    /// `known` are the source tables that the topic is known to have.
+    pub(super) fn new(partition: &Partition, known: impl IntoIterator<Item = String>) -> Self {
         let (topic, number) = (serde_json::json!(partition.topic), partition.number);
         Self {
             prefix: format!(r#"{{"topic":{topic},"partition":{number},"offset":"#),
             sources: BTreeMap::new(),
-            previous: source.unwrap_or_default(),
+            previous: String::new(),
+            previous_key: None,
+            known: known
+                .into_iter()
+                .filter(|source| altered_table(source).is_none())
+                .collect(),
+            has_framed_keys: None,
             last_ms: None,
         }
     }
@@ -95,12 +120,69 @@ impl PartitionBuffer {
             .map(|(source, records)| (source, freeze(records)))
             .collect()
     }
+
+    /// Adds a line to the records of a source table, and returns the bytes that it takes.
+    fn push(&mut self, source: Option<&str>, line: &Line<'_>) -> Result<usize> {
+        let source = source.unwrap_or(&self.previous);
+        let records = match self.sources.get_mut(source) {
+            Some(records) => records,
+            None => self.sources.entry(source.to_owned()).or_default(),
+        };
+        records.first_ms = records.first_ms.or(self.last_ms);
+        let start = records.lines.len();
+        records.index.push((line.offset, start));
+        records.lines.extend_from_slice(self.prefix.as_bytes());
+        line.write(&mut records.lines)?;
+        Ok(records.lines.len() - start + size_of::<(i64, usize)>())
+    }
+}
+
+/// The parts of a record's line.
+struct Line<'a> {
+    offset: i64,
+    key: &'a [u8],
+    old_key: Option<&'a [u8]>,
+    value: &'a [u8],
+    /// Why the value could not be converted. The decoder reports it as the detail of the invalid event.
+    problem: Option<&'a str>,
+    is_inline: bool,
+}
+
+impl Line<'_> {
+    /// Writes the line from its offset on.
+    fn write(&self, line: &mut Vec<u8>) -> Result<()> {
+        serde_json::to_writer(&mut *line, &self.offset)
+            .map_err(|e| Error::internal("failed to write an offset").with_source(e))?;
+        // A key that is not an object names no columns.
+        if self.key.starts_with(b"{") {
+            line.extend_from_slice(b",\"key\":");
+            write_part(self.key, self.is_inline, line);
+        }
+        if let Some(old_key) = self.old_key {
+            line.extend_from_slice(format!(",\"headers\":{{\"{OLD_KEY_HEADER}\":").as_bytes());
+            write_part(old_key, false, line);
+            line.push(b'}');
+        }
+        line.extend_from_slice(b",\"value\":");
+        match self.problem {
+            None => write_part(self.value, self.is_inline, line),
+            Some(problem) => {
+                write_binary(self.value, line);
+                line.extend_from_slice(b",\"unreadable\":");
+                write_string(problem, line);
+            }
+        }
+        line.extend_from_slice(b"}\n");
+        Ok(())
+    }
 }
 
 pub(super) struct Encoder {
     format: SourceFormat,
     router: Router,
     registry: Option<Registry>,
+    /// The source tables that were read, by topic.
+    tables: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Encoder {
@@ -114,91 +196,154 @@ impl Encoder {
             format,
             router: Router::new(format),
             registry,
+            tables: BTreeMap::new(),
         })
     }
 
-    /// Adds a record to the lines of its source table, and returns the bytes that it takes.
+    /// Adds a record to the lines of its source table, and returns the bytes that it takes. A record that cannot be
+    /// read is added too, so that `on_invalid` applies; only a failure of the schema registry is an error.
     pub(super) fn append(
         &mut self,
         message: &BorrowedMessage<'_>,
         buffer: &mut PartitionBuffer,
     ) -> Result<usize> {
-        let placed = |e: Error| {
-            e.context(format!(
-                "{}/{} offset {}",
-                message.topic(),
-                message.partition(),
-                message.offset()
-            ))
-        };
-        let (key, value) = self.unframe(message).map_err(placed)?;
+        let (topic, offset) = (message.topic(), message.offset());
+        let (key, value) = self
+            .unframe(message, buffer)
+            .map_err(|e| e.context(format!("{topic}/{} offset {offset}", message.partition())))?;
         buffer.last_ms = message.timestamp().to_millis();
-        let source = match names_its_table(self.format).then(|| self.router.route(&value)) {
-            None => message.topic(),
-            Some(Route::Table) => {
-                self.router.table().clone_into(&mut buffer.previous);
-                &buffer.previous
+        let mut line = Line {
+            offset,
+            key: &key,
+            old_key: header(message, OLD_KEY_HEADER),
+            value: value
+                .as_deref()
+                .unwrap_or_else(|_| message.payload().unwrap_or_default()),
+            problem: value.as_ref().err().map(String::as_str),
+            is_inline: false,
+        };
+        if !names_its_table(self.format) && self.format != SourceFormat::Dms {
+            return buffer.push(Some(topic), &line);
+        }
+        let route = line
+            .problem
+            .map_or_else(|| self.router.route(line.value), |_| Route::Unknown);
+        let is_debezium = self.format == SourceFormat::Debezium;
+        line.is_inline = is_debezium && route != Route::Unknown;
+        let digest = message.key().filter(|_| is_debezium).map(xxh3_64);
+        match route {
+            Route::Table if altered_table(self.router.table()).is_some() => {
+                buffer.push(Some(self.router.table()), &line)
             }
-            Some(Route::Null) if !buffer.previous.is_empty() => &buffer.previous,
-            Some(Route::Null | Route::Control) => return Ok(0),
-            Some(Route::Unknown) => "",
-        };
-        let records = match buffer.sources.get_mut(source) {
-            Some(records) => records,
-            None => buffer.sources.entry(source.to_owned()).or_default(),
-        };
-        records.first_ms = records.first_ms.or(buffer.last_ms);
-        let (start, line) = (records.lines.len(), &mut records.lines);
-        records.index.push((message.offset(), start));
-        line.extend_from_slice(buffer.prefix.as_bytes());
-        serde_json::to_writer(&mut *line, &message.offset())
-            .map_err(|e| Error::internal("failed to write an offset").with_source(e))?;
-        let is_inline = self.format == SourceFormat::Debezium && !source.is_empty();
-        // A key that is not an object names no columns.
-        if key.starts_with(b"{") {
-            line.extend_from_slice(b",\"key\":");
-            write_part(&key, is_inline, line);
+            Route::Table => {
+                if buffer.previous != self.router.table() {
+                    self.router.table().clone_into(&mut buffer.previous);
+                    let tables = self.tables.entry(topic.to_owned()).or_default();
+                    tables.insert(buffer.previous.clone());
+                }
+                buffer.previous_key = digest;
+                buffer.push(None, &line)
+            }
+            Route::Null if digest.is_some() && digest != buffer.previous_key => {
+                self.append_tombstone(topic, line, buffer)
+            }
+            Route::Null if !buffer.previous.is_empty() => buffer.push(None, &line),
+            Route::Null | Route::Control => Ok(0),
+            Route::Unknown => buffer.push(Some(""), &line),
         }
-        let mut headers = message.headers().into_iter().flat_map(Headers::iter);
-        if let Some(old_key) = headers
-            .find(|header| header.key == OLD_KEY_HEADER)
-            .and_then(|header| header.value)
-        {
-            line.extend_from_slice(format!(",\"headers\":{{\"{OLD_KEY_HEADER}\":").as_bytes());
-            write_part(old_key, false, line);
-            line.push(b'}');
-        }
-        line.extend_from_slice(b",\"value\":");
-        write_part(&value, is_inline, line);
-        line.extend_from_slice(b"}\n");
-        Ok(line.len() - start + size_of::<(i64, usize)>())
     }
 
-    /// The key and the value, converted to JSON if they are in Confluent's wire format.
-    fn unframe<'a>(&mut self, message: &'a BorrowedMessage<'_>) -> Result<(Part<'a>, Part<'a>)> {
-        let (key, value) = (
-            message.key().unwrap_or_default(),
-            message.payload().unwrap_or_default(),
-        );
-        match (&mut self.registry, value) {
-            (Some(registry), _) => Ok((registry.decode(key)?, registry.decode(value)?)),
-            (None, [0, 0, _, _, _, _, ..]) => {
-                Err(invalid("expected JSON, found Confluent's wire format")
-                    .with_hint("set source.kafka.schema_registry"))
-            }
-            (None, _) => Ok((key.into(), value.into())),
+    /// Adds a tombstone that does not follow a record of its key. If it could belong to several tables, each gets it
+    /// without its key.
+    fn append_tombstone(
+        &self,
+        topic: &str,
+        mut line: Line<'_>,
+        buffer: &mut PartitionBuffer,
+    ) -> Result<usize> {
+        let mut tables = buffer.known.clone();
+        tables.extend(self.tables.get(topic).into_iter().flatten().cloned());
+        let mut is_certain = tables.len() == 1;
+        if let Some(name) = physical_table(line.key) {
+            let is_named = |table: &String| format!(".{table}").ends_with(&name);
+            is_certain = tables.iter().filter(|table| is_named(table)).count() == 1;
+            tables.retain(|table| !is_certain || is_named(table));
         }
+        if !is_certain || !line.key.starts_with(b"{") {
+            line.key = UNKNOWN_KEY;
+        }
+        tables
+            .iter()
+            .map(|table| buffer.push(Some(table), &line))
+            .sum()
+    }
+
+    /// The key and the value, converted to JSON if they are in Confluent's wire format. A key that cannot be
+    /// converted is empty.
+    fn unframe<'a>(
+        &mut self,
+        message: &'a BorrowedMessage<'_>,
+        buffer: &mut PartitionBuffer,
+    ) -> Result<(Part<'a>, Converted<'a>)> {
+        let (bytes, id) = (
+            message.payload().unwrap_or_default(),
+            header(message, VALUE_SCHEMA_HEADER),
+        );
+        let value = convert(self.registry.as_mut(), bytes, id)?;
+        let (bytes, id) = (
+            message.key().unwrap_or_default(),
+            header(message, KEY_SCHEMA_HEADER),
+        );
+        let is_prefixed = id.is_none() && bytes.starts_with(&[0]);
+        let may_be_integer = is_prefixed && bytes.len() == size_of::<i64>();
+        if may_be_integer && buffer.has_framed_keys == Some(false) {
+            return Ok((Part::default(), value));
+        }
+        let mut key = convert(self.registry.as_mut(), bytes, id)?.ok();
+        match (&key, &value) {
+            (Some(_), _) if is_prefixed && !may_be_integer => buffer.has_framed_keys = Some(true),
+            _ if !may_be_integer || buffer.has_framed_keys.is_some() => {}
+            (None, _) => buffer.has_framed_keys = Some(false),
+            (Some(_), Ok(value)) if value.is_empty() => {}
+            (Some(json), Ok(value)) if repeats_key(value, json) => {
+                buffer.has_framed_keys = Some(true);
+            }
+            (Some(_), _) => key = None,
+        }
+        Ok((key.unwrap_or_default(), value))
     }
 }
 
-/// A record's key or value.
-type Part<'a> = Cow<'a, [u8]>;
+fn header<'a>(message: &'a BorrowedMessage<'_>, name: &str) -> Option<&'a [u8]> {
+    message
+        .headers()?
+        .iter()
+        .find(|header| header.key == name)?
+        .value
+}
+
+/// Whether a value has the fields of a short Avro key, which shows that the key is not a binary integer.
+fn repeats_key(value: &[u8], key: &[u8]) -> bool {
+    let key = String::from_utf8_lossy(key);
+    let fields = key
+        .rsplit_once("\"payload\":{")
+        .map(|(_, fields)| fields.trim_end_matches('}'));
+    let has = |field: &str| {
+        let mut found = memchr::memmem::find_iter(value, field);
+        found.any(|at| matches!(value.get(at + field.len()), Some(b',' | b'}')))
+    };
+    fields.is_some_and(|fields| fields.split(',').all(has))
+}
+
+/// The engine rejects such a record, and keeps this text if it quarantines it.
+fn write_binary(bytes: &[u8], line: &mut Vec<u8>) {
+    write_string(&format!("base64:{}", BASE64_STANDARD.encode(bytes)), line);
+}
 
 /// Writes a key or value on one line: as JSON, which decodes faster, or else as a string.
 fn write_part(bytes: &[u8], is_inline: bool, line: &mut Vec<u8>) {
     let Ok(text) = std::str::from_utf8(bytes) else {
-        // The engine rejects the record, and keeps this text if it quarantines it.
-        return write_string(&format!("base64:{}", BASE64_STANDARD.encode(bytes)), line);
+        return write_binary(bytes, line);
     };
     let is_one_line = memchr::memchr2(b'\n', b'\r', bytes).is_none();
     if text.is_empty() {

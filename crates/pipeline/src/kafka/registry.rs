@@ -1,11 +1,13 @@
-//! Converts Confluent Avro to JSON, fetching each schema from the registry once.
+//! Converts Confluent's wire format to JSON, fetching each schema from the registry once.
 
 use std::borrow::Cow;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use reqwest::StatusCode;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::AvroSchema;
 use tidegate_server::config::SecretPlace;
@@ -18,9 +20,90 @@ use crate::spec::{RegistrySpec, invalid, resolve};
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const REFERENCES_MAX: usize = 256;
 
+/// A record's key or value.
+pub(super) type Part<'a> = Cow<'a, [u8]>;
+
+/// JSON, or why a key or value cannot be converted to it.
+pub(super) type Converted<'a> = Result<Part<'a>, String>;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum SchemaId {
+    Number(u32),
+    Guid(u128),
+}
+
+impl SchemaId {
+    /// The id at the start of some bytes, and the rest.
+    fn split(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        match bytes.split_first()? {
+            (0, rest) => rest
+                .split_first_chunk()
+                .map(|(id, rest)| (Self::Number(u32::from_be_bytes(*id)), rest)),
+            (1, rest) => rest
+                .split_first_chunk()
+                .map(|(id, rest)| (Self::Guid(u128::from_be_bytes(*id)), rest)),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for SchemaId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Number(number) => write!(f, "{number}"),
+            Self::Guid(guid) => {
+                let hex = format!("{guid:032x}");
+                f.write_str(
+                    &[0..8, 8..12, 12..16, 16..20, 20..32]
+                        .map(|range| &hex[range])
+                        .join("-"),
+                )
+            }
+        }
+    }
+}
+
+enum Schema {
+    Avro(AvroSchema),
+    Json,
+    /// With the reason.
+    Unusable(String),
+}
+
+/// The JSON of a key or value, whose schema id is in `header` or in a prefix. Bytes without an id are unchanged.
+///
+/// Blocks while a schema is fetched, and fails only if the registry is unavailable or refuses the credentials.
+pub(super) fn convert<'a>(
+    registry: Option<&mut Registry>,
+    bytes: &'a [u8],
+    header: Option<&[u8]>,
+) -> Result<Converted<'a>> {
+    let in_header = header
+        .and_then(SchemaId::split)
+        .filter(|_| !bytes.is_empty());
+    let framed = in_header
+        .map(|(id, _)| (id, bytes))
+        .or_else(|| SchemaId::split(bytes));
+    let Some((id, datum)) = framed else {
+        return Ok(Ok(bytes.into()));
+    };
+    match registry {
+        Some(registry) => registry.convert(id, datum),
+        None if is_json_object(datum) => Ok(Ok(datum.into())),
+        None => Ok(Err(
+            "expected JSON, found Confluent's wire format; set source.kafka.schema_registry"
+                .to_owned(),
+        )),
+    }
+}
+
+fn is_json_object(bytes: &[u8]) -> bool {
+    bytes.starts_with(b"{") && serde_json::from_slice::<IgnoredAny>(bytes).is_ok()
+}
+
 pub(super) struct Registry {
     api: Api,
-    schemas: BTreeMap<u32, AvroSchema>,
+    schemas: BTreeMap<SchemaId, Schema>,
 }
 
 struct Api {
@@ -66,57 +149,71 @@ impl Registry {
         })
     }
 
-    /// The JSON of a framed key or value. Blocks while a schema is fetched.
-    ///
-    /// Anything else is returned unchanged, including corrupt Avro, so that the table's `on_invalid` applies.
-    pub(super) fn decode<'a>(&mut self, bytes: &'a [u8]) -> Result<Cow<'a, [u8]>> {
-        let [0, a, b, c, d, datum @ ..] = bytes else {
-            return Ok(bytes.into());
+    fn convert<'a>(&mut self, id: SchemaId, datum: &'a [u8]) -> Result<Converted<'a>> {
+        let unknown = || {
+            Ok(Err(format!(
+                "the registry has no schema {id}; check the producer and source.kafka.schema_registry"
+            )))
         };
-        let id = u32::from_be_bytes([*a, *b, *c, *d]);
         let schema = match self.schemas.entry(id) {
             Entry::Occupied(entry) => entry.into_mut(),
-            // No schema has id 0: this is a binary integer key.
-            Entry::Vacant(_) if id == 0 => return Ok(bytes.into()),
-            Entry::Vacant(entry) => {
-                let fetched = Handle::current().block_on(self.api.schema(id));
-                entry.insert(fetched.map_err(|e| e.context(format!("schema {id}")))?)
-            }
+            // Registries count from 1.
+            Entry::Vacant(_) if id == SchemaId::Number(0) => return unknown(),
+            Entry::Vacant(entry) => match Handle::current().block_on(self.api.schema(id)) {
+                Ok(schema) => entry.insert(schema),
+                Err(error) => match error.code() {
+                    // Not remembered: the schema may be registered later.
+                    Code::NotFound => return unknown(),
+                    Code::Unsupported | Code::InvalidRecord => {
+                        entry.insert(Schema::Unusable(error.to_string()))
+                    }
+                    _ => return Err(error.context(format!("schema {id}"))),
+                },
+            },
         };
         let mut json = Vec::new();
-        Ok(schema
-            .write_json(datum, &mut json)
-            .map_or(Cow::Borrowed(bytes), |()| json.into()))
+        let converted = match schema {
+            Schema::Avro(schema) => schema
+                .write_json(datum, &mut json)
+                .map(|()| json.into())
+                .map_err(|e| e.to_string()),
+            Schema::Json => Ok(datum.into()),
+            Schema::Unusable(reason) => Err(reason.clone()),
+        };
+        Ok(converted.map_err(|reason| format!("schema {id}: {reason}")))
     }
 }
 
 impl Api {
-    async fn schema(&self, id: u32) -> Result<AvroSchema> {
+    async fn schema(&self, id: SchemaId) -> Result<Schema> {
+        let collection = match id {
+            SchemaId::Number(_) => "ids",
+            SchemaId::Guid(_) => "guids",
+        };
+        let registered = self.get(&["schemas", collection, &id.to_string()]).await?;
+        match registered.schema_type.as_deref() {
+            None | Some("AVRO") => {}
+            Some("JSON") => return Ok(Schema::Json),
+            Some(kind) => {
+                return Ok(Schema::Unusable(format!(
+                    "expected Avro or JSON Schema, found {kind}"
+                )));
+            }
+        }
         let mut texts = Vec::new();
-        self.collect(
-            &["schemas", "ids", &id.to_string()],
-            &mut BTreeSet::new(),
-            &mut texts,
-        )
-        .await?;
+        self.collect(registered, &mut BTreeSet::new(), &mut texts)
+            .await?;
         let own = texts.pop().unwrap_or_default();
-        AvroSchema::parse(&own, &texts)
+        AvroSchema::parse(&own, &texts).map(Schema::Avro)
     }
 
     /// Appends a schema after the schemas that it references.
     async fn collect(
         &self,
-        path: &[&str],
+        registered: Registered,
         seen: &mut BTreeSet<Reference>,
         texts: &mut Vec<String>,
     ) -> Result<()> {
-        let registered = self.get(path).await?;
-        if let Some(kind) = registered.schema_type.filter(|kind| kind != "AVRO") {
-            return Err(Error::new(
-                Code::Unsupported,
-                format!("expected an Avro schema, found {kind}"),
-            ));
-        }
         for reference in registered.references.unwrap_or_default() {
             if seen.len() >= REFERENCES_MAX {
                 return Err(Error::new(
@@ -131,7 +228,8 @@ impl Api {
                     "versions",
                     &reference.version.to_string(),
                 ];
-                Box::pin(self.collect(&path, seen, texts)).await?;
+                let referenced = self.get(&path).await?;
+                Box::pin(self.collect(referenced, seen, texts)).await?;
             }
         }
         texts.push(registered.schema);
@@ -162,7 +260,7 @@ impl Api {
         let mut response = request.send().await.map_err(failed)?;
         if !response.status().is_success() {
             let code = match response.status() {
-                StatusCode::NOT_FOUND => Code::NotFound,
+                StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY => Code::NotFound,
                 StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Code::PermissionDenied,
                 _ => Code::Unavailable,
             };
@@ -174,7 +272,7 @@ impl Api {
             body.extend_from_slice(&chunk);
             if body.len() > RESPONSE_BYTES_MAX {
                 return Err(error(
-                    Code::ResourceExhausted,
+                    Code::Unsupported,
                     "the response is larger than 16 MiB",
                 ));
             }

@@ -5,12 +5,15 @@ use std::sync::Arc;
 use tidegate_change::{Error, Result};
 
 use super::Session;
-use crate::routing::names_its_table;
+use crate::routing::{altered_table, names_its_table};
 use crate::spec::Target;
 
 impl Session {
     /// The target tables of a source table.
     pub(crate) fn route(&mut self, source: &str) -> Vec<String> {
+        if let Some(altered) = altered_table(source) {
+            return self.routes.get(altered).cloned().unwrap_or_default();
+        }
         if let Some(tables) = self.routes.get(source) {
             return tables.clone();
         }

@@ -1,5 +1,7 @@
 //! Finds the source table and the key columns of a JSON record without decoding its rows.
 
+mod tombstones;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,6 +10,8 @@ use memchr::memmem::Finder;
 use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use tidegate_change::spec::SourceFormat;
+
+pub(crate) use tombstones::DumpedTombstones;
 
 type Members<'a> = BTreeMap<Cow<'a, str>, &'a RawValue>;
 
@@ -22,14 +26,23 @@ pub(crate) fn names_its_table(format: SourceFormat) -> bool {
     )
 }
 
+/// Precedes a table's name in the source of its `ALTER` statements. It sorts after table names, so that the rows of a
+/// batch are routed first.
+const SCHEMA_CHANGES: &str = "~schema changes of ";
+
+/// The source table, if `source` stands for its schema changes. They never create a table.
+pub(crate) fn altered_table(source: &str) -> Option<&str> {
+    source.strip_prefix(SCHEMA_CHANGES)
+}
+
 /// Where a record belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// To the source table that [`Router::table`] returns.
+    /// To the source that [`Router::table`] returns.
     Table,
     /// A null record, which follows a delete.
     Null,
-    /// A heartbeat, transaction marker, message or schema change.
+    /// A heartbeat, transaction marker, message, or a schema change that alters no table.
     Control,
     /// Invalid: it could belong to any table of its topic or file.
     Unknown,
@@ -75,6 +88,7 @@ impl Router {
         let block = &block[..memchr::memchr(b'}', block)?];
         // A schema change has a source too, but no operation.
         if self.source.find(rest).is_some()
+            || memchr::memchr(b'{', block).is_some()
             || !rest.get(block.len()..)?.windows(4).any(|w| w == b"\"op\"")
         {
             return None;
@@ -108,6 +122,14 @@ impl Router {
         Some(())
     }
 
+    fn set_altered(&mut self, record: &Members<'_>) -> Option<()> {
+        let source = members(record.get("source")?.get())?;
+        let names = ["db", "schema", "table"].map(|name| text(&source, name));
+        self.set_table(names.each_ref().map(Option::as_deref))?;
+        self.table.insert_str(0, SCHEMA_CHANGES);
+        Some(())
+    }
+
     fn parse(&mut self, json: &str, depth: u8) -> Option<Route> {
         let json = unquoted(json);
         if matches!(json.trim(), "" | "null") {
@@ -121,6 +143,11 @@ impl Router {
         if has("offset") && has("topic") && !has("op") {
             return Some(Route::Null);
         }
+        let is_alter = self.format == SourceFormat::Debezium
+            && text(&record, "ddl").is_some_and(|sql| sql.to_ascii_lowercase().contains("alter"));
+        if is_alter && self.set_altered(&record).is_some() {
+            return Some(Route::Table);
+        }
         if is_control(&record) {
             return Some(Route::Control);
         }
@@ -129,6 +156,18 @@ impl Router {
                 let source = members(record.get("source")?.get())?;
                 let table = text(&source, "table").or_else(|| text(&source, "collection"));
                 [text(&source, "db"), text(&source, "schema"), table]
+            }
+            SourceFormat::Dms => {
+                let metadata = members(record.get("metadata")?.get())?;
+                let table = text(&metadata, "table-name");
+                // DMS announces its own control tables too.
+                if table
+                    .as_ref()
+                    .is_some_and(|name| name.starts_with("awsdms_"))
+                {
+                    return Some(Route::Control);
+                }
+                [None, text(&metadata, "schema-name"), table]
             }
             _ => [text(&record, "database"), None, text(&record, "table")],
         };
@@ -156,8 +195,25 @@ fn members(json: &str) -> Option<Members<'_>> {
     serde_json::from_str(json).ok()
 }
 
-fn text(members: &Members<'_>, name: &str) -> Option<String> {
-    serde_json::from_str(members.get(name)?.get()).ok()
+/// A string, which Avro's JSON encoding wraps in `{"string": …}` if it is optional.
+fn text(object: &Members<'_>, name: &str) -> Option<String> {
+    let json = object.get(name)?.get();
+    let unwrapped = || serde_json::from_str(members(json)?.get("string")?.get()).ok();
+    serde_json::from_str(json).ok().or_else(unwrapped)
+}
+
+/// The `.schema.table` that Debezium's topic router adds to a key.
+pub(crate) fn physical_table(key: &[u8]) -> Option<String> {
+    let outer = members(std::str::from_utf8(key).ok()?)?;
+    let payload = outer
+        .get("payload")
+        .and_then(|payload| members(payload.get()));
+    let topic = text(
+        payload.as_ref().unwrap_or(&outer),
+        "__dbz__physicalTableIdentifier",
+    )?;
+    let (start, _) = topic.rmatch_indices('.').nth(1).unwrap_or_default();
+    Some(topic[start..].to_owned())
 }
 
 /// The value inside a dumped record, or the payload beside a Connect schema.
@@ -195,6 +251,11 @@ pub(crate) fn key_columns(format: SourceFormat, record: &[u8]) -> Option<Vec<Str
             .ok()
     };
     match format {
+        SourceFormat::Dms => {
+            let control = members(members(&value)?.get("control")?.get())?;
+            let table = members(control.get("table-def")?.get())?;
+            serde_json::from_str(table.get("primary-key")?.get()).ok()
+        }
         SourceFormat::Canal => listed("pkNames"),
         SourceFormat::GoldenGate => listed("primary_keys"),
         SourceFormat::Maxwell => listed("primary_key_columns").or_else(|| {

@@ -1,0 +1,190 @@
+"""What a Kafka record can hold: Confluent's wire formats, binary keys, garbage and tombstones."""
+
+import io
+import json
+import threading
+import uuid
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import fastavro
+import pytest
+from pipeline_events import once, pipeline, rows, status
+
+
+def record(name, **fields):
+    return {"type": "record", "name": name, "fields": [{"name": k, "type": v} for k, v in fields.items()]}
+
+
+KEY = record("Key", id="long")
+SOURCE = record("Source", **dict.fromkeys(["connector", "db", "schema", "table"], "string"), lsn="long")
+ROW = record("Value", id="long", v=["null", "long"])
+ENVELOPE = record("Envelope", before=["null", ROW], after=["null", "Value"], source=SOURCE, op="string")
+KEY_GUID, VALUE_GUID = uuid.UUID(int=0xAB), uuid.UUID("cc0e0e0e-53c1-4a1a-8f1a-000000000001")
+SCHEMAS = {
+    "/schemas/ids/1": {"schema": json.dumps(KEY)},
+    "/schemas/ids/2": {"schema": json.dumps(ENVELOPE)},
+    "/schemas/ids/3": {"schema": '{"type":"object"}', "schemaType": "JSON"},
+    "/schemas/ids/4": {"schema": "message Value {}", "schemaType": "PROTOBUF"},
+    f"/schemas/guids/{KEY_GUID}": {"schema": json.dumps(KEY)},
+    f"/schemas/guids/{VALUE_GUID}": {"schema": json.dumps(ENVELOPE)},
+}
+KEYED = [{"keys": ["id"]}]
+
+
+@pytest.fixture
+def registry():
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            server.requests.append(self.path)
+            self.send_response(503 if server.is_down else 200 if self.path in SCHEMAS else 404)
+            self.end_headers()
+            self.wfile.write(json.dumps(SCHEMAS.get(self.path, {"error_code": 40403})).encode())
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.url, server.requests, server.is_down = f"http://127.0.0.1:{server.server_port}", [], False
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+def avro(schema, datum):
+    out = io.BytesIO()
+    fastavro.schemaless_writer(out, schema, datum)
+    return out.getvalue()
+
+
+def prefix(number):
+    return number.to_bytes(5, "big")
+
+
+def framed(change):
+    return prefix(1) + avro(KEY, change[0]), prefix(2) + avro(ENVELOPE, change[1])
+
+
+@pytest.mark.parametrize(
+    "poison, has_registry, cause",
+    [
+        (prefix(7) + b"\x02\x04hi", False, "set source.kafka.schema_registry"),
+        (prefix(7) + b"\x02\x04hi", True, "the registry has no schema 7"),
+        (prefix(2) + b"\x02", True, "schema 2: invalid Avro record"),
+        (prefix(4) + b"\x00\x08\x01", True, "found PROTOBUF"),
+    ],
+)
+def test_an_unreadable_value_is_an_invalid_event_of_its_topic(cli, kafka, db, registry, poison, has_registry, cause):
+    kafka.send("shop.a", [db.change("a", 1, 1), (None, poison), db.change("a", 2, 2)], 0)
+    kafka.send("shop.b", [db.change("b", 1, 1)], 0)
+    source = kafka.source(**({"schema_registry": registry.url} if has_registry else {}))
+    error = once(cli, pipeline(cli, source), code=1)["a"]["error"]
+    assert error["code"] == "INVALID_RECORD" and cause in error["message"]
+    assert cli.rows("b") == db.rows("b")
+    assert once(cli, pipeline(cli, source, defaults={"on_invalid": "quarantine"}))["a"]["quarantined"] == 1
+    assert cli.rows("a") == db.rows("a")
+    (reject,) = cli.json("rejects", "a")
+    assert reject["offset"] == 1 and cause in reject["detail"]
+
+
+def test_an_unreadable_flat_value_and_a_flat_tombstone_are_reported(cli, kafka):
+    kafka.send("shop.a", [({"id": 1}, {"id": 1}), (None, prefix(7) + b"\x02"), ({"id": 1}, None)], 0)
+    once(cli, pipeline(cli, kafka.source("flat"), [{"sequence_by": "_source_offset", "on_invalid": "quarantine"}]))
+    assert "schema_registry" in cli.json("rejects", "a")[0]["detail"]
+    assert "TOMBSTONE_SKIPPED" in [warning["code"] for warning in cli.json("table", "describe", "a")["warnings"]]
+
+
+def test_a_registry_outage_is_retried(cli, kafka, db, registry, background, eventually):
+    registry.is_down = True
+    kafka.send("shop.a", [framed(db.change("a", 1, 1))], 0)
+    background(pipeline(cli, kafka.source(schema_registry=registry.url), defaults={"on_invalid": "quarantine"}))
+    eventually(lambda: "503" in json.dumps(status(cli)))
+    registry.is_down = False
+    eventually(lambda: rows(cli, "a") == db.rows("a"))
+
+
+@pytest.mark.parametrize("first", [5, 1 << 24 | 0x818101, 1 << 40])
+def test_binary_integer_keys_name_no_schema(cli, kafka, db, registry, first):
+    # The second key is also a valid record of schema 1.
+    keys = [first, 1 << 24 | 0x828201, *range(9 << 24, 30 << 24, 1 << 24)]
+    changes = [*(db.change("a", key, 1) for key in keys[:2]), db.change("a", keys[1], None)]
+    changes += [db.change("a", key, 1) for key in keys[2:]]
+    kafka.send("shop.a", [(key["id"].to_bytes(8, "big"), framed((key, value))[1]) for key, value in changes], 0)
+    once(cli, pipeline(cli, kafka.source(schema_registry=registry.url), KEYED))
+    assert cli.rows("a") == db.rows("a")
+    assert len(registry.requests) <= 3
+
+
+def test_an_avro_key_of_eight_bytes_is_a_key(cli, kafka, db, registry):
+    key, value = framed(db.change("a", 100_000, 1))
+    assert len(key) == 8
+    kafka.send("shop.a", [(key, value), framed(db.change("a", 100_001, 1)), (key, None)], 0)
+    once(cli, pipeline(cli, kafka.source(schema_registry=registry.url)))
+    assert cli.rows("a") == [{"id": 100_001, "v": 1}]
+
+
+def test_schema_guids_in_headers(cli, kafka, db, registry):
+    headers = {"__key_schema_id": b"\x01" + KEY_GUID.bytes, "__value_schema_id": b"\x01" + VALUE_GUID.bytes}
+    changes = [(avro(KEY, key), avro(ENVELOPE, value)) for key, value in db.workload(["a"], 30)]
+    kafka.send("shop.a", changes, 0, headers=headers)
+    once(cli, pipeline(cli, kafka.source(schema_registry=registry.url)))
+    assert cli.rows("a") == db.rows("a")
+
+
+@pytest.mark.parametrize("has_registry", [False, True])
+def test_json_schema_framing(cli, kafka, db, registry, has_registry):
+    changes = [[prefix(3) + json.dumps(part).encode() for part in change] for change in db.workload(["a"], 30)]
+    kafka.send("shop.a", changes, 0)
+    once(cli, pipeline(cli, kafka.source(**({"schema_registry": registry.url} if has_registry else {}))))
+    assert cli.rows("a") == db.rows("a")
+
+
+def test_a_tombstone_without_its_delete_deletes_the_row(cli, kafka, db):
+    file = pipeline(cli, kafka.source())
+    for key in range(4):
+        kafka.send("shop.a", [db.change("a", key, 1)], key % 2)
+    once(cli, file)
+    kafka.send("shop.a", [(db.change("a", 0, None)[0], None)], 0)
+    kafka.send("shop.a", [db.change("a", 5, 1), (db.change("a", 1, None)[0], None)], 1)
+    assert once(cli, file)["a"]["deleted"] == 2
+    assert cli.rows("a") == db.rows("a")
+
+
+def test_a_table_that_catches_up_applies_its_tombstones(cli, kafka, db):
+    kafka.send("shop.a", [db.change("a", 1, 1), db.change("a", 2, 2)], 0)
+    once(cli, pipeline(cli, kafka.source()))
+    kafka.send("shop.a", [(db.change("a", 1, None)[0], None), (None, b"garbage")], 0)
+    once(cli, pipeline(cli, kafka.source()), code=1)
+    once(cli, pipeline(cli, kafka.source(), defaults={"on_invalid": "quarantine"}))
+    assert cli.rows("a") == db.rows("a")
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_tombstone_in_a_shared_topic_needs_the_name_of_its_table(cli, kafka, db, is_named):
+    key = {"id": 1} | ({"__dbz__physicalTableIdentifier": "shop.public.a"} if is_named else {})
+    kafka.send("shop.all", [db.change("a", 1, 1), db.change("b", 1, 1), db.change("b", 2, 1), (key, None)], 0)
+    once(cli, pipeline(cli, kafka.source()))
+    codes = [warning["code"] for warning in cli.json("table", "describe", "a")["warnings"]]
+    assert (len(cli.rows("a")), "TOMBSTONE_SKIPPED" in codes) == ((0, False) if is_named else (1, True))
+    assert cli.rows("b") == db.rows("b")
+
+
+def test_tombstones_in_a_dump_of_several_topics(cli, db):
+    def land(name, *records):
+        lines = [dict(topic=f"shop.{t}", partition=0, offset=n, key=key, value=value) for t, n, (key, value) in records]
+        cli.write(f"landing/{name}.jsonl", lines)
+        once(cli, pipeline(cli, {"format": "debezium", "path": "landing"}))
+
+    land("1", *((table, n, db.change(table, n, 1)) for n in range(3) for table in "ab"))
+    gone = [(db.change(table, key, None)[0], None) for table, key in [("a", 0), ("b", 1)]]
+    land("2", ("a", 5, gone[0]), ("b", 3, db.change("b", 7, 1)), ("a", 6, db.change("a", 7, 1)), ("b", 9, gone[1]))
+    assert (cli.rows("a"), cli.rows("b")) == (db.rows("a"), db.rows("b"))
+
+
+def test_a_schema_change_reaches_its_table_and_creates_none(cli, kafka, db):
+    def rename(table):
+        source = db.change(table, 9, None)[1]["source"]
+        return {"databaseName": "shop"}, {"source": source, "ddl": f"ALTER TABLE {table} RENAME COLUMN v TO w"}
+
+    file = pipeline(cli, kafka.source())
+    kafka.send("shop.a", [db.change("a", 1, 7)], 0)
+    once(cli, file)
+    kafka.send("shop.schema", [rename("a"), rename("unseen")], 0)
+    assert list(once(cli, file)) == ["a"]
+    assert cli.rows("a") == [{"id": 1, "w": 7}]
