@@ -42,6 +42,9 @@ async fn run(work: &Work) -> Result<Manifest> {
         snapshot.known.clone_from(&known);
     }
     let (events, settled) = read_all(work, spec, &means).await?;
+    if let Some(manifest) = Manifest::of_reshape(work, &settled)? {
+        return Ok(manifest);
+    }
     let matches = known.map(|known| known.matches()).unwrap_or_default();
     let mut table = BatchTable::open(&context, &settled, COMPOSER)?;
     if work.rebuild_index {

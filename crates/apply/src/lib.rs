@@ -36,8 +36,10 @@ mod lookup;
 mod merging;
 mod plan;
 mod read;
+mod reader_features;
 mod reject;
 mod remote_object;
+mod reshape;
 mod snapshot;
 mod spill;
 mod table;
@@ -75,6 +77,7 @@ pub use lookup::key_state::{KeyState, key_state};
 pub use observer::{BatchObserver, BatchPhase, BatchProgress};
 pub use reject::reject_schema;
 pub use remote_object::{ObjectVersion, RemoteObject};
+pub use reshape::{Reshape, ReshapeWork};
 pub use table::progress;
 pub use tidegate_index::{
     LARGE_ENTRIES as LARGE_RUN_ENTRIES, OpenIndexes, is_damage as is_index_damage,

@@ -1,5 +1,10 @@
 //! The spec that follows from what decoding met and the plan did not know (R-E1, R-E2).
 
+pub(crate) mod ddl;
+pub(crate) mod defaults;
+mod statement;
+mod warnings;
+
 use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{ColumnSpec, RESERVED, ResolvedSpec, SchemaEvolution};
 use tidegate_change::{Code, Error, HIDDEN_PREFIX, Result, types};
@@ -58,6 +63,7 @@ pub fn evolve(
         {
             grow_column(&mut next, field)?;
         }
+        defaults::adopt(&mut next, spec, findings, first);
     }
     if policy == SchemaEvolution::WidenTypes {
         for field in &findings.widened {
@@ -76,7 +82,7 @@ fn add_column(next: &mut ResolvedSpec, field: &SeenField, since: u32) -> Result<
         return Ok(());
     };
     let name = &field.name;
-    if next.columns.iter().any(|known| known.column.name == *name) {
+    if next.column(name).is_some() || next.is_dropped(name) {
         return Ok(());
     }
     check_name(next, field)?;
@@ -153,15 +159,18 @@ fn grow_column(next: &mut ResolvedSpec, field: &SeenField) -> Result<()> {
     Ok(())
 }
 
+fn is_reserved(resolved: &ResolvedSpec, name: &str) -> bool {
+    RESERVED.iter().any(|reserved| same_name(reserved, name))
+        || name.trim().to_ascii_lowercase().starts_with(HIDDEN_PREFIX)
+        || (resolved.spec.is_soft_delete() && (name == "is_deleted" || name == "deleted_at"))
+}
+
 fn check_name(next: &ResolvedSpec, field: &SeenField) -> Result<()> {
     let (table, name) = (&next.spec.name, &field.name);
     let place = field.at.as_ref().map(|at| format!("{at}, "));
     let place = format!("table {table}: {}field {name}", place.unwrap_or_default());
     let hint = "rename it under source.columns";
-    let reserved = RESERVED.iter().any(|reserved| same_name(reserved, name))
-        || name.trim().to_ascii_lowercase().starts_with(HIDDEN_PREFIX)
-        || (next.spec.is_soft_delete() && (name == "is_deleted" || name == "deleted_at"));
-    if reserved {
+    if is_reserved(next, name) {
         let message = format!("{place}: the name is reserved");
         return Err(Error::new(Code::ReservedColumn, message).with_hint(hint));
     }

@@ -1,7 +1,7 @@
 //! What decoding met and the plan did not know.
 
 use std::borrow::Cow;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -9,6 +9,8 @@ use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result, SourceBatch, types};
 
+use crate::evolve::ddl::{self, Announced};
+use crate::evolve::defaults::FieldDefault;
 use crate::members;
 use crate::names::{fold, same_name};
 use crate::paths::PathValue;
@@ -77,6 +79,15 @@ pub struct Findings {
     /// What the events show about their source's log.
     #[serde(default)]
     pub order: crate::Observed,
+    /// The columns that the first upsert had no field for.
+    #[serde(default)]
+    pub(crate) lacking_first: Option<BTreeSet<String>>,
+    /// The first default that a schema gave to each field.
+    #[serde(default)]
+    pub(crate) defaults: BTreeMap<String, FieldDefault>,
+    /// The column changes in schema change records.
+    #[serde(default)]
+    pub(crate) announced: Vec<Announced>,
 }
 
 impl Findings {
@@ -89,6 +100,11 @@ impl Findings {
         merge_fields(&mut self.widened, other.widened);
         merge_fields(&mut self.grown, other.grown);
         self.lacking.extend(other.lacking);
+        self.lacking_first = self.lacking_first.take().or(other.lacking_first);
+        for (name, default) in other.defaults {
+            self.defaults.entry(name).or_insert(default);
+        }
+        self.announced.extend(other.announced);
         self.has_fixed_fields |= other.has_fixed_fields;
         match (&self.position, other.position) {
             (Some(a), Some(b)) if *a != b => {
@@ -173,6 +189,9 @@ pub(crate) struct FieldOrder<'p> {
     misfits: Vec<Seen>,
     grown: Vec<Seen>,
     lacking: BTreeSet<String>,
+    lacking_first: Option<BTreeSet<String>>,
+    defaults: BTreeMap<String, FieldDefault>,
+    announced: Vec<Announced>,
     has_events: bool,
     position: Option<DataType>,
     position_at: Option<FoundAt>,
@@ -205,6 +224,9 @@ impl<'p> FieldOrder<'p> {
             misfits: vec![Seen::Nothing; plan.columns.len()],
             grown: vec![Seen::Nothing; plan.columns.len()],
             lacking: BTreeSet::new(),
+            lacking_first: None,
+            defaults: BTreeMap::new(),
+            announced: Vec::new(),
             has_events: false,
             position: None,
             position_at: None,
@@ -358,6 +380,40 @@ impl<'p> FieldOrder<'p> {
         }
     }
 
+    /// Notes the defaults in a schema, which has the columns for which `has` holds.
+    pub(crate) fn observe_defaults(
+        &mut self,
+        defaults: &[(String, serde_json::Value)],
+        has: impl Fn(usize) -> bool,
+    ) {
+        let plan = self.plan;
+        let columns = plan.columns.iter().enumerate();
+        let columns = columns.filter(|(at, column)| !has(*at) && column.metadata.is_none());
+        let mut lacking = BTreeSet::new();
+        for (_, column) in columns {
+            lacking.insert(column.name.clone());
+            // Rows report only the columns that no default fills.
+            if column.default.is_some() {
+                self.lacking.insert(column.name.clone());
+            }
+        }
+        for (field, value) in defaults {
+            let column = self.column(field).and_then(|at| plan.columns.get(at));
+            let name = column.map_or_else(|| plan.renamed(field), |own| own.name.as_str());
+            let entry = self.defaults.entry(name.to_owned());
+            entry.or_insert_with(|| FieldDefault {
+                value: value.clone(),
+                lacking: lacking.clone(),
+            });
+        }
+    }
+
+    /// Notes the column changes in a schema change record.
+    pub(crate) fn observe_ddl(&mut self, line: &str) {
+        let announced = ddl::announced(self.plan, line, &self.here());
+        self.announced.extend(announced.unwrap_or_default());
+    }
+
     fn observe(&mut self, name: &str, note: impl FnOnce(&mut Seen)) {
         let place = match self.places.get(name) {
             Some(place) => *place,
@@ -384,14 +440,17 @@ impl<'p> FieldOrder<'p> {
         for (grown, builder) in self.grown.iter_mut().zip(rows.builders()) {
             grown.join(builder.new_members());
         }
-        let lacking = self
-            .plan
-            .columns
-            .iter()
-            .zip(&rows.lacking)
-            .filter(|(_, lacks)| **lacks);
-        self.lacking
-            .extend(lacking.map(|(column, _)| column.name.clone()));
+        let plan = self.plan;
+        let names = |lacking: &[bool]| -> BTreeSet<String> {
+            let columns = plan.columns.iter().zip(lacking).filter(|(_, own)| **own);
+            columns.map(|(column, _)| column.name.clone()).collect()
+        };
+        self.lacking.extend(names(&rows.lacking));
+        if self.lacking_first.is_none() && rows.len() > 0 {
+            // Columns that come whole take no single events.
+            let whole = rows.lacking.contains(&true).then_some(&rows.lacking);
+            self.lacking_first = rows.lacking_first.as_ref().or(whole).map(|own| names(own));
+        }
         for (seen, misfit) in self.misfits.iter_mut().zip(&rows.misfits) {
             seen.join(misfit.clone());
         }
@@ -444,6 +503,9 @@ impl<'p> FieldOrder<'p> {
             widened: widened.collect(),
             grown: grown.collect(),
             lacking: self.lacking,
+            lacking_first: self.lacking_first,
+            defaults: self.defaults,
+            announced: self.announced,
             has_fixed_fields: self.has_events,
             fields,
             position: self.position,

@@ -1,6 +1,8 @@
 //! Matches source field names to columns, ignoring case and surrounding spaces.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use tidegate_change::spec::ResolvedSpec;
 
 use crate::scan::{Scanned, Scanner};
 
@@ -20,6 +22,14 @@ pub(crate) fn same_name(a: &str, b: &str) -> bool {
         || (!(a.is_ascii() && b.is_ascii()) && folded_chars(a).eq(folded_chars(b)))
 }
 
+/// The table's names for source fields: `source.columns`, and the renames of columns that do not exist yet.
+pub(crate) fn renames(spec: &ResolvedSpec) -> BTreeMap<String, String> {
+    let former = spec.former_names();
+    let former = former.filter(|(_, name)| spec.column(name).is_none());
+    let former = former.map(|(old, new)| (old.to_owned(), new.to_owned()));
+    former.chain(spec.spec.source.columns.clone()).collect()
+}
+
 /// Column positions by source field name. An exact match takes precedence.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ColumnNames {
@@ -27,6 +37,8 @@ pub(crate) struct ColumnNames {
     /// None where `source.columns` maps several spellings, so that only exact matches are safe.
     folded: HashMap<String, Option<usize>>,
     renamed: HashSet<String>,
+    /// By the folded names that columns had before a rename.
+    former: HashMap<String, usize>,
 }
 
 impl ColumnNames {
@@ -36,6 +48,16 @@ impl ColumnNames {
             renamed: renamed.cloned().collect(),
             ..Self::default()
         }
+    }
+
+    /// Lets events from before a rename fill the renamed column.
+    pub(crate) fn with_former_names(mut self, spec: &ResolvedSpec) -> Self {
+        for (old, new) in spec.former_names() {
+            let position = spec.columns.iter().position(|own| own.column.name == new);
+            self.former
+                .extend(position.map(|position| (fold(old), position)));
+        }
+        self
     }
 
     pub(crate) fn insert(&mut self, name: Box<str>, column: usize) {
@@ -48,7 +70,11 @@ impl ColumnNames {
 
     pub(crate) fn get(&self, name: &str) -> Option<&usize> {
         match self.exact.get(name) {
-            None if !self.renamed.contains(name) => self.folded.get(&fold(name))?.as_ref(),
+            None if !self.renamed.contains(name) => {
+                let name = fold(name);
+                let folded = self.folded.get(&name);
+                folded.map_or_else(|| self.former.get(&name), Option::as_ref)
+            }
             exact => exact,
         }
     }

@@ -179,6 +179,14 @@ fn typed_columns(
     from: Option<&TableSnapshot>,
 ) -> Result<Vec<Column>> {
     let mut columns = previous.to_vec();
+    // All files are rewritten for a rename, so its target has no earlier type.
+    if let Some(from) = from.filter(|_| !spec.column_changes.is_empty()) {
+        let stored: Option<ResolvedSpec> = from.domain(SPEC_DOMAIN)?;
+        let known = stored.map_or(0, |stored| stored.column_changes.len());
+        for change in spec.column_changes.iter().skip(known) {
+            columns.retain(|column| Some(column.name.as_str()) != change.target());
+        }
+    }
     if spec.sequence_type.is_some() && from.is_some_and(|from| from.files.iter().next().is_none()) {
         let schema = visible_schema(spec)?;
         columns.retain(|column| {

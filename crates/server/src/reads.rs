@@ -4,6 +4,7 @@ use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_query::{ChangesStart, FeedBounds, ReadOptions, Rows};
 use tidegate_rpc::flight::{ChangesTicket, ReadTicket, RejectsTicket, StreamTicket, Ticket};
 
+use crate::description::resolved_spec;
 use crate::reader::Reader;
 
 /// Rows, and the version that they reach where a stream reader asked.
@@ -52,7 +53,7 @@ async fn read(reader: &Reader, ticket: ReadTicket) -> Result<Rows> {
     let version = version_of(reader, &ticket).await?;
     let snapshot = reader.snapshot(&table, version).await?;
     let order_by = match ticket.order {
-        true => Some(reader.resolved(&table).await?.spec.order_columns()),
+        true => Some(resolved_spec(&table, &snapshot)?.spec.order_columns()),
         false => None,
     };
     let options = ReadOptions {

@@ -82,7 +82,7 @@ def test_a_batch_does_not_lock_out_readers(cli, other_readers):
     cli.create(spec({"n": "integer"}, schema_evolution="widen_types"))
     assert not codes(cli.apply("t", [{"id": 1, "seq": 1, "n": 2**40}]))
     row = {"id": 1, "seq": 2, "n": 2**40, "Price (net)": 5, "items": [{"a b": 1}, {"a b": 2}]}
-    assert not codes(cli.apply("t", [row | {"items": [{"a b": 1}, {"A B": 2}]}]))
+    assert set(codes(cli.apply("t", [row | {"items": [{"a b": 1}, {"A B": 2}]}]))) == {"NEW_COLUMN"}
     for reader, rows in other_readers(cli.location("t")).items():
         assert rows == [row], reader
 

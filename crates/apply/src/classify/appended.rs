@@ -1,13 +1,16 @@
 //! The keys of an append table's rows, and what a repeated snapshot does to them (R-K7).
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BinaryArray};
+use arrow::array::{ArrayRef, AsArray, BinaryArray, RecordBatch, RecordBatchOptions};
+use arrow::datatypes::{Field, Schema};
 use serde_json::Value;
 use tidegate_change::position::position_keys;
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::source::{SourceBatch, SourceOperation};
-use tidegate_change::{Digest, Result, json};
+use tidegate_change::spec::ColumnChange;
+use tidegate_change::{Digest, Error, Result, json};
 use tidegate_decode::{OrderRules, append_identity, without_unused_members};
 
 use super::Classifier;
@@ -34,7 +37,14 @@ impl Classifier {
 
     pub(super) fn append_keys(&self, batch: &SourceBatch) -> Result<ArrayRef> {
         let enveloped = &self.spec.source.metadata_columns;
-        let is_content = |name: &str| !enveloped.values().any(|own| own == name);
+        let changes = &self.layout.column_changes;
+        let original = |name| ColumnChange::original_name(changes, name);
+        let enveloped: Vec<&str> = enveloped
+            .values()
+            .map(|name| original(name.as_str()))
+            .collect();
+        let is_content = |name: &str| !enveloped.contains(&name);
+        let batch = &*self.with_original_names(batch)?;
         let Some(sequence) = &batch.position else {
             return position_keys(batch, is_content);
         };
@@ -64,6 +74,27 @@ impl Classifier {
             Ok(Some(key))
         });
         Ok(Arc::new(distinct.collect::<Result<BinaryArray>>()?))
+    }
+
+    /// Column names are part of a row's identity, which a rename must not change.
+    fn with_original_names<'b>(&self, batch: &'b SourceBatch) -> Result<Cow<'b, SourceBatch>> {
+        let changes = &self.layout.column_changes;
+        if changes.is_empty() {
+            return Ok(Cow::Borrowed(batch));
+        }
+        let fields = batch.columns.schema_ref().fields().iter().map(|field| {
+            Field::clone(field).with_name(ColumnChange::original_name(changes, field.name()))
+        });
+        let columns = RecordBatch::try_new_with_options(
+            Arc::new(Schema::new(fields.collect::<Vec<_>>())),
+            batch.columns.columns().to_vec(),
+            &RecordBatchOptions::new().with_row_count(Some(batch.len())),
+        );
+        Ok(Cow::Owned(SourceBatch {
+            columns: columns
+                .map_err(|e| Error::internal("failed to rename columns").with_source(e))?,
+            ..batch.clone()
+        }))
     }
 
     /// Ignores the rows that a later snapshot has replaced.

@@ -1,52 +1,12 @@
 //! Side effects of schema evolution and value conversion that only show once the batch is merged.
 
-use tidegate_change::{Code, Counters, Error, Result, Warning, Warnings};
+use tidegate_change::{Code, Counters, Error, Result};
 use tidegate_decode::SEQUENCE_TRUNCATED;
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
 
 use crate::read::settle::Settled;
-
-/// Reader features that a batch can enable, with their effect.
-const FEATURES: [(&str, &str); 3] = [
-    (
-        "typeWidening",
-        "delta-rs and Polars cannot read the table now; to avoid this, declare the wider type when creating a table",
-    ),
-    ("columnMapping", "Polars cannot read the table now"),
-    (
-        "timestampNtz",
-        "current Spark, delta-rs, DuckDB and Polars support it, but older readers may not",
-    ),
-];
-
-/// Warns of the reader features that the actions enable on a table that may already have readers.
-pub(super) fn report_reader_features(
-    before: &TableSnapshot,
-    actions: &[Action],
-    warnings: &mut Warnings,
-) {
-    let has = |features: &Option<Vec<String>>, name: &str| {
-        features.iter().flatten().any(|feature| feature == name)
-    };
-    for action in actions {
-        let Action::Protocol(protocol) = action else {
-            continue;
-        };
-        for (name, effect) in FEATURES {
-            let is_harmless = name == "timestampNtz" && before.files.is_empty();
-            if has(&protocol.reader_features, name)
-                && !has(&before.protocol.reader_features, name)
-                && !is_harmless
-            {
-                warnings.push(Warning::new(
-                    "READER_FEATURE",
-                    format!("this batch enabled the Delta reader feature {name}: {effect}"),
-                ));
-            }
-        }
-    }
-}
+pub(super) use crate::reader_features::report_reader_features;
 
 /// Present once a table has stored a sequence without its digits beyond microseconds.
 const TRUNCATED: &str = "tidegate.truncated";

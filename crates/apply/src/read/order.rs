@@ -36,6 +36,11 @@ impl ReadOrder {
         }
     }
 
+    /// The commit time of the table's latest change before the batch.
+    pub(super) fn latest_commit_ms(&self) -> Option<i64> {
+        self.before.latest_commit_ms()
+    }
+
     /// The order that the batch needs, and its outcome. The outcome is final only if the order equals this one.
     pub(super) fn settle(&self, spec: &TableSpec, observed: &Observed) -> Result<(Self, Advance)> {
         if let Some(state) = self.before.begin_epoch(spec, observed) {

@@ -1,6 +1,6 @@
 //! What an existing table's spec may change to.
 //!
-//! Columns may be added and widened; retention, policies, the source's format and options, the feed mode,
+//! Columns may be added, widened, renamed and dropped; retention, policies, the source's format and options, the feed mode,
 //! the number of buckets (by doubling), the column list (by addition) and upkeep may change. Everything that
 //! gives stored rows their meaning may not: keys, sequence, types, conditions, partial-update options.
 
@@ -14,7 +14,14 @@ use crate::{Code, Error, Result, types};
 /// `INVALID_ALTER` that names the field which may not change, or what is wrong with the new spec.
 pub fn alter(stored: &ResolvedSpec, mut new: TableSpec) -> Result<ResolvedSpec> {
     new.source.epoch = new.source.epoch.max(stored.spec.source.epoch);
+    let mut stored = stored.clone();
+    // First, so that dropping a key is reported as such.
+    for (name, to) in new.clone().take_column_changes() {
+        stored.request(&name, to.as_deref())?;
+    }
+    let stored = &stored;
     new.validate()?;
+    new.take_column_changes();
     check_fixed(&stored.spec, &new)?;
     check_buckets(&stored.spec, &new)?;
     check_column_lists(&stored.spec, &new)?;
@@ -25,6 +32,7 @@ pub fn alter(stored: &ResolvedSpec, mut new: TableSpec) -> Result<ResolvedSpec> 
         columns,
         sequence_type: stored.sequence_type.clone(),
         schema_number,
+        column_changes: stored.column_changes.clone(),
     };
     if !resolved.columns.is_empty() {
         resolved.layout()?;
@@ -190,10 +198,10 @@ fn check_none_lost(stored: &ResolvedSpec, new: &TableSpec, declared: &[ColumnSpe
     };
     match before.iter().find(|old| !stays(old)) {
         None => Ok(()),
-        Some(lost) => Err(refused(
-            &stored.spec,
-            &format!("schema cannot drop column {}", lost.name),
-        )),
+        Some(lost) => Err(
+            refused(&stored.spec, &format!("schema lacks column {}", lost.name))
+                .with_hint("declare it, or list it under renamed_columns or dropped_columns"),
+        ),
     }
 }
 

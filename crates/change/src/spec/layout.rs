@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use serde::{Deserialize, Serialize};
 
-use super::{ColumnSpec, OneOrMany, TableMode, TableSpec, TimestampEncoding};
+use super::{ColumnChange, ColumnSpec, OneOrMany, TableMode, TableSpec, TimestampEncoding};
 use crate::history::HistoryLayout;
 use crate::position::POSITION_TYPE;
 use crate::{Code, Error, Result, hidden, types};
@@ -96,6 +96,9 @@ pub struct ResolvedSpec {
     pub sequence_type: Option<String>,
     /// Number of the newest schema; rises with each added or widened column.
     pub schema_number: u32,
+    /// The renames and drops so far, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub column_changes: Vec<ColumnChange>,
 }
 
 /// What a stored column is.
@@ -163,12 +166,18 @@ pub struct TableLayout {
     pub authors_future_columns: bool,
     /// Number of the newest schema.
     pub schema_number: u32,
+    /// The renames and drops so far.
+    pub column_changes: Vec<ColumnChange>,
 }
 
 impl ResolvedSpec {
     /// A spec of which nothing but the declaration is known.
     #[must_use]
-    pub fn declared(spec: TableSpec) -> Self {
+    pub fn declared(mut spec: TableSpec) -> Self {
+        let requested = spec.take_column_changes().into_iter();
+        let column_changes = requested
+            .map(|(name, to)| ColumnChange::new(&name, to.as_deref()))
+            .collect();
         let columns = spec
             .schema
             .iter()
@@ -183,6 +192,7 @@ impl ResolvedSpec {
             columns,
             sequence_type: None,
             schema_number: 0,
+            column_changes,
         }
     }
 
@@ -222,6 +232,7 @@ impl ResolvedSpec {
             history: HistoryLayout::of(&self.spec),
             authors_future_columns: false,
             schema_number: self.schema_number,
+            column_changes: self.column_changes.clone(),
         };
         self.check_history_layout(&layout)?;
         Ok(layout)

@@ -5,6 +5,7 @@
 //! with once the source columns are known; [`alter`] says what may change later.
 
 pub mod alter;
+mod column_changes;
 mod duration;
 pub mod layout;
 mod options;
@@ -16,6 +17,7 @@ mod validate_history;
 
 use serde::{Deserialize, Serialize};
 
+pub use column_changes::{ChangeKind, ColumnChange};
 pub use duration::{Retention, parse_duration_ms};
 pub use layout::{ResolvedSpec, TableLayout};
 pub use options::{
@@ -228,6 +230,12 @@ pub struct TableSpec {
     /// Free-form metadata. SQL stores comments, `NOT NULL` and user `TBLPROPERTIES` here.
     #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
     pub properties: std::collections::BTreeMap<String, String>,
+    /// Renames for an alter to apply, from old name to new name. They are recorded, not stored in the spec.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub renamed_columns: std::collections::BTreeMap<String, String>,
+    /// Columns for an alter to drop.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dropped_columns: Vec<String>,
     /// Where the events come from.
     #[serde(default)]
     pub source: SourceSpec,

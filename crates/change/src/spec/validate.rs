@@ -42,6 +42,7 @@ impl TableSpec {
         self.check_snapshots()?;
         self.check_sequence()?;
         self.check_renames()?;
+        self.check_column_changes()?;
         self.check_change_options()?;
         self.check_update_list()?;
         self.check_physical()
@@ -119,7 +120,7 @@ impl TableSpec {
         self.check_declared_names(&columns.iter().map(|c| c.name.as_str()).collect())
     }
 
-    fn check_not_reserved(&self, name: &str) -> Result<()> {
+    pub(super) fn check_not_reserved(&self, name: &str) -> Result<()> {
         let reserved = RESERVED.contains(&name)
             || name.to_ascii_lowercase().starts_with(HIDDEN_PREFIX)
             || (self.is_soft_delete() && (name == "is_deleted" || name == "deleted_at"));

@@ -3,13 +3,15 @@
 use std::io::{BufRead, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
+use clap::{ArgAction, Args, Subcommand};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
+use tidegate_change::spec::{ColumnSpec, ResolvedSpec};
 use tidegate_change::text::time::write_timestamp;
 use tidegate_change::{BatchId, Code, Error, Result, TableSpec, TableVersion};
 use tidegate_server::HistoryLine;
 
+use super::warnings;
 use crate::context::Context;
 use crate::render;
 
@@ -20,9 +22,9 @@ pub(crate) enum Noun {
     Create(CreateArguments),
     /// List the tables.
     List,
-    /// Show a table's version, watermark, size and spec.
+    /// Show a table's version, watermark, size, warnings and spec.
     Describe(NameArguments),
-    /// Replace a table's spec.
+    /// Replace a table's spec, or change one column.
     Alter(AlterArguments),
     /// Continue after the source's log restarted: its new events rank above all earlier ones.
     NewEpoch(NameArguments),
@@ -30,6 +32,13 @@ pub(crate) enum Noun {
     Drop(DropArguments),
     /// Allow writes to a quarantined table after fixing the cause.
     Release(NameArguments),
+    /// Remove a table's warnings after dealing with their cause.
+    Acknowledge {
+        /// Table name.
+        table: String,
+        #[command(flatten)]
+        codes: warnings::Codes,
+    },
     /// Show the versions of a table, latest first.
     History(HistoryArguments),
     /// Register an existing table, recovering its state from its files.
@@ -53,12 +62,26 @@ pub(crate) struct NameArguments {
 
 /// Arguments of `alter`.
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("change").required(true))]
 pub(crate) struct AlterArguments {
     /// Table name.
     table: String,
     /// The new spec, YAML or JSON; - is standard input.
-    #[arg(short, long, value_name = "SPEC")]
-    file: PathBuf,
+    #[arg(short, long, value_name = "SPEC", group = "change")]
+    file: Option<PathBuf>,
+    /// Rename a column. If the table has both, their values are merged.
+    #[arg(long, num_args = 2, value_names = ["OLD", "NEW"], group = "change", action = ArgAction::Set)]
+    rename_column: Vec<String>,
+    /// Drop a column and its values.
+    #[arg(long, value_name = "NAME", group = "change")]
+    drop_column: Option<String>,
+    /// Add a column, also one that was dropped.
+    #[arg(long, num_args = 2, value_names = ["NAME", "TYPE"], group = "change", action = ArgAction::Set)]
+    add_column: Vec<String>,
+    /// Give a column a default, which also fills the rows in which no event has set it.
+    #[arg(long, num_args = 2, value_names = ["NAME", "VALUE"], group = "change", action = ArgAction::Set)]
+    #[arg(allow_negative_numbers = true)]
+    set_default: Vec<String>,
 }
 
 /// Arguments of `drop`.
@@ -160,9 +183,47 @@ async fn new_epoch(context: &Context, table: &str) -> Result<TableVersion> {
     let backend = context.backend();
     let mut spec = backend.describe_table(table).await?.spec.spec;
     spec.source.epoch = Some(spec.source.epoch.unwrap_or(0).saturating_add(1));
-    let text = serde_json::to_string(&spec)
-        .map_err(|e| Error::internal("failed to serialize the spec").with_source(e))?;
+    let text = spec.to_json()?;
     backend.alter_table(table, spec, &text).await
+}
+
+async fn alter(context: &Context, arguments: &AlterArguments) -> Result<TableVersion> {
+    let (backend, table) = (context.backend(), &arguments.table);
+    let (spec, text) = match &arguments.file {
+        Some(file) => read_spec_text(file)?,
+        None => {
+            let spec = changed_spec(&backend.describe_table(table).await?.spec, arguments)?;
+            let text = spec.to_json()?;
+            (spec, text)
+        }
+    };
+    backend.alter_table(table, spec, &text).await
+}
+
+/// The stored spec with the change to one column that the flags ask for.
+fn changed_spec(stored: &ResolvedSpec, arguments: &AlterArguments) -> Result<TableSpec> {
+    if let [from, to] = arguments.rename_column.as_slice() {
+        return stored.changing(from, Some(to));
+    }
+    if let [name, type_name] = arguments.add_column.as_slice() {
+        let column = serde_json::from_value(json!({"name": name, "type": type_name}))
+            .map_err(|e| Error::internal("failed to declare a column").with_source(e))?;
+        if stored.find_column(name).is_some() {
+            let message = format!("table {}: column {name} already exists", arguments.table);
+            return Err(Error::new(Code::InvalidAlter, message));
+        }
+        return Ok(stored.declaring(column));
+    }
+    if let [name, text] = arguments.set_default.as_slice() {
+        let column = stored.require_column(name)?;
+        let parsed = serde_json::from_str(text).ok();
+        let parsed = parsed.filter(|_| column.type_name != "string");
+        return Ok(stored.declaring(ColumnSpec {
+            default: Some(parsed.unwrap_or_else(|| json!(text))),
+            ..column.clone()
+        }));
+    }
+    stored.changing(arguments.drop_column.as_deref().unwrap_or_default(), None)
 }
 
 pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
@@ -172,10 +233,9 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
             let (spec, text) = read_spec_text(&arguments.file)?;
             (spec.name.clone(), backend.create_table(spec, &text).await?)
         }
-        Noun::Alter(AlterArguments { table, file }) => {
-            let (spec, text) = read_spec_text(&file)?;
-            let version = backend.alter_table(&table, spec, &text).await?;
-            (table, version)
+        Noun::Alter(arguments) => {
+            let version = alter(context, &arguments).await?;
+            (arguments.table, version)
         }
         Noun::NewEpoch(NameArguments { table }) => {
             let version = new_epoch(context, &table).await?;
@@ -195,6 +255,10 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
                 .await?;
             context.say(&format!("dropped {}", arguments.table));
             return Ok(());
+        }
+        Noun::Acknowledge { table, codes } => {
+            let removed = backend.acknowledge(&table, &codes.codes).await?;
+            return warnings::acknowledged(context, &removed);
         }
         Noun::List => {
             let tables = backend.list_tables().await?;

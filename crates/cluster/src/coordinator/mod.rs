@@ -14,6 +14,7 @@
 //! - `submit_all`: batches of several tables, decided together; `watermark`: a check of every batch.
 //! - `replay`, `batch_ids`: retries of committed batches.
 //! - `restore`: back to an earlier version; `remedy`: the ways out of quarantine.
+//! - `warnings`: the warnings that a table keeps until they are acknowledged.
 //! - `checkpoint`: checkpoints fenced against drops; `references`: files that the Delta log needs.
 //!
 //! A coordinator holds no state that a decision needs: another one on the same log can continue at any
@@ -39,6 +40,7 @@ mod release;
 mod remedy;
 mod removal;
 mod replay;
+mod reshape;
 mod restore;
 mod right;
 mod schema;
@@ -49,6 +51,7 @@ mod take_over;
 #[cfg(test)]
 mod tests;
 mod vacuum;
+mod warnings;
 mod watermark;
 
 use std::collections::BTreeMap;

@@ -2,6 +2,7 @@
 
 use futures::TryStreamExt;
 use object_store::ObjectStore;
+use tidegate_apply::Reshape;
 use tidegate_change::spec::{ResolvedSpec, TableSpec, alter};
 use tidegate_change::{Code, Error, Kind, Result, TableVersion};
 use tidegate_delta::actions::Action;
@@ -133,7 +134,12 @@ impl Coordinator {
         let digest = table.head_digest;
         let log = self.log(&table)?;
         let snapshot = self.snapshots.at(id, &log, (head, digest)).await?;
-        let resolved = alter::alter(&resolved_spec(name, &snapshot)?, spec.clone())?;
+        let stored = resolved_spec(name, &snapshot)?;
+        let resolved = alter::alter(&stored, spec.clone())?;
+        if let Some(reshape) = Reshape::between(&snapshot, &stored, &resolved)? {
+            let (head, warnings) = ((id, &*table, &*snapshot), &mut Vec::new());
+            return Box::pin(self.commit_reshape(head, &reshape, warnings)).await;
+        }
         let actions = TableDefinition::evolve(&resolved, &snapshot)?.changes_from(&snapshot);
         if actions.is_empty() {
             return Ok(Some(head));
@@ -237,7 +243,7 @@ impl Coordinator {
     }
 
     /// Commits actions of kind `Schema`; None when another commit was first.
-    async fn commit_schema(
+    pub(super) async fn commit_schema(
         &self,
         id: &TableId,
         table: &TableState,

@@ -1,14 +1,14 @@
 //! One batch, from its key to its answer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
 use tidegate_apply::work::SourceFile;
 use tidegate_apply::{BatchObserver, BatchPhase, BatchProgress, Manifest, Work, is_index_damage};
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{BatchResult, Code, Error, Kind, Result};
+use tidegate_change::{BatchResult, Code, Error, Kind, Result, Warning};
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
@@ -64,6 +64,8 @@ pub(super) struct Submitted<'a> {
     pub(super) request: &'a BatchRequest,
     /// Memory that an execution may use.
     pub(super) memory_bytes: u64,
+    /// The warnings of the commit that changed the table's columns for this batch.
+    pub(super) column_warnings: OnceLock<Vec<Warning>>,
     rebuild_index: bool,
     tries_count: u32,
     losses_count: u32,
@@ -170,6 +172,7 @@ impl Coordinator {
             id,
             request,
             memory_bytes: self.options.limits.memory_bytes,
+            column_warnings: OnceLock::new(),
             tries_count: 0,
             losses_count: 0,
         })
@@ -273,27 +276,31 @@ impl Coordinator {
         let started = self.parts.clock.monotonic_ns();
         let snapshot = self.head_snapshot(open.id, table).await?;
         let mut manifest = self.execute(open, Arc::clone(&snapshot), batch).await?;
+        if Box::pin(self.reshape_first(open, &snapshot, batch, &mut manifest)).await? {
+            return Ok(Executed::Ended(Try::Lost));
+        }
         super::watermark::check(&table.name, &snapshot, &manifest.actions)?;
-        let version = open.table.next_version();
         let result = BatchResult {
             table: open.table.name.clone(),
             batch_id: request.key.id.clone(),
-            version,
+            version: open.table.next_version(),
             watermark: manifest.watermark.clone(),
             offsets: next_offsets(&manifest.offsets, &request.offsets),
             counters: manifest.counters,
             other: manifest.other.clone(),
-            warnings: manifest.warnings.clone(),
+            warnings: batch.with_column_warnings(&manifest.warnings),
             seconds: seconds(self.parts.clock.monotonic_ns().saturating_sub(started)),
         };
         if request.dry_run {
             return Ok(Executed::Ended(Try::Answered(Box::new(result))));
         }
         tell_committing(request, &manifest);
-        manifest
-            .actions
-            .extend(Box::pin(self.archive_ids(open)).await?);
+        let archived = Box::pin(self.archive_ids(open)).await?;
+        manifest.actions.extend(archived);
         let time_ms = self.commit_time(open.table);
+        let warnings =
+            super::warnings::of_batch(&snapshot, &manifest.warnings, &manifest.actions, time_ms)?;
+        manifest.actions.extend(warnings);
         let offsets = risen(open.table, &result.offsets);
         let draft = Draft {
             id: open.id,

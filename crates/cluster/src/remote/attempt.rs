@@ -83,6 +83,9 @@ impl<'a> Attempt<'a> {
     /// Runs the batch.
     pub(super) async fn run(&self) -> Result<Manifest> {
         let read = self.read_all().await?;
+        if let Some(manifest) = Manifest::of_reshape(self.work, &read.settled)? {
+            return Ok(manifest);
+        }
         Box::pin(self.merge_and_compose(read)).await
     }
 

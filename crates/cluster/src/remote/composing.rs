@@ -59,7 +59,7 @@ impl Attempt<'_> {
             }
             let lost = self.finish(&mut owners, decision).await?;
             if lost.is_empty() {
-                return self.compose(composer, owners, decision).await;
+                return Box::pin(self.compose(composer, owners, decision)).await;
             }
             // What they wrote of the feed is lost with them: their buckets are merged again by others.
             for task in lost {

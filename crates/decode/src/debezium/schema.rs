@@ -4,14 +4,19 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use serde_json::Value;
+use tidegate_change::json;
 
+use super::append_typed;
 use super::types::SourceType;
+use crate::column::{Column, TextRules};
 use crate::findings::FieldOrder;
 use crate::plan::DecodePlan;
-use crate::scan::{Scanned, Scanner};
+use crate::scan::{Raw, Scanned, Scanner};
 
 /// Most schemas that are remembered; a mixed source has a few per table.
 const SCHEMAS_MAX: usize = 64;
+/// What Debezium puts in place of a default that the database computes, such as `now()`.
+const COMPUTED_DEFAULTS: [&str; 2] = ["1970-01-01", "00000000-0000-0000-0000-000000000000"];
 
 /// The types that a schema gives to the plan's columns; None where it lacks the column.
 #[derive(Debug)]
@@ -21,10 +26,12 @@ pub(crate) struct Binding {
     unknown: Vec<(String, SourceType)>,
     /// Their names.
     pub(crate) unknown_names: HashSet<Box<str>>,
+    /// The defaults of fields, as a spec declares them.
+    defaults: Vec<(String, Value)>,
 }
 
 impl Binding {
-    fn new(plan: &DecodePlan, row: SourceType) -> Self {
+    fn new(plan: &DecodePlan, row: SourceType, schema: &Value) -> Self {
         let mut types = vec![None; plan.columns.len()];
         let mut unknown = Vec::new();
         if let SourceType::Struct(members) = row {
@@ -47,6 +54,11 @@ impl Binding {
                 .map(|(name, _)| name.as_str().into())
                 .collect(),
             unknown,
+            defaults: (schema.get("fields").and_then(Value::as_array))
+                .into_iter()
+                .flatten()
+                .filter_map(field_default)
+                .collect(),
         }
     }
 
@@ -60,7 +72,23 @@ impl Binding {
                 fields.observe_column(column, source.natural());
             }
         }
+        let has = |column: usize| self.types.get(column).is_some_and(Option::is_some);
+        fields.observe_defaults(&self.defaults, has);
     }
+}
+
+/// The name and default of a field, if that is a constant which a column of the field's type can read.
+fn field_default(field: &Value) -> Option<(String, Value)> {
+    let default = field.get("default").filter(|value| !value.is_null())?;
+    let source = SourceType::parse(field)?;
+    let mut column = Column::new(&source.natural(), TextRules::default()).ok()?;
+    append_typed(&mut column, Raw(&default.to_string()), &source).ok()?;
+    let value = json::value_at(&column.finish().ok()?, 0).ok()?;
+    column.append_json(Raw(&value.to_string())).ok()?;
+    let text = value.as_str().unwrap_or_default();
+    let is_computed = COMPUTED_DEFAULTS.iter().any(|own| text.starts_with(own));
+    let name = field.get("field")?.as_str()?;
+    (!is_computed && !value.is_null()).then(|| (name.to_owned(), value))
 }
 
 /// What a schema says of rows.
@@ -158,10 +186,12 @@ impl Described {
                 member(&schema, after).or_else(|| member(&schema, before))
             }
         };
-        match (row.map(SourceType::parse), self) {
-            (Some(Some(row)), _) => RowSchema::Typed(Arc::new(Binding::new(plan, row))),
+        match (row.map(|row| (SourceType::parse(row), row)), self) {
+            (Some((Some(row), schema)), _) => {
+                RowSchema::Typed(Arc::new(Binding::new(plan, row, schema)))
+            }
             (None, _) | (_, Self::Key) => RowSchema::Untyped,
-            (Some(None), Self::Envelope | Self::Row) => RowSchema::Unreadable,
+            (Some((None, _)), Self::Envelope | Self::Row) => RowSchema::Unreadable,
         }
     }
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidegate_change::spec::{FeedMode, ResolvedSpec, ScdType};
+use tidegate_change::spec::{ChangeKind, ColumnChange, FeedMode, ResolvedSpec, ScdType};
 use tidegate_change::{Code, Error, Result, TableVersion, types};
 
-use super::VersionRange;
-use crate::actions::{Action, Metadata, SPEC_DOMAIN, parse_commit};
+use super::{VersionRange, renames};
+use crate::actions::{Action, Metadata, SPEC_DOMAIN, domain_value, parse_commit};
 use crate::definition::properties;
 use crate::log::{DeltaLog, TableSnapshot};
 use crate::names;
@@ -34,6 +34,10 @@ impl Epoch {
 #[derive(Debug, Default)]
 pub(super) struct Epochs {
     by_version: BTreeMap<TableVersion, Epoch>,
+    /// The renames and drops up to the latest version.
+    changes: Vec<ColumnChange>,
+    /// If there are any: the schema that reads the files of a version and later ones.
+    schemas: BTreeMap<TableVersion, TableSchema>,
 }
 
 /// Metadata and spec at a version.
@@ -49,6 +53,12 @@ impl State {
             metadata: Arc::clone(&snapshot.metadata),
             spec: snapshot.domains.get(SPEC_DOMAIN).cloned(),
         }
+    }
+
+    fn column_changes(&self) -> Result<Vec<ColumnChange>> {
+        let parse = |text: &String| domain_value::<ResolvedSpec>(SPEC_DOMAIN, text);
+        let spec = self.spec.as_ref().map(parse).transpose()?;
+        Ok(spec.map(|spec| spec.column_changes).unwrap_or_default())
     }
 }
 
@@ -80,7 +90,18 @@ impl Epochs {
             (false, true) => None,
             (false, false) => Some(State::of(&log.snapshot(Some(range.first)).await?)),
         };
-        let mut epochs = Self::default();
+        let mut epochs = Self {
+            changes: State::of(latest).column_changes()?,
+            ..Self::default()
+        };
+        // The first commit may replace files that have the columns of the version before it.
+        if let Some(before) = range.first.0.checked_sub(1).map(TableVersion)
+            && !epochs.changes.is_empty()
+            && changed.first().is_some_and(|(at, _)| *at == range.first)
+        {
+            let snapshot = log.snapshot(Some(before)).await?;
+            epochs.locate(before, &State::of(&snapshot), latest)?;
+        }
         if let Some(state) = &state {
             epochs.enter(range.first, state, latest)?;
         }
@@ -99,6 +120,34 @@ impl Epochs {
         found.map(|(_, epoch)| epoch.clone()).unwrap_or_default()
     }
 
+    /// The schemas that read the files which a version adds and removes; None if no column was renamed or dropped.
+    pub(super) fn schemas_at(&self, version: TableVersion) -> Option<(TableSchema, TableSchema)> {
+        let (_, own) = self.schemas.range(..=version).next_back()?;
+        let before = self.schemas.range(..version).next_back();
+        let before = before.map_or(own, |(_, schema)| schema);
+        Some((own.clone(), before.clone()))
+    }
+
+    /// Notes how the files of a version are read, and returns the column changes since.
+    fn locate(
+        &mut self,
+        version: TableVersion,
+        state: &State,
+        latest: &TableSnapshot,
+    ) -> Result<Vec<ColumnChange>> {
+        if self.changes.is_empty() {
+            return Ok(Vec::new());
+        }
+        // A restore may have taken changes back; the columns must match by name then.
+        let earlier = state.column_changes()?;
+        let since = self.changes.strip_prefix(earlier.as_slice());
+        let since = since.unwrap_or_default().to_vec();
+        let then = TableSchema::from_metadata(&state.metadata)?;
+        let schema = renames::located(latest.schema(), &then, &since)?;
+        self.schemas.insert(version, schema);
+        Ok(since)
+    }
+
     fn enter(
         &mut self,
         version: TableVersion,
@@ -113,14 +162,14 @@ impl Epochs {
             let message = format!("version {version}: the change feed was disabled");
             return Err(Error::new(Code::NotRecorded, message));
         }
-        check_schema(version, &state.metadata, latest.schema())?;
-        self.by_version.insert(
-            version,
-            Epoch {
-                identity: identity(state, FeedMode::Inferred)
-                    .map_err(|e| e.context(format!("version {version}: the stored spec")))?,
-            },
-        );
+        let changes = self.locate(version, state, latest)?;
+        check_schema(version, &state.metadata, latest.schema(), &changes)?;
+        let identity = identity(state, FeedMode::Inferred)
+            .map_err(|e| e.context(format!("version {version}: the stored spec")))?;
+        let identity = identity.iter();
+        let identity = identity.filter_map(|name| renames::current_name(&changes, name));
+        let identity = identity.map(str::to_owned).collect();
+        self.by_version.insert(version, Epoch { identity });
         Ok(())
     }
 }
@@ -164,13 +213,25 @@ fn identity(state: &State, mode: FeedMode) -> Result<Arc<[String]>> {
 }
 
 /// Whether the latest schema can hold the rows of an older one.
-fn check_schema(version: TableVersion, metadata: &Metadata, latest: &TableSchema) -> Result<()> {
+fn check_schema(
+    version: TableVersion,
+    metadata: &Metadata,
+    latest: &TableSchema,
+    changes: &[ColumnChange],
+) -> Result<()> {
     let then = TableSchema::from_metadata(metadata)?;
     for field in then.arrow().fields() {
-        let name = field.name();
+        let Some(name) = renames::current_name(changes, field.name()) else {
+            continue;
+        };
+        let is_rewritten = changes.iter().any(|own| own.target() == Some(name));
+        // A merge has converted the column's values, but perhaps not those that were replaced before it.
+        let is_merged =
+            |own: &ColumnChange| matches!(&own.kind, ChangeKind::Merged(to) if to == name);
         let holds = latest.field(name).is_some_and(|(physical, logical)| {
-            physical.name() == then.physical_name(name)
+            (is_rewritten || physical.name() == then.physical_name(name))
                 && (field.data_type().is_nested()
+                    || changes.iter().any(is_merged)
                     // A placeholder for a derived sequence, which changes only while the table has no rows.
                     || (field.data_type().is_integer() && logical.data_type().is_nested())
                     || types::widens_to(field.data_type(), logical.data_type()))

@@ -12,6 +12,7 @@ mod pair;
 mod plan;
 mod range;
 mod record;
+mod renames;
 mod rows;
 
 use std::sync::Arc;
@@ -58,7 +59,10 @@ pub fn feed_schema(table: &TableSchema) -> SchemaRef {
 #[derive(Clone, Debug)]
 pub(crate) struct FeedReader {
     root: TableRoot,
+    /// The latest columns, as the files of the current version name them.
     schema: TableSchema,
+    /// The same for the files that the version removes.
+    removed_schema: TableSchema,
     output: SchemaRef,
     paired_rows_max: u64,
 }
@@ -124,6 +128,7 @@ impl FeedReader {
         Self {
             root: log.root().clone(),
             output: feed_schema(&schema),
+            removed_schema: schema.clone(),
             schema,
             paired_rows_max: PAIRED_ROWS_MAX,
         }
@@ -162,6 +167,9 @@ impl FeedStream {
             }
             let commit = self.log.read_commit(self.next).await?;
             let epoch = self.epochs.at(self.next);
+            if let Some((schema, removed)) = self.epochs.schemas_at(self.next) {
+                (self.reader.schema, self.reader.removed_schema) = (schema, removed);
+            }
             self.current = Some(VersionChanges::of_commit(&self.reader, &commit, epoch).await?);
             self.next = self.next.next();
         }

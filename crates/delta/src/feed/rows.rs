@@ -212,12 +212,16 @@ impl Stamp {
 
 async fn open_unit(reader: &FeedReader, unit: Unit) -> Result<FileStream> {
     let mut options = ReadOptions::live(Arc::clone(reader.schema.arrow()));
+    let schema = match unit.kind {
+        UnitKind::Insert => &reader.schema,
+        UnitKind::Delete => &reader.removed_schema,
+    };
     match unit.positions {
-        None => read_file(&reader.root, &reader.schema, &unit.file, &options).await,
+        None => read_file(&reader.root, schema, &unit.file, &options).await,
         Some(positions) => {
             options.rows = RowSelection::Positions(positions);
             options.apply_deletion_vector = false;
-            read_file(&reader.root, &reader.schema, &unit.file, &options).await
+            read_file(&reader.root, schema, &unit.file, &options).await
         }
     }
 }

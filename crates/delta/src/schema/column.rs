@@ -54,6 +54,11 @@ impl Column {
             .insert(PHYSICAL_NAME.into(), physical_name.into());
     }
 
+    /// Reads the column from another one of a file.
+    pub(crate) fn set_physical_name(&mut self, name: &str) {
+        self.metadata.insert(PHYSICAL_NAME.into(), name.into());
+    }
+
     fn arrow_field(&self, physical: bool) -> Field {
         let name = if physical {
             self.physical_name()

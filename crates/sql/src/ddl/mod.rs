@@ -128,7 +128,9 @@ pub(crate) async fn manage(
     );
     let table = context.session.namespace.table(&name, &reader);
     let permission = match command {
-        TableCommand::Alter(_) => Permission::Write(&table),
+        TableCommand::Alter(_)
+        | TableCommand::RenameColumn { .. }
+        | TableCommand::DropColumns { .. } => Permission::Write(&table),
         TableCommand::Optimize { .. } | TableCommand::Vacuum { .. } => Permission::Maintain(&table),
         TableCommand::Drop { .. }
         | TableCommand::RestoreVersion(_)
@@ -137,6 +139,19 @@ pub(crate) async fn manage(
     context.caller.require_on(permission, &table)?;
     match command {
         TableCommand::Alter(changes) => alter_table(&writer, &reader, &table, &changes).await,
+        TableCommand::RenameColumn { from, to } => {
+            let stored = reader.resolved(&table).boxed().await?;
+            replace_spec(&writer, &table, stored.changing(&from, Some(&to))?).await
+        }
+        TableCommand::DropColumns { names, if_exists } => {
+            let mut stored = reader.resolved(&table).boxed().await?;
+            for name in names {
+                if !if_exists || stored.find_column(&name).is_some() {
+                    stored.spec = stored.changing(&name, None)?;
+                }
+            }
+            replace_spec(&writer, &table, stored.spec).await
+        }
         TableCommand::Drop { if_exists: true } if !exists(&reader, &table) => {
             Outcome::status(format!("table {table} does not exist"))
         }
@@ -186,10 +201,11 @@ pub(crate) async fn alter_table(
             kept.extend(changes.columns.iter().map(|column| column.name.clone()));
         }
     }
-    let version = writer
-        .alter_table(table, changes.apply_to(spec)?)
-        .boxed()
-        .await?;
+    replace_spec(writer, table, changes.apply_to(spec)?).await
+}
+
+async fn replace_spec(writer: &Embedded, table: &str, spec: TableSpec) -> Result<Outcome> {
+    let version = writer.alter_table(table, spec).boxed().await?;
     Outcome::status(format!("table {table} is at version {version}"))
 }
 

@@ -186,6 +186,7 @@ async fn apply(
         options.snapshot = Some(Snapshot {
             version: Some(text),
             position: None,
+            scope: None,
         });
     }
     let plan = context.deadline.bound(planner.query(&events.query)).await?;

@@ -181,6 +181,30 @@ impl Cursor {
 
     pub(super) fn alter(&mut self) -> Result<Statement> {
         let (name, mut changes) = (self.name()?, TableDefinition::default());
+        if self.take("RENAME COLUMN") {
+            let from = self.identifier()?;
+            self.expect("TO")?;
+            let to = self.identifier()?;
+            return Ok(Statement::Table(
+                name,
+                TableCommand::RenameColumn { from, to },
+            ));
+        }
+        if self.take("DROP COLUMNS") || self.take("DROP COLUMN") {
+            let if_exists = self.take("IF EXISTS");
+            let is_enclosed = self.take("(");
+            let mut names = vec![self.identifier()?];
+            while self.take(",") {
+                names.push(self.identifier()?);
+            }
+            if is_enclosed {
+                self.expect(")")?;
+            }
+            return Ok(Statement::Table(
+                name,
+                TableCommand::DropColumns { names, if_exists },
+            ));
+        }
         if self.take("SET TBLPROPERTIES") {
             changes.properties.extend(self.list(Self::property)?);
         } else if self.take("ADD COLUMNS") || self.take("ADD COLUMN") {
@@ -194,7 +218,7 @@ impl Cursor {
         } else {
             return Err(self
                 .unsupported("clause")
-                .with_hint("ALTER TABLE supports SET TBLPROPERTIES and ADD COLUMNS"));
+                .with_hint("ALTER TABLE supports SET TBLPROPERTIES, ADD COLUMNS, RENAME COLUMN and DROP COLUMNS"));
         }
         Ok(Statement::Table(name, TableCommand::Alter(changes)))
     }

@@ -106,6 +106,14 @@ pub(crate) struct ColumnDefinition {
 #[derive(Clone, Debug)]
 pub(crate) enum TableCommand {
     Alter(TableDefinition),
+    RenameColumn {
+        from: String,
+        to: String,
+    },
+    DropColumns {
+        names: Vec<String>,
+        if_exists: bool,
+    },
     Drop {
         if_exists: bool,
     },

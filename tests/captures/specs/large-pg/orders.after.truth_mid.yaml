@@ -1,4 +1,4 @@
-# amount has four places since the source was altered.
+# The source gave amount four places, and added channel with a default.
 name: orders
 schema:
   - {name: id, type: long}
@@ -7,7 +7,7 @@ schema:
   - {name: amount, type: "decimal(16,4)", scale: 4}
   - {name: placed_at, type: timestamp}
   - {name: note, type: string}
-  - {name: channel, type: string}
+  - {name: channel, type: string, default: web}
 keys: [id]
 change_data_feed: true
 absent_fields: keep

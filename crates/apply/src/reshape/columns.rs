@@ -1,0 +1,106 @@
+//! What each column of the new spec is made of.
+
+use std::cmp::Reverse;
+
+use arrow::array::ArrayRef;
+use tidegate_change::spec::layout::{ColumnRole, TableColumn};
+use tidegate_change::spec::{ColumnChange, ResolvedSpec, TableLayout};
+use tidegate_change::{Result, json};
+
+/// A stored column after the change.
+#[derive(Debug)]
+pub(super) struct Target {
+    pub(super) name: String,
+    /// The columns that supply its values, latest first. A new column has none, and a merged one several.
+    pub(super) sources: Vec<TableColumn>,
+    /// The value of rows in which no event set it.
+    pub(super) default: Option<ArrayRef>,
+}
+
+/// The columns before and after a change.
+#[derive(Debug)]
+pub(super) struct ColumnPlan {
+    pub(super) before: TableLayout,
+    /// The spec to store.
+    pub(super) resolved: ResolvedSpec,
+    pub(super) targets: Vec<Target>,
+}
+
+impl Target {
+    pub(super) fn changes_values(&self) -> bool {
+        self.default.is_some() || self.sources.len() > 1
+    }
+}
+
+impl ColumnPlan {
+    /// None if the stored rows are right as they are.
+    pub(super) fn between(before: &ResolvedSpec, after: &ResolvedSpec) -> Result<Option<Self>> {
+        let changes = after.column_changes.get(before.column_changes.len()..);
+        let changes = changes.unwrap_or_default();
+        let has_default = after.columns.iter().any(|own| own.column.default.is_some());
+        if before.columns.is_empty() || (changes.is_empty() && !has_default) {
+            return Ok(None);
+        }
+        let mut plan = Self {
+            before: before.layout()?,
+            resolved: after.clone(),
+            targets: Vec::new(),
+        };
+        let stored = &plan.before.columns;
+        let successor =
+            |own: &TableColumn| ColumnChange::follow(changes, &own.name).map(String::from);
+        for column in after.layout()?.columns {
+            let sources = stored.iter().rev().cloned();
+            let mut sources: Vec<_> = sources
+                .filter(|own| successor(own).as_ref() == Some(&column.name))
+                .collect();
+            sources.sort_by_key(|own| Reverse(own.since));
+            let default = new_default(before, after, &column, &sources)?;
+            if default.is_some() {
+                // Every row sets the column from now on.
+                plan.resolved.columns[column.source].since = 0;
+            }
+            plan.targets.push(Target {
+                name: column.name,
+                sources,
+                default,
+            });
+        }
+        let moves = |own: &TableColumn| successor(own).as_ref() != Some(&own.name);
+        let is_needed = stored.iter().any(moves) || plan.changes_values();
+        Ok(is_needed.then_some(plan))
+    }
+
+    /// Whether rows change for the change feed, and not only the names of their columns.
+    pub(super) fn changes_values(&self) -> bool {
+        self.targets.iter().any(Target::changes_values)
+    }
+
+    /// Whether state files hold a column that changes: all have the key, and those of SCD 2 whole rows.
+    pub(super) fn changes_states(&self) -> bool {
+        let keys = self.before.keys.iter();
+        let keys = keys.map(|at| &self.before.columns[*at].name);
+        self.before.history.is_some() || keys.ne(&self.resolved.spec.keys)
+    }
+}
+
+/// The default of a column that had none. Filling keys or partition columns would move rows.
+fn new_default(
+    before: &ResolvedSpec,
+    after: &ResolvedSpec,
+    column: &TableColumn,
+    sources: &[TableColumn],
+) -> Result<Option<ArrayRef>> {
+    let had_default = |own: &TableColumn| before.columns[own.source].column.default.is_some();
+    let is_fixed =
+        matches!(column.role, ColumnRole::Key(_)) || after.spec.partition_by.contains(&column.name);
+    let default = after.columns[column.source].column.default.as_ref();
+    let default = default.filter(|_| !is_fixed && !sources.iter().any(had_default));
+    let context = format!(
+        "table {}: default of column {}",
+        after.spec.name, column.name
+    );
+    default
+        .map(|value| json::scalar(&column.data_type, value).map_err(|e| e.context(context)))
+        .transpose()
+}

@@ -1,0 +1,134 @@
+//! Converts stored rows to the new columns. Pure.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, RecordBatch, new_null_array};
+use arrow::compute::interleave;
+use arrow::datatypes::{DataType, SchemaRef};
+use arrow::error::ArrowError;
+use tidegate_change::sequence::SequenceEncoder;
+use tidegate_change::{Code, Error, Result};
+use tidegate_delta::schema::conform;
+
+use super::authors::Authors;
+use super::columns::{ColumnPlan, Target};
+
+/// Where a row's value of a merged or filled column comes from.
+#[derive(Clone, Copy, Debug)]
+enum Choice {
+    /// The source column that an event set last.
+    Set(usize),
+    /// No event of the row set any source column. This one may have inherited a value.
+    Unset(usize),
+    Default,
+}
+
+/// The rows, of a data file or a state file, in the schema that such a file has after the change.
+pub(super) fn convert(
+    plan: &ColumnPlan,
+    rows: &RecordBatch,
+    schema: &SchemaRef,
+    encoder: &SequenceEncoder,
+) -> Result<RecordBatch> {
+    let authors = Authors::of(rows, encoder)?;
+    let mut columns = Vec::new();
+    let mut choices = HashMap::new();
+    for field in schema.fields() {
+        let target = plan.targets.iter().find(|own| own.name == *field.name());
+        let Some(target) = target else {
+            columns.push(Arc::clone(column(rows, field.name())?));
+            continue;
+        };
+        let sources = source_values(target, rows, field.data_type())?;
+        match authors.as_ref().filter(|_| target.changes_values()) {
+            Some(authors) => {
+                let chosen = (0..rows.num_rows()).map(|row| choose(target, &sources, authors, row));
+                let chosen: Vec<Choice> = chosen.collect();
+                columns.push(gather(target, &sources, &chosen)?);
+                choices.insert(target.name.as_str(), chosen);
+            }
+            None => columns.push(match sources.into_iter().next() {
+                Some(values) => values,
+                None => new_null_array(field.data_type(), rows.num_rows()),
+            }),
+        }
+    }
+    if let Some(authors) = &authors {
+        let at = schema.index_of(authors.name).map_err(failed)?;
+        columns[at] = rename_leaves(plan, authors, &choices)?;
+    }
+    RecordBatch::try_new(Arc::clone(schema), columns).map_err(failed)
+}
+
+fn source_values(target: &Target, rows: &RecordBatch, wanted: &DataType) -> Result<Vec<ArrayRef>> {
+    let sources = target.sources.iter().map(|source| {
+        // The cause is left out, because it quotes the value.
+        conform(column(rows, &source.name)?, wanted).map_err(|_| {
+            let message = format!("column {}: a value does not fit type {wanted}", source.name);
+            Error::new(Code::InvalidAlter, message).with_hint("widen the column first")
+        })
+    });
+    sources.collect()
+}
+
+/// The latest author wins. An event that lacks a field may set it to NULL, so a value wins a tie.
+fn choose(target: &Target, sources: &[ArrayRef], authors: &Authors<'_>, row: usize) -> Choice {
+    let candidates = target.sources.iter().zip(sources).enumerate();
+    let ranked = candidates.map(|(at, (column, values))| {
+        let author = authors.of_value(row, column, values.is_null(row));
+        (author, values.is_valid(row), std::cmp::Reverse(at))
+    });
+    match ranked.max() {
+        Some((Some(_), _, at)) => Choice::Set(at.0),
+        Some((None, has_value, at)) if has_value || target.default.is_none() => Choice::Unset(at.0),
+        _ => Choice::Default,
+    }
+}
+
+fn gather(target: &Target, sources: &[ArrayRef], chosen: &[Choice]) -> Result<ArrayRef> {
+    let arrays = sources.iter().chain(&target.default);
+    let arrays: Vec<&dyn Array> = arrays.map(AsRef::as_ref).collect();
+    let places = chosen.iter().enumerate().map(|(row, choice)| match choice {
+        Choice::Set(at) | Choice::Unset(at) => (*at, row),
+        Choice::Default => (sources.len(), 0),
+    });
+    interleave(&arrays, &places.collect::<Vec<_>>()).map_err(failed)
+}
+
+/// Moves each column's author to the column that took its value.
+fn rename_leaves(
+    plan: &ColumnPlan,
+    authors: &Authors<'_>,
+    choices: &HashMap<&str, Vec<Choice>>,
+) -> Result<ArrayRef> {
+    let stored = plan.before.columns.iter();
+    let mut successors: HashMap<&str, Option<(&str, usize)>> =
+        stored.map(|own| (own.name.as_str(), None)).collect();
+    for target in &plan.targets {
+        for (at, source) in target.sources.iter().enumerate() {
+            successors.insert(source.name.as_str(), Some((target.name.as_str(), at)));
+        }
+    }
+    authors.renamed(|row, name| {
+        let Some(successor) = successors.get(name) else {
+            // A hidden leaf, such as the commit time.
+            return Some(name);
+        };
+        let (target, at) = (*successor)?;
+        match choices.get(target).map(|chosen| chosen[row]) {
+            None | Some(Choice::Unset(_)) => Some(target),
+            Some(Choice::Set(chosen)) => (chosen == at).then_some(target),
+            Some(Choice::Default) => None,
+        }
+    })
+}
+
+pub(super) fn column<'a>(rows: &'a RecordBatch, name: &str) -> Result<&'a ArrayRef> {
+    rows.column_by_name(name)
+        .ok_or_else(|| Error::internal(format!("stored rows lack column {name}")))
+}
+
+pub(super) fn failed(error: ArrowError) -> Error {
+    Error::internal("failed to convert rows to the new columns").with_source(error)
+}

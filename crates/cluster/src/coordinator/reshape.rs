@@ -1,0 +1,88 @@
+//! Commits that rewrite a table's files, because columns were renamed, dropped or given a default.
+
+use std::sync::Arc;
+
+use tidegate_apply::{Manifest, Reshape, ReshapeWork};
+use tidegate_change::{Result, TableVersion, Warning};
+use tidegate_delta::TableSnapshot;
+
+use super::Coordinator;
+use super::submit::{OpenTry, Submitted, resolved_spec};
+use crate::metadata::{CommitKind, TableId, TableState};
+
+impl Submitted<'_> {
+    /// The warnings of the batch's result.
+    pub(super) fn with_column_warnings(&self, own: &[Warning]) -> Vec<Warning> {
+        let earlier = self.column_warnings.get().into_iter().flatten();
+        earlier.chain(own).cloned().collect()
+    }
+}
+
+impl Coordinator {
+    /// Rewrites the table if the columns of a batch require it; true if the batch must run again.
+    pub(super) async fn reshape_first(
+        &self,
+        open: &OpenTry<'_>,
+        snapshot: &Arc<TableSnapshot>,
+        batch: &Submitted<'_>,
+        manifest: &mut Manifest,
+    ) -> Result<bool> {
+        let Some(after) = &manifest.resolved else {
+            return Ok(false);
+        };
+        let before = resolved_spec(&open.table.name, snapshot)?;
+        let Some(reshape) = Reshape::between(snapshot, &before, after)? else {
+            return Ok(false);
+        };
+        if batch.request.dry_run {
+            let message = "the batch changes columns, which rewrites the table; a dry run cannot count the rows after that";
+            let warning = Warning::new("COLUMN_CHANGED", message);
+            manifest.warnings.push(warning);
+            return Ok(false);
+        }
+        let mut warnings = std::mem::take(&mut manifest.warnings);
+        let head = (open.id, open.table, &**snapshot);
+        let version = self.commit_reshape(head, &reshape, &mut warnings).await?;
+        if version.is_some() {
+            batch.column_warnings.get_or_init(|| warnings);
+        }
+        Ok(true)
+    }
+
+    /// Rewrites the head, `snapshot`, and stores the warnings, to which it adds its own. The caller holds the
+    /// table's lock. None when another commit was first.
+    pub(super) async fn commit_reshape(
+        &self,
+        (id, table, snapshot): (&TableId, &TableState, &TableSnapshot),
+        reshape: &Reshape,
+        warnings: &mut Vec<Warning>,
+    ) -> Result<Option<TableVersion>> {
+        let log = self.log(table)?;
+        let attempt = self.open_plain(id, table, CommitKind::Schema).await?;
+        let open = OpenTry {
+            id,
+            table,
+            log: &log,
+            attempt,
+        };
+        let work = ReshapeWork {
+            root: log.root().clone(),
+            attempt: self.attempt_id(attempt),
+            now_ms: self.parts.clock.now_ms(),
+            limits: self.options.limits.clone(),
+            indexes: self.indexes.clone(),
+        };
+        let commit = async {
+            let (mut actions, own) = Box::pin(reshape.run(&work)).await?;
+            warnings.extend(own.into_vec());
+            let time_ms = self.commit_time(table);
+            actions.extend(super::warnings::of_batch(snapshot, warnings, &[], time_ms)?);
+            let what = (CommitKind::Schema, "ALTER TABLE");
+            self.try_plain(&open, what, actions).await
+        };
+        match commit.await {
+            Ok(Some(version)) => Ok(Some(version)),
+            tried => open.ended(tried, self.give_up(&open).await),
+        }
+    }
+}

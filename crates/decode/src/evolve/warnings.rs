@@ -1,0 +1,195 @@
+//! Warnings about changes to the source's columns, with the commands that resolve them.
+
+use tidegate_change::spec::layout::ResolvedColumn;
+use tidegate_change::spec::{ChangeKind, ColumnChange, ResolvedSpec, SchemaEvolution};
+use tidegate_change::{Error, Warning};
+
+use crate::findings::Findings;
+
+const NOT_APPLIED: &str = "DDL_NOT_APPLIED";
+
+impl Findings {
+    /// The warnings of a batch that settled on `after`. `before` is the stored spec, or None in the first batch.
+    #[must_use]
+    pub fn column_warnings(
+        &self,
+        before: Option<&ResolvedSpec>,
+        after: &ResolvedSpec,
+        latest_ms: Option<i64>,
+    ) -> Vec<Warning> {
+        let mut warnings = match self.announced.is_empty() {
+            true => Vec::new(),
+            false => self.walk_ddl(after, latest_ms).1,
+        };
+        let Some(before) = before else {
+            warnings.extend(self.renames_within(after));
+            return warnings;
+        };
+        let changes = after.column_changes.get(before.column_changes.len()..);
+        let changes = changes.unwrap_or_default();
+        warnings.extend(changes.iter().map(followed));
+        let names = before.columns.iter().map(|own| own.column.name.as_str());
+        let known: Vec<&str> = names
+            .filter_map(|name| ColumnChange::follow(changes, name))
+            .collect();
+        let (old, new): (Vec<_>, Vec<_>) = stored_columns(after)
+            .into_iter()
+            .partition(|own| known.contains(&own.column.name.as_str()));
+        warnings.extend(new.iter().map(|own| added(after, own)));
+        let mut appeared: Vec<&str> = new.iter().map(|own| own.column.name.as_str()).collect();
+        let is_frozen = after.spec.schema_evolution == SchemaEvolution::None;
+        for field in self.fields.iter().filter(|own| own.data_type().is_some()) {
+            let name = field.name.as_str();
+            if !after.is_dropped(name) {
+                // Flat JSON may lack a field in every batch.
+                appeared.extend((is_frozen && self.has_fixed_fields).then_some(name));
+            } else if !is_frozen && !self.announces(name) {
+                warnings.push(ignored(after, name));
+            }
+        }
+        let vanished = old.iter().map(|own| own.column.name.as_str());
+        for from in vanished.filter(|name| self.lacking.contains(*name)) {
+            warnings.extend(appeared.iter().map(|to| possible_rename(after, from, to)));
+        }
+        warnings
+    }
+
+    /// The possible renames in a table's first batch, whose first event stands for the columns before.
+    fn renames_within(&self, spec: &ResolvedSpec) -> Vec<Warning> {
+        // Flat JSON may lack a field in any event.
+        let Some(first) = self
+            .lacking_first
+            .as_ref()
+            .filter(|_| self.has_fixed_fields)
+        else {
+            return Vec::new();
+        };
+        // A default hides whether the first event had the column.
+        let columns = stored_columns(spec).into_iter().map(|own| &own.column);
+        let names = columns
+            .filter(|own| own.default.is_none())
+            .map(|own| &own.name);
+        let lacking = names.filter(|name| self.lacking.contains(*name));
+        let (mut later, vanished): (Vec<_>, Vec<_>) =
+            lacking.partition(|name| first.contains(*name));
+        // A declared column may never have appeared.
+        later.retain(|name| !spec.spec.declares(name));
+        let renames = vanished
+            .iter()
+            .flat_map(|from| later.iter().map(move |to| possible_rename(spec, from, to)));
+        renames.collect()
+    }
+}
+
+/// The source's columns that the table stores.
+fn stored_columns(spec: &ResolvedSpec) -> Vec<&ResolvedColumn> {
+    let table = &spec.spec;
+    let is_stored = |own: &&ResolvedColumn| {
+        let name = &own.column.name;
+        (table.column_list.as_ref()).is_none_or(|list| list.contains(name))
+            && !table
+                .except_column_list
+                .iter()
+                .flatten()
+                .any(|own| own == name)
+            && !table
+                .source
+                .metadata_columns
+                .values()
+                .any(|own| own == name)
+    };
+    spec.columns.iter().filter(is_stored).collect()
+}
+
+/// A `table alter` command that a shell accepts.
+fn command(spec: &ResolvedSpec, flag: &str, arguments: &[&str]) -> String {
+    let quoted =
+        arguments.iter().map(
+            |text| match text.chars().all(|c| c.is_alphanumeric() || c == '_') {
+                true => (*text).to_owned(),
+                false => format!("'{}'", text.replace('\'', r"'\''")),
+            },
+        );
+    let arguments = quoted.collect::<Vec<_>>().join(" ");
+    format!(
+        "`tidegate table alter {} --{flag} {arguments}`",
+        spec.spec.name
+    )
+}
+
+fn added(spec: &ResolvedSpec, own: &ResolvedColumn) -> Warning {
+    let name = &own.column.name;
+    let message = match own.column.default {
+        Some(_) => "added from the source, and existing rows got the default in the event's schema; if the source \
+                    computed their values, take a new snapshot"
+            .to_owned(),
+        None => format!(
+            "added from the source, and NULL in existing rows; if the source gave them a default, run {}",
+            command(spec, "set-default", &[name, "VALUE"])
+        ),
+    };
+    Warning::new("NEW_COLUMN", message).in_column(name)
+}
+
+fn possible_rename(spec: &ResolvedSpec, from: &str, to: &str) -> Warning {
+    let message = format!(
+        "missing from events as the field {to} appears; if the source renamed it, run {}",
+        command(spec, "rename-column", &[from, to])
+    );
+    Warning::new("POSSIBLE_RENAME", message).in_column(from)
+}
+
+fn ignored(spec: &ResolvedSpec, name: &str) -> Warning {
+    let message = format!(
+        "was dropped, so its values in events are ignored; to store them run {}, or set schema_evolution: none to \
+         ignore them silently",
+        command(spec, "add-column", &[name, "TYPE"])
+    );
+    Warning::new("DROPPED_COLUMN", message).in_column(name)
+}
+
+fn followed(change: &ColumnChange) -> Warning {
+    let message = match (change.target(), &change.kind) {
+        (Some(to), _) => format!("renamed to {to} as in the source; update specs and queries"),
+        (None, ChangeKind::Added) => {
+            "the source uses this name again, so it is a new column; if events with the \
+                                      new column arrived before this record, take a new snapshot"
+                .to_owned()
+        }
+        (None, _) => "dropped as in the source; update specs and queries".to_owned(),
+    };
+    Warning::new("COLUMN_CHANGED", message).in_column(&change.name)
+}
+
+fn described(change: &ColumnChange) -> String {
+    match (change.target(), &change.kind) {
+        (Some(to), _) => format!("the source renamed it to {to}"),
+        (None, ChangeKind::Added) => "the source added it again".to_owned(),
+        (None, _) => "the source dropped it".to_owned(),
+    }
+}
+
+pub(super) fn not_applied(spec: &ResolvedSpec, change: &ColumnChange, reason: &str) -> Warning {
+    let name = change.name.as_str();
+    let command = match (change.target(), &change.kind) {
+        (Some(to), _) => command(spec, "rename-column", &[name, to]),
+        (None, ChangeKind::Added) => command(spec, "add-column", &[name, "TYPE"]),
+        (None, _) => command(spec, "drop-column", &[name]),
+    };
+    let what = described(change);
+    Warning::new(
+        NOT_APPLIED,
+        format!("{what}, but {reason}; to follow the source, run {command}"),
+    )
+}
+
+pub(super) fn refused(change: &ColumnChange, error: &Error) -> Warning {
+    let (what, hint) = (described(change), error.hint().unwrap_or_default());
+    Warning::new(NOT_APPLIED, format!("{what}, but {error}; {hint}"))
+}
+
+pub(super) fn name_reused() -> Warning {
+    let message = "the source gave this name to another column within one batch, so rows keep the earlier \
+                   column's values under it; take a new snapshot";
+    Warning::new(NOT_APPLIED, message)
+}

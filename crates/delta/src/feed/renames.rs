@@ -1,0 +1,42 @@
+//! Reads the files of earlier versions under today's column names.
+
+use tidegate_change::Result;
+use tidegate_change::spec::{ChangeKind, ColumnChange};
+
+use crate::schema::TableSchema;
+
+/// The name that a column has after some changes. A column that was merged into another counts as dropped, because
+/// the commit of the merge records the values that moved.
+pub(super) fn current_name<'a>(changes: &'a [ColumnChange], name: &'a str) -> Option<&'a str> {
+    changes
+        .iter()
+        .try_fold(name, |name, change| match &change.kind {
+            _ if change.name != name => Some(name),
+            ChangeKind::Renamed(to) => Some(to.as_str()),
+            ChangeKind::Added => Some(name),
+            ChangeKind::Merged(_) | ChangeKind::Dropped => None,
+        })
+}
+
+/// The latest schema, with the names that its columns have in the files of `then`.
+pub(super) fn located(
+    latest: &TableSchema,
+    then: &TableSchema,
+    changes: &[ColumnChange],
+) -> Result<TableSchema> {
+    let mut columns = latest.columns().to_vec();
+    for (position, column) in columns.iter_mut().enumerate() {
+        let mut earlier = then.columns().iter();
+        match earlier.find(|own| current_name(changes, &own.name) == Some(column.name.as_str())) {
+            Some(earlier) => {
+                if earlier.data_type.arrow(false) == column.data_type.arrow(false) {
+                    column.data_type = earlier.data_type.clone();
+                }
+                column.set_physical_name(earlier.physical_name());
+            }
+            // The files may have a dropped column of the same name.
+            None => column.set_physical_name(&format!("__tidegate_absent_{position}")),
+        }
+    }
+    TableSchema::new(columns, latest.partition_columns().to_vec())
+}
