@@ -56,6 +56,14 @@ groups:
           summary: "Events of {{ $labels.table }} were quarantined."
           description: Run `tidegate rejects {{ $labels.table }}`.
 
+      - alert: TidegateDataWarning
+        expr: max by (job, table, pipeline, code) (tidegate_table_warnings or tidegate_pipeline_warnings) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.table }}{{ $labels.pipeline }} has the unacknowledged warning {{ $labels.code }}."
+          description: Rows may differ from the source. `tidegate table describe` or `tidegate pipeline status` shows the cause and the fix.
+
       - alert: TidegateTableQuarantined
         expr: max by (job, table) (tidegate_table_quarantined) == 1
         labels: {severity: critical}

@@ -43,7 +43,7 @@ pub use outcome::{AttemptId, BatchId, BatchResult, Counters, Digest, TableVersio
 pub use snapshot::Snapshot;
 pub use source::SourceBatch;
 pub use spec::TableSpec;
-pub use warning::{Warning, Warnings};
+pub use warning::{LastingWarning, LastingWarnings, Warning, Warnings};
 
 /// Prefix of every hidden physical column and of every reserved name (R-CL2).
 pub const HIDDEN_PREFIX: &str = "__tidegate_";

@@ -25,6 +25,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod token;
+mod warnings;
 
 pub use batches::{BatchPage, SubmitOptions};
 pub use client::Client;
@@ -39,4 +40,5 @@ pub use tidegate_rpc::flight;
 pub use tidegate_rpc::sql::SqlTicket;
 pub use tidegate_rpc::time::timestamp_ms;
 pub use tidegate_rpc::v1;
+pub use tidegate_rpc::warning::convert_warnings;
 pub use token::Token;

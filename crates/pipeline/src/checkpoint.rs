@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::{Digest, Error, Result};
+use tidegate_change::{Digest, Error, LastingWarnings, Result};
 use tidegate_cluster::metadata::TableId;
 
 use crate::report::Failure;
@@ -22,6 +22,15 @@ pub(crate) struct Checkpoint {
     pub(crate) topics: BTreeMap<String, TopicProgress>,
     /// The ledger of mixed files that all their tables have committed.
     pub(crate) ledger: Option<i64>,
+    /// Unacknowledged warnings that belong to no single table.
+    #[serde(skip_serializing_if = "LastingWarnings::is_empty")]
+    pub(crate) warnings: LastingWarnings,
+    /// The `match` patterns that were reported because they select nothing.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unmatched: BTreeSet<String>,
+    /// The topic names and patterns that were reported because they select nothing.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) missing_topics: BTreeSet<String>,
     /// An error that belongs to no single table.
     pub(crate) error: Option<Failure>,
 }
@@ -35,8 +44,17 @@ pub(crate) struct TableProgress {
     pub(crate) sources: BTreeSet<String>,
     /// The settings that were last applied to the table's spec.
     pub(crate) settings: Option<Digest>,
-    /// Kafka: where the table must catch up from, by `topic/partition`.
+    /// Logs: where the table must catch up from, by `topic/partition`.
     pub(crate) behind: BTreeMap<String, i64>,
+    /// Logs: when a table that is behind was last up to date, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) current_ms: Option<i64>,
+    /// Logs: why the table's offset in a partition no longer applies. Only a seek removes an entry.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) resets: BTreeMap<String, String>,
+    /// Logs: where a seek moved the table before it existed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) floors: BTreeMap<String, i64>,
     /// Delta: the source's id and next version. Passes the table's own position over versions without changes.
     pub(crate) feed: Option<(String, u64)>,
     pub(crate) lag: Lag,
@@ -61,7 +79,22 @@ pub(crate) struct TopicProgress {
     pub(crate) id: Option<i64>,
     pub(crate) sources: BTreeSet<String>,
     pub(crate) partitions: BTreeMap<i32, PartitionProgress>,
+    /// None unless every record since the start was seen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) spans: Option<Spans>,
+    /// A time up to which all partitions have been read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) current_ms: Option<i64>,
+    /// Whether its first records had expired when the pipeline started.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_partial: bool,
+    /// Whether it was reported as deleted, or no longer selected.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_gone: bool,
 }
+
+/// By source table and partition: its first offset, and an offset after its last.
+pub(crate) type Spans = BTreeMap<String, BTreeMap<i32, (i64, i64)>>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -70,6 +103,22 @@ pub(crate) struct PartitionProgress {
     pub(crate) start: i64,
     /// Earlier records are committed in every table that is not behind.
     pub(crate) next: i64,
+    /// The last record that was read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) anchor: Option<Anchor>,
+    /// The first offset that expired unread, until a seek accepts that for all tables.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lost: Option<i64>,
+    /// The first invalid record, while the topic has no source table to receive it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) unrouted: Option<i64>,
+}
+
+/// Identifies a record. An offset that is reused has another leader epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Anchor {
+    pub(crate) offset: i64,
+    pub(crate) epoch: i32,
 }
 
 impl Checkpoint {

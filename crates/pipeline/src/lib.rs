@@ -3,6 +3,7 @@
 //! - `spec` parses the pipeline file, and `routing` finds the table of a record.
 //! - `kafka`, `files` and `delta` are the sources. Each cuts batches and hands them to a `session`, which creates
 //!   tables and commits rows together with source positions, under a fenced epoch.
+//! - `log` drives sources that are ordered logs, such as `kafka`, and `seek` moves positions in them.
 //! - `checkpoint` is the pipeline's own progress; `status` and `report` present it.
 //! - `node` runs stored pipelines on a cluster.
 
@@ -12,15 +13,18 @@ mod discover;
 mod files;
 mod host;
 mod kafka;
+mod log;
 mod manage;
 mod node;
 mod report;
 mod routing;
 mod run;
+mod seek;
 mod session;
 mod spec;
 mod staging;
 mod status;
+mod warnings;
 
 pub use discover::discover;
 pub use host::{Host, TransformInput, Transformer};
@@ -28,5 +32,7 @@ pub use manage::{create, create_caught_up, names, remove};
 pub use node::install;
 pub use report::{Failure, Report, TableReport};
 pub use run::{Event, Observer, RunOptions, run, run_once};
+pub use seek::seek;
 pub use spec::PipelineSpec;
 pub use status::local_pipelines;
+pub use warnings::{acknowledge, add_table_warnings};

@@ -23,6 +23,8 @@ pub enum Event<'a> {
     Failed(&'a Failure),
     /// Input was left for later.
     Notice(&'a str),
+    /// A lasting warning was raised outside a batch.
+    Warned(&'a str),
 }
 
 /// Receives the progress of a run.

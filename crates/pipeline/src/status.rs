@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use tidegate_change::{Error, Result};
 use tidegate_cluster::metadata::PipelineRecord;
 use tidegate_rpc::v1;
+use tidegate_rpc::warning::convert_warnings;
 
 use crate::checkpoint::{Checkpoint, TableProgress};
 use crate::spec::PipelineSpec;
@@ -40,12 +41,14 @@ fn describe(name: &str, checkpoint: Checkpoint, idle: Option<&str>, now_ms: i64)
         },
         pending_count: lag.pending,
         error: error.map(Into::into),
+        warnings: Vec::new(),
     };
     v1::Pipeline {
         name: name.to_owned(),
         source: checkpoint.source,
         state: idle.unwrap_or(active).to_owned(),
         owner_node_id: None,
+        warnings: convert_warnings(checkpoint.warnings.into_vec()),
         error: checkpoint.error.map(Into::into),
         tables: checkpoint.tables.into_iter().map(table).collect(),
     }

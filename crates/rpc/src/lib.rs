@@ -14,6 +14,7 @@ pub mod peers;
 pub mod sql;
 pub mod status;
 pub mod time;
+pub mod warning;
 
 /// The encoded descriptors of all services.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

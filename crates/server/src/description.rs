@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tidegate_apply::progress::IndexSize;
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{BatchId, Error, Result, TableVersion};
+use tidegate_change::{BatchId, Error, LastingWarning, LastingWarnings, Result, TableVersion};
 use tidegate_cluster::coordinator::answer::files_of;
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::SPEC_DOMAIN;
@@ -51,6 +51,8 @@ pub struct TableDescription {
     /// What upkeep has to do with.
     #[serde(flatten)]
     pub condition: TableCondition,
+    /// Warnings that have not been acknowledged, oldest first.
+    pub warnings: Vec<LastingWarning>,
     /// The spec with everything that the first batches fixed.
     pub spec: ResolvedSpec,
 }
@@ -187,6 +189,9 @@ impl TableDescription {
             files: snapshot.files.len() as u64,
             bytes,
             condition: TableCondition::of(snapshot, (rows, dead), log_bytes)?,
+            warnings: snapshot
+                .domain::<LastingWarnings>(LastingWarnings::DOMAIN)?
+                .into_vec(),
             spec: resolved_spec(name, snapshot)?,
         })
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tidegate_apply::Limits;
 use tidegate_change::clock::{Clock, Random, SystemClock, SystemRandom};
 use tidegate_change::spec::TableSpec;
-use tidegate_change::{Error, Result, TableVersion};
+use tidegate_change::{Error, LastingWarning, Result, TableVersion, Warning};
 use tidegate_cluster::catalog::Catalog;
 use tidegate_cluster::heads::Heads;
 use tidegate_cluster::metadata::replicated::{Member, MemberOptions};
@@ -236,6 +236,26 @@ impl Embedded {
         let version = self.coordinator.release(name).await?;
         self.note_heads();
         Ok(version)
+    }
+
+    /// Keeps a warning with a table until it is acknowledged.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
+    pub async fn warn(&self, name: &str, warning: &Warning) -> Result<()> {
+        self.coordinator.warn(name, warning).await?;
+        self.note_heads();
+        Ok(())
+    }
+
+    /// Removes and returns a table's warnings with one of the codes, or all if no code is given.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
+    pub async fn acknowledge(&self, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
+        let acknowledged = self.coordinator.acknowledge(name, codes).await?;
+        self.note_heads();
+        Ok(acknowledged)
     }
 
     /// Takes a table that lies in the lake and that this directory does not know; returns its name.

@@ -54,6 +54,10 @@ def test_the_dashboard_has_data_and_quorum_loss_fires_an_alert(request, repo, cl
             expression = template.replace("$job", "tidegate").replace("$table", ".*").replace("$__rate_interval", "5m")
             eventually(lambda expression=expression: query(expression))
         eventually(lambda: query('ALERTS{alertname="TidegateEventsQuarantined", alertstate="firing"}'))
+        warned = 'ALERTS{alertname="TidegateDataWarning", table="orders", alertstate="pending"}'
+        eventually(lambda: query(warned))
+        nodes[0].run("table", "acknowledge", "orders")
+        eventually(lambda: not query(warned))
 
         no_quorum = 'ALERTS{alertname="TidegateNoQuorum", alertstate="firing"}'
         assert not query(no_quorum)

@@ -44,7 +44,7 @@ pub(super) fn of_batch(
         let message = "every event was filtered out because it belongs to another table; check `source.table`";
         warnings.push(Warning::new("ALL_FILTERED", message).times(skipped));
     } else if counters.events == counters.ignored && skipped + counters.ignored > 0 {
-        let message = "every record was filtered out; see `other` and `ignored` in the result";
+        let message = Warning::NO_ROW_EVENTS;
         warnings.push(Warning::new("ALL_FILTERED", message).times(skipped + counters.ignored));
     }
     if counters.quarantined > 0 {
@@ -52,8 +52,8 @@ pub(super) fn of_batch(
         warnings.push(Warning::new("QUARANTINED_EVENTS", message).times(counters.quarantined));
     }
     if counters.unresolved > 0 {
-        let message =
-            "a key change omitted an unchanged value that the table does not have, so it is NULL";
+        let message = "a key change omitted an unchanged value that the table does not have, so it is \
+                       NULL; snapshot the table again, and set REPLICA IDENTITY FULL to prevent this";
         warnings.push(Warning::new("UNRESOLVED_VALUES", message).times(counters.unresolved));
     }
     warnings.into_vec()

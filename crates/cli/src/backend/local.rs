@@ -4,7 +4,7 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use serde_json::Value;
-use tidegate_change::{BatchResult, Code, Error, Result, TableSpec, TableVersion};
+use tidegate_change::{BatchResult, Code, Error, LastingWarning, Result, TableSpec, TableVersion};
 use tidegate_client::SubmitOptions;
 use tidegate_client::flight::Ticket;
 use tidegate_client::v1::BatchState;
@@ -65,6 +65,10 @@ impl Backend for Local<'_> {
 
     async fn release_table(&self, table: &str) -> Result<TableVersion> {
         self.context.writer().await?.release_table(table).await
+    }
+
+    async fn acknowledge(&self, table: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
+        self.context.writer().await?.acknowledge(table, codes).await
     }
 
     async fn list_tables(&self) -> Result<Vec<TableListing>> {

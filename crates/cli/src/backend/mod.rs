@@ -6,7 +6,7 @@ mod remote;
 
 use async_trait::async_trait;
 use serde_json::Value;
-use tidegate_change::{BatchResult, Result, TableSpec, TableVersion};
+use tidegate_change::{BatchResult, LastingWarning, Result, TableSpec, TableVersion};
 use tidegate_client::flight::Ticket;
 use tidegate_query::StreamedChanges;
 use tidegate_server::{
@@ -39,6 +39,9 @@ pub(crate) trait Backend {
 
     /// Ends the quarantine of a table.
     async fn release_table(&self, table: &str) -> Result<TableVersion>;
+
+    /// Removes and returns a table's warnings with one of the codes, or all if no code is given.
+    async fn acknowledge(&self, table: &str, codes: &[String]) -> Result<Vec<LastingWarning>>;
 
     /// Lists the tables by name.
     async fn list_tables(&self) -> Result<Vec<TableListing>>;

@@ -19,6 +19,7 @@ pub(crate) mod serve;
 pub(crate) mod sql;
 pub(crate) mod table;
 pub(crate) mod token;
+pub(crate) mod warnings;
 
 use std::ffi::OsString;
 

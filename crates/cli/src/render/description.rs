@@ -9,6 +9,7 @@ use tidegate_server::TableDescription;
 
 use super::members::Members;
 use super::{cell, failed, lines, object, yaml};
+use crate::commands::warnings;
 use crate::context::Context;
 
 /// Prints a summary and the spec as YAML; other output formats get every field unchanged.
@@ -22,7 +23,7 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
             Some(bytes) if name.ends_with("bytes") => HumanBytes(bytes).to_string(),
             _ => cell(&value),
         };
-        if name != "spec" && !name.contains("_per_") && !text.is_empty() {
+        if name != "spec" && name != "warnings" && !name.contains("_per_") && !text.is_empty() {
             summary.push(vec![name, text]);
         }
     }
@@ -46,5 +47,7 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
     let mut output = context.output();
     writeln!(output, "{}\nspec:\n  {spec}", lines(&summary))
         .and_then(|()| output.flush())
-        .map_err(failed)
+        .map_err(failed)?;
+    drop(output);
+    warnings::print(context, "", &table.warnings)
 }

@@ -1,11 +1,12 @@
 //! `PipelineService`, and the same status for metrics and the console.
 
 use async_trait::async_trait;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, LastingWarnings, Result};
 use tidegate_cluster::metadata::{PipelineChange, State};
 use tidegate_rpc::status::status_of;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::pipeline_service_server::PipelineService;
+use tidegate_rpc::warning::convert_warnings;
 use tidegate_server::extension::{NodeHandle, PipelineMonitor, PipelineTableView, PipelineView};
 use tonic::{Request, Response, Status};
 
@@ -13,7 +14,7 @@ use crate::host::Host;
 use crate::report::Failure;
 use crate::run::{RunOptions, run};
 use crate::spec::PipelineSpec;
-use crate::{discover, manage, status};
+use crate::{discover, manage, status, warnings};
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -88,7 +89,26 @@ impl PipelineService for PipelineApi {
     }
 
     async fn get_pipeline(&self, request: Request<v1::GetPipelineRequest>) -> Reply<v1::Pipeline> {
-        reply(self.status(&request.get_ref().name).await)
+        let mut pipeline = reply(self.status(&request.get_ref().name).await)?;
+        for table in &mut pipeline.get_mut().tables {
+            let latest = self.host.sink.latest(&table.table).await;
+            let stored = latest.and_then(|(snapshot, _)| snapshot.domain(LastingWarnings::DOMAIN));
+            warnings::add_table_warnings(table, stored);
+        }
+        Ok(pipeline)
+    }
+
+    async fn acknowledge_pipeline_warnings(
+        &self,
+        request: Request<v1::AcknowledgePipelineWarningsRequest>,
+    ) -> Reply<v1::AcknowledgePipelineWarningsResponse> {
+        let request = request.get_ref();
+        let removed = warnings::acknowledge(&self.host, &request.name, &request.codes).await;
+        reply(
+            removed.map(|removed| v1::AcknowledgePipelineWarningsResponse {
+                warnings: convert_warnings(removed),
+            }),
+        )
     }
 
     async fn pause_pipeline(
@@ -103,6 +123,19 @@ impl PipelineService for PipelineApi {
         request: Request<v1::ResumePipelineRequest>,
     ) -> Reply<v1::Pipeline> {
         reply(self.set_paused(&request.get_ref().name, false).await)
+    }
+
+    async fn seek_pipeline(
+        &self,
+        request: Request<v1::SeekPipelineRequest>,
+    ) -> Reply<v1::SeekPipelineResponse> {
+        let (node, host, request) = (self.node.clone(), self.host.clone(), request.into_inner());
+        let work = async move { Box::pin(crate::seek(&host, &request)).await };
+        // In its own task, so that a caller who disconnects does not leave the pipeline paused.
+        let moves = tokio::spawn(async move { node.run(work).await }).await;
+        let moves =
+            moves.unwrap_or_else(|e| Err(Error::internal("a seek panicked").with_source(e)));
+        reply(moves.map(|moves| v1::SeekPipelineResponse { moves }))
     }
 
     async fn drop_pipeline(
@@ -164,6 +197,7 @@ impl PipelineMonitor for PipelineApi {
             state: pipeline.state,
             owner: pipeline.owner_node_id,
             error: pipeline.error.map(text),
+            warnings: convert_warnings(pipeline.warnings),
             tables: pipeline.tables.into_iter().map(table).collect(),
         };
         Ok(self

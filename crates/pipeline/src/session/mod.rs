@@ -4,13 +4,16 @@
 
 mod commit;
 mod targets;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::metadata::{Outcome, PIPELINE_PREFIX, PipelineChange, TableId, TableState};
+use tidegate_cluster::metadata::{
+    Outcome, PIPELINE_PREFIX, PipelineChange, PipelineRecord, TableId, TableState,
+};
 
 pub(crate) use commit::Delivery;
 
@@ -29,6 +32,8 @@ pub(crate) struct Session {
     pub(crate) spec: PipelineSpec,
     pub(crate) options: RunOptions,
     pub(crate) checkpoint: Checkpoint,
+    /// Whether it only plans, and so needs no ownership.
+    pub(crate) is_read_only: bool,
     saved: Checkpoint,
     epoch: u64,
     /// All tables, as of the last refresh.
@@ -41,6 +46,8 @@ pub(crate) struct Session {
     /// Consecutive failures of a table, and when to try again.
     retries: BTreeMap<String, (u32, Duration)>,
     reports: BTreeMap<String, TableReport>,
+    /// The number of source tables when the `match` patterns were last checked.
+    matched_sources: Option<usize>,
 }
 
 impl Session {
@@ -55,20 +62,35 @@ impl Session {
         };
         let state = host.sink.state().await?;
         let record = state.pipelines.get(spec.name());
-        let saved = Checkpoint::parse(record.map_or("", |record| &record.checkpoint))?;
+        let record = PipelineRecord {
+            epoch: epoch.number,
+            ..record.map(|record| (**record).clone()).unwrap_or_default()
+        };
+        Self::of(host, spec, options, &record)
+    }
+
+    /// Continues from a record's checkpoint, under its epoch.
+    pub(crate) fn of(
+        host: Host,
+        spec: PipelineSpec,
+        options: RunOptions,
+        record: &PipelineRecord,
+    ) -> Result<Self> {
         let mut session = Self {
             host,
             spec,
             options,
             checkpoint: Checkpoint::default(),
-            saved,
-            epoch: epoch.number,
+            is_read_only: false,
+            saved: Checkpoint::parse(&record.checkpoint)?,
+            epoch: record.epoch,
             stored: BTreeMap::new(),
             routes: BTreeMap::new(),
             targets: BTreeMap::new(),
             collisions: BTreeMap::new(),
             retries: BTreeMap::new(),
             reports: BTreeMap::new(),
+            matched_sources: None,
         };
         session.roll_back();
         Ok(session)
@@ -81,6 +103,7 @@ impl Session {
             error: None,
             ..self.saved.clone()
         };
+        self.matched_sources = None;
         self.routes.clear();
         self.targets.clear();
     }
@@ -95,6 +118,7 @@ impl Session {
             .get(self.spec.name())
             .map(|record| record.epoch)
             != Some(self.epoch)
+            && !self.is_read_only
         {
             let message = format!(
                 "pipeline {}: it was changed, or has a new owner",
@@ -125,16 +149,21 @@ impl Session {
 
     /// Saves the checkpoint if it changed.
     pub(crate) async fn save(&mut self) -> Result<()> {
+        self.check_matches();
         if self.checkpoint == self.saved {
             return Ok(());
         }
-        let checkpoint = self.checkpoint.to_json()?;
+        self.store(self.checkpoint.clone()).await
+    }
+
+    async fn store(&mut self, saved: Checkpoint) -> Result<()> {
+        let checkpoint = saved.to_json()?;
         let change = PipelineChange::Save {
             epoch: self.epoch,
             checkpoint: checkpoint.clone(),
         };
         self.host.sink.change(self.spec.name(), change).await?;
-        self.saved = self.checkpoint.clone();
+        self.saved = saved;
         if self.host.is_embedded {
             status::publish(
                 self.host.sink.tables().directory(),
@@ -160,6 +189,11 @@ impl Session {
         self.saved.error.is_none()
     }
 
+    /// The pipeline error in the last saved status.
+    pub(crate) fn saved_error(&self) -> Option<Failure> {
+        self.saved.error.clone()
+    }
+
     /// Waits, or returns `CANCELLED` when the run is stopped.
     pub(crate) async fn wait(&self, duration: Duration) -> Result<()> {
         let waited = async {
@@ -180,6 +214,11 @@ impl Session {
 
     pub(crate) fn stored(&self, table: &str) -> Option<&TableState> {
         self.stored.get(table).map(|(_, state)| state.as_ref())
+    }
+
+    /// The names of all tables, including those of other pipelines.
+    pub(crate) fn stored_names(&self) -> impl Iterator<Item = &str> {
+        self.stored.keys().map(String::as_str)
     }
 
     fn offset_name(&self, position: &str) -> String {
@@ -206,6 +245,20 @@ impl Session {
             found.extend(offsets.map(|(_, offset)| (table.as_str(), *offset)));
         }
         found
+    }
+
+    /// One table's positions whose names have a prefix, each with its name.
+    pub(crate) fn positions_of(&self, table: &str, prefix: &str) -> Vec<(&str, i64)> {
+        let Some(state) = self.stored(table) else {
+            return Vec::new();
+        };
+        let full = self.offset_name(prefix);
+        let own = full.len() - prefix.len();
+        let offsets = state.offsets.range(full.clone()..);
+        offsets
+            .take_while(|(name, _)| name.starts_with(&full))
+            .map(|(name, offset)| (&name[own..], *offset))
+            .collect()
     }
 
     /// Whether a table may be written now. A single run does not retry.
@@ -246,7 +299,9 @@ impl Session {
             (None, Event::Failed(error)) => {
                 tracing::warn!(pipeline = self.spec.name(), %error, "pipeline error");
             }
-            (None, Event::Notice(text)) => tracing::warn!(pipeline = self.spec.name(), "{text}"),
+            (None, Event::Notice(text) | Event::Warned(text)) => {
+                tracing::warn!(pipeline = self.spec.name(), "{text}");
+            }
             (None, Event::Committed(_)) => {}
         }
     }

@@ -1,11 +1,13 @@
 //! The `tables` section: which source tables go where, and with which table spec.
 
+use std::collections::BTreeSet;
+
 use globset::{GlobBuilder, GlobMatcher};
 use serde_json::{Map, Value, json};
 use tidegate_change::spec::{SourceFormat, TableMode};
 use tidegate_change::{Code, Digest, Error, Result, TableSpec, yaml};
 
-use super::{PipelineSpec, Source, invalid};
+use super::{ExportNames, PipelineSpec, Source, invalid};
 use crate::routing::names_its_table;
 
 /// Fields of a table spec.
@@ -19,6 +21,7 @@ pub(super) struct Rule {
     matcher: GlobMatcher,
     name: String,
     transform: Option<String>,
+    exports: Option<ExportNames>,
     fields: Fields,
 }
 
@@ -27,6 +30,7 @@ pub(super) struct Rule {
 pub(crate) struct Target {
     pub(crate) name: String,
     pub(crate) transform: Option<String>,
+    pub(crate) exports: Option<ExportNames>,
     /// The source table that the name was derived from; none if the name is literal.
     pub(crate) derived_from: Option<String>,
     fields: Fields,
@@ -52,6 +56,7 @@ impl Rule {
             matcher: pattern(&glob.trim_matches('/').replace('/', ".").to_lowercase())?,
             name: text("name")?.unwrap_or_else(|| "{table}".into()),
             transform: text("transform")?,
+            exports: ExportNames::take(&mut fields)?,
             fields,
         })
     }
@@ -112,8 +117,33 @@ impl PipelineSpec {
         targets
     }
 
+    /// The `match` patterns that select none of the source tables.
+    pub(crate) fn unmatched<'a>(
+        &'a self,
+        sources: &'a BTreeSet<String>,
+    ) -> impl Iterator<Item = String> + 'a {
+        let is_directory = matches!(self.source, Source::Files(_)) && !names_its_table(self.format);
+        let rules = self.rules.iter();
+        rules
+            .filter(move |rule| {
+                !sources
+                    .iter()
+                    .any(|source| rule.select(source, is_directory).is_some())
+            })
+            .map(|rule| rule.matcher.glob().to_string())
+    }
+
+    /// Whether a `match` selects this directory with a part for each of its own.
+    pub(crate) fn spells_out(&self, directory: &str) -> bool {
+        self.rules.iter().any(|rule| {
+            rule.matcher.glob().glob().matches('.').count() == directory.matches('.').count()
+                && rule.matcher.is_match(directory.to_lowercase())
+        })
+    }
+
     fn target(&self, rule: &Rule, source: &str, earlier: Option<Target>) -> Target {
         let name = expand(&rule.name, source);
+        let inherited = earlier.as_ref().and_then(|own| own.exports.clone());
         let (mut fields, transform) = match earlier {
             Some(earlier) => (earlier.fields, rule.transform.clone().or(earlier.transform)),
             None => (self.defaults.clone(), rule.transform.clone()),
@@ -135,6 +165,7 @@ impl PipelineSpec {
         Target {
             name,
             transform,
+            exports: rule.exports.clone().or(inherited),
             derived_from,
             fields,
         }
@@ -157,6 +188,14 @@ impl PipelineSpec {
                 ));
             }
             let spec = parse(&self.target(rule, "database.schema.table", None).fields)?;
+            let reads_exports = matches!(self.source, Source::Files(_) | Source::Unspecified)
+                && !names_its_table(self.format)
+                && spec.mode == TableMode::Snapshot;
+            if rule.exports.is_some() && !reads_exports {
+                return Err(invalid(
+                    "tables: version_pattern and scope_by require mode snapshot and a source of plain files",
+                ));
+            }
             match spec.validate() {
                 // The source, another entry or an existing table may supply these.
                 Err(error) if matches!(error.code(), Code::EmptyKeys | Code::MissingSequenceBy) => {

@@ -63,7 +63,7 @@ fn api_rule(service: &str, method: &str) -> Option<Rule> {
         ("TableService", "ReadTable" | "ReadChanges" | "ReadRejects") => READ,
         ("TableService", "CreateTable") => Custom(create_table),
         ("TableService", "AlterTable") => WRITE,
-        ("TableService", "ReleaseTable") => OPERATE,
+        ("TableService", "ReleaseTable" | "AcknowledgeTableWarnings") => OPERATE,
         ("TableService", "DropTable" | "AdoptTable") => ADMIN,
 
         ("BatchService", "ListBatches") => Authenticated,
@@ -77,12 +77,13 @@ fn api_rule(service: &str, method: &str) -> Option<Rule> {
         ("MaintenanceService", "Restore") => ADMIN,
         ("MaintenanceService", "RecoverLake") => Requires(Admin),
 
+        ("PipelineService", "AcknowledgePipelineWarnings") => OPERATE,
         ("PipelineService", "ListPipelines" | "GetPipeline") => Requires(Monitor),
         ("PipelineService", "PausePipeline" | "ResumePipeline") => OPERATE,
         ("PipelineService", "CreatePipeline" | "RunPipeline" | "DiscoverPipeline") => {
             Custom(pipeline_file)
         }
-        ("PipelineService", "DropPipeline") => ADMIN,
+        ("PipelineService", "DropPipeline" | "SeekPipeline") => ADMIN,
 
         ("ClusterService", "GetClusterStatus") => Requires(Monitor),
         ("ClusterService", "DrainNode") => Node(Operate),

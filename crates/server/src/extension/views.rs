@@ -3,7 +3,7 @@
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use serde::Serialize;
-use tidegate_change::Result;
+use tidegate_change::{LastingWarning, Result};
 
 use crate::access::Caller;
 
@@ -27,6 +27,8 @@ pub struct PipelineView {
     pub owner: Option<u64>,
     /// The current error of the pipeline as a whole.
     pub error: Option<String>,
+    /// Unacknowledged warnings that belong to no single table.
+    pub warnings: Vec<LastingWarning>,
     /// Its target tables.
     pub tables: Vec<PipelineTableView>,
 }

@@ -36,6 +36,16 @@ impl CommitObserver for CommitLog {
                     seconds = result.seconds,
                     "committed"
                 );
+                for warning in result
+                    .warnings
+                    .iter()
+                    .filter(|warning| warning.is_lasting())
+                {
+                    tracing::warn!(
+                        target: "tidegate::commit",
+                        table, version, code = warning.code, "{warning}"
+                    );
+                }
             }
             Ok(None) => {
                 tracing::info!(target: "tidegate::commit", table, version, operation, "committed");

@@ -10,7 +10,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use tidegate_apply::compaction::{CompactionBounds, CompactionScope, plan};
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, LastingWarning, Result};
 use tidegate_cluster::metadata::{State, TableStatus};
 
 use super::{Readiness, metrics};
@@ -80,6 +80,23 @@ impl Scrape {
             .map(|(name, value)| (*name, (*value).to_owned()))
             .collect();
         family.get_or_create(&labels).set(value.into());
+    }
+
+    /// One series for each code.
+    fn warnings(
+        &mut self,
+        name: &'static str,
+        help: &str,
+        owner: (&'static str, &str),
+        warnings: &[LastingWarning],
+    ) {
+        let mut counts = BTreeMap::<&str, f64>::new();
+        for LastingWarning { warning, .. } in warnings {
+            *counts.entry(&warning.code).or_default() += warning.count.max(1) as f64;
+        }
+        for (code, count) in counts {
+            self.gauge(name, help, &[owner, ("code", code)], count);
+        }
     }
 
     fn process(&mut self, readiness: Readiness) {
@@ -205,6 +222,8 @@ impl Scrape {
                 continue;
             };
             let labels = &[("table", table.name.as_str())];
+            let help = "Occurrences of unacknowledged warnings";
+            self.warnings("table_warnings", help, labels[0], &table.warnings);
             self.gauge("table_rows", "Live rows", labels, table.rows as f64);
             self.gauge(
                 "table_bytes",
@@ -231,6 +250,8 @@ impl Scrape {
             &[name, ("state", &view.state)],
             1,
         );
+        let help = "Occurrences of unacknowledged warnings that belong to no table";
+        self.warnings("pipeline_warnings", help, name, &view.warnings);
         let errors = view
             .tables
             .iter()

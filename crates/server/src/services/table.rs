@@ -11,6 +11,7 @@ use tidegate_rpc::status::{status_of, status_of_field};
 use tidegate_rpc::time::{timestamp, timestamp_ms};
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::table_service_server::TableService;
+use tidegate_rpc::warning::convert_warnings;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
@@ -119,6 +120,21 @@ impl TableService for TableApi {
             .await?;
         let version = version_message(version);
         Ok(Response::new(v1::ReleaseTableResponse { version }))
+    }
+
+    async fn acknowledge_table_warnings(
+        &self,
+        request: Request<v1::AcknowledgeTableWarningsRequest>,
+    ) -> Result<Response<v1::AcknowledgeTableWarningsResponse>, Status> {
+        let asked = request.get_ref().clone();
+        let warnings = self
+            .change(request.metadata(), |embedded| async move {
+                Box::pin(embedded.acknowledge(&asked.table, &asked.codes)).await
+            })
+            .await?;
+        Ok(Response::new(v1::AcknowledgeTableWarningsResponse {
+            warnings: convert_warnings(warnings),
+        }))
     }
 
     async fn adopt_table(
@@ -350,5 +366,6 @@ fn table_message(table: TableDescription) -> Result<v1::Table> {
         tombstones_per_row: condition.tombstones_per_row,
         log_bytes: condition.log_bytes,
         offsets: table.offsets,
+        warnings: convert_warnings(table.warnings),
     })
 }

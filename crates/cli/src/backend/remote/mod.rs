@@ -5,7 +5,7 @@ mod submit;
 
 use async_trait::async_trait;
 use serde_json::Value;
-use tidegate_change::{BatchResult, Code, Result, TableSpec, TableVersion};
+use tidegate_change::{BatchResult, Code, LastingWarning, Result, TableSpec, TableVersion};
 use tidegate_client::flight::Ticket;
 use tidegate_client::{Client, json_from, version_from};
 use tidegate_query::{Rows, StreamedChanges};
@@ -50,6 +50,10 @@ impl Backend for Remote<'_> {
 
     async fn release_table(&self, table: &str) -> Result<TableVersion> {
         self.client.release_table(table).await
+    }
+
+    async fn acknowledge(&self, table: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
+        self.client.acknowledge_table_warnings(table, codes).await
     }
 
     async fn list_tables(&self) -> Result<Vec<TableListing>> {

@@ -2,7 +2,7 @@
 
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{BatchId, Error, Result};
-use tidegate_client::{json_from, timestamp_ms, v1, version_from};
+use tidegate_client::{convert_warnings, json_from, timestamp_ms, v1, version_from};
 use tidegate_server::{
     HistoryLine, Optimized, TableCheck, TableCondition, TableDescription, VacuumReport,
 };
@@ -46,6 +46,7 @@ pub(super) fn description(table: v1::Table) -> Result<TableDescription> {
             tombstones_per_row: table.tombstones_per_row,
             log_bytes: table.log_bytes,
         },
+        warnings: convert_warnings(table.warnings),
         spec,
     })
 }

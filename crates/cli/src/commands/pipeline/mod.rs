@@ -2,19 +2,21 @@
 
 mod output;
 mod running;
+mod seek;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, LastingWarnings, Result};
 use tidegate_client::v1;
 use tidegate_pipeline::{Failure, Host, PipelineSpec};
 use tidegate_server::extension::{Extensions, NodeHandle};
 
 pub(crate) use running::apply_feed;
 
+use super::warnings;
 use crate::context::Context;
 use crate::render;
 
@@ -45,12 +47,21 @@ pub(crate) enum Noun {
     },
     /// List the pipelines.
     List,
-    /// Show the lag and the last error of each table.
+    /// Show the lag, the last error and the warnings of each table.
     Status(Name),
     /// Pause a pipeline of the cluster.
     Pause(Name),
     /// Resume a pipeline of the cluster, and retry its failed tables now.
     Resume(Name),
+    /// Remove the warnings that belong to none of the pipeline's tables.
+    Acknowledge {
+        #[command(flatten)]
+        name: Name,
+        #[command(flatten)]
+        codes: warnings::Codes,
+    },
+    /// Move the positions of tables in a Kafka source, to accept a gap or to skip or repeat records.
+    Seek(seek::Seek),
     /// Remove a pipeline, keeping its tables.
     Drop(Name),
 }
@@ -126,6 +137,8 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
                 discover(context, &input.file.read()?, &input.sources).await?,
             );
         }
+        Noun::Acknowledge { name, codes } => return acknowledge(context, &name.name, &codes).await,
+        Noun::Seek(seek) => return Box::pin(seek::run(context, seek)).await,
         Noun::List => return output::list(context, list(context).await?),
         Noun::Drop(Name { name }) => return remove(context, &name).await,
         Noun::Create { file, replace } => {
@@ -166,7 +179,24 @@ async fn status(context: &Context, name: &str) -> Result<v1::Pipeline> {
         .await?
         .into_iter()
         .find(|pipeline| pipeline.name == name);
-    found.ok_or_else(|| Error::new(Code::NotFound, format!("pipeline {name}: does not exist")))
+    let mut pipeline = found
+        .ok_or_else(|| Error::new(Code::NotFound, format!("pipeline {name}: does not exist")))?;
+    let reader = context.reader()?;
+    for table in &mut pipeline.tables {
+        let snapshot = reader.snapshot(&table.table, None).await;
+        let stored = snapshot.and_then(|snapshot| snapshot.domain(LastingWarnings::DOMAIN));
+        tidegate_pipeline::add_table_warnings(table, stored);
+    }
+    Ok(pipeline)
+}
+
+async fn acknowledge(context: &Context, name: &str, codes: &warnings::Codes) -> Result<()> {
+    let codes = &codes.codes;
+    let removed = match context.cluster() {
+        Some(client) => client.acknowledge_pipeline_warnings(name, codes).await?,
+        None => tidegate_pipeline::acknowledge(&local_host(context).await?, name, codes).await?,
+    };
+    warnings::acknowledged(context, &removed)
 }
 
 async fn remove(context: &Context, name: &str) -> Result<()> {

@@ -3,11 +3,12 @@
 use std::io::Write;
 
 use serde::Serialize;
-use tidegate_change::{BatchResult, Counters, Result, TableVersion};
-use tidegate_client::v1;
+use tidegate_change::{BatchResult, Counters, LastingWarning, Result, TableVersion};
+use tidegate_client::{convert_warnings, v1};
 use tidegate_pipeline::{Event, Failure, Report, TableReport};
 use tidegate_query::output::OutputFormat;
 
+use crate::commands::warnings::print;
 use crate::context::Context;
 use crate::render;
 
@@ -19,6 +20,8 @@ struct PipelineLine<Tables> {
     owner: Option<u64>,
     tables: Tables,
     error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warnings: Option<Vec<LastingWarning>>,
 }
 
 #[derive(Serialize)]
@@ -28,6 +31,8 @@ struct TableLine {
     lag_seconds: Option<f64>,
     pending: u64,
     error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warnings: Option<Vec<LastingWarning>>,
 }
 
 #[derive(Serialize)]
@@ -68,6 +73,7 @@ fn line<Tables>(pipeline: v1::Pipeline, tables: Tables) -> PipelineLine<Tables> 
         owner: pipeline.owner_node_id,
         tables,
         error: pipeline.error.map(error_text),
+        warnings: None,
     }
 }
 
@@ -91,23 +97,31 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
         lag_seconds: table.lag_seconds,
         pending: table.pending_count,
         error: table.error.map(error_text),
+        warnings: Some(convert_warnings(table.warnings)),
     };
-    let tables: Vec<_> = pipeline.tables.drain(..).map(table).collect();
-    match context.format {
-        OutputFormat::Json | OutputFormat::JsonLines => {
-            return render::object(context, &line(pipeline, tables));
-        }
-        OutputFormat::Table if tables.is_empty() => {
-            return render::object(context, &line(pipeline, 0));
-        }
-        OutputFormat::Table => render::object(context, &line(pipeline, tables.len()))?,
-        _ => {}
+    let mut tables: Vec<_> = pipeline.tables.drain(..).map(table).collect();
+    let own = convert_warnings(std::mem::take(&mut pipeline.warnings));
+    if matches!(context.format, OutputFormat::Json | OutputFormat::JsonLines) {
+        let mut line = line(pipeline, tables);
+        line.warnings = Some(own);
+        return render::object(context, &line);
     }
-    render::objects(
-        context,
-        &tables,
-        &["table", "lag_events", "lag_seconds", "pending", "error"],
-    )
+    let mut warned = vec![(format!("pipeline {}: ", pipeline.name), own)];
+    for table in &mut tables {
+        let warnings = table.warnings.take().unwrap_or_default();
+        warned.push((format!("table {}: ", table.table), warnings));
+    }
+    let columns = ["table", "lag_events", "lag_seconds", "pending", "error"];
+    if context.format != OutputFormat::Table {
+        return render::objects(context, &tables, &columns);
+    }
+    render::object(context, &line(pipeline, tables.len()))?;
+    if !tables.is_empty() {
+        render::objects(context, &tables, &columns)?;
+    }
+    warned
+        .iter()
+        .try_for_each(|(prefix, warnings)| print(context, prefix, warnings))
 }
 
 pub(super) fn routes(context: &Context, routes: Vec<v1::PipelineRoute>) -> Result<()> {
@@ -178,6 +192,7 @@ pub(super) fn progress(event: Event<'_>) {
     let lines = match event {
         Event::Failed(failure) => vec![error_text(failure.clone())],
         Event::Notice(text) => vec![format!("warning: {text}")],
+        Event::Warned(text) => vec![text.to_owned()],
         Event::Committed(results) => {
             let mut total = Counters::default();
             results

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidegate_change::Result;
+use tidegate_change::{LastingWarnings, Result};
 use tidegate_delta::actions::{Action, AddFile, CLUSTERING_DOMAIN, DomainMetadata, Txn};
 use tidegate_delta::{TableDefinition, TableSnapshot};
 
@@ -68,7 +68,7 @@ fn domains(current: &TableSnapshot, target: &TableSnapshot) -> Vec<Action> {
         .filter(|(name, value)| current.domains.get(*name) != Some(*value));
     let is_rewound = |name: &str| {
         (name.starts_with(OWN_DOMAINS) || name == CLUSTERING_DOMAIN)
-            && ![history::DOMAIN, PRODUCERS_DOMAIN].contains(&name)
+            && ![history::DOMAIN, PRODUCERS_DOMAIN, LastingWarnings::DOMAIN].contains(&name)
     };
     removed
         .map(DomainMetadata::unset)

@@ -1,8 +1,12 @@
 //! Conditions that do not fail a batch, but that its submitter should know about.
 
+mod lasting;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+
+pub use lasting::{LastingWarning, LastingWarnings};
 
 /// Most warnings kept for one code. Results are stored in the Delta log, so they must stay small.
 const PER_CODE_MAX: usize = 20;
@@ -23,6 +27,10 @@ pub struct Warning {
 }
 
 impl Warning {
+    /// The message of `ALL_FILTERED` for a batch of heartbeats, tombstones and ignored events.
+    pub const NO_ROW_EVENTS: &str =
+        "every record was filtered out; see `other` and `ignored` in the result";
+
     /// A condition that occurred once.
     #[must_use]
     pub fn new(code: &str, message: impl Into<String>) -> Self {
@@ -54,6 +62,12 @@ impl Warning {
     pub fn times(mut self, count: u64) -> Self {
         self.count = count;
         self
+    }
+
+    /// Whether the table keeps it until it is acknowledged. A batch without row events is routine in a stream.
+    #[must_use]
+    pub fn is_lasting(&self) -> bool {
+        self.message != Self::NO_ROW_EVENTS
     }
 
     fn identity(&self) -> (&str, Option<&str>, &str) {

@@ -1,0 +1,39 @@
+//! `table acknowledge` and `pipeline acknowledge`, and how lasting warnings are printed.
+
+use std::io::Write;
+
+use clap::Args;
+use tidegate_change::{Error, LastingWarning, Result};
+use tidegate_query::output::OutputFormat;
+
+use crate::context::Context;
+use crate::render;
+
+/// Selects warnings.
+#[derive(Debug, Args)]
+pub(crate) struct Codes {
+    /// Acknowledge only the warnings with this code. Can be repeated.
+    #[arg(long = "code", value_name = "CODE")]
+    pub(crate) codes: Vec<String>,
+}
+
+/// Prints one line for each warning, after a prefix.
+pub(crate) fn print(context: &Context, prefix: &str, warnings: &[LastingWarning]) -> Result<()> {
+    let mut output = context.output();
+    warnings
+        .iter()
+        .try_for_each(|warning| writeln!(output, "{prefix}{warning}"))
+        .and_then(|()| output.flush())
+        .map_err(|e| Error::io("output", e))
+}
+
+/// Prints the warnings that were acknowledged, so that one that arrived a moment ago is not missed.
+pub(crate) fn acknowledged(context: &Context, warnings: &[LastingWarning]) -> Result<()> {
+    if context.format != OutputFormat::Table {
+        return render::objects(context, warnings, &["code", "message"]);
+    }
+    if warnings.is_empty() {
+        context.say("no warnings to acknowledge");
+    }
+    print(context, "acknowledged ", warnings)
+}

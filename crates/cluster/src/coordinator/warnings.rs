@@ -1,0 +1,109 @@
+//! A table's lasting warnings. They are stored in its log, so they commit with the batch that caused them.
+
+use tidegate_change::{Kind, LastingWarning, LastingWarnings, Result, TableVersion, Warning};
+use tidegate_delta::TableSnapshot;
+use tidegate_delta::actions::{Action, DomainMetadata};
+
+use super::Coordinator;
+use super::submit::{TRIES_MAX, contended};
+use crate::metadata::{Refusal, TableId};
+
+/// The action that adds a batch's warnings to the table's, and withdraws any that its actions resolve.
+pub(super) fn of_batch(
+    snapshot: &TableSnapshot,
+    warnings: &[Warning],
+    actions: &[Action],
+    time_ms: i64,
+) -> Result<Option<Action>> {
+    let mut lasting = warnings
+        .iter()
+        .filter(|warning| warning.is_lasting())
+        .peekable();
+    let ended = tidegate_apply::progress::ended_warning(actions)?;
+    if lasting.peek().is_none() && ended.is_none() {
+        return Ok(None);
+    }
+    let before: LastingWarnings = snapshot.domain(LastingWarnings::DOMAIN)?;
+    let mut stored = before.clone();
+    ended.iter().for_each(|warning| stored.withdraw(warning));
+    for warning in lasting {
+        stored.record(warning, time_ms);
+    }
+    (stored != before).then(|| store(&stored)).transpose()
+}
+
+fn store(warnings: &LastingWarnings) -> Result<Action> {
+    DomainMetadata::of(LastingWarnings::DOMAIN, warnings).map(Action::Domain)
+}
+
+impl Coordinator {
+    /// Records a warning that belongs to no batch, as a new version.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
+    pub async fn warn(&self, name: &str, warning: &Warning) -> Result<TableVersion> {
+        let now_ms = self.parts.clock.now_ms();
+        let record = |stored: &mut LastingWarnings| stored.record(warning, now_ms);
+        Ok(self.edit_warnings(name, "WARN", record).await?.0)
+    }
+
+    /// Removes and returns the warnings with one of the codes, or all if no code is given.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
+    pub async fn acknowledge(&self, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
+        let remove = |stored: &mut LastingWarnings| stored.acknowledge(codes);
+        Ok(self
+            .edit_warnings(name, "ACKNOWLEDGE WARNINGS", remove)
+            .await?
+            .1)
+    }
+
+    async fn edit_warnings<T>(
+        &self,
+        name: &str,
+        operation: &'static str,
+        edit: impl Fn(&mut LastingWarnings) -> T,
+    ) -> Result<(TableVersion, T)> {
+        let (id, _) = self.table_named(name).await?;
+        let lock = self.locks.of(&id);
+        let _working = lock.lock().await;
+        for _ in 0..TRIES_MAX {
+            match Box::pin(self.try_edit_warnings(&id, name, operation, &edit)).await {
+                Ok(Some(done)) => return Ok(done),
+                Ok(None) => {}
+                Err(error) if error.kind() == Kind::Conflict => {}
+                Err(error) if self.may_go_on(&id, &error).await => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(contended(name))
+    }
+
+    /// Returns none if another commit was first.
+    async fn try_edit_warnings<T>(
+        &self,
+        id: &TableId,
+        name: &str,
+        operation: &'static str,
+        edit: &impl Fn(&mut LastingWarnings) -> T,
+    ) -> Result<Option<(TableVersion, T)>> {
+        self.resolve(id).await?;
+        let status = self.table(id).await?.require_active();
+        status.map_err(|refusal| refusal.into_error(name))?;
+        let table = self.follow_log(id).await?;
+        let head = table
+            .head
+            .ok_or_else(|| Refusal::TableUnknown.into_error(name))?;
+        let snapshot = self.head_snapshot(id, &table).await?;
+        let before: LastingWarnings = snapshot.domain(LastingWarnings::DOMAIN)?;
+        let mut after = before.clone();
+        let outcome = edit(&mut after);
+        if after == before {
+            return Ok(Some((head, outcome)));
+        }
+        let actions = vec![store(&after)?];
+        let version = self.commit_schema(id, &table, operation, actions).await?;
+        Ok(version.map(|version| (version, outcome)))
+    }
+}

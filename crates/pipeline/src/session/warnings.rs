@@ -1,0 +1,67 @@
+//! Lasting warnings that a pipeline raises outside a batch.
+
+use std::collections::BTreeSet;
+
+use tidegate_change::{Result, Warning};
+use tidegate_cluster::metadata::TableStatus;
+
+use super::Session;
+use crate::checkpoint::TableProgress;
+use crate::run::Event;
+
+impl Session {
+    /// Keeps a warning with a table, or with the pipeline if it has no table or the table does not exist yet.
+    pub(crate) async fn warn(&mut self, table: Option<&str>, mut warning: Warning) -> Result<()> {
+        if let Some(table) = table {
+            let is_writable = self
+                .stored(table)
+                .is_some_and(|state| state.status == TableStatus::Active);
+            if is_writable {
+                self.notify(Event::Warned(&format!("table {table}: {warning}")));
+                return Box::pin(self.host.sink.tables().warn(table, &warning)).await;
+            }
+            warning.message = format!("table {table}: {}", warning.message);
+        }
+        self.record(&warning);
+        // Progress since the last save may not be committed yet, so only the warning is added.
+        let mut checkpoint = self.saved.clone();
+        checkpoint.warnings = self.checkpoint.warnings.clone();
+        self.store(checkpoint).await
+    }
+
+    fn record(&mut self, warning: &Warning) {
+        if self.checkpoint.warnings.record(warning, self.host.now_ms()) {
+            let text = format!("pipeline {}: {warning}", self.spec.name());
+            self.notify(Event::Warned(&text));
+        }
+    }
+
+    /// Warns once about each `match` that selects none of the source's tables, until it selects one.
+    pub(super) fn check_matches(&mut self) {
+        let checkpoint = &self.checkpoint;
+        let count = Some(checkpoint.sources.len());
+        let is_behind = |table: &TableProgress| table.lag.pending > 0 && table.error.is_none();
+        if checkpoint.sources.is_empty()
+            || self.matched_sources == count
+            || checkpoint.tables.values().any(is_behind)
+        {
+            return;
+        }
+        self.matched_sources = count;
+        let now: BTreeSet<String> = self.spec.unmatched(&checkpoint.sources).collect();
+        let before = std::mem::replace(&mut self.checkpoint.unmatched, now.clone());
+        for pattern in before.difference(&now) {
+            self.checkpoint.warnings.withdraw(&unmatched(pattern));
+        }
+        for pattern in now.difference(&before) {
+            self.record(&unmatched(pattern));
+        }
+    }
+}
+
+fn unmatched(pattern: &str) -> Warning {
+    let message = format!(
+        "`match: {pattern}` selects none of the source's tables; `tidegate pipeline discover` lists them"
+    );
+    Warning::new("UNMATCHED_RULE", message)
+}

@@ -1,0 +1,72 @@
+//! Shows and acknowledges the lasting warnings of a pipeline and its tables.
+
+use tidegate_change::{Code, Error, LastingWarning, LastingWarnings, Result};
+use tidegate_cluster::metadata::{PipelineChange, PipelineRecord};
+use tidegate_rpc::v1;
+use tidegate_rpc::warning::convert_warnings;
+
+use crate::checkpoint::Checkpoint;
+use crate::host::Host;
+use crate::status;
+
+/// A new owner can claim the pipeline between the fence and the save.
+const TRIES_MAX: usize = 8;
+
+/// Removes and returns the pipeline's own warnings with one of the codes, or all if no code is given.
+/// A stored pipeline restarts from its checkpoint.
+///
+/// # Errors
+/// `NOT_FOUND`, or `FENCED` if the pipeline keeps changing owners.
+pub async fn acknowledge(host: &Host, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
+    for _ in 1..TRIES_MAX {
+        match try_acknowledge(host, name, codes).await {
+            Err(error) if error.code() == Code::Fenced => {}
+            outcome => return outcome,
+        }
+    }
+    try_acknowledge(host, name, codes).await
+}
+
+async fn try_acknowledge(host: &Host, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
+    let known = record(host, name).await?;
+    let mut warnings = Checkpoint::parse(&known.checkpoint)?.warnings;
+    if warnings.acknowledge(codes).is_empty() {
+        return Ok(Vec::new());
+    }
+    // An owner would save its own copy of the warnings again, so it is fenced first.
+    let fence = match known.definition {
+        Some(_) => PipelineChange::SetPaused(known.is_paused),
+        None => PipelineChange::Undefine,
+    };
+    host.sink.change(name, fence).await?;
+    let fenced = record(host, name).await?;
+    if fenced.owner.is_some() {
+        let message = format!("pipeline {name}: it has a new owner");
+        return Err(Error::new(Code::Fenced, message));
+    }
+    let mut checkpoint = Checkpoint::parse(&fenced.checkpoint)?;
+    let acknowledged = checkpoint.warnings.acknowledge(codes);
+    let (epoch, json) = (fenced.epoch, checkpoint.to_json()?);
+    let checkpoint = json.clone();
+    let save = PipelineChange::Save { epoch, checkpoint };
+    host.sink.change(name, save).await?;
+    if host.is_embedded {
+        status::publish(host.sink.tables().directory(), name, &json)?;
+    }
+    Ok(acknowledged)
+}
+
+async fn record(host: &Host, name: &str) -> Result<PipelineRecord> {
+    let state = host.sink.state().await?;
+    let record = state.pipelines.get(name).map(|record| (**record).clone());
+    record.ok_or_else(|| Error::new(Code::NotFound, format!("pipeline {name}: does not exist")))
+}
+
+/// Adds a table's warnings to its status. A table that cannot be read gets that error, unless it has another.
+pub fn add_table_warnings(table: &mut v1::PipelineTable, warnings: Result<LastingWarnings>) {
+    match warnings {
+        Ok(warnings) => table.warnings = convert_warnings(warnings.into_vec()),
+        Err(error) if error.code() == Code::TableNotFound || table.error.is_some() => {}
+        Err(error) => table.error = Some(crate::Failure::from(&error).into()),
+    }
+}
