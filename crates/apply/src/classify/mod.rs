@@ -10,6 +10,7 @@ mod batch_values;
 mod classes;
 pub(crate) mod nanoseconds;
 mod operation_column;
+mod partitions;
 mod payload;
 mod sequence;
 
@@ -25,7 +26,7 @@ use tidegate_change::sequence::normalize_floats;
 use tidegate_change::source::{InvalidEvent, SourceBatch};
 use tidegate_change::spec::layout::{SequenceSource, pseudo_column_type};
 use tidegate_change::spec::{PSEUDO_COLUMNS, TableLayout, TableMode, TableSpec};
-use tidegate_change::{Error, Result, json};
+use tidegate_change::{Error, Result, Warning, json};
 use tidegate_expression::Compiled;
 use tidegate_merge::{EventKind, PayloadColumn};
 
@@ -51,6 +52,8 @@ pub(crate) struct Classified {
     pub truncates: ArrayRef,
     /// Events that are kept apart.
     pub rejects: Vec<InvalidEvent>,
+    /// Values that cannot be stored exactly.
+    pub warnings: Vec<Warning>,
     /// Events read, whatever becomes of them.
     pub events: u64,
     /// Truncates that the policy ignores (R-X6), and deletes where rows are only inserted (R-I1).
@@ -183,6 +186,7 @@ impl Classifier {
             kinds,
             payload: self.payload(batch, &source, &changes, all)?,
             old_keys,
+            warnings: self.empty_partitions(batch, &source, &classes),
             rows: places(batch, &changes),
             truncates: taken(&sequence, &truncated)?,
             events: (batch.len() + batch.invalid.len()) as u64,

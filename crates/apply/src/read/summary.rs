@@ -142,6 +142,9 @@ impl ReadSummary {
         self.events += classified.events;
         self.ignored += classified.ignored;
         self.timing.add(&classified.timing);
+        for warning in &classified.warnings {
+            self.warnings.push(warning.clone());
+        }
         self.valid += classified
             .events
             .saturating_sub(classified.rejects.len() as u64);
