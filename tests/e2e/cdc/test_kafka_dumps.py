@@ -189,3 +189,9 @@ def test_the_key_and_header_files_of_the_s3_sink_are_not_values(cli, is_listed):
     ]
     result = cli.json("apply", "t", *(files if is_listed else ["topics/t"]))
     assert (result["events"], values(cli)) == (2, {1: "a", 2: "b"})
+
+
+def test_a_tombstone_of_an_unknown_topic_deletes_nothing(cli):
+    cli.create(spec(sequence_by="_source_offset"))
+    cli.apply("t", [record(0, 1, postgres("c", 1, "a", 1)), record(7, 1, topic="shop.public.other")])
+    assert values(cli) == {1: "a"}

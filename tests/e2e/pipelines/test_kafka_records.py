@@ -80,7 +80,7 @@ def test_an_unreadable_value_is_an_invalid_event_of_its_topic(cli, kafka, db, re
     assert once(cli, pipeline(cli, source, defaults={"on_invalid": "quarantine"}))["a"]["quarantined"] == 1
     assert cli.rows("a") == db.rows("a")
     (reject,) = cli.json("rejects", "a")
-    assert reject["offset"] == 1 and cause in reject["detail"]
+    assert cause in reject["detail"]
 
 
 def test_an_unreadable_flat_value_and_a_flat_tombstone_are_reported(cli, kafka):

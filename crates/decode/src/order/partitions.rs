@@ -333,7 +333,7 @@ impl Topic {
             let is_selected = self.is_own || (orphan.may_be_selected && !self.is_shared);
             let may_have_row = match is_derived {
                 true => orphan.after.is_some() || self.has_foreign_rows,
-                false => true,
+                false => self.is_own || self.has_foreign_rows,
             };
             if !is_selected || !may_have_row {
                 continue;
@@ -343,7 +343,7 @@ impl Topic {
             // If its delete is only late, an early end of the version could not be corrected.
             let is_certain = !(self.is_shared || (has_history && orphan.is_leading));
             let warning = |code, message| Warning::new(code, message).at(orphan.at.to_string());
-            if orphan.has_key_columns && has_sequence && is_certain {
+            if self.is_own && orphan.has_key_columns && has_sequence && is_certain {
                 warnings.extend(has_history.then(|| warning("COMPACTED_HISTORY", HISTORY)));
                 deletes.insert(offset, orphan.after.filter(|_| is_derived));
             } else {

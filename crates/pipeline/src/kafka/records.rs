@@ -146,6 +146,8 @@ struct Line<'a> {
     /// Why the value could not be converted. The decoder reports it as the detail of the invalid event.
     problem: Option<&'a str>,
     is_inline: bool,
+    /// Tells the decoder that a schema change belongs to the receiving table.
+    is_routed: bool,
 }
 
 impl Line<'_> {
@@ -162,6 +164,9 @@ impl Line<'_> {
             line.extend_from_slice(format!(",\"headers\":{{\"{OLD_KEY_HEADER}\":").as_bytes());
             write_part(old_key, false, line);
             line.push(b'}');
+        }
+        if self.is_routed {
+            line.extend_from_slice(b",\"routed\":true");
         }
         line.extend_from_slice(b",\"value\":");
         match self.problem {
@@ -221,6 +226,7 @@ impl Encoder {
                 .unwrap_or_else(|_| message.payload().unwrap_or_default()),
             problem: value.as_ref().err().map(String::as_str),
             is_inline: false,
+            is_routed: false,
         };
         if !names_its_table(self.format) && self.format != SourceFormat::Dms {
             return buffer.push(Some(topic), &line);
@@ -233,6 +239,7 @@ impl Encoder {
         let digest = message.key().filter(|_| is_debezium).map(xxh3_64);
         match route {
             Route::Table if altered_table(self.router.table()).is_some() => {
+                line.is_routed = true;
                 buffer.push(Some(self.router.table()), &line)
             }
             Route::Table => {
