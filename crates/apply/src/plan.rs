@@ -229,7 +229,8 @@ impl Numbers {
         MergeRules::new(&table.layout, &spec, self.context(table))
     }
 
-    fn context(&self, table: &TableView) -> MergeContext {
+    /// What the table remembers, and the batch's clock.
+    pub(crate) fn context(&self, table: &TableView) -> MergeContext {
         MergeContext {
             truncates: self.truncates.clone(),
             new_truncates: self.new_truncates.clone(),

@@ -1,6 +1,6 @@
 //! The merge: applies the rules of CDC to the events of a batch and to the stored state of their keys.
 //!
-//! Pure and synchronous. Flow of one batch: [`carry`] fills values in that key changes take along (R-K6),
+//! Pure and synchronous. Flow of one batch: a [`Departure`] finds the values that a key change carries (R-K6),
 //! [`group`] finds the distinct keys and reduces each key's events, the caller looks the keys up and reads
 //! the stored rows that [`Grouped::needs_stored`] asks for, [`resolve`] joins both and says which rows to
 //! write, [`truncate`] does the same for rows that no event of the batch names. [`condense`] takes the
@@ -18,8 +18,8 @@
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
-mod carry;
 mod condense;
+mod departure;
 mod events;
 mod feed;
 pub mod foreign;
@@ -36,8 +36,11 @@ mod table_test;
 mod truncate;
 mod values;
 
-pub use carry::{Carried, carry};
 pub use condense::{Condensed, condense};
+pub use departure::{
+    Carried, Departure, DepartureEvents, DepartureOutlines, Revisions, Status, filled_payload,
+    inherit,
+};
 pub use events::{EventKind, Events, PayloadColumn};
 pub use feed::CHANGE_TYPE;
 pub use group::{Grouped, group};

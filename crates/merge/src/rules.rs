@@ -10,7 +10,7 @@ use tidegate_change::spec::{FeedMode, LatePolicy, ScdType, TableLayout, TableMod
 use tidegate_change::{Code, TableSpec};
 
 use crate::leaves::Leaves;
-use crate::{Error, Result};
+use crate::{Error, Result, Revisions};
 
 /// Which state a key has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +62,7 @@ pub struct MergeRules {
     pub(crate) payload: Vec<TableColumn>,
     pub(crate) leaves: Leaves,
     pub(crate) context: MergeContext,
+    pub(crate) revisions: Revisions,
     late_policy: LatePolicy,
     partition_by: Vec<String>,
 }
@@ -91,9 +92,16 @@ impl MergeRules {
             leaves: Leaves::new(&payload, layout.schema_number),
             payload,
             context,
+            revisions: Revisions::default(),
             late_policy: spec.late_after_retention,
             partition_by: spec.partition_by.clone(),
         })
+    }
+
+    /// The same rules for a batch that revises carried values (R-K6).
+    #[must_use]
+    pub fn with_revisions(self, revisions: Revisions) -> Self {
+        Self { revisions, ..self }
     }
 
     /// Which state a key has.

@@ -130,6 +130,11 @@ impl Pool {
             .map_err(|e| Error::internal("sequences cannot be gathered").with_source(e))
     }
 
+    /// The bytes of all sequences, by position.
+    pub(crate) fn encoded(&self, encoder: &SequenceEncoder) -> Result<Rows> {
+        encoder.encode(&self.values)
+    }
+
     /// The bytes of one sequence.
     pub(crate) fn bytes(
         &self,

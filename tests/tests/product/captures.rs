@@ -14,10 +14,6 @@ use tidegate_tests::workspace;
 /// Orders in which a stream is given besides its own.
 const SEEDS: u64 = 3;
 
-/// Columns that a key change carries from the old key: the stream does not hold them, so they need both
-/// halves of the change in one batch and in order (R-K6).
-const CARRIED: [(&str, &str, &[&str]); 1] = [("docs", "104", &["body", "meta", "bin", "tags"])];
-
 fn expected(capture: &Capture) -> Result<std::collections::BTreeMap<Difference, String>> {
     let folder = workspace::tests_dir("captures/expected-differences");
     difference::expected(&folder.join(format!("{}.csv", capture.name)))
@@ -67,12 +63,6 @@ fn large_pg_equals_its_source_in_little_memory() -> Result<()> {
     replay(&LARGE_PG, &InProcess::with_memory(8 << 20)?)
 }
 
-fn is_carried(one: &Difference) -> bool {
-    CARRIED.iter().any(|(table, key, columns)| {
-        one.table == *table && one.key == *key && columns.contains(&one.column.as_str())
-    })
-}
-
 /// Applies records in batches of random sizes and compares the end.
 fn check_end(
     capture: &Capture,
@@ -94,10 +84,9 @@ fn check_end(
         rest = after;
     }
     let stage = capture.last_stage();
-    let mut found = capture.differences(stage, table, &tidegate.read(name, None)?)?;
-    found.retain(|one| !is_carried(one));
+    let found = capture.differences(stage, table, &tidegate.read(name, None)?)?;
     let mut wanted = expected(capture)?;
-    wanted.retain(|one, _| one.stage == stage.name && one.table == *name && !is_carried(one));
+    wanted.retain(|one, _| one.stage == stage.name && one.table == *name);
     difference::check(&found, &wanted).with_context(|| format!("{name} of {}", capture.name))
 }
 

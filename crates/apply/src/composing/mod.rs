@@ -24,6 +24,7 @@ use tokio::task::JoinSet;
 
 use crate::composing::part_stage::PartStage;
 use crate::history;
+use crate::merging::key_changes::journal::Journal;
 use crate::merging::merged::Merged;
 use crate::merging::part::{MergePart, PartBatch, PartKind, PartialManifest};
 use crate::merging::slice::SliceMeans;
@@ -97,6 +98,8 @@ impl Composer {
                 self.merged.rejects.push(rejects?)?;
             }
             std::mem::swap(&mut own.rejects, &mut self.merged.rejects);
+            own.key_changes
+                .add(std::mem::take(&mut self.merged.key_changes));
             self.merged = own;
             return Ok(());
         }
@@ -135,9 +138,11 @@ impl Composer {
                     .warnings
                     .push(snapshot::stale_position());
             }
-            missing::check_fraction(table, sequence, &output.seen).await?;
+            let scope = self.plan.settled.snapshot_scope.as_deref();
+            let missing = missing::Missing::new(means, sequence, scope)?;
+            missing.check_fraction(&output.seen).await?;
             if table.resolved.spec.mode == TableMode::Snapshot {
-                return Box::pin(missing::delete(means, sequence, output)).await;
+                return Box::pin(missing.delete(output)).await;
             }
         }
         if let Some(rules) = means
@@ -193,6 +198,7 @@ impl Composer {
             )?));
         }
         actions.extend(self.write_rejects().await?);
+        actions.extend(Box::pin(self.advance_journal()).await?);
         let progress = self.next_progress()?;
         if progress != table.progress {
             actions.push(Action::Domain(DomainMetadata::of(
@@ -232,6 +238,17 @@ impl Composer {
             resolved: settled.evolved.then_some(settled.resolved),
             warnings,
         })
+    }
+
+    /// Adds the batch's departures to the journal of key changes, and drops old ones (R-K6).
+    async fn advance_journal(&mut self) -> Result<Option<Action>> {
+        let (report, output) = (&self.merged.key_changes, &mut self.merged.output);
+        let (table, rules) = (&self.table.view, &self.means.rules);
+        let (action, abandoned) = Journal::advance(table, rules, &report.journal, output).await?;
+        for warning in report.warnings(abandoned) {
+            self.plan.settled.counts.warnings.push(warning);
+        }
+        Ok(action)
     }
 
     /// Writes the rejects, a file for as many as fit into memory, and forgets old ones.

@@ -8,7 +8,7 @@ use arrow::array::{Array, RecordBatch};
 use rayon::iter::{IntoParallelIterator, ParallelIterator};
 use tidegate_change::spec::TableLayout;
 use tidegate_change::{Error, KeyHash, Result};
-use tidegate_merge::PayloadColumn;
+use tidegate_merge::{EventKind, PayloadColumn};
 
 use crate::events::bucket_set::BucketSet;
 use crate::events::event_part::{EventPart, EventSchema};
@@ -62,6 +62,7 @@ pub(crate) struct Backlog {
     carried: Vec<bool>,
     events: u64,
     has_key_changes: bool,
+    has_deletes: bool,
     /// Whether key changes that lack values were filled in elsewhere and those in files no longer count.
     are_lacking_void: bool,
 }
@@ -160,6 +161,7 @@ impl Backlog {
             carried: vec![false; layout.payload_columns().count()],
             events: 0,
             has_key_changes: false,
+            has_deletes: false,
             are_lacking_void: false,
         }
     }
@@ -185,6 +187,7 @@ impl Backlog {
         }
         let old_keys = part.old_keys.as_ref();
         self.has_key_changes |= old_keys.is_some_and(|old| old.null_count() < old.len());
+        self.has_deletes |= part.kinds.contains(&EventKind::Delete);
         self.parts.push(part);
         // Sorted parts gain nothing from waiting, and the next ones can reuse their memory.
         if self.bytes > self.held_bytes_max || !self.ordered.is_empty() {
@@ -408,6 +411,11 @@ impl Backlog {
     /// Whether some event changes its key.
     pub(crate) fn has_key_changes(&self) -> bool {
         self.has_key_changes
+    }
+
+    /// Whether some event is a delete.
+    pub(crate) fn has_deletes(&self) -> bool {
+        self.has_deletes
     }
 
     /// Whether some events are in files.

@@ -20,8 +20,6 @@ use crate::events::event_part::{EventPart, Places, Sources};
 pub(crate) struct Slice {
     /// The events, until the merge takes them.
     pub events: Option<Events>,
-    /// Old keys of key changes (R-K6).
-    pub old_keys: Option<StructArray>,
     /// Where the events came from.
     pub places: Places,
 }
@@ -92,7 +90,7 @@ pub(crate) fn slice_by_bucket(
 /// `INTERNAL` when parts disagree on types.
 pub(crate) fn one_slice(parts: &[EventPart], layout: &TableLayout) -> Result<Slice> {
     let whole = match parts {
-        [only] if only.old_keys.is_none() => only.clone(),
+        [only] => only.clone(),
         _ => Regrouped { parts, layout }.gather(&Picked::All)?,
     };
     Ok(into_slice(whole, None))
@@ -107,7 +105,6 @@ fn into_slice(part: EventPart, payload_rows: Option<UInt32Array>) -> Slice {
             payload: part.payload,
             payload_rows,
         }),
-        old_keys: part.old_keys,
         places: part.places,
     }
 }

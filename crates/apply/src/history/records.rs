@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use futures::{StreamExt, TryStreamExt, stream};
-use tidegate_change::{Error, Result};
+use tidegate_change::history::slot_hash;
+use tidegate_change::{CanonicalKeys, Error, Result};
 use tidegate_delta::data::{ReadOptions, read_file};
 use tidegate_index::{IndexHash, Location};
 use tidegate_merge::history::{HistoryRules, Record, RecordPlace};
@@ -35,6 +36,38 @@ pub(super) async fn locate(
         })
     };
     Ok(located.locations.iter().map(place).collect())
+}
+
+/// Calls with every record of some distinct keys and the position of its key. Returns the bytes that were read.
+pub(crate) async fn visit_records(
+    table: &TableView,
+    rules: &HistoryRules,
+    keys: &[ArrayRef],
+    page_bytes: usize,
+    mut visit: impl FnMut(usize, &Record) -> Result<()>,
+) -> Result<usize> {
+    let hashes = CanonicalKeys::encode(keys)?.index_hashes(table.index.seed());
+    let mut queue = RecordQueue::new(page_bytes);
+    let mut slots: Vec<(usize, i32)> = (0..hashes.len()).map(|key| (key, 0)).collect();
+    // The heads, then the older records that they count.
+    while !slots.is_empty() {
+        let wanted: Vec<IndexHash> = slots
+            .iter()
+            .map(|(key, slot)| slot_hash(hashes[*key], *slot))
+            .collect();
+        let places = locate(table, &wanted).await?;
+        queue.waiting.extend(places.iter().flatten().cloned());
+        for ((key, slot), place) in std::mem::take(&mut slots).into_iter().zip(places) {
+            if place.is_some() {
+                let record = queue.pop(table, rules).await?;
+                slots.extend((1..=record.slots()).map(|slot| (key, slot)));
+                visit(key, &record)?;
+            } else if slot > 0 {
+                return Err(Error::corrupt("a history record is missing from the index"));
+            }
+        }
+    }
+    Ok(queue.loaded_bytes)
 }
 
 /// Reads these columns of data files and of state files. Each batch comes with its rows' indices into `places`.

@@ -246,6 +246,7 @@ fn merges_alike(expected: &Settled, found: &Settled) -> bool {
         authors_future_columns,
         carries,
         truncates,
+        snapshot_scope: _,
         evolved: _,
         deliveries: _,
         carried: _,

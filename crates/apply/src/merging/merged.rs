@@ -6,6 +6,7 @@ use tidegate_change::Result;
 use tidegate_change::sequence::SequenceBytes;
 
 use crate::limits::Limits;
+use crate::merging::key_changes::KeyChanges;
 use crate::merging::slice::SliceOutput;
 use crate::reject;
 use crate::spill::SpillDirectory;
@@ -25,6 +26,8 @@ pub(crate) struct Merged {
     pub tie_example: Option<String>,
     /// Unavailable values that could not be carried (R-K6).
     pub unresolved: u64,
+    /// What became of key changes.
+    pub key_changes: KeyChanges,
 }
 
 impl Merged {
@@ -39,6 +42,7 @@ impl Merged {
             max_sequence: None,
             tie_example: None,
             unresolved: 0,
+            key_changes: KeyChanges::default(),
         })
     }
 

@@ -1,8 +1,7 @@
 //! The events of a batch, merged slice by slice.
 
-mod carry_windows;
-pub(crate) mod carrying;
 pub(crate) mod hot_keys;
+pub(crate) mod key_changes;
 pub(crate) mod merged;
 pub(crate) mod ordered;
 pub(crate) mod part;
@@ -48,7 +47,7 @@ pub struct MergeIntake {
     directory: Arc<SpillDirectory>,
     progressing: Arc<Progressing>,
     backlog: Backlog,
-    carries: bool,
+    numbers: Numbers,
     events: u64,
 }
 
@@ -62,14 +61,15 @@ impl MergeIntake {
         let directory = SpillDirectory::new(&means.limits, view.attempt);
         let mut backlog = Backlog::new(&view.layout, &means.limits, &directory);
         backlog.settle(&plan.settled.carried)?;
+        let numbers = Numbers::new(view, plan)?;
         Ok(Self {
-            means: SliceMeans::new(view, &Numbers::new(view, plan)?, &means.limits)?,
+            means: SliceMeans::new(view, &numbers, &means.limits)?,
             limits: means.limits.clone(),
             progressing: Progressing::new(means.observer.clone(), None),
             table: table.clone(),
             directory,
             backlog,
-            carries: plan.settled.carries,
+            numbers,
             events: plan.settled.counts.events,
         })
     }
@@ -112,11 +112,24 @@ impl MergeIntake {
     ///
     /// # Errors
     /// Failures of storage; faults of the rules.
-    pub async fn merge(self) -> Result<MergePart> {
+    pub async fn merge(mut self) -> Result<MergePart> {
         let mut merged = Merged::new(&self.limits, &self.directory)?;
         self.means.matches.add_to(&mut merged.output)?;
         self.progressing
             .begin_merging(self.events, self.table.view.resolved.spec.buckets.count());
+        let count = self.backlog.events();
+        let bytes_max = self.limits.slice_bytes(at_once());
+        let carried = Box::pin(key_changes::carry(
+            &self.means,
+            &mut self.backlog,
+            bytes_max,
+        ))
+        .await?;
+        carried.report.journal.note_written(&mut merged.output);
+        (merged.key_changes, merged.unresolved) = (carried.report, carried.unresolved);
+        if !carried.revisions.is_empty() {
+            self.means.revise(&self.numbers, carried.revisions)?;
+        }
         let means = |files| SliceMeans {
             files: Arc::new(files),
             ..self.means.clone()
@@ -127,7 +140,7 @@ impl MergeIntake {
             limits: &self.limits,
             progressing: &self.progressing,
         };
-        merging.run(self.backlog, self.carries, &mut merged).await?;
+        merging.run(self.backlog, count, &mut merged).await?;
         Ok(MergePart::new(self.table, merged, self.means.rules.feed()))
     }
 }
@@ -144,19 +157,8 @@ struct Merging<'a> {
 }
 
 impl Merging<'_> {
-    async fn run(self, mut backlog: Backlog, carries: bool, merged: &mut Merged) -> Result<()> {
-        let count = backlog.events();
+    async fn run(self, backlog: Backlog, count: u64, merged: &mut Merged) -> Result<()> {
         let threads = at_once();
-        if carries {
-            let slice_bytes = self.limits.slice_bytes(threads);
-            merged.unresolved += carrying::fill(
-                &self.means.table,
-                &self.means.rules,
-                &mut backlog,
-                slice_bytes,
-            )
-            .await?;
-        }
         match backlog.finish()? {
             Waiting::Held(parts) => {
                 let slices = self.cut(parts, count, threads)?;

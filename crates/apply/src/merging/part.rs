@@ -17,6 +17,7 @@ use tidegate_change::{Error, IndexHash, Result};
 use tidegate_delta::dv::DeletionVector;
 use tidegate_index::{Change, Changes, FileKind};
 
+use crate::merging::key_changes::KeyChanges;
 use crate::merging::merged::Merged;
 use crate::plan::BatchTable;
 use crate::table::progress::{sequence_from_json, sequence_to_json};
@@ -56,6 +57,9 @@ pub struct PartialManifest {
     pub tie_example: Option<String>,
     /// Unavailable values that could not be carried (R-K6).
     pub unresolved: u64,
+    /// What became of key changes.
+    #[serde(default)]
+    pub key_changes: KeyChanges,
 }
 
 /// What a record batch of a part holds.
@@ -174,6 +178,7 @@ impl MergePart {
             max_sequence: sequence_to_json(encoder, merged.max_sequence.as_ref())?,
             tie_example: merged.tie_example.take(),
             unresolved: merged.unresolved,
+            key_changes: merged.key_changes.clone(),
         })
     }
 
@@ -231,6 +236,7 @@ impl Merged {
         self.max_sequence = self.max_sequence.take().max(greatest);
         self.tie_example = self.tie_example.take().or(manifest.tie_example);
         self.unresolved += manifest.unresolved;
+        self.key_changes.add(manifest.key_changes);
         self.output.take_files(manifest.files);
         Ok(())
     }

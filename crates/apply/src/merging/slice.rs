@@ -13,7 +13,7 @@ use tidegate_change::{Code, Error, Result, json};
 use tidegate_delta::names;
 use tidegate_index::IndexHash;
 use tidegate_merge::history::HistoryRules;
-use tidegate_merge::{Grouped, MergeRules, Merged, Stored, group, resolve};
+use tidegate_merge::{Grouped, MergeRules, Merged, Revisions, Stored, group, resolve};
 use tokio::task::JoinSet;
 
 use crate::events::event_part::{Places, Sources};
@@ -58,24 +58,44 @@ impl SliceMeans {
     /// `CORRUPT` if the plan contradicts the table.
     pub(crate) fn new(table: &Arc<TableView>, numbers: &Numbers, limits: &Limits) -> Result<Self> {
         let rules = numbers.rules(table)?;
-        let history = table.layout.history.as_ref().map(|_| {
-            HistoryRules::new(&rules, &table.resolved.spec, &numbers.truncate_times).map(Arc::new)
-        });
+        let history = history_rules(table, numbers, &rules)?;
         Ok(Self {
             table: Arc::clone(table),
             rules,
             files: Arc::default(),
             matches: Arc::default(),
-            history: history.transpose()?,
+            history,
             snapshot: numbers.snapshot.clone(),
             limits: limits.clone(),
         })
+    }
+
+    /// Lets some events replace values that key changes carried in earlier batches (R-K6).
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub(crate) fn revise(&mut self, numbers: &Numbers, revisions: Revisions) -> Result<()> {
+        let table = &*self.table;
+        let rules = MergeRules::new(&table.layout, &table.resolved.spec, numbers.context(table))?;
+        self.rules = Arc::new(rules.with_revisions(revisions));
+        self.history = history_rules(table, numbers, &self.rules)?;
+        Ok(())
     }
 
     /// Whether slices can be merged first and written later, see [`merge_slice`].
     pub(crate) fn writes_separately(&self) -> bool {
         self.history.is_none() && self.snapshot.is_none()
     }
+}
+
+fn history_rules(
+    table: &TableView,
+    numbers: &Numbers,
+    rules: &Arc<MergeRules>,
+) -> Result<Option<Arc<HistoryRules>>> {
+    let history =
+        |_| HistoryRules::new(rules, &table.resolved.spec, &numbers.truncate_times).map(Arc::new);
+    table.layout.history.as_ref().map(history).transpose()
 }
 
 /// What a slice did.
@@ -187,7 +207,6 @@ fn cut(grouped: &Grouped, places: &Places, ranges: &[Range<usize>]) -> Result<Ve
         events.sort_unstable();
         Ok(Slice {
             events: Some(grouped.events().take(&events)?),
-            old_keys: None,
             places: places_of(places, &events)?,
         })
     };

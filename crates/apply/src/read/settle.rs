@@ -39,6 +39,9 @@ pub struct Settled {
     /// The sequence of the rows if the batch is a snapshot, as JSON; else null.
     #[serde(default)]
     pub snapshot: serde_json::Value,
+    /// The condition that limits a snapshot (R-P8).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_scope: Option<String>,
     /// Whether the events set columns that are added later to NULL (R-N5).
     #[serde(default)]
     pub authors_future_columns: bool,
@@ -47,8 +50,8 @@ pub struct Settled {
     pub deliveries: Vec<tidegate_delta::actions::DomainMetadata>,
     /// Which payload columns some source carries, in table order (R-N5).
     pub carried: Vec<bool>,
-    /// Whether key changes leave columns open that their old keys may fill (R-K6): the halves of such a
-    /// change lie in different buckets, so that the batch has one owner for all of them.
+    /// Whether the batch or the table's journal has key changes that carry values (R-K6). Their keys lie in
+    /// different buckets, so the batch has one owner for all of them.
     pub carries: bool,
     /// Sequences of truncates, as JSON text.
     pub truncates: BTreeSet<String>,
@@ -78,8 +81,11 @@ pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settle
         all.merge(summary)?;
     }
     let hint = all.format_hint.take();
-    let evolved =
-        evolve(&spec.resolved, &findings, spec.first).map_err(|e| explained(e, || hint.clone()))?;
+    let evolved = match findings.follow_ddl(&spec.resolved, spec.order.latest_commit_ms()) {
+        Some(followed) => Some(followed),
+        None => evolve(&spec.resolved, &findings, spec.first)
+            .map_err(|e| explained(e, || hint.clone()))?,
+    };
     let evolved = evolved.or_else(|| {
         nanoseconds::extend_sequence(&spec.resolved, &all.warnings).filter(|_| spec.is_unwritten)
     });
@@ -98,7 +104,9 @@ pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settle
     }
     all.truncates
         .extend(advance.sweep.map(|sequence| sequence.to_string()));
-    for warning in advance.warnings {
+    let (stored, latest_ms) = (spec.stored.as_deref(), spec.order.latest_commit_ms());
+    let columns = findings.column_warnings(stored, &spec.resolved, latest_ms);
+    for warning in advance.warnings.into_iter().chain(columns) {
         all.warnings.push(warning);
     }
     conclude(spec, all, advance.state, &findings, files).map_err(|e| explained(e, || hint))
@@ -153,13 +161,14 @@ fn conclude(
     all.carried.resize(layout.payload_columns().count(), false);
     let settled = Settled {
         snapshot: serde_json::Value::Null,
+        snapshot_scope: None,
         resolved: resolved.clone(),
         evolved: spec.evolved,
         authors_future_columns: !findings.has_fixed_fields
             && resolved.spec.json_authors_future_columns(),
         deliveries,
         carried: all.carried,
-        carries: all.has_open_changes,
+        carries: all.has_open_changes || spec.has_key_changes,
         truncates: all.truncates,
         source,
         counts: ReadCounts {

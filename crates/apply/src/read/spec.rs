@@ -9,6 +9,7 @@ use tidegate_delta::TableSnapshot;
 
 use super::order::ReadOrder;
 use crate::deliveries::Deliveries;
+use crate::merging::key_changes::journal::Journal;
 use crate::table::progress;
 use crate::work::Work;
 
@@ -27,6 +28,12 @@ pub struct ReadSpec {
     /// The number of source columns before this batch; None in the first batch.
     #[serde(default)]
     pub(crate) established: Option<usize>,
+    /// The spec before this batch; None in the first batch.
+    #[serde(default)]
+    pub(crate) stored: Option<Box<ResolvedSpec>>,
+    /// Whether the table tracks key changes that the batch may revise (R-K6).
+    #[serde(default)]
+    pub(crate) has_key_changes: bool,
     #[serde(default)]
     pub(crate) deliveries: Deliveries,
     /// How often they were read before.
@@ -52,6 +59,7 @@ impl ReadSpec {
     pub async fn of(work: &Work) -> tidegate_change::Result<Self> {
         Ok(Self {
             deliveries: Deliveries::load(work).await?,
+            has_key_changes: Journal::of(&work.snapshot)?.has_changes(),
             ..Self::new(work.resolved.clone(), &work.snapshot).for_batch(work)?
         })
     }
@@ -69,6 +77,8 @@ impl ReadSpec {
                 && !snapshot.domains.contains_key(progress::PROGRESS)
                 && !snapshot.domains.contains_key(progress::STATE),
             established: (!first).then_some(resolved.columns.len()),
+            stored: (!first).then(|| Box::new(resolved.clone())),
+            has_key_changes: false,
             deliveries: Deliveries::default(),
             resolved,
             first,

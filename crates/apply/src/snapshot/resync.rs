@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use arrow::array::{RecordBatch, StructArray};
+use arrow::array::RecordBatch;
 use tidegate_change::sequence::SequenceBytes;
-use tidegate_change::{Error, Result, hidden};
-use tidegate_merge::{Events, Stored, StoredRef, carry};
+use tidegate_change::{Result, hidden};
+use tidegate_merge::{Events, Stored, StoredRef, inherit};
 
-use super::{Seen, projection};
+use super::Seen;
 use crate::lookup::need::Need;
 use crate::lookup::{self, Found};
 use crate::merging::slice::SliceMeans;
@@ -26,18 +26,12 @@ pub(super) async fn upserts(
         seen.entry(Arc::clone(path)).or_default().push(row);
     }
     // The truncate at the position would clear the columns that the snapshot lacks, so each key carries its own (R-N5).
-    let fields = projection(
-        table,
-        table.layout.key_columns().map(|key| key.name.as_str()),
-    );
-    let keys = StructArray::try_new(fields.fields().clone(), events.keys.clone(), None)
-        .map_err(|e| Error::internal("snapshot keys do not match the layout").with_source(e))?;
     let stored = Stored {
         refs: &found.refs,
         rows: &found.rows,
         tombstones: &found.tombstones,
     };
-    let events = carry(&means.rules, events.clone(), &keys, &stored)?.events;
+    let events = inherit(&means.rules, events.clone(), &stored)?;
     let kept = not_outranked(table, position, &found)?;
     Ok((events.take(&kept)?, kept, seen))
 }

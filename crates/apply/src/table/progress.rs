@@ -13,6 +13,9 @@ use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_index::IndexManifest;
 
+use crate::merging::key_changes::journal::Journal;
+pub use crate::merging::key_changes::{KeyChanges, ended_warning};
+
 /// Domain of [`Progress`].
 pub const PROGRESS: &str = "tidegate.progress";
 /// Domain of the hidden state files.
@@ -191,9 +194,11 @@ pub fn hidden_files(snapshot: &TableSnapshot) -> Result<Vec<(String, Option<u64>
     let states: StateManifest = snapshot.domain(STATE)?;
     let runs = index_of(snapshot).runs;
     let rejects = rejects_files(snapshot)?;
+    let journal = Journal::of(snapshot)?.files.into_iter();
     let states = states.files.into_iter();
     Ok(states
         .map(|file| (file.path, Some(file.bytes)))
+        .chain(journal.map(|file| (file.path, Some(file.bytes))))
         .chain(runs.into_iter().map(|run| (run.path, Some(run.bytes))))
         .chain(rejects.into_iter().map(|file| (file.path, None)))
         .collect())

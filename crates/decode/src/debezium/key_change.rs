@@ -1,11 +1,14 @@
 //! Key changes: a delete of the old key and an upsert of the new one (R-K5, R-K6).
 //!
 //! Debezium sends the halves as two events, tied by headers; where a sink dropped those, only the same
-//! position ties them, and only when nothing stands between them.
+//! position ties them: here if nothing stands between them, else when the batch is applied.
 
 use std::sync::Arc;
 
+use super::record::Record;
 use super::schema::Binding;
+use super::source_block::{SourceBlock, plain};
+use crate::rows::Cell;
 use crate::scan::{Kind, Raw};
 
 /// The header that names the old key on the upsert half.
@@ -19,6 +22,15 @@ pub(crate) struct FirstHalf {
     pub(crate) binding: Option<Arc<Binding>>,
     /// What the second half has to share.
     pub(crate) tie: String,
+}
+
+/// The old key of an event that names none: a marker for a PostgreSQL insert, which can lack values only in a key change.
+pub(crate) fn unnamed_old_key(
+    record: &Record<'_>,
+    source: &SourceBlock<'_>,
+) -> Option<&'static [Cell<'static>]> {
+    let is_insert = plain(record.op) == Some("c") && plain(source.connector) == Some("postgresql");
+    is_insert.then_some(&[Cell::Unavailable])
 }
 
 /// The old key among a record's headers: an object, a list of pairs, or a flat list.

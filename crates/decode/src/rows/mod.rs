@@ -121,6 +121,8 @@ pub(crate) struct Rows<'p> {
     pub(crate) misfits: Vec<Seen>,
     /// By column: whether an upsert had no such field.
     pub(crate) lacking: Vec<bool>,
+    /// [`Self::lacking`] after the first upsert.
+    pub(crate) lacking_first: Option<Vec<bool>>,
     /// By column: the partition directory that fills it, and whether it did.
     from_path: BTreeMap<usize, (PathValue, bool)>,
     tally: Tally,
@@ -191,6 +193,7 @@ impl<'p> Rows<'p> {
             misfits: columns.iter().map(|_| Seen::Nothing).collect(),
             ready: columns.iter().map(|_| None).collect(),
             lacking: vec![false; columns.len()],
+            lacking_first: None,
             from_path: BTreeMap::new(),
             tally: Tally::default(),
             nanos: Vec::new(),
@@ -258,7 +261,8 @@ impl<'p> Rows<'p> {
         self.operations.len()
     }
 
-    /// Adds an event with its columns and, in a key change, the cells of its old key by key column.
+    /// Adds an event with its columns and, in a key change, the cells of its old key by key column. A single
+    /// [`Cell::Unavailable`] stands for an old key that the event may have but does not name.
     ///
     /// # Errors
     /// `INVALID_RECORD` when positions of two kinds of source meet.
@@ -294,6 +298,13 @@ impl<'p> Rows<'p> {
                 fault = added;
             }
         }
+        if upsert && self.lacking_first.is_none() {
+            self.lacking_first = Some(self.lacking.clone());
+        }
+        // Only the insert half of a key change lacks values, so one that has them all changes no key.
+        let is_unavailable = |index: usize| matches!(cells(index), Cell::Unavailable);
+        let old_key =
+            old_key.filter(|old| !is_unnamed(old) || (0..self.columns.len()).any(is_unavailable));
         self.push_old_key(old_key, &mut fault)?;
         self.push_position(event)?;
         let before = self.len();
@@ -355,7 +366,7 @@ impl<'p> Rows<'p> {
                     let counted = upsert && plan.absent == AbsentFields::Null;
                     authored = counted && matches!(cell, Cell::Absent);
                     self.absent += u64::from(authored);
-                    *self.lacking.get_mut(index)? |= upsert;
+                    *self.lacking.get_mut(index)? |= upsert && cell.is_lacking();
                     builder.append_null();
                     Ok(())
                 }
@@ -439,6 +450,11 @@ impl<'p> Rows<'p> {
         let Some((keys, validity)) = &mut self.old_keys else {
             return Err(Error::internal("old keys have no columns"));
         };
+        if is_unnamed(cells) {
+            keys.iter_mut().for_each(Column::append_null);
+            validity.append(true);
+            return Ok(());
+        }
         let mut whole = Ok(());
         for (position, key) in keys.iter_mut().enumerate() {
             let default = plan
@@ -613,6 +629,10 @@ impl<'p> Rows<'p> {
             .map(Some)
             .map_err(|e| Error::internal("old keys are out of step").with_source(e))
     }
+}
+
+fn is_unnamed(old_key: &[Cell<'_>]) -> bool {
+    matches!(old_key, [Cell::Unavailable])
 }
 
 fn append_key(key: &mut Column, cell: Cell<'_>, default: Option<&str>) -> Parsed<()> {

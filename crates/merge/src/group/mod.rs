@@ -8,6 +8,8 @@ pub(crate) mod instants;
 pub(crate) mod order;
 pub(crate) mod reduce;
 
+use std::collections::HashSet;
+
 use arrow::array::{ArrayRef, UInt32Array};
 use tidegate_change::sequence::SequenceBytes;
 
@@ -28,6 +30,8 @@ pub struct Grouped {
     pub(crate) instants: Instants,
     pub(crate) reduced: Reduced,
     pub(crate) keys: Vec<ArrayRef>,
+    /// The events that revise carried values (R-K6).
+    pub(crate) revisions: HashSet<u32>,
     order: Order,
     pool: Pool,
 }
@@ -142,7 +146,11 @@ impl Grouped {
         if !self.needs(rules, group, Some(&head.sequence), false) {
             return told(StoredRef::Unread, 0);
         }
-        if rules.truncates().any(|truncate| *truncate > head.sequence) {
+        let is_revised = self
+            .rows(group)
+            .iter()
+            .any(|event| self.revisions.contains(event));
+        if is_revised || rules.truncates().any(|truncate| *truncate > head.sequence) {
             return None;
         }
         let order = |event| self.pool.compare_bytes(event, &head.sequence);
@@ -216,6 +224,7 @@ impl Grouped {
         Ok(Self {
             leaves: EventLeaves::new(rules, &events)?,
             instants: Instants::default(),
+            revisions: HashSet::new(),
             reduced: Reduced::empty(groups, rules.leaves.len()),
             order: Order {
                 rows: Vec::new(),
@@ -266,6 +275,7 @@ pub fn group(rules: &MergeRules, events: Events) -> Result<Grouped> {
         .collect::<Result<Vec<_>, _>>()
         .map_err(|e| Error::internal("keys cannot be gathered").with_source(e))?;
     Ok(Grouped {
+        revisions: rules.revisions.among(rules, &events)?,
         leaves,
         instants,
         reduced,

@@ -33,6 +33,8 @@ pub struct Event {
     pub(super) image: Option<Image>,
     /// Whether it repeats another event of the batch (R-U1).
     pub(super) is_copy: bool,
+    /// Whether it replaces values that a key change carried (R-K6).
+    pub(super) is_revision: bool,
 }
 
 impl Event {
@@ -90,6 +92,7 @@ impl Changes {
                 image: (self.grouped.events.kinds[at] == EventKind::Upsert)
                     .then(|| Image::new(&self.page, at, self.inherited(row), self.authors_future)),
                 is_copy: self.grouped.instants.is_copy(row),
+                is_revision: self.grouped.revisions.contains(&row),
             }
         })
     }

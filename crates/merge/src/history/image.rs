@@ -119,6 +119,26 @@ impl Image {
             && self.compare(event, authored)?.is_eq())
     }
 
+    /// Stops setting the leaves that another image sets.
+    pub(super) fn yield_to(&mut self, rules: &HistoryRules, other: &Self) {
+        let yields = |leaf: &usize| other.authors(*leaf) || !self.authors(*leaf);
+        self.inherited = (0..rules.leaves.len()).filter(yields).collect();
+    }
+
+    /// The leaves that the upsert sets, each with its value as an array of one row.
+    pub(super) fn set_values(&self) -> impl Iterator<Item = (usize, ArrayRef)> + '_ {
+        let leaves = match &self.values {
+            Values::Whole(source) => source.page.leaves.len(),
+            Values::Mixed(sources) => sources.len(),
+        };
+        (0..leaves)
+            .filter(|leaf| self.authors(*leaf))
+            .filter_map(|leaf| {
+                let source = self.source(leaf)?;
+                Some((leaf, source.page.leaves[leaf].0.slice(source.row, 1)))
+            })
+    }
+
     /// Resolves a tie between two upserts (R-T2, R-T3).
     pub(super) fn join(self, rules: &HistoryRules, other: Self) -> Result<Self> {
         let leaves = 0..rules.leaves.len();

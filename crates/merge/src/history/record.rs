@@ -145,6 +145,16 @@ impl Record {
         &self.at.sequence
     }
 
+    /// Whether its instant has a delete.
+    pub(crate) fn deletes(&self) -> bool {
+        self.deletes
+    }
+
+    /// The leaves that its upsert sets, each with its value as an array of one row.
+    pub(crate) fn set_values(&self) -> impl Iterator<Item = (usize, ArrayRef)> + '_ {
+        self.image.iter().flat_map(Image::set_values)
+    }
+
     /// For a head: the number of other records of its key.
     #[must_use]
     pub fn slots(&self) -> i32 {

@@ -21,6 +21,8 @@ struct Instant {
     partial: Option<Image>,
     /// Whether the instant has content that a different event would tie with.
     is_taken: bool,
+    /// An upsert whose values replace those of the stored record (R-K6).
+    revision: Option<Image>,
 }
 
 /// The history of one key, fed in ascending sequence order; a stored record comes before the events of its sequence.
@@ -74,6 +76,7 @@ impl<'a> Timeline<'a> {
             image: None,
             partial: None,
             is_taken: true,
+            revision: None,
         });
         Ok(())
     }
@@ -110,9 +113,12 @@ impl<'a> Timeline<'a> {
             image: None,
             partial: None,
             is_taken: false,
+            revision: None,
         });
         open.at.time = open.at.time.into_iter().chain(time).min();
-        if event.is_copy || open.has_stored(rules, event.image.as_ref())? {
+        if event.is_revision {
+            open.revision.clone_from(&event.image);
+        } else if event.is_copy || open.has_stored(rules, event.image.as_ref())? {
             sink.counters.duplicates += 1;
         } else {
             sink.counters.late += u64::from(order.is_lt());
@@ -150,11 +156,11 @@ impl<'a> Timeline<'a> {
             return Ok(());
         };
         let stored = next.stored.as_ref();
-        join(
-            self.rules,
-            &mut next.image,
-            stored.and_then(|(_, record)| record.image.clone()),
-        )?;
+        let mut known = stored.and_then(|(_, record)| record.image.clone());
+        if let Some((known, revision)) = known.as_mut().zip(next.revision.take()) {
+            known.yield_to(self.rules, &revision);
+        }
+        join(self.rules, &mut next.image, known)?;
         join(self.rules, &mut next.image, next.partial.take())?;
         let previous = self.previous.take();
         let (end, start) = match stored.filter(|(step, _)| step.follows_gap) {

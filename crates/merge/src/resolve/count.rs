@@ -98,7 +98,8 @@ impl Counter<'_> {
 
     /// Whether an event can compete with others of its key.
     fn counts(&self, event: u32) -> bool {
-        self.rules.takes_deletes() || is_upsert(self.rules, &self.grouped.events, event)
+        (self.rules.takes_deletes() || is_upsert(self.rules, &self.grouped.events, event))
+            && !self.grouped.revisions.contains(&event)
     }
 
     fn count_late(&self, counted: &mut Counted, group: usize, own: StoredRef, state: u32) {

@@ -447,6 +447,7 @@ impl Decider<'_> {
             let order = pool.compare(event, stored).then_with(|| match event {
                 NONE => Ordering::Equal,
                 _ if foreign => Ordering::Less,
+                event if self.grouped.revisions.contains(&event) => Ordering::Greater,
                 event => self.ties.compare_leaf(event, leaf),
             });
             let (source, sequence) = match (order, sides.row) {

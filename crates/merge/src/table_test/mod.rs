@@ -14,9 +14,9 @@ use std::sync::Arc;
 use arrow::array::{
     ArrayRef, AsArray, Int64Array, RecordBatch, StructArray, UInt32Array, new_null_array,
 };
-use arrow::buffer::{BooleanBuffer, NullBuffer};
+use arrow::buffer::BooleanBuffer;
 use arrow::compute::{concat_batches, filter_record_batch, take};
-use arrow::datatypes::{DataType, Field, Fields, Int64Type, Schema};
+use arrow::datatypes::{DataType, Field, Int64Type, Schema};
 use arrow::json::{ReaderBuilder, WriterBuilder, writer::JsonArray};
 use serde_json::{Value, json};
 use tidegate_change::sequence::SequenceBytes;
@@ -26,8 +26,8 @@ use tidegate_change::{Counters, TableSpec, hidden};
 
 use crate::sequences::handle;
 use crate::{
-    EventKind, Events, FileBounds, MergeContext, MergeRules, Merged, PayloadColumn, Stored,
-    StoredRef, carry, group, resolve, truncate,
+    Departure, DepartureEvents, EventKind, Events, FileBounds, MergeContext, MergeRules, Merged,
+    PayloadColumn, Stored, StoredRef, filled_payload, group, resolve, truncate,
 };
 
 pub(crate) struct Table {
@@ -333,25 +333,51 @@ impl Table {
         }
     }
 
-    /// `old` of an event is its old key.
+    /// Fills in the key changes of one batch; `old` of an event is its old key. Returns the unknown values too.
     fn carry(&self, rules: &MergeRules, events: Events, objects: &[Value]) -> (Events, u64) {
-        if !objects.iter().any(|event| event.get("old").is_some()) {
+        let rows = || (0u32..).zip(objects);
+        let (mut changes, others): (Vec<u32>, Vec<u32>) = rows()
+            .map(|(row, _)| row)
+            .partition(|row| objects[*row as usize].get("old").is_some());
+        if changes.is_empty() {
             return (events, 0);
         }
-        let old =
-            Int64Array::from_iter(objects.iter().map(|e| e.get("old").and_then(Value::as_i64)));
-        let nulls = NullBuffer::from_iter(objects.iter().map(|event| event.get("old").is_some()));
-        let old: ArrayRef = Arc::new(old);
-        let fields = Fields::from(vec![Field::new("id", DataType::Int64, true)]);
-        let refs = self.places(rules, &[Arc::clone(&old)], |_, _| true);
-        let keys = StructArray::new(fields, vec![old], Some(nulls));
-        let stored = Stored {
-            refs: &refs,
-            rows: &self.rows,
-            tombstones: &self.tombstones,
-        };
-        let carried = carry(rules, events, &keys, &stored).unwrap();
-        (carried.events, carried.unresolved)
+        let known = DepartureEvents::new(rules, events.clone()).unwrap();
+        let columns: Vec<bool> = events
+            .payload
+            .iter()
+            .map(|own| own.values.is_some())
+            .collect();
+        known.sort(&mut changes);
+        let mut all = Vec::new();
+        for change in &changes {
+            let old = &objects[*change as usize]["old"];
+            let key: ArrayRef = Arc::new(Int64Array::from(vec![old.as_i64()]));
+            let key = [key];
+            let mut departure = Departure::new(rules, known.sequence(*change));
+            departure.name_old_key(&key, 0);
+            known.give_change(&mut departure, *change, &columns);
+            let stored = Stored {
+                refs: &self.places(rules, &key, |_, _| true),
+                rows: &self.rows,
+                tombstones: &self.tombstones,
+            };
+            Departure::take_stored(rules, &mut [&mut departure], &stored).unwrap();
+            let is_old = |row: &u32| objects[*row as usize]["id"] == *old;
+            let mut own: Vec<u32> = rows().map(|(row, _)| row).filter(is_old).collect();
+            known.sort(&mut own);
+            known.give_events(&mut departure, &own).unwrap();
+            let earlier = changes.iter().zip(&all).filter(|(row, _)| is_old(row));
+            let earlier: Vec<crate::Carried> =
+                earlier.map(|(_, own)| crate::Carried::clone(own)).collect();
+            departure.take_carried(&earlier).unwrap();
+            all.push(departure.conclude(rules, false).unwrap().unwrap());
+        }
+        let mut filled = events.take(&changes).unwrap();
+        filled.payload =
+            filled_payload(rules, &filled.payload, &all.iter().collect::<Vec<_>>()).unwrap();
+        let events = Events::concat(&[events.take(&others).unwrap(), filled]).unwrap();
+        (events, all.iter().map(|own| own.unknown).sum())
     }
 
     fn look_up(&self, rules: &MergeRules, grouped: &crate::Grouped) -> Vec<StoredRef> {
