@@ -14,13 +14,19 @@ CONNECT_TYPES = {int: "int32", str: "string", bool: "boolean", type(None): "stri
 
 
 def source(pos, table="t"):
-    return dict(connector="mysql", db="shop", table=table, file="bin.000001", pos=pos, row=0, ts_ms=START_MS + pos * 1000)
+    return dict(
+        connector="mysql", db="shop", table=table, file="bin.000001", pos=pos, row=0, ts_ms=START_MS + pos * 1000
+    )
 
 
 def change(pos, op="c", fields=None, **row):
     """A MySQL event with its schema. `fields` adds attributes to the schema's fields."""
-    fields = [dict(field=n, type=CONNECT_TYPES[type(v)], optional=True) | (fields or {}).get(n, {}) for n, v in row.items()]
-    schema = dict(type="struct", fields=[dict(field=image, type="struct", fields=fields) for image in ("before", "after")])
+    fields = [
+        dict(field=n, type=CONNECT_TYPES[type(v)], optional=True) | (fields or {}).get(n, {}) for n, v in row.items()
+    ]
+    schema = dict(
+        type="struct", fields=[dict(field=image, type="struct", fields=fields) for image in ("before", "after")]
+    )
     images = dict(before=row, after=None) if op == "d" else dict(before=None, after=row)
     return dict(schema=schema, payload=dict(op=op, source=source(pos), **images))
 
@@ -59,7 +65,9 @@ def check_table(cli):
     assert replayed == expected
 
 
-@pytest.mark.parametrize("options", [{}, dict(change_data_feed=True), dict(partition_by=["city"]), dict(stored_as_scd_type=2)])
+@pytest.mark.parametrize(
+    "options", [{}, dict(change_data_feed=True), dict(partition_by=["city"]), dict(stored_as_scd_type=2)]
+)
 def test_values_move_with_a_rename_and_late_events_apply(cli, options):
     cli.create(DEBEZIUM | options)
     cli.apply("t", [change(10, id=1, city="a"), change(11, id=2, city="b"), change(12, id=3, city="c")])
@@ -138,7 +146,9 @@ def test_a_spec_with_a_rename_and_a_default_can_be_applied_twice(cli):
     cli.create(FLAT | dict(schema=[*columns, dict(name="a", type="string"), dict(name="gone", type="string")]))
     cli.apply("t", [dict(id=1, seq=5, a="x", gone="y")])
     columns += [dict(name="b", type="string"), dict(name="channel", type="string", default="web")]
-    spec = cli.write("t.json", json.dumps(FLAT | dict(schema=columns, renamed_columns=dict(a="b"), dropped_columns=["gone"])))
+    spec = cli.write(
+        "t.json", json.dumps(FLAT | dict(schema=columns, renamed_columns=dict(a="b"), dropped_columns=["gone"]))
+    )
     assert alter(cli, "-f", spec) == alter(cli, "-f", spec)
     cli.apply("t", [dict(id=1, seq=4, a="late", channel="late")])
     assert cli.rows("t") == [dict(id=1, seq=5, b="x", channel="web")]
@@ -167,7 +177,9 @@ def test_a_column_that_the_spec_depends_on_stays(cli, arguments, code):
 @pytest.mark.parametrize("batches", [[3], [1, 2], [2, 1]])
 def test_a_default_in_the_schema_fills_earlier_rows_in_any_batching(cli, batches):
     cli.create(DEBEZIUM)
-    fields = dict(vip=dict(default=False), at=dict(name="io.debezium.time.ZonedTimestamp", default="1970-01-01T00:00:00Z"))
+    fields = dict(
+        vip=dict(default=False), at=dict(name="io.debezium.time.ZonedTimestamp", default="1970-01-01T00:00:00Z")
+    )
     events = [change(1, id=1, v=1), change(2, id=2, v=2), change(3, "c", fields, id=3, v=3, vip=True, at=None)]
     for size in batches:
         result = cli.apply("t", events[:size])
@@ -175,14 +187,18 @@ def test_a_default_in_the_schema_fills_earlier_rows_in_any_batching(cli, batches
     assert column(cli, "vip") == [False, False, True]
     assert column(cli, "at") == [None] * 3, "the epoch stands for a computed default"
     assert warnings(result) == ["NEW_COLUMN"] * 2 * (len(batches) - 1)
-    assert [warning["count"] for warning in cli.json("table", "describe", "t")["warnings"]] == [1] * len(warnings(result))
+    assert [warning["count"] for warning in cli.json("table", "describe", "t")["warnings"]] == [1] * len(
+        warnings(result)
+    )
     check_table(cli)
 
 
 def test_a_default_set_later_fills_only_the_rows_that_predate_the_column(cli):
     cli.create(DEBEZIUM)
     cli.apply("t", [change(1, id=1), change(2, id=2)])
-    assert warnings(cli.apply("t", [change(3, "u", id=2, channel=None), change(4, id=3, channel="app")])) == ["NEW_COLUMN"]
+    assert warnings(cli.apply("t", [change(3, "u", id=2, channel=None), change(4, id=3, channel="app")])) == [
+        "NEW_COLUMN"
+    ]
     alter(cli, "--set-default", "channel", "web")
     assert column(cli, "channel") == ["web", None, "app"]
     check_table(cli)

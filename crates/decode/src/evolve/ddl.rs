@@ -41,6 +41,8 @@ pub(crate) fn announced(plan: &DecodePlan, line: &str, at: &FoundAt) -> Option<V
         Some(filter) if !filter.matches(db, schema, table) => return None,
         Some(filter) if filter.single().is_some() => Origin::Only,
         Some(_) => Origin::OneOfSeveral,
+        // A Kafka pipeline sends a schema change only to the tables of its source table.
+        None if record.get("routed") == Some(&Value::Bool(true)) => Origin::Only,
         None => {
             let parts: Vec<&str> = db.into_iter().chain(schema).chain([table]).collect();
             Origin::Named(parts.join("."))
