@@ -83,13 +83,14 @@ async fn write_file(
 ) -> Result<u64> {
     use parquet::arrow::ArrowWriter;
     use parquet::arrow::arrow_writer::ArrowWriterOptions;
-    use parquet::file::properties::WriterProperties;
+    use parquet::file::properties::{EnabledStatistics, WriterProperties};
 
     let failed = |e| error::parquet(format!("file {relative}"), e);
     let count = rows.iter().map(RecordBatch::num_rows).sum();
     let compression = data::compression(data::zstd_level(count)).map_err(failed)?;
     let properties = WriterProperties::builder()
         .set_compression(compression)
+        .set_statistics_enabled(EnabledStatistics::Chunk)
         .set_max_row_group_bytes(Some(64 << 20))
         .build();
     let options = ArrowWriterOptions::new()

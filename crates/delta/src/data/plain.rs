@@ -6,7 +6,7 @@ use arrow::array::{RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
 use arrow::datatypes::SchemaRef;
 use parquet::arrow::ArrowWriter;
-use parquet::file::properties::WriterProperties;
+use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use tidegate_change::Result;
 
 use super::compression::{compression, zstd_level};
@@ -36,6 +36,7 @@ pub async fn write_rows(
     let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
     let properties = WriterProperties::builder()
         .set_compression(compression(zstd_level(rows)).map_err(failed)?)
+        .set_statistics_enabled(EnabledStatistics::Chunk)
         .set_data_page_row_count_limit(PAGE_ROWS_MAX)
         .set_write_batch_size(PAGE_ROWS_MAX)
         .set_max_row_group_bytes(Some(64 << 20))

@@ -67,7 +67,7 @@ enum Wanted {
 }
 
 impl OpenFile {
-    /// Opens a file and reads its metadata; unless all rows are to be read, the page index as well.
+    /// Opens a file and reads its metadata; unless all rows are to be read, the offset index as well.
     pub(crate) async fn open(
         root: &TableRoot,
         relative: &str,

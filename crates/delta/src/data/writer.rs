@@ -39,7 +39,7 @@ const PACKED_COLUMNS_MAX: usize = 48;
 /// How a data file is written.
 #[derive(Clone, Debug)]
 pub struct WriterOptions {
-    /// Key columns by the user's names: those with bounds in the statistics and in the page index.
+    /// Key columns by the user's names: those with bounds in the statistics of the file and its row groups.
     pub keys: Vec<String>,
     /// Whether the table is clustered.
     pub is_clustered: bool,
@@ -438,9 +438,11 @@ impl WriterOptions {
                 .set_column_dictionary_enabled(column.clone(), false)
                 .set_column_compression(column, Compression::UNCOMPRESSED);
         }
+        // Page statistics would add a column index, with which Trino skips pages and then applies deletion vectors
+        // to the wrong rows. The offset index, which point reads use, is written regardless.
         for key in &self.keys {
             let column = ColumnPath::new(vec![schema.physical_name(key).to_owned()]);
-            properties = properties.set_column_statistics_enabled(column, EnabledStatistics::Page);
+            properties = properties.set_column_statistics_enabled(column, EnabledStatistics::Chunk);
         }
         let options = ArrowWriterOptions::new()
             .with_properties(properties.build())
