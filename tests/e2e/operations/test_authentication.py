@@ -93,6 +93,8 @@ def test_jwts_are_verified(rig, eventually):
             (token(nbf=time.time() + 600), "not valid yet"),
             (token(aud="other"), "wrong audience"),
             (token(aud=None), "wrong audience"),
+            (token(aud=None, client_id="other"), "wrong audience"),
+            (token(aud="other", client_id="tidegate"), "wrong audience"),
             (token(iss=f"{issuer}/other"), "wrong issuer"),
             (token("none"), "expected a signed JWT"),
             (token().rsplit(".", 1)[0] + ".", "signature"),
@@ -107,6 +109,12 @@ def test_jwts_are_verified(rig, eventually):
         mapped = rig.node(auth={"oidc": oidc | groups})
         assert rig.fetch(mapped, "/metrics", token(realm={"groups": ["sre"]}))[0] == 200
         assert rig.fetch(mapped, "/metrics", token(realm={"groups": ["admin"]}))[0] == 403
+        assert rig.fetch(mapped, "/metrics", token(realm={"groups": "former sre"}))[0] == 403
+
+        scopes = {"roles_claim": "scope", "groups": [{"name": "lake/monitor", "roles": ["monitor"]}]}
+        scoped, cognito = rig.node(auth={"oidc": oidc | scopes}), {"aud": None, "client_id": "tidegate"}
+        assert rig.fetch(scoped, "/metrics", token(scope="openid lake/monitor", **cognito))[0] == 200
+        assert rig.fetch(scoped, "/metrics", token(scope="openid lake/other", **cognito))[0] == 403
 
         withdrawn = token()
         keys = {"EdDSA": ed25519.Ed25519PrivateKey.generate()}

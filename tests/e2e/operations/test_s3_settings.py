@@ -52,6 +52,7 @@ def attempt(cli):
         ({"AWS_PROFILE": "sso"} | KEYS, {}, ("env-id", "us-east-1")),
         ({"TIDEGATE_STORES_S3_PROFILE": "etl"} | KEYS, {}, ("etl-id", "eu-west-1")),
         ({"ID": "own-id"} | KEYS, {"access_key_id": "env:ID"}, ("own-id", "us-east-1")),
+        ({"AWS_ACCESS_KEY_ID": "", "AWS_SECRET_ACCESS_KEY": ""}, {}, ("default-id", "us-east-1")),
     ],
 )
 def test_credentials_follow_their_precedence(attempt, env, s3, expected):
@@ -64,6 +65,39 @@ def test_credentials_follow_their_precedence(attempt, env, s3, expected):
 def test_an_unusable_profile_is_an_error(attempt, profile, reason):
     error, requests = attempt({"AWS_PROFILE": profile})
     assert reason in error and requests == []
+
+
+@pytest.mark.parametrize("key_id, token", [("own-id", None), ("env-id", "planted-token")])
+def test_a_session_token_stays_with_its_access_key(attempt, key_id, token):
+    env = KEYS | {"AWS_SESSION_TOKEN": "planted-token", "ID": key_id, "SECRET": "planted-own"}
+    headers = attempt(env, access_key_id="env:ID", secret_access_key="env:SECRET")[1][0].headers
+    assert f"Credential={key_id}/" in headers["authorization"]
+    assert headers["x-amz-security-token"] == token
+
+
+@pytest.mark.parametrize("setting", ["role_arn", "sso_session", "credential_process", "login_session"])
+def test_an_unsupported_default_profile_is_an_error_unless_it_is_unused(attempt, cli, setting):
+    cli.write(".aws/config", f"[default]\n{setting} = value\n")
+    error, requests = attempt({})
+    assert f"AWS profile default: {setting} is not supported" in error and requests == []
+    assert "authorization" not in attempt({"AWS_SKIP_SIGNATURE": "true"})[1][-1].headers
+    assert "Credential=env-id/" in attempt(KEYS)[1][-1].headers["authorization"]
+
+
+def test_a_configured_azure_key_overrides_a_token_in_the_environment(cli):
+    requests = []
+
+    def respond(request):
+        requests.append(request)
+        return 403, ""
+
+    with http_stub(respond) as url:
+        azure = {"account": "account", "endpoint": url, "allow_http": True, "access_key": "env:KEY"}
+        config = cli.write("tidegate.json", json.dumps({"lake": "az://container/lake", "stores": {"azure": azure}}))
+        env = {"TIDEGATE_CONFIG": str(config), "KEY": "a2V5", "AZURE_STORAGE_TOKEN": "planted"}
+        env |= {"AZURE_MSI_ENDPOINT": url, "AZURE_PROXY_URL": url}
+        cli.fails("table", "create", "-f", "-", stdin=json.dumps(spec("t")), env=env, code=None)
+    assert requests[0].headers["authorization"].startswith("SharedKey account:")
 
 
 def test_a_virtual_hosted_endpoint_keeps_the_bucket(attempt):

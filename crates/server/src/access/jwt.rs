@@ -15,6 +15,8 @@ use crate::config::Oidc;
 
 /// Tolerated clock skew between the provider and the node.
 const LEEWAY_SECONDS: f64 = 30.0;
+/// Claims that hold OAuth scopes.
+const SCOPE_CLAIMS: [&str; 3] = ["scope", "scopes", "scp"];
 
 pub(super) fn rejected(reason: &str) -> Error {
     Error::new(Code::PermissionDenied, format!("invalid token: {reason}"))
@@ -78,7 +80,9 @@ pub(super) fn principal_of(claims: &Value, config: &Oidc, now_ms: i64) -> Result
     if !is(&claims["iss"], &config.issuer) {
         return Err(rejected("wrong issuer"));
     }
-    if !items(&claims["aud"])
+    // Amazon Cognito's access tokens have no audience, and name the client instead.
+    let audiences = claims.get("aud").unwrap_or_else(|| &claims["client_id"]);
+    if !items(audiences)
         .iter()
         .any(|audience| is(audience, &config.audience))
     {
@@ -114,7 +118,11 @@ fn roles_of(claims: &Value, config: &Oidc) -> Vec<Role> {
             .fold(claims, |value, name| &value[name])
     };
     let claim = claims.get(&config.roles_claim).unwrap_or_else(nested);
+    // Only scopes are separated by spaces: the name of a group may contain them.
+    let name = config.roles_claim.rsplit(['.', '/']).next();
+    let is_scope = name.is_some_and(|name| SCOPE_CLAIMS.contains(&name));
     let values = items(claim).iter().filter_map(Value::as_str);
+    let values = values.flat_map(|value| value.split(move |c: char| is_scope && c == ' '));
     if config.groups.is_empty() {
         // The claim may also hold roles of other applications.
         return values.filter_map(|value| value.parse().ok()).collect();

@@ -43,7 +43,7 @@ impl Auth {
 pub struct Oidc {
     /// The required `iss` claim.
     pub issuer: Option<String>,
-    /// The required `aud` claim.
+    /// The required `aud` claim, or `client_id` in a token without one.
     pub audience: Option<String>,
     /// URL of the signing keys. By default it is discovered from the issuer.
     pub jwks_url: Option<String>,

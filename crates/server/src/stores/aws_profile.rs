@@ -14,11 +14,12 @@ use crate::config::S3;
 
 const DEFAULT: &str = "default";
 /// Ignoring one of these would silently use another identity.
-const UNSUPPORTED: [&str; 4] = [
+const UNSUPPORTED: [&str; 5] = [
     "role_arn",
     "sso_session",
     "sso_start_url",
     "credential_process",
+    "login_session",
 ];
 
 type Settings = BTreeMap<String, String>;
@@ -42,7 +43,9 @@ pub(super) fn with_profile(mut builder: AmazonS3Builder, options: &S3) -> Result
         Err(error) if !is_required && error.code() == Code::PermissionDenied => return Ok(builder),
         loaded => loaded?,
     };
-    if is_required {
+    // Unsigned requests use no identity, and the default profile may be absent.
+    let is_unsigned = is_enabled(&builder, Key::SkipSignature);
+    if is_required || !(has_credentials || is_unsigned || settings.is_empty()) {
         check(&name, &settings)?;
     }
     for (key, setting) in [(Key::Region, "region"), (Key::Endpoint, "endpoint_url")] {
@@ -58,6 +61,15 @@ pub(super) fn with_profile(mut builder: AmazonS3Builder, options: &S3) -> Result
             })),
             None => builder,
         },
+    )
+}
+
+/// Reads a boolean setting as `object_store` does.
+pub(super) fn is_enabled(builder: &AmazonS3Builder, key: Key) -> bool {
+    let value = builder.get_config_value(&key).unwrap_or_default();
+    matches!(
+        value.to_ascii_lowercase().as_str(),
+        "1" | "true" | "on" | "yes" | "y"
     )
 }
 

@@ -5,14 +5,14 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::azure::{AzureAccessKey, AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
 use object_store::gcp::GoogleCloudStorageBuilder;
-use object_store::{ClientOptions, ObjectStore, RetryConfig};
+use object_store::{ClientOptions, ObjectStore, RetryConfig, StaticCredentialProvider};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::store::CheckedStore;
 
 use super::address::{Address, Provider};
-use super::aws_profile::with_profile;
+use super::aws_profile::{is_enabled, with_profile};
 use super::{endpoint, metered};
 use crate::config::{ObjectCache, SecretPlace, Stores};
 
@@ -86,7 +86,8 @@ impl RemoteStores {
 
     fn s3(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {
         let options = &self.options.s3;
-        let mut builder = AmazonS3Builder::from_env()
+        let key_id = secret(options.access_key_id.as_ref())?;
+        let mut builder = s3_environment(key_id.as_deref())
             .with_bucket_name(&address.bucket)
             .with_retry(self.retry());
         if let Some(endpoint) = &options.endpoint {
@@ -101,7 +102,7 @@ impl RemoteStores {
         if options.virtual_hosted {
             builder = builder.with_virtual_hosted_style_request(true);
         }
-        if let Some(id) = secret(options.access_key_id.as_ref())? {
+        if let Some(id) = key_id {
             builder = builder.with_access_key_id(id);
         }
         if let Some(key) = secret(options.secret_access_key.as_ref())? {
@@ -162,20 +163,40 @@ impl RemoteStores {
             builder = builder.with_allow_http(true);
         }
         if let Some(key) = secret(options.access_key.as_ref())? {
-            builder = builder.with_access_key(key);
+            // A bearer token in the environment would take precedence over a plain access key.
+            let parsed = AzureAccessKey::try_new(&key).map_err(|e| unusable(address, e.into()))?;
+            let provider = StaticCredentialProvider::new(AzureCredential::AccessKey(parsed));
+            builder = builder
+                .with_access_key(key)
+                .with_credentials(Arc::new(provider));
         }
         Ok(Arc::new(builder.build().map_err(|e| unusable(address, e))?))
     }
 }
 
+/// The settings in `AWS_*` variables that are not empty.
+///
+/// A session token is valid only with its own access key, so it is left out when another key is configured.
+fn s3_environment(key_id: Option<&str>) -> AmazonS3Builder {
+    let is_other_key =
+        key_id.is_some_and(|id| std::env::var("AWS_ACCESS_KEY_ID").ok().as_deref() != Some(id));
+    std::env::vars_os()
+        .filter_map(|(name, value)| {
+            let name = name.to_str().filter(|name| name.starts_with("AWS_"))?;
+            let key: AmazonS3ConfigKey = name.to_ascii_lowercase().parse().ok()?;
+            Some((key, value.into_string().ok()?))
+        })
+        .filter(|(_, value)| !value.is_empty())
+        .filter(|(key, _)| !(is_other_key && *key == AmazonS3ConfigKey::Token))
+        .fold(AmazonS3Builder::new(), |builder, (key, value)| {
+            builder.with_config(key, value)
+        })
+}
+
 /// With virtual-hosted addressing, `object_store` expects a custom endpoint to name the bucket already.
 fn with_bucket_endpoint(builder: AmazonS3Builder, bucket: &str) -> Result<AmazonS3Builder> {
     let get = |key| builder.get_config_value(&key);
-    let style = get(AmazonS3ConfigKey::VirtualHostedStyleRequest).unwrap_or_default();
-    let is_virtual = matches!(
-        style.to_ascii_lowercase().as_str(),
-        "1" | "true" | "on" | "yes" | "y"
-    );
+    let is_virtual = is_enabled(&builder, AmazonS3ConfigKey::VirtualHostedStyleRequest);
     let custom = get(AmazonS3ConfigKey::S3Endpoint).or_else(|| get(AmazonS3ConfigKey::Endpoint));
     let Some(custom) = custom.filter(|_| is_virtual) else {
         return Ok(builder);
