@@ -82,6 +82,21 @@ impl Client {
         Ok(response.await?.into_inner())
     }
 
+    /// Moves the positions of a pipeline's tables, and returns the moves.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`, `INVALID_ARGUMENT`, or an error of the source or a table.
+    pub async fn seek_pipeline(
+        &self,
+        request: &v1::SeekPipelineRequest,
+    ) -> Result<Vec<v1::PipelineMove>> {
+        let response = self.call(Repeat::WhenNotDone, |channel| async move {
+            let mut service = PipelineServiceClient::new(channel);
+            service.seek_pipeline(self.request(request.clone())).await
+        });
+        Ok(response.await?.into_inner().moves)
+    }
+
     /// Removes a pipeline, keeping its tables.
     ///
     /// # Errors

@@ -1,8 +1,10 @@
-"""The examples of the pipelines page work as written."""
+"""The examples of the pipeline pages work as written."""
 
+import pytest
 from transcript import follow
 
 
-def test_the_pipelines_page(repo, tmp_path, binary):
-    text = (repo / "docs/pipelines.md").read_text()
+@pytest.mark.parametrize("page", ["pipelines.md", "kafka.md"])
+def test_the_pipeline_pages(repo, tmp_path, binary, page):
+    text = (repo / "docs" / page).read_text()
     assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0

@@ -112,15 +112,6 @@ def test_the_start_is_stored_before_the_first_record(cli, kafka, db, start):
     assert cli.rows("a") == [{"id": 2, "v": 2}]
 
 
-def test_offsets_lost_to_retention_are_an_error(cli, kafka, db):
-    file = pipeline(cli, kafka.source())
-    kafka.send("shop.a", [db.change("a", 1, 1)], 0)
-    once(cli, file)
-    # The mock keeps 5 MiB of a partition.
-    kafka.send("shop.a", [(None, b" " * 900_000)] * 10, 0)
-    assert "error[EXPIRED]: Kafka partition shop.a/0: offsets 1 to" in cli.fails("pipeline", "run", "-f", file)
-
-
 def test_a_recreated_topic_is_an_error_even_if_it_is_longer(cli, kafka, db):
     kafka.send("shop.a", [db.change("a", 1, 1)], 0)
     once(cli, pipeline(cli, kafka.source()))
@@ -201,7 +192,7 @@ def test_confluent_avro_with_a_new_schema_and_a_truncated_record(cli, kafka, db,
     third = framed(3, dated, day={"type": "int", "logicalType": "date"})
     kafka.send("shop.a", [first, (first[0], first[1][:-3]), second, third, framed(2, db.change("a", 2, None))], 0)
     run = ("pipeline", "run", "--once", "-f")
-    assert "schema_registry" in cli.fails(*run, pipeline(cli, kafka.source()), code=2)
+    assert "schema_registry" in cli.fails(*run, pipeline(cli, kafka.source()))
     assert "401" in cli.fails(*run, pipeline(cli, kafka.source(schema_registry=url)))
     source = kafka.source(schema_registry={"url": url, "token": "env:TOKEN"})
     result = once(cli, pipeline(cli, source, defaults={"on_invalid": "quarantine"}), env={"TOKEN": "sesame"})

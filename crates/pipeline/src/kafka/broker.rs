@@ -1,8 +1,7 @@
 //! Metadata requests: matching topics, their offset ranges, and the mirror of our offsets. All calls block.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use globset::GlobMatcher;
@@ -12,36 +11,25 @@ use rdkafka::{Offset, TopicPartitionList};
 use tidegate_change::{Code, Error, Result};
 
 use super::client::{Client, REQUEST_TIMEOUT, Settings};
-use super::topic_ids;
+use super::native;
+pub(super) use crate::log::Partition;
+use crate::log::{Extent, Offsets};
 use crate::spec::{KafkaSpec, pattern};
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Partition {
-    pub(super) topic: String,
-    pub(super) number: i32,
-}
+/// How long the topics' compaction settings are cached.
+const SETTINGS_LIFETIME: Duration = Duration::from_secs(60);
+/// Kafka's default `delete.retention.ms`, assumed for a topic whose settings cannot be read.
+const DELETE_RETENTION_MS: i64 = 86_400_000;
 
-impl fmt::Display for Partition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.topic, self.number)
-    }
-}
-
-pub(super) type Offsets = BTreeMap<Partition, i64>;
-pub(super) type Ranges = BTreeMap<Partition, Range<i64>>;
-
-/// What the brokers hold.
-#[derive(Debug, Default)]
-pub(super) struct Topics {
-    pub(super) ids: BTreeMap<String, i64>,
-    /// From the earliest retained offset to the last stable offset.
-    pub(super) ranges: Ranges,
-}
+/// By topic: its `delete.retention.ms` if it may be compacted.
+type Retentions = BTreeMap<String, Option<i64>>;
 
 /// Has its own connections, so that requests do not queue behind fetches.
 pub(super) struct Broker {
     client: Client,
     patterns: Vec<GlobMatcher>,
+    /// With the time at which they expire.
+    retentions: Mutex<(Duration, Retentions)>,
 }
 
 pub(super) fn partition_list<'a>(
@@ -57,6 +45,11 @@ pub(super) fn partition_list<'a>(
     Ok(list)
 }
 
+/// Internal topics match only patterns that begin like them.
+fn selects(pattern: &GlobMatcher, topic: &str) -> bool {
+    pattern.is_match(topic) && (!topic.starts_with('_') || pattern.glob().glob().starts_with('_'))
+}
+
 impl Broker {
     pub(super) fn connect(settings: &Settings, spec: &KafkaSpec) -> Result<Self> {
         let patterns = spec
@@ -67,10 +60,11 @@ impl Broker {
         Ok(Self {
             client: settings.connect()?,
             patterns,
+            retentions: Mutex::default(),
         })
     }
 
-    pub(super) fn topics(&self) -> Result<Topics> {
+    pub(super) fn extent(&self, now: Duration) -> Result<Extent> {
         let client = &self.client;
         // Serves callbacks. Errors that matter also fail the requests below.
         while client.poll(Duration::from_millis(1)).is_some() {}
@@ -98,38 +92,66 @@ impl Broker {
                 });
             }
         }
+        let patterns = self.patterns.iter();
+        let missing = patterns.filter(|pattern| !names.iter().any(|name| selects(pattern, name)));
+        let missing: Vec<_> = missing.map(|p| p.glob().glob().to_owned()).collect();
         if partitions.is_empty() {
-            let patterns: Vec<_> = self
-                .patterns
-                .iter()
-                .map(|pattern| pattern.glob().glob())
-                .collect();
             return Err(Error::new(
                 Code::NotFound,
-                format!("Kafka: no topic matches {}", patterns.join(", ")),
+                format!("Kafka: no topic matches {}", missing.join(", ")),
             )
             .with_hint("topics are names or glob patterns, and need the Describe permission"));
         }
         let low = self.offsets(&partitions, Offset::Beginning)?;
         let high = self.offsets(&partitions, Offset::End)?;
-        let ids = topic_ids::fetch(client, leader, &names)
+        let ids = native::topic_ids(client, leader, &names)
             .map_err(|e| client.failed("read topic ids", e))?;
         let range = |partition: Partition| match (low.get(&partition), high.get(&partition)) {
             (Some(low), Some(high)) => Ok((partition, *low..*high)),
             _ => Err(client.failed("list offsets", partition)),
         };
-        Ok(Topics {
+        Ok(Extent {
             ids,
+            delete_retention_ms: self.delete_retentions(leader, &names, now),
+            missing: missing.into_iter().collect(),
             ranges: partitions.into_iter().map(range).collect::<Result<_>>()?,
         })
     }
 
-    /// Internal topics match only patterns that begin like them.
-    fn matches(&self, topic: &str) -> bool {
-        let mut patterns = self.patterns.iter();
-        patterns.any(|p| {
-            p.is_match(topic) && (!topic.starts_with('_') || p.glob().glob().starts_with('_'))
-        })
+    fn delete_retentions(
+        &self,
+        broker: i32,
+        names: &[&str],
+        now: Duration,
+    ) -> BTreeMap<String, i64> {
+        let mut cached = self
+            .retentions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if cached.0 <= now || names.iter().any(|name| !cached.1.contains_key(*name)) {
+            let settings =
+                native::topic_settings(&self.client, broker, names).unwrap_or_else(|error| {
+                    tracing::debug!(%error, "failed to read topic settings; assuming compaction");
+                    BTreeMap::new()
+                });
+            let retention = |name: &&str| {
+                let setting = |key: &str| settings.get(*name)?.get(key);
+                let is_compacted = setting("cleanup.policy").is_none_or(|p| p.contains("compact"));
+                let ms = setting("delete.retention.ms").and_then(|ms| ms.parse().ok());
+                let ms = is_compacted.then_some(ms.unwrap_or(DELETE_RETENTION_MS));
+                ((*name).to_owned(), ms)
+            };
+            *cached = (
+                now + SETTINGS_LIFETIME,
+                names.iter().map(retention).collect(),
+            );
+        }
+        let retention = |name: &&str| Some(((*name).to_owned(), (*cached.1.get(*name)?)?));
+        names.iter().filter_map(retention).collect()
+    }
+
+    pub(super) fn matches(&self, topic: &str) -> bool {
+        self.patterns.iter().any(|pattern| selects(pattern, topic))
     }
 
     /// Offsets at the beginning, the end or a timestamp. Partitions with no record at or after it are left out.

@@ -5,15 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use rdkafka::consumer::Consumer;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::{Message, Offset};
+use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result};
 
-use super::broker::{Partition, Ranges, partition_list};
+use super::broker::partition_list;
 use super::client::{Client, Settings};
-use super::records::{Encoder, PartitionBuffer, Records};
+use super::native::leader_epoch;
+use super::records::{Encoder, PartitionBuffer, Records, are_null};
+use crate::checkpoint::Anchor;
 use crate::host::{Host, blocking};
+use crate::log::{Assignments, Batch, Events, Partition, PartitionBatch, Reader, Reading};
+use crate::report::Failure;
 use crate::spec::{KafkaSpec, PipelineSpec};
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(20);
@@ -22,31 +28,19 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Records between two checks of the clock.
 const RECORDS_PER_CHECK: usize = 256;
 
-/// What was read from one partition.
-#[derive(Debug)]
-pub(super) struct PartitionBatch {
-    /// The consumer's position, which passes transaction markers and aborted records.
-    pub(super) next: i64,
-    /// When the last record was produced.
-    pub(super) last_ms: Option<i64>,
-    /// By source table. The empty name holds invalid records, whose table is unknown.
-    pub(super) sources: BTreeMap<String, Records>,
-}
-
-#[derive(Debug)]
-pub(super) struct Batch {
-    pub(super) partitions: BTreeMap<Partition, PartitionBatch>,
-    /// Whether every partition reached the end of its range.
-    pub(super) is_last: bool,
-}
-
 struct Assigned {
     next: i64,
     end: i64,
     buffer: PartitionBuffer,
+    anchor: Option<Anchor>,
+    /// Whether the assigned anchor has yet to be read again.
+    is_checking: bool,
+    has_diverged: bool,
+    hole: Option<i64>,
+    failure: Option<Failure>,
 }
 
-pub(super) struct Reader {
+pub(super) struct KafkaReader {
     client: Client,
     host: Host,
     encoder: Encoder,
@@ -54,7 +48,120 @@ pub(super) struct Reader {
     assigned: BTreeMap<String, BTreeMap<i32, Assigned>>,
 }
 
-impl Reader {
+impl Assigned {
+    /// Compares the first record that arrives with the anchor. Compaction may have removed the anchor itself.
+    fn check_anchor(&mut self, offset: i64, epoch: Option<i32>) {
+        let is_first = std::mem::take(&mut self.is_checking);
+        let Some((anchor, epoch)) = self.anchor.filter(|_| is_first).zip(epoch) else {
+            return;
+        };
+        self.has_diverged = match offset == anchor.offset {
+            true => epoch != anchor.epoch,
+            false => offset < self.next || epoch < anchor.epoch,
+        };
+        if self.has_diverged {
+            self.end = self.next;
+        }
+    }
+
+    fn take(&mut self) -> PartitionBatch {
+        let mut batch = PartitionBatch {
+            next: self.next,
+            last_ms: self.buffer.last_ms,
+            anchor: self.anchor,
+            hole: self.hole.take(),
+            has_diverged: self.has_diverged,
+            failure: self.failure.clone(),
+            sources: BTreeMap::new(),
+        };
+        for (source, records) in self.buffer.take() {
+            batch.sources.insert(source, Box::new(records));
+        }
+        batch
+    }
+}
+
+impl Events for Records {
+    fn starting_at(&self, offset: i64) -> Option<(i64, Bytes)> {
+        self.starting_at(offset)
+    }
+
+    fn count(&self) -> usize {
+        self.len()
+    }
+
+    fn first_ms(&self) -> Option<i64> {
+        self.first_ms
+    }
+
+    fn keys(&self, format: SourceFormat) -> Vec<String> {
+        self.keys(format)
+    }
+
+    fn are_null(&self, lines: &[u8]) -> bool {
+        are_null(lines)
+    }
+
+    fn problem(&self) -> Option<String> {
+        self.problem()
+    }
+}
+
+impl Reader for KafkaReader {
+    /// Assigning with offsets leaves no gap before a seek.
+    fn assign(&mut self, assignments: Assignments) -> Result<()> {
+        let mut added = Vec::new();
+        for (partition, assignment) in &assignments {
+            let (range, anchor) = (&assignment.range, assignment.anchor);
+            let first = anchor.map_or(range.start, |anchor| anchor.offset);
+            if first >= range.end {
+                continue;
+            }
+            let topic = self.assigned.entry(partition.topic.clone()).or_default();
+            topic.entry(partition.number).or_insert_with(|| {
+                added.push((partition, Offset::Offset(first)));
+                Assigned {
+                    next: range.start,
+                    end: range.end,
+                    buffer: PartitionBuffer::new(partition, assignment.sources.clone()),
+                    anchor,
+                    is_checking: anchor.is_some(),
+                    has_diverged: false,
+                    hole: None,
+                    failure: None,
+                }
+            });
+        }
+        if added.is_empty() {
+            return Ok(());
+        }
+        let list = partition_list(added.into_iter())?;
+        self.client
+            .incremental_assign(&list)
+            .map_err(|e| self.client.failed("assign partitions", e))
+    }
+
+    fn read(mut self: Box<Self>, deadline: Option<Duration>) -> Reading {
+        let awaited = Arc::new(AtomicBool::new(false));
+        let signal = Arc::downgrade(&awaited);
+        let task = blocking(move || {
+            let batch = self.fill(deadline.is_none(), |now| {
+                let is_due = deadline.is_some_and(|deadline| now >= deadline);
+                signal
+                    .upgrade()
+                    .is_none_or(|awaited| is_due && awaited.load(Ordering::Relaxed))
+            })?;
+            let reader: Box<dyn Reader> = self;
+            Ok((reader, batch))
+        });
+        Box::pin(async move {
+            awaited.store(true, Ordering::Relaxed);
+            task.await
+        })
+    }
+}
+
+impl KafkaReader {
     pub(super) fn connect(
         host: &Host,
         settings: &Settings,
@@ -68,59 +175,6 @@ impl Reader {
             max_events: spec.trigger.max_events.get(),
             assigned: BTreeMap::new(),
         })
-    }
-
-    /// Starts reading the partitions that are not assigned yet. Assigning with offsets leaves no gap before a seek.
-    ///
-    /// `source_of` gives the source table that takes a topic's leading null records.
-    pub(super) fn assign(
-        &mut self,
-        ranges: &Ranges,
-        source_of: impl Fn(&str) -> Option<String>,
-    ) -> Result<()> {
-        let mut added = Vec::new();
-        for (partition, range) in ranges.iter().filter(|(_, range)| !range.is_empty()) {
-            let topic = self.assigned.entry(partition.topic.clone()).or_default();
-            topic.entry(partition.number).or_insert_with(|| {
-                added.push((partition, Offset::Offset(range.start)));
-                let buffer = PartitionBuffer::new(partition, source_of(&partition.topic));
-                Assigned {
-                    next: range.start,
-                    end: range.end,
-                    buffer,
-                }
-            });
-        }
-        if added.is_empty() {
-            return Ok(());
-        }
-        let list = partition_list(added.into_iter())?;
-        self.client
-            .incremental_assign(&list)
-            .map_err(|e| self.client.failed("assign partitions", e))
-    }
-
-    /// Starts reading a batch in the background. It ends when it is full, when all ranges are read, or once
-    /// `deadline` has passed and the future is being awaited. Dropping the future stops it.
-    pub(super) fn read(
-        mut self,
-        deadline: Option<Duration>,
-    ) -> impl Future<Output = Result<(Self, Batch)>> + Send {
-        let awaited = Arc::new(AtomicBool::new(false));
-        let signal = Arc::downgrade(&awaited);
-        let task = blocking(move || {
-            let batch = self.fill(deadline.is_none(), |now| {
-                let is_due = deadline.is_some_and(|deadline| now >= deadline);
-                signal
-                    .upgrade()
-                    .is_none_or(|awaited| is_due && awaited.load(Ordering::Relaxed))
-            })?;
-            Ok((self, batch))
-        });
-        async move {
-            awaited.store(true, Ordering::Relaxed);
-            task.await
-        }
     }
 
     fn fill(&mut self, is_bounded: bool, is_over: impl Fn(Duration) -> bool) -> Result<Batch> {
@@ -158,19 +212,11 @@ impl Reader {
         let mut partitions = BTreeMap::new();
         for (topic, numbers) in &mut self.assigned {
             for (number, assigned) in numbers {
-                let (next, last_ms) = (assigned.next, assigned.buffer.last_ms);
                 let partition = Partition {
                     topic: topic.clone(),
                     number: *number,
                 };
-                partitions.insert(
-                    partition,
-                    PartitionBatch {
-                        next,
-                        last_ms,
-                        sources: assigned.buffer.take(),
-                    },
-                );
+                partitions.insert(partition, assigned.take());
             }
         }
         Ok(Batch {
@@ -192,7 +238,15 @@ impl Reader {
                 "received a record of an unassigned partition",
             ));
         };
-        if message.offset() >= assigned.end {
+        let (offset, epoch) = (message.offset(), leader_epoch(&message));
+        assigned.check_anchor(offset, epoch);
+        if offset < assigned.next {
+            return Ok(Some(0));
+        }
+        if assigned.next < offset.min(assigned.end) {
+            assigned.hole = Some(offset.min(assigned.end) - 1);
+        }
+        if offset >= assigned.end {
             assigned.next = assigned.end;
             let mut finished = rdkafka::TopicPartitionList::new();
             finished.add_partition(message.topic(), message.partition());
@@ -201,10 +255,22 @@ impl Reader {
                 .map_err(|e| self.client.failed("pause a partition", e))?;
             return Ok(None);
         }
-        assigned.next = message.offset() + 1;
-        self.encoder
-            .append(&message, &mut assigned.buffer)
-            .map(Some)
+        match self.encoder.append(&message, &mut assigned.buffer) {
+            Ok(size) => {
+                assigned.next = offset + 1;
+                assigned.anchor = epoch.map(|epoch| Anchor { offset, epoch });
+                Ok(Some(size))
+            }
+            Err(error) => {
+                assigned.failure = Some(Failure::from(&error));
+                // The topic's other partitions would wait for the same schema registry.
+                let topic = self.assigned.get_mut(message.topic());
+                for assigned in topic.into_iter().flat_map(BTreeMap::values_mut) {
+                    assigned.end = assigned.next;
+                }
+                Ok(None)
+            }
+        }
     }
 
     fn check(&self, error: KafkaError) -> Result<()> {
@@ -212,12 +278,18 @@ impl Reader {
         match error.rdkafka_error_code() {
             // librdkafka reconnects by itself.
             Some(Kafka::BrokerTransportFailure | Kafka::AllBrokersDown | Kafka::Resolve) => Ok(()),
+            // The next probe finds the topic missing.
+            Some(
+                Kafka::UnknownTopicOrPartition | Kafka::UnknownPartition | Kafka::UnknownTopic,
+            ) => Ok(()),
             // Only the mirror of offsets needs the group.
             Some(Kafka::GroupAuthorizationFailed) => Ok(()),
-            Some(Kafka::AutoOffsetReset | Kafka::OffsetOutOfRange) => Err(Error::new(
-                Code::Unavailable,
-                "Kafka: an offset went out of range while it was being read",
-            )),
+            Some(Kafka::AutoOffsetReset | Kafka::OffsetOutOfRange | Kafka::LogTruncation) => {
+                Err(Error::new(
+                    Code::Unavailable,
+                    "Kafka: an offset went out of range while it was being read",
+                ))
+            }
             _ => Err(self.client.failed("read records", error)),
         }
     }
@@ -232,6 +304,7 @@ impl Reader {
             let topic = self.assigned.get_mut(element.topic());
             let assigned = topic.and_then(|topic| topic.get_mut(&element.partition()));
             if let (Some(assigned), Offset::Offset(position)) = (assigned, element.offset()) {
+                assigned.is_checking &= position < assigned.next;
                 assigned.next = position.clamp(assigned.next, assigned.end);
             }
         }
@@ -239,6 +312,6 @@ impl Reader {
             .assigned
             .values()
             .flat_map(BTreeMap::values)
-            .all(|assigned| assigned.next >= assigned.end))
+            .all(|assigned| assigned.next >= assigned.end && !assigned.is_checking))
     }
 }

@@ -8,7 +8,7 @@ use tidegate_change::Result;
 use tidegate_server::config::SecretPlace;
 use url::Url;
 
-use super::{invalid, pattern};
+use super::{PipelineSpec, invalid, pattern};
 
 /// Properties that exactly-once delivery depends on, or that load code or run commands.
 const RESERVED: [&str; 13] = [
@@ -124,6 +124,14 @@ pub(crate) fn is_secret(property: &str) -> bool {
 /// The value of a reference, or the text itself if it is not one.
 pub(crate) fn resolve(text: &str) -> Result<String> {
     SecretPlace::parse(text).map_or_else(|_| Ok(text.to_owned()), |place| place.read())
+}
+
+impl PipelineSpec {
+    /// Whether an invalid record fails a table that has no `on_invalid` of its own.
+    pub(crate) fn fails_on_invalid(&self) -> bool {
+        let policy = self.defaults.get("on_invalid").and_then(Value::as_str);
+        policy.is_none_or(|policy| policy == "fail")
+    }
 }
 
 impl KafkaSpec {

@@ -1,0 +1,264 @@
+//! The loop that follows a log: read, check, commit, save, catch up.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidegate_change::{Result, Warning};
+
+use super::{
+    Assignment, Assignments, Batch, Extent, Log, Offsets, Partition, Reader, Reading, lag,
+};
+use crate::checkpoint::{PartitionProgress, TopicProgress};
+use crate::host::backoff;
+use crate::report::Failure;
+use crate::run::Event;
+use crate::session::Session;
+
+pub(super) struct Driver<'a> {
+    pub(super) session: &'a mut Session,
+    pub(super) log: &'a dyn Log,
+    /// As of the last probe.
+    pub(super) extent: Extent,
+    /// Warnings to store before the next save, each with its table.
+    pub(super) warnings: Vec<(Option<String>, Warning)>,
+    /// Tables whose order is broken if they are sequenced by offset, each with the cause.
+    pub(super) reordered: Vec<(String, String)>,
+    /// Why the first record of a partition names no table.
+    pub(super) unrouted: BTreeMap<Partition, Failure>,
+    /// The time up to which each partition has been read.
+    pub(super) read_ms: BTreeMap<Partition, i64>,
+    /// Whether the log changed under the main reader while tables were catching up.
+    pub(super) is_reader_stale: bool,
+    /// Source errors. Each is reported until its partition has been read beyond the offset, or to its end.
+    held: BTreeMap<Partition, (i64, Failure)>,
+    /// Consecutive readers that failed on a partition, and when to open the next one.
+    reopening: (u32, Option<Duration>),
+    acknowledged: Offsets,
+}
+
+/// Follows a log until the run is stopped or, in a single run, has caught up.
+pub(crate) async fn run(session: &mut Session, log: &dyn Log) -> Result<()> {
+    let mut driver = Driver::start(session, log).await?;
+    let earlier = driver.session.saved_error();
+    if let Some(failure) = earlier.filter(|_| !driver.session.options.once) {
+        for partition in driver.extent.ranges.keys() {
+            let held = (driver.next(partition), failure.clone());
+            driver.held.insert(partition.clone(), held);
+        }
+    }
+    while !Box::pin(driver.follow()).await? {
+        driver.refresh().await?;
+        driver.pass_expired();
+    }
+    driver.acknowledge(true).await;
+    Ok(())
+}
+
+impl<'a> Driver<'a> {
+    /// Brings the checkpoint in line with the log and the tables, without saving it.
+    pub(super) async fn start(session: &'a mut Session, log: &'a dyn Log) -> Result<Self> {
+        let extent = session.options.stop.guard(log.probe()).await?;
+        let mut driver = Self {
+            session,
+            log,
+            extent,
+            warnings: Vec::new(),
+            reordered: Vec::new(),
+            unrouted: BTreeMap::new(),
+            read_ms: BTreeMap::new(),
+            is_reader_stale: false,
+            held: BTreeMap::new(),
+            reopening: (0, None),
+            acknowledged: Offsets::new(),
+        };
+        let rewound = driver.session.refresh().await?;
+        driver.register().await?;
+        driver.recover_sources();
+        driver.pass_expired();
+        driver.retry_unrouted();
+        for table in rewound {
+            driver.rewind(&table);
+        }
+        for table in driver.session.tables() {
+            driver.verify(&table);
+        }
+        Ok(driver)
+    }
+
+    /// Reads with one reader. Returns true when the run is complete, and false if it needs a new reader.
+    async fn follow(&mut self) -> Result<bool> {
+        let once = self.session.options.once;
+        // The start must be durable before the first record, or `latest` would move with every restart.
+        self.save().await?;
+        (self.reopening.1, self.is_reader_stale) = (None, false);
+        let mut reader = self.log.reader()?;
+        reader.assign(self.assignments())?;
+        let mut reading = self.read(reader);
+        loop {
+            let (mut reader, batch) = self.session.options.stop.guard(reading).await?;
+            if !once {
+                reader.assign(self.assignments())?;
+            }
+            reading = self.read(reader);
+            // After reading, so that records of a recreated topic are never committed.
+            let is_valid = self.refresh().await?;
+            if !is_valid || self.check_divergence(&batch) {
+                return Ok(false);
+            }
+            self.commit_new(&batch).await?;
+            self.note_failures(&batch);
+            self.note_times(&batch);
+            self.publish().await?;
+            let is_last = once && batch.is_last;
+            drop(batch);
+            if !self.log.has_concurrent_readers() && !self.due().is_empty() {
+                drop(reading);
+                self.catch_up().await?;
+                return Ok(is_last && !self.is_reader_stale);
+            }
+            self.catch_up().await?;
+            let now = self.session.host.elapsed();
+            let is_retry_due = !once && self.reopening.1.is_some_and(|at| at <= now);
+            if is_last || is_retry_due || self.is_reader_stale {
+                return Ok(is_last && !self.is_reader_stale);
+            }
+        }
+    }
+
+    /// Reads the log's extent and the tables' positions. Returns false if what has been read is no longer valid.
+    pub(super) async fn refresh(&mut self) -> Result<bool> {
+        self.extent = self.session.options.stop.guard(self.log.probe()).await?;
+        let rewound = self.session.refresh().await?;
+        let is_valid = self.register().await?;
+        for table in rewound {
+            self.rewind(&table);
+            self.verify(&table);
+        }
+        Ok(is_valid)
+    }
+
+    pub(super) fn next(&self, partition: &Partition) -> i64 {
+        self.progress(partition).unwrap_or_default().next
+    }
+
+    pub(super) fn progress(&self, partition: &Partition) -> Option<PartitionProgress> {
+        let topic = self.session.checkpoint.topics.get(&partition.topic)?;
+        topic.partitions.get(&partition.number).copied()
+    }
+
+    pub(super) fn progress_mut(&mut self, partition: &Partition) -> &mut PartitionProgress {
+        let topic = self.topic_mut(&partition.topic);
+        topic.partitions.entry(partition.number).or_default()
+    }
+
+    pub(super) fn topic_mut(&mut self, topic: &str) -> &mut TopicProgress {
+        let topics = &mut self.session.checkpoint.topics;
+        topics.entry(topic.to_owned()).or_default()
+    }
+
+    /// The source tables in a topic that feed a table.
+    pub(super) fn sources_of(&self, table: &str, topic: &str) -> Vec<String> {
+        let checkpoint = &self.session.checkpoint;
+        let both = checkpoint
+            .topics
+            .get(topic)
+            .zip(checkpoint.tables.get(table));
+        both.into_iter()
+            .flat_map(|(topic, table)| table.sources.intersection(&topic.sources))
+            .cloned()
+            .collect()
+    }
+
+    /// The tables that a topic feeds.
+    pub(super) fn tables_of(&self, topic: &str) -> Vec<String> {
+        let tables = self.session.checkpoint.tables.keys();
+        tables
+            .filter(|table| !self.sources_of(table, topic).is_empty())
+            .cloned()
+            .collect()
+    }
+
+    /// Reads a partition from an offset up to another.
+    pub(super) fn assignment(&self, partition: &Partition, from: i64, to: i64) -> Assignment {
+        let topic = self.session.checkpoint.topics.get(&partition.topic);
+        Assignment {
+            range: from..to,
+            anchor: None,
+            sources: topic.map(|topic| topic.sources.clone()).unwrap_or_default(),
+        }
+    }
+
+    fn assignments(&self) -> Assignments {
+        let mut assignments = Assignments::new();
+        for (partition, range) in &self.extent.ranges {
+            let progress = self.progress(partition).unwrap_or_default();
+            let end = match self.session.options.once {
+                true => range.end,
+                false => i64::MAX,
+            };
+            let assignment = Assignment {
+                anchor: progress.anchor.filter(|last| range.contains(&last.offset)),
+                ..self.assignment(partition, progress.next, end)
+            };
+            assignments.insert(partition.clone(), assignment);
+        }
+        assignments
+    }
+
+    fn read(&self, reader: Box<dyn Reader>) -> Reading {
+        let deadline = self.session.host.elapsed() + self.session.spec.trigger.interval;
+        reader.read((!self.session.options.once).then_some(deadline))
+    }
+
+    fn note_failures(&mut self, batch: &Batch) {
+        let ranges = &self.extent.ranges;
+        self.held.retain(|partition, (offset, _)| {
+            let read = batch.partitions.get(partition);
+            let range = ranges.get(partition);
+            range.is_some_and(|range| *offset < range.end)
+                && read.is_none_or(|read| read.next == *offset)
+        });
+        for (partition, read) in &batch.partitions {
+            let Some(failure) = &read.failure else {
+                continue;
+            };
+            let held = (read.next, failure.clone());
+            self.held.insert(partition.clone(), held);
+            if self.reopening.1.is_none() {
+                let failures = self.reopening.0.saturating_add(1);
+                let at = self.session.host.elapsed() + backoff(failures);
+                self.reopening = (failures, Some(at));
+                self.session.notify(Event::Failed(failure));
+            }
+        }
+        if self.held.is_empty() {
+            self.reopening.0 = 0;
+        }
+    }
+
+    /// Stores the pending warnings, then the checkpoint.
+    pub(super) async fn save(&mut self) -> Result<()> {
+        self.store_warnings().await?;
+        let held = self.held.values().next().map(|(_, held)| held.clone());
+        self.session.checkpoint.error = held.or_else(|| self.unrouted_failure());
+        self.session.save().await
+    }
+
+    pub(super) async fn publish(&mut self) -> Result<()> {
+        lag::measure(&mut self.session.checkpoint, &self.extent, &self.read_ms);
+        self.save().await?;
+        let offsets = lag::committed(&self.session.checkpoint, &self.extent);
+        if offsets != self.acknowledged {
+            self.acknowledged = offsets;
+            self.acknowledge(false).await;
+        }
+        Ok(())
+    }
+
+    async fn acknowledge(&self, is_last: bool) {
+        let offsets = self.acknowledged.clone();
+        if let Err(error) = self.log.acknowledge(offsets, is_last).await {
+            self.session.notify(Event::Notice(&error.to_string()));
+        }
+    }
+}

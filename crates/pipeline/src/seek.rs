@@ -1,0 +1,95 @@
+//! `pipeline seek`: takes a pipeline from its owner, moves positions, and hands it back.
+
+use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::metadata::{PipelineChange, PipelineRecord};
+use tidegate_rpc::v1;
+
+use crate::host::Host;
+use crate::kafka::Kafka;
+use crate::run::RunOptions;
+use crate::session::Session;
+use crate::spec::{PipelineSpec, Source};
+use crate::{log, status};
+
+/// Moves the positions of a pipeline's tables in its source, and returns the moves.
+///
+/// # Errors
+/// `NOT_FOUND` if the request selects nothing, `INVALID_ARGUMENT` for an invalid target, `UNSUPPORTED` for a source
+/// without offsets, or an error of the source or a table.
+pub async fn seek(host: &Host, request: &v1::SeekPipelineRequest) -> Result<Vec<v1::PipelineMove>> {
+    let name = &request.name;
+    let known = record(host, name).await?;
+    let spec = spec_of(request, &known)?;
+    let Source::Kafka(kafka) = &spec.source else {
+        let message = format!("pipeline {name}: only a Kafka source has positions to move");
+        return Err(Error::new(Code::Unsupported, message));
+    };
+    let kafka = Kafka::connect(host, &spec, kafka)?;
+    // Planned first, so that an invalid request disturbs nothing.
+    let plan = v1::SeekPipelineRequest {
+        dry_run: true,
+        ..request.clone()
+    };
+    let mut session = Session::of(host.clone(), spec.clone(), RunOptions::default(), &known)?;
+    session.is_read_only = true;
+    let moves = Box::pin(log::seek(&mut session, &kafka, &plan)).await?;
+    if request.dry_run {
+        return Ok(moves);
+    }
+    if known.definition.is_none() {
+        let directory = host.sink.tables().directory();
+        let _running = host
+            .is_embedded
+            .then(|| status::mark_running(directory, name))
+            .transpose()?;
+        let mut session = Session::claim(host.clone(), spec, RunOptions::default()).await?;
+        return Box::pin(log::seek(&mut session, &kafka, request)).await;
+    }
+    // Pausing fences the owner, and leaves an epoch that nobody else holds.
+    host.sink
+        .change(name, PipelineChange::SetPaused(true))
+        .await?;
+    let moved = async {
+        let paused = record(host, name).await?;
+        if !paused.is_paused || paused.definition != known.definition {
+            let message = format!("pipeline {name}: it was changed during the seek");
+            return Err(Error::new(Code::Fenced, message));
+        }
+        let mut session = Session::of(host.clone(), spec, RunOptions::default(), &paused)?;
+        log::seek(&mut session, &kafka, request).await
+    };
+    let moved = Box::pin(moved).await;
+    let resume = PipelineChange::SetPaused(known.is_paused);
+    let resumed = host.sink.change(name, resume).await;
+    moved.and_then(|moves| resumed.map(|_| moves))
+}
+
+async fn record(host: &Host, name: &str) -> Result<PipelineRecord> {
+    let state = host.sink.state().await?;
+    let record = state.pipelines.get(name).map(|record| (**record).clone());
+    Ok(record.unwrap_or_default())
+}
+
+fn spec_of(request: &v1::SeekPipelineRequest, record: &PipelineRecord) -> Result<PipelineSpec> {
+    let name = &request.name;
+    let spec = match (&record.definition, &request.spec) {
+        (Some(text), None) | (None, Some(text)) => PipelineSpec::from_yaml(text)?,
+        (Some(_), Some(_)) => {
+            let message = format!("pipeline {name}: it is stored in the cluster");
+            let error = Error::new(Code::InvalidArgument, message);
+            return Err(error.with_hint("give its name instead of a file"));
+        }
+        (None, None) => {
+            let message = format!("pipeline {name}: it is not stored in a cluster");
+            return Err(Error::new(Code::NotFound, message).with_hint("give its file with -f"));
+        }
+    };
+    if spec.name() != name {
+        let message = format!(
+            "expected the file of pipeline {name}, found {}",
+            spec.name()
+        );
+        return Err(Error::new(Code::InvalidArgument, message));
+    }
+    Ok(spec)
+}
