@@ -188,10 +188,16 @@ impl Harness for Binary {
         for file in files {
             arguments.push(self.written(&file.name, &file.bytes)?);
         }
-        if let Some(Snapshot { version, position }) = snapshot {
+        if let Some(Snapshot {
+            version,
+            position,
+            scope,
+        }) = snapshot
+        {
             arguments.push("--snapshot".into());
             arguments.extend(version.map(|own| format!("--snapshot-version={own}")));
             arguments.extend(position.map(|own| format!("--snapshot-position={own}")));
+            arguments.extend(scope.map(|own| format!("--snapshot-scope={own}")));
         }
         arguments.extend(["--batch-id", batch_id, "--output", "json"].map(String::from));
         let bytes = self.run(&arguments.iter().map(String::as_str).collect::<Vec<_>>())?;

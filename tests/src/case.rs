@@ -459,7 +459,7 @@ fn apply(
     let file = EventFile::json_lines("events.jsonl", lines.iter().map(String::as_str));
     let snapshot = version.map(|version| Snapshot {
         version: (!version.is_null()).then(|| version.to_string()),
-        position: None,
+        ..Snapshot::default()
     });
     tidegate.apply_as(table, batch_id, &[file], snapshot)
 }

@@ -166,7 +166,13 @@ impl<'a> Remote<'a> {
         snapshot: Option<Snapshot>,
     ) -> Answer<Value> {
         let client = match snapshot {
-            Some(snapshot) => self.batch_client()?.with_snapshot(snapshot),
+            Some(own) => self.batch_client()?.with_scoped_snapshot(
+                tidegate_client::Snapshot {
+                    version: own.version,
+                    position: own.position,
+                },
+                own.scope,
+            ),
             None => self.batch_client()?,
         };
         let options = SubmitOptions {

@@ -21,6 +21,9 @@ pub struct Snapshot {
     /// For `mode: cdc`: the position in the change stream at which the snapshot was taken (R-P7).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub position: Option<String>,
+    /// For `mode: snapshot`: a SQL condition. The snapshot replaces only the rows for which it holds (R-P8).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scope: Option<String>,
 }
 
 impl Snapshot {
@@ -33,12 +36,18 @@ impl Snapshot {
             text.as_deref()
                 .is_some_and(|text| !matches!(text, "" | "null"))
         };
+        let is_scoped = snapshot.is_some_and(|own| own.scope.is_some());
         let given = snapshot.map(|own| (given(&own.version), given(&own.position)));
         let (code, message, hint) = match (spec.mode, given) {
             (TableMode::Snapshot, None | Some((false, _))) => (
                 Code::NullSnapshotVersion,
                 "mode snapshot requires a snapshot version",
                 "pass --snapshot-version V, greater than the table's watermark",
+            ),
+            (TableMode::Cdc, _) if is_scoped => (
+                Code::InvalidArgument,
+                "a snapshot scope requires mode snapshot",
+                "resync a table in mode cdc from a dump of all its rows",
             ),
             (TableMode::Cdc, Some((_, false))) => (
                 Code::NoSnapshotPosition,
@@ -63,7 +72,10 @@ impl Snapshot {
     /// The digest of a batch with this content. Equal content under another version is another batch (R-P6).
     #[must_use]
     pub fn digest(&self, content: Digest) -> Digest {
-        let parts = serde_json::json!([content, self.version, self.position]);
+        let parts = match &self.scope {
+            None => serde_json::json!([content, self.version, self.position]),
+            Some(scope) => serde_json::json!([content, self.version, self.position, scope]),
+        };
         Digest::of(parts.to_string().as_bytes())
     }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidegate_change::{BatchResult, Code, Error, Result, Snapshot};
-use tidegate_rpc::batch::result_from;
+use tidegate_change::{BatchResult, Code, Error, Result};
+use tidegate_rpc::batch::{Snapshot, result_from};
 use tidegate_rpc::status::error_from;
 use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
@@ -54,8 +54,18 @@ impl Client {
     /// A client on the same connection that submits its batches as this snapshot of the source.
     #[must_use]
     pub fn with_snapshot(&self, snapshot: Snapshot) -> Self {
+        self.with_scoped_snapshot(snapshot, None)
+    }
+
+    /// Like [`Self::with_snapshot`], but replaces only the rows for which the SQL condition `scope` holds.
+    #[must_use]
+    pub fn with_scoped_snapshot(&self, snapshot: Snapshot, scope: Option<String>) -> Self {
         let mut client = self.clone();
-        client.snapshot = Some(snapshot);
+        client.snapshot = Some(tidegate_change::Snapshot {
+            version: snapshot.version,
+            position: snapshot.position,
+            scope,
+        });
         client
     }
 
@@ -90,6 +100,7 @@ impl Client {
             snapshot: self.snapshot.clone().map(|own| v1::Snapshot {
                 version: own.version,
                 position: own.position,
+                scope: own.scope,
             }),
         };
         // By force the same call twice is two batches.

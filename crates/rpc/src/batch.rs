@@ -2,11 +2,24 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::{BatchId, BatchResult, Counters, Error, Result, TableVersion, Warning};
 
 use crate::status::causes_of;
 use crate::{time, v1};
+
+/// Marks a client's batch as a complete snapshot. Values are text, as on the command line; a struct is a JSON object.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Snapshot {
+    /// For `mode: snapshot`: the version, greater than all earlier ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// For `mode: cdc`: the position in the change stream at which the snapshot was taken.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub position: Option<String>,
+}
 
 /// The message of a result.
 #[must_use]

@@ -110,3 +110,66 @@ def test_an_scd_2_table_is_resynced_over_workers(serve, free_port, eventually, t
     content[-1]["id"] = -1
     assert counts(node.apply("t", content[10:], "--snapshot-position", 5)) == (1, 11, 0, 39)
     assert node.rows("t", "--as-of", 5, "--columns", "id,v") == content[10:]
+
+
+@pytest.mark.parametrize("memory", ["1MiB", "1GiB"])
+@pytest.mark.parametrize("scd", [1, 2])
+def test_a_column_that_a_snapshot_lacks_is_null(cli, scd, memory):
+    cli.create(spec(stored_as_scd_type=scd))
+    full = cli.write("1.csv", "id,v,region\n" + "".join(f"{key},{key**7},north\n" for key in range(5000)))
+    cli.apply("t", full, "--snapshot-version", 1)
+    without = cli.write("2a.csv", "id,v\n0,new\n" + "".join(f"{key},{key**7}\n" for key in range(1, 4999)))
+    with_column = cli.write("2b.csv", f"id,v,region\n4999,{4999**7},north\n")
+    cli.apply("t", without, with_column, "--snapshot-version", 2, "--memory", memory)
+    assert [row["region"] for row in cli.rows("t") if row.get("__END_AT") is None] == [None] * 4999 + ["north"]
+    assert counts(cli.apply("t", without, "--snapshot-version", 3, "--memory", memory))[3] == 4999
+
+
+def test_absent_fields_keep_keeps_a_missing_column_and_a_resync_warns_of_it(cli):
+    cli.create(spec(absent_fields="keep"))
+    cli.apply("t", rows("a"), "--snapshot-version", 1)
+    keys = cli.write("keys.csv", "id\n0\n")
+    cli.apply("t", keys, "--snapshot-version", 2)
+    assert cli.rows("t") == rows("a")
+    cli.create(spec(("seq", "long"), name="streamed", mode="cdc", sequence_by="seq"))
+    cli.apply("streamed", [{"id": 0, "v": "a", "seq": 1}])
+    warnings = cli.apply("streamed", keys, "--snapshot-position", 5)["warnings"]
+    assert [(own["code"], own["column"]) for own in warnings] == [("COLUMN_NOT_RESYNCED", "v")]
+
+
+def scoped(version, region):
+    return "--snapshot-version", version, "--snapshot-scope", f"v = '{region}'"
+
+
+@pytest.mark.parametrize("fields", [{}, {"stored_as_scd_type": 2}, {"delete_mode": "soft"}, {"partition_by": ["v"]}])
+def test_a_scoped_snapshot_deletes_only_within_its_scope(any_cli, fields):
+    cli = any_cli
+    cli.create(spec(**fields))
+    cli.apply("t", [*rows("eeeuuuw"), {"id": 7, "v": None}], "--snapshot-version", 1)
+    # Key 1 moves from e to u and key 3 from u to e; keys 2 and 5 are deleted.
+    cli.apply("t", rows("e--e"), *scoped(2, "e"))
+    cli.apply("t", rows("-u--u"), *scoped(2, "u"))
+    current = [row for row in cli.rows("t") if row.get("__END_AT") is None and not row.get("is_deleted")]
+    assert {row["id"]: row["v"] for row in current} == {0: "e", 1: "u", 3: "e", 4: "u", 6: "w", 7: None}
+    empty = cli.write("empty.csv", "id,v\n")
+    for region in "eu":
+        cli.apply("t", empty, *scoped(3, region))
+    assert [row["id"] for row in cli.rows("t") if row.get("__END_AT") is None and not row.get("is_deleted")] == [6, 7]
+    cli.run("verify", "t", "--index")
+
+
+def test_rejected_scoped_snapshots_change_nothing(cli):
+    cli.create({"name": "t", "keys": ["id"], "mode": "snapshot", "max_delete_fraction": 0.5})
+    cli.apply("t", rows("eee"), *scoped(2, "e"))
+    cli.apply("t", rows("---uuuuuu"), *scoped(2, "u"))
+    for content, flags, message in [
+        (rows("eeeu"), scoped(3, "e"), "record 4 is outside the snapshot scope"),
+        (rows("e"), scoped(3, "e"), "would delete 2 of 3 rows"),
+        (rows("eee"), scoped(1, "e"), "OUT_OF_ORDER_SNAPSHOT_VERSION"),
+        (rows("ee"), scoped(2, "e"), "another snapshot of the same version"),
+        (rows("w"), scoped(2, "w"), "another snapshot of the same version"),
+        (rows("eee"), ["--snapshot-version", 3, "--snapshot-scope", "region = 1"], "UNKNOWN_COLUMN"),
+    ]:
+        done = cli.run("apply", "t", cli.write("bad.jsonl", content), *flags, code=None)
+        assert done.returncode != 0 and message in done.stderr
+    assert cli.rows("t") == rows("eeeuuuuuu")

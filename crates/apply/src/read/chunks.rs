@@ -151,7 +151,7 @@ pub(crate) fn decode(
         classifier.check_operation_columns(&batch, findings, spec.established, warnings)?;
         spec.deliveries
             .identify(chunk.source, &mut classified.keys, fingerprint);
-        let part = EventPart::of(chunk.source, &mut classified)?;
+        let part = spec.as_snapshot_rows(EventPart::of(chunk.source, &mut classified)?)?;
         own.summary
             .take_classified(&classified, &part, encoder, on_invalid)?;
         own.rejects.extend(rejects_of(&classified.rejects)?);

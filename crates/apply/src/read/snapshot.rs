@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use arrow::array::new_null_array;
 use serde::{Deserialize, Serialize};
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
-use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableMode};
+use tidegate_change::spec::{AbsentFields, ResolvedSpec, SourceFormat, TableLayout, TableMode};
 use tidegate_change::{Code, Error, Result, Snapshot, Warning, json};
 use tidegate_decode::{Chunks, DecodePlan, FileFormat};
 
@@ -13,6 +14,7 @@ use super::spec::ReadSpec;
 use super::{NumberedSource, source_bytes};
 use crate::events::event_part::EventPart;
 use crate::snapshot::known_rows::KnownRows;
+use crate::snapshot::scope::Scope;
 use crate::table::progress::{self, Progress, sequence_from_json};
 use crate::work::{SourceFile, Work};
 
@@ -31,6 +33,25 @@ pub struct SnapshotRead {
 impl ReadSpec {
     pub(crate) fn known_rows(&self) -> Option<&KnownRows> {
         self.snapshot.as_ref()?.known.as_deref()
+    }
+
+    /// For `mode: snapshot`: sets the columns that the export lacks to NULL (R-P5), and checks the scope (R-P8).
+    pub(super) fn as_snapshot_rows(&self, mut part: EventPart) -> Result<EventPart> {
+        let spec = &self.resolved.spec;
+        let (Some(snapshot), TableMode::Snapshot) = (&self.snapshot, spec.mode) else {
+            return Ok(part);
+        };
+        let (layout, rows) = (self.resolved.layout()?, part.len());
+        for (column, own) in layout.payload_columns().zip(&mut part.payload) {
+            if own.values.is_none() && spec.absent_fields == AbsentFields::Null {
+                own.values = Some(new_null_array(&column.data_type, rows));
+            }
+        }
+        // This round may still add the scope's columns. Settling reports a scope that stays invalid.
+        if let Ok(scope) = Scope::new(snapshot.given.scope.as_deref(), &layout) {
+            scope.check(&spec.name, &layout, &part)?;
+        }
+        Ok(part)
     }
 
     /// The events that must be merged.
@@ -57,7 +78,9 @@ impl ReadSpec {
             let encoder = SequenceEncoder::new(&spec.version_type()?)?;
             let version = snapshot.sequence(spec, encoder.data_type())?;
             let bytes = SequenceBytes::from_row(encoder.encode(&version)?.row(0));
-            if Some(bytes) <= sequence_from_json(&encoder, &progress.watermark)? {
+            let order = Some(bytes).cmp(&sequence_from_json(&encoder, &progress.watermark)?);
+            // The scopes of one export share its version.
+            if order.is_lt() || (order.is_eq() && snapshot.scope.is_none()) {
                 let (name, last, found) =
                     (&spec.name, progress.watermark, json::value_at(&version, 0)?);
                 let message = format!(
@@ -149,6 +172,26 @@ pub(super) fn decode_plan(
     DecodePlan::new(&resolved)
 }
 
+/// Warns of the columns that a resync leaves as they are. A dump is not expected to have those that describe changes.
+fn missing_columns(
+    resolved: &ResolvedSpec,
+    layout: &TableLayout,
+    carried: &[bool],
+) -> Vec<Warning> {
+    let spec = &resolved.spec;
+    let sequence = spec.sequence_by.iter().flat_map(|own| own.names());
+    let exempt: Vec<_> = sequence
+        .chain(spec.source.metadata_columns.values())
+        .collect();
+    let message = "the dump lacks this column, so its stored values were kept and may be stale; \
+                   resync from a dump that has it, or drop the column";
+    let columns = layout.payload_columns().zip(carried);
+    columns
+        .filter(|(column, carried)| !**carried && !exempt.contains(&&column.name))
+        .map(|(column, _)| Warning::new("COLUMN_NOT_RESYNCED", message).in_column(&column.name))
+        .collect()
+}
+
 impl Settled {
     /// Adds the snapshot's sequence, and for a resync the truncate at that position.
     pub(super) fn with_snapshot(mut self, spec: &ReadSpec) -> Result<Self> {
@@ -164,7 +207,14 @@ impl Settled {
             return Err(Error::new(Code::InvalidRecord, message).with_hint("check `source.table`"));
         }
         if self.counts.events == 0 {
-            let message = "the snapshot has no rows, so all older rows are deleted; `max_delete_fraction` prevents this";
+            let message = match snapshot.given.scope {
+                None => {
+                    "the snapshot has no rows, so all older rows are deleted; `max_delete_fraction` prevents this"
+                }
+                Some(_) => {
+                    "the snapshot has no rows, so all rows of its scope are deleted; `max_delete_fraction` prevents this"
+                }
+            };
             self.counts
                 .warnings
                 .push(Warning::new("EMPTY_SNAPSHOT", message));
@@ -173,6 +223,13 @@ impl Settled {
             TableMode::Snapshot => known_or_empty(&self.resolved, self.resolved.layout())?,
             _ => self.resolved.layout()?,
         };
+        Scope::new(snapshot.given.scope.as_deref(), &layout)
+            .map_err(|e| e.context(format!("table {}", table.name)))?;
+        if table.mode == TableMode::Cdc && self.counts.events > 0 {
+            for warning in missing_columns(&self.resolved, &layout, &self.carried) {
+                self.counts.warnings.push(warning);
+            }
+        }
         let data_type = layout.sequence_type.ok_or_else(|| {
             let message = format!(
                 "table {}: the type of --snapshot-position is unknown until the first change event",
@@ -187,6 +244,7 @@ impl Settled {
             self.truncates.insert(sequence.to_string());
         }
         self.snapshot = sequence;
+        self.snapshot_scope.clone_from(&snapshot.given.scope);
         Ok(self)
     }
 }

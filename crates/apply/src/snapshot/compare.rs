@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::{CanonicalKeys, Result, hidden};
 use tidegate_delta::data::{ReadOptions, read_file};
 use tidegate_index::Location;
 use tidegate_merge::Grouped;
-use tidegate_merge::snapshot::{presence_column, unchanged};
+use tidegate_merge::snapshot::{presence_column, present, unchanged};
 
-use super::{Seen, duplicate_key, projection};
+use super::{Seen, check_unwritten, duplicate_key, projection};
 use crate::events::event_part::Places;
 use crate::lookup::stored_rows::check_count;
 use crate::merging::slice::SliceMeans;
@@ -17,6 +18,7 @@ use crate::tasks::at_once;
 /// The events that are new or changed, ascending. Stored rows are streamed, not held.
 pub(super) async fn changed(
     means: &SliceMeans,
+    version: &SequenceBytes,
     grouped: &Grouped,
     places: &Places,
 ) -> Result<(Vec<u32>, Seen)> {
@@ -37,9 +39,8 @@ pub(super) async fn changed(
     let carried = payload
         .filter(|(_, own)| own.values.is_some())
         .map(|(own, _)| own.name.as_str());
-    // The last column keeps the projection from being empty.
-    let last = presence_column(&table.layout).unwrap_or(hidden::SCHEMA);
-    let columns = projection(table, carried.chain([last]));
+    let state = presence_column(&table.layout).into_iter();
+    let columns = projection(table, carried.chain(state).chain([hidden::SEQUENCE]));
     let mut seen = Seen::new();
     for (file, mut matches) in located.files.iter().zip(by_file) {
         if matches.is_empty() {
@@ -69,6 +70,8 @@ pub(super) async fn changed(
         while let Some(batch) = stored.next_batch().await? {
             let own = &matches[done..done + batch.positions.len()];
             let differs = !&unchanged(&means.rules, events, own, &batch.rows)?;
+            let replaced = &differs & &present(&table.layout, &batch.rows)?;
+            check_unwritten(table, version, &batch.rows, &replaced)?;
             changed.extend(differs.set_indices().map(|row| own[row]));
             done += own.len();
         }

@@ -1,4 +1,4 @@
-//! Batches that are a complete snapshot of the source (R-P1 to R-P7).
+//! Batches that are a complete snapshot of the source (R-P1 to R-P8).
 //!
 //! The rows of a snapshot are read as upserts at one sequence and shuffled like any events.
 //!
@@ -11,15 +11,18 @@ mod compare;
 pub(crate) mod known_rows;
 pub(crate) mod missing;
 mod resync;
+pub(crate) mod scope;
 pub(crate) mod unseen;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
+use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::spec::TableMode;
-use tidegate_change::{Code, Error, Result, Warning};
+use tidegate_change::{Code, Error, Result, Warning, hidden};
 use tidegate_merge::{Grouped, group};
 
 use crate::events::event_part::Places;
@@ -43,7 +46,7 @@ pub(crate) async fn merge(
     require_unique(&means.table, &grouped, &slice.places)?;
     let (events, kept, seen) = match means.table.resolved.spec.mode {
         TableMode::Snapshot => {
-            let (kept, seen) = compare::changed(means, &grouped, &slice.places).await?;
+            let (kept, seen) = compare::changed(means, sequence, &grouped, &slice.places).await?;
             (grouped.events().take(&kept)?, kept, seen)
         }
         _ => resync::upserts(means, sequence, grouped.events()).await?,
@@ -53,7 +56,6 @@ pub(crate) async fn merge(
     let places = slice::places_of(&slice.places, &kept)?;
     let changes = Slice {
         events: Some(events),
-        old_keys: None,
         places,
     };
     let mut result = slice::run_whole(means, changes).await?;
@@ -97,6 +99,29 @@ pub(crate) fn duplicate_key(table: &TableView, records: impl Iterator<Item = (u3
     .with_hint("a snapshot must have one row per key; check `keys` and the export")
 }
 
+/// Rejects a change to the stored rows that an earlier snapshot of the same version wrote: the two would tie (R-P8).
+fn check_unwritten(
+    table: &TableView,
+    version: &SequenceBytes,
+    rows: &RecordBatch,
+    changing: &BooleanBuffer,
+) -> Result<()> {
+    let sequences = rows.column_by_name(hidden::SEQUENCE);
+    let sequences = sequences.ok_or_else(|| Error::internal("rows lack their sequence"))?;
+    let sequences = table.encoder.encode(sequences)?;
+    let is_tied = |row| *sequences.row(row).data() == *version.0;
+    if !changing.set_indices().any(is_tied) {
+        return Ok(());
+    }
+    let message = format!(
+        "table {}: the snapshot changes a row that another snapshot of the same version wrote",
+        table.resolved.spec.name
+    );
+    Err(Error::new(Code::OutOfOrderSnapshotVersion, message).with_hint(
+        "a corrected export needs a new version, and the scopes of one version must not share a key",
+    ))
+}
+
 /// The warning for a resync that an earlier resync or truncate outranks.
 pub(crate) fn stale_position() -> Warning {
     Warning::new(
@@ -106,10 +131,12 @@ pub(crate) fn stale_position() -> Warning {
     )
 }
 
-/// The columns of data files with these names.
+/// The columns of data files with these names, each once.
 fn projection<'a>(table: &TableView, names: impl IntoIterator<Item = &'a str>) -> SchemaRef {
+    let mut taken = HashSet::new();
     let fields = names
         .into_iter()
+        .filter(|name| taken.insert(*name))
         .filter_map(|name| table.file_schema.fields().find(name));
     Arc::new(Schema::new(
         fields

@@ -27,8 +27,8 @@ pub(crate) struct UnseenKeys<'a> {
 }
 
 impl<'a> UnseenKeys<'a> {
-    /// Reads the key columns and one more.
-    pub(crate) fn new(means: &'a SliceMeans, extra: Option<&str>) -> Self {
+    /// Reads the key columns and some more.
+    pub(crate) fn new(means: &'a SliceMeans, extra: impl IntoIterator<Item = &'a str>) -> Self {
         let table = &means.table;
         let keys = table.layout.key_columns().map(|key| key.name.as_str());
         Self {

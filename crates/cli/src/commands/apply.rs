@@ -59,12 +59,16 @@ pub(crate) struct Arguments {
         conflicts_with = "snapshot_version"
     )]
     pub(crate) snapshot_position: Option<String>,
+    /// SQL condition that limits the snapshot, such as "region = 'eu'": only rows for which it holds are deleted.
+    #[arg(long, value_name = "CONDITION", requires = "snapshot_version")]
+    pub(crate) snapshot_scope: Option<String>,
 }
 
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
     let snapshot = Snapshot {
         version: arguments.snapshot_version.clone(),
         position: arguments.snapshot_position.clone(),
+        scope: arguments.snapshot_scope.clone(),
     };
     let request = ApplyRequest {
         snapshot: (arguments.snapshot || snapshot != Snapshot::default()).then_some(snapshot),

@@ -92,6 +92,7 @@ impl BatchApi {
                 snapshot: asked.snapshot.map(|own| tidegate_change::Snapshot {
                     version: own.version,
                     position: own.position,
+                    scope: own.scope,
                 }),
                 force: asked.force,
                 dry_run: asked.dry_run,

@@ -194,7 +194,7 @@ impl EmbeddedDriver {
             batch_id: Some(format!("batch-{index}")),
             snapshot: version.map(|version| Snapshot {
                 version: Some(version.to_string()),
-                position: None,
+                ..Snapshot::default()
             }),
             ..ApplyOptions::default()
         };

@@ -67,7 +67,9 @@ pub(crate) fn decode(
                 Some(value::from_json(&column.data_type, json).ok_or(Code::InvalidValue)?)
             }
             None => {
-                let null = reading.format == FileFormat::Jsonl && !reading.keep_absent;
+                let is_whole =
+                    reading.format == FileFormat::Jsonl || columns.version_type.is_some();
+                let null = is_whole && !reading.keep_absent;
                 (null && (column.declared || columns.columns_to_update.is_none()))
                     .then_some(Value::Null)
             }

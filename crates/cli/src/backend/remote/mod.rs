@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use tidegate_change::{BatchResult, Code, LastingWarning, Result, TableSpec, TableVersion};
 use tidegate_client::flight::Ticket;
-use tidegate_client::{Client, json_from, version_from};
+use tidegate_client::{Client, Snapshot, json_from, version_from};
 use tidegate_query::{Rows, StreamedChanges};
 use tidegate_server::{
     HistoryLine, Optimized, RecoveredTable, Restored, TableCheck, TableDescription, TableListing,
@@ -97,10 +97,11 @@ impl Backend for Remote<'_> {
     }
 
     async fn apply(&self, request: &ApplyRequest) -> Result<Applied> {
-        let client = request
-            .snapshot
-            .clone()
-            .map(|own| self.client.with_snapshot(own));
+        let client = request.snapshot.clone().map(|own| {
+            let (version, position) = (own.version, own.position);
+            self.client
+                .with_scoped_snapshot(Snapshot { version, position }, own.scope)
+        });
         let submitted = submit::run(
             self.context,
             client.as_ref().unwrap_or(self.client),

@@ -73,6 +73,7 @@ class Client:
         format: str | None = None,
         snapshot_version: SnapshotVersion | None = None,
         snapshot_position: SnapshotVersion | Mapping[str, Any] | None = None,
+        snapshot_scope: str | None = None,
         dry_run: bool = False,
     ) -> BatchResult:
         """Applies change events as one table version, exactly once, and returns the counts and watermark.
@@ -80,7 +81,7 @@ class Client:
         `data` is one or more paths or URLs, a pandas or Polars frame, an Arrow stream, an iterable of frames, or a
         list of dicts. Without `batch_id`, the id is derived from the content.
         """
-        snapshot = _snapshot(snapshot_version, snapshot_position)
+        snapshot = _snapshot(snapshot_version, snapshot_position, snapshot_scope)
         options = _present(batch_id=batch_id, format=format, snapshot=snapshot, dry_run=dry_run)
         batch = self._submit(table, data, options, wait=True)
         if batch.result is None:
@@ -241,8 +242,8 @@ def _epoch_ms(time: datetime | None) -> int | None:
     return (time.replace(tzinfo=time.tzinfo or timezone.utc) - _EPOCH) // timedelta(milliseconds=1)
 
 
-def _snapshot(version: object, position: object) -> dict[str, str] | None:
-    given = _present(version=version, position=position).items()
+def _snapshot(version: object, position: object, scope: str | None = None) -> dict[str, str] | None:
+    given = _present(version=version, position=position, scope=scope).items()
     texts = {key: json.dumps(value, default=str) if isinstance(value, dict) else str(value) for key, value in given}
     return texts or None
 
