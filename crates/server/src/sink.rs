@@ -45,6 +45,8 @@ pub struct TableBatch {
     pub sources: Vec<SourceFile>,
     /// Positions that are committed with the events.
     pub offsets: BTreeMap<String, OffsetRange>,
+    /// Set if the events are a snapshot.
+    pub snapshot: Option<tidegate_change::Snapshot>,
 }
 
 impl Sink {
@@ -146,6 +148,15 @@ impl Sink {
         Ok((snapshot, spec))
     }
 
+    /// The latest spec of a table, with its columns and their history.
+    ///
+    /// # Errors
+    /// Those of [`Self::latest`].
+    pub async fn resolved(&self, table: &str) -> Result<tidegate_change::spec::ResolvedSpec> {
+        let snapshot = self.embedded.coordinator.known_snapshot(table).await?;
+        resolved_spec(table, &snapshot)
+    }
+
     /// Opens a location in the lake.
     ///
     /// # Errors
@@ -187,7 +198,7 @@ impl Sink {
             key: batch.key,
             sources: batch.sources,
             offsets: batch.offsets,
-            snapshot: None,
+            snapshot: batch.snapshot,
             editor: None,
             dry_run: false,
             cancellation: Cancellation::default(),

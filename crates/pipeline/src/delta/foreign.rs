@@ -3,23 +3,29 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema};
+use arrow::error::ArrowError;
 use delta_kernel::engine::arrow_conversion::TryIntoArrow;
 use delta_kernel::engine::arrow_data::EngineDataArrowExt;
+use delta_kernel::schema::StructType;
 use delta_kernel::table_changes::TableChanges;
 use delta_kernel::{Engine, KernelError, KernelResult, Snapshot};
-use delta_kernel_default_engine::DefaultEngineBuilder;
 use futures::{StreamExt, stream};
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 use tidegate_change::types::timestamp_utc;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_delta::cdc::CHANGE_TYPE;
 use tidegate_delta::feed::{COMMIT_TIMESTAMP, COMMIT_VERSION};
+use tidegate_delta::names;
 use tidegate_query::Rows;
 use tidegate_server::stores::Address;
 use url::Url;
 
+use super::columns::ColumnChanges;
+use super::engine::SourceEngine;
+use super::origin::sets_metadata;
+use super::{column_ids, variant};
 use crate::files::local_path;
 use crate::host::{Host, blocking};
 
@@ -76,7 +82,7 @@ impl Foreign {
             let directory = host.sink.source_path(local_path(location))?;
             Arc::new(LocalFileSystem::new_with_prefix(directory).map_err(|e| failed(e.into()))?)
         };
-        Self::load(Arc::new(DefaultEngineBuilder::new(store).build())).await
+        Self::load(Arc::new(SourceEngine::new(store))).await
     }
 
     /// Loads the log from scratch, which also detects a recreated table.
@@ -119,11 +125,23 @@ impl Foreign {
     }
 
     pub(super) async fn time_ms(&self, version: u64) -> Result<i64> {
+        self.with(move |own| own.at(version)?.get_timestamp(own.engine.as_ref()))
+            .await
+    }
+
+    fn at(&self, version: u64) -> KernelResult<Arc<Snapshot>> {
+        Snapshot::builder_for(self.root())
+            .at_version(version)
+            .build(self.engine.as_ref())
+    }
+
+    pub(super) async fn column_changes(&self, version: u64) -> Result<ColumnChanges> {
         self.with(move |own| {
-            let snapshot = Snapshot::builder_for(own.root())
-                .at_version(version)
-                .build(own.engine.as_ref())?;
-            snapshot.get_timestamp(own.engine.as_ref())
+            if own.last_unaltered(version - 1, version)? == version {
+                return Ok(ColumnChanges::default());
+            }
+            let (before, after) = (own.at(version - 1)?, own.at(version)?);
+            Ok(column_ids::compare(&before, &after))
         })
         .await
     }
@@ -133,7 +151,8 @@ impl Foreign {
             self.version().cast_signed(),
             self.time_ms(self.version()).await?.saturating_mul(1000),
         );
-        let mut fields = arrow_schema(&self.snapshot.schema())?.fields().to_vec();
+        let declared = self.snapshot.schema();
+        let mut fields = arrow_schema(&declared)?.fields().to_vec();
         let feed = [
             (CHANGE_TYPE, DataType::Utf8),
             (COMMIT_VERSION, DataType::Int64),
@@ -141,7 +160,7 @@ impl Foreign {
         ];
         fields.extend(feed.map(|(name, data_type)| Arc::new(Field::new(name, data_type, false))));
         let own = self.clone();
-        Ok(produce(Arc::new(Schema::new(fields)), move |send| {
+        produce(Schema::new(fields), &declared, move |send| {
             for data in own.snapshot.scan_builder().build()?.execute(own.engine)? {
                 let (_, mut columns, rows) = data?.try_into_record_batch()?.into_parts();
                 columns.push(Arc::new(StringArray::from_iter_values(
@@ -155,58 +174,83 @@ impl Foreign {
                 send(&columns)?;
             }
             Ok(())
-        }))
+        })
     }
 
-    pub(super) async fn changes(&self, first: u64, mut last: u64) -> Result<(Rows, u64)> {
-        // The kernel reads no range across a schema change, so the range is halved until it has one schema.
-        let narrow = move |own: Self| loop {
+    /// The last of these versions that has the metadata and protocol of the first.
+    fn last_unaltered(&self, first: u64, last: u64) -> KernelResult<u64> {
+        let mut files = Vec::new();
+        for version in first + 1..=last {
+            let commit = names::commit(TableVersion(version));
+            files.push((self.root().join(&commit)?, None));
+        }
+        let commits = self.engine.storage_handler().read_files(files)?;
+        for (previous, commit) in (first..).zip(commits) {
+            if sets_metadata(&commit?) {
+                return Ok(previous);
+            }
+        }
+        Ok(last)
+    }
+
+    /// The kernel reads no range across a schema change, even one that is undone, so the range ends before it.
+    pub(super) async fn changes(&self, first: u64, last: u64) -> Result<(Rows, u64)> {
+        let open = move |own: Self| {
+            let last = own.last_unaltered(first, last)?;
             match TableChanges::try_new(own.root(), own.engine.as_ref(), first, Some(last)) {
-                Err(_) if last > first => last = first.midpoint(last),
-                Err(KernelError::EmptyLog) => return Err(KernelError::MissingVersion(first)),
-                changes => return Ok((changes?, last)),
+                Err(KernelError::EmptyLog) => Err(KernelError::MissingVersion(first)),
+                changes => Ok((changes?, last)),
             }
         };
-        let (changes, last) = self.with(narrow).await?;
+        let (changes, last) = self.with(open).await?;
+        let declared = changes.schema().clone();
         let engine = Arc::clone(&self.engine);
-        let rows = produce(Arc::new(arrow_schema(changes.schema())?), move |send| {
+        let rows = produce(arrow_schema(&declared)?, &declared, move |send| {
             for data in changes.into_scan_builder().build()?.execute(engine)? {
                 send(data?.try_into_record_batch()?.columns())?;
             }
             Ok(())
-        });
+        })?;
         Ok((rows, last))
     }
 }
 
-fn arrow_schema(schema: &delta_kernel::schema::Schema) -> Result<Schema> {
+fn arrow_schema(schema: &StructType) -> Result<Schema> {
     schema
         .try_into_arrow()
-        .map_err(|e: arrow::error::ArrowError| failed(e.into()))
+        .map_err(|e: ArrowError| failed(e.into()))
 }
 
-/// Runs a blocking scan on its own thread, with backpressure.
-fn produce<F>(schema: SchemaRef, scan: F) -> Rows
+/// Runs a blocking scan on its own thread, with backpressure. `declared` has the Delta types of its first columns.
+fn produce<F>(scanned: Schema, declared: &StructType, scan: F) -> Result<Rows>
 where
     F: FnOnce(&dyn Fn(&[ArrayRef]) -> KernelResult<()>) -> KernelResult<()> + Send + 'static,
 {
+    let types: Vec<_> = declared.fields().map(|own| own.data_type.clone()).collect();
+    let mut fields = scanned.fields().to_vec();
+    for (field, declared) in fields.iter_mut().zip(&types) {
+        *field = variant::text_field(field, declared).map_err(|e| failed(e.into()))?;
+    }
+    let schema = Arc::new(Schema::new(fields));
     let (sender, mut receiver) = tokio::sync::mpsc::channel(2);
     let target = Arc::clone(&schema);
     let send = move |columns: &[ArrayRef]| {
         // Files differ in the names and metadata of nested fields.
         let cast = columns
             .iter()
-            .zip(target.fields())
+            .zip(scanned.fields())
             .map(|(column, field)| arrow::compute::cast(column, field.data_type()));
-        let batch = RecordBatch::try_new(Arc::clone(&target), cast.collect::<Result<_, _>>()?)?;
+        let mut columns: Vec<_> = cast.collect::<Result<_, _>>()?;
+        for (column, declared) in columns.iter_mut().zip(&types) {
+            *column = variant::as_text(column, declared)?;
+        }
+        let batch = RecordBatch::try_new(Arc::clone(&target), columns)?;
         sender
             .blocking_send(Ok(batch))
             .map_err(|_| KernelError::Cancelled)
     };
     let end = stream::once(blocking(move || scan(&send).map_err(failed)));
     let error = end.filter_map(|ended| std::future::ready(ended.err().map(Err)));
-    Rows::new(
-        schema,
-        stream::poll_fn(move |context| receiver.poll_recv(context)).chain(error),
-    )
+    let batches = stream::poll_fn(move |context| receiver.poll_recv(context));
+    Ok(Rows::new(schema, batches.chain(error)))
 }

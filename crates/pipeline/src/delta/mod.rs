@@ -1,12 +1,20 @@
 //! A Delta table as a source: first its snapshot, then its change feed, each version once.
 
+mod column_ids;
+mod columns;
+mod engine;
 mod events;
 mod foreign;
 mod origin;
+mod own;
+mod variant;
 
 use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
 
 use futures::stream;
+use tidegate_apply::SourceFile;
 use tidegate_change::spec::{SourceFormat, TableMode};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::cdc::CHANGE_TYPE;
@@ -30,7 +38,7 @@ const RELOAD_HINT: &str = "drop the target table to reload it from the source's 
 
 /// One table's share of a batch.
 struct Step {
-    /// None if the versions changed no rows.
+    /// None if the versions changed neither rows nor columns.
     delivery: Option<Delivery>,
     next: u64,
     events: u64,
@@ -88,7 +96,8 @@ async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result
         match read(session, origin, table).await {
             Ok(None) => session.succeed(table),
             Ok(Some(step)) => {
-                steps.insert(table, (step.next, step.events));
+                let is_empty = step.delivery.is_none();
+                steps.insert(table, (step.next, step.events, is_empty));
                 deliveries.extend(step.delivery.map(|delivery| (table.clone(), delivery)));
             }
             Err(error) => {
@@ -111,8 +120,8 @@ async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result
     let mut has_advanced = false;
     for table in &tables {
         let step = steps.get(table).copied();
-        if let Some((next, _)) =
-            step.filter(|(_, events)| *events == 0 || committed.contains(table))
+        if let Some((next, ..)) =
+            step.filter(|(.., is_empty)| *is_empty || committed.contains(table))
         {
             session.succeed(table);
             session.progress(table).feed = Some((origin.id.clone(), next));
@@ -128,8 +137,8 @@ async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result
             };
         } else if pending != lag.pending || step.is_some() {
             let events = step
-                .filter(|(next, _)| *next > origin.version)
-                .map(|(_, events)| events);
+                .filter(|(next, ..)| *next > origin.version)
+                .map(|(_, events, _)| events);
             *lag = Lag {
                 pending,
                 events,
@@ -198,19 +207,55 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
         }
     };
     session.ensure_table(table, &origin.keys).await?;
-    let next = last + 1;
-    let Some(batch) = rows.next_batch().await? else {
+    let (next, schema) = (last + 1, Arc::clone(rows.schema()));
+    // A version that alters columns starts its range. It is committed even without rows, so that it is followed once.
+    let mut is_altered = false;
+    if let Some(first) = first.filter(|_| session.position(table, &position).is_some()) {
+        let changes = Box::pin(origin.column_changes(first)).await?;
+        is_altered = !changes.is_empty();
+        if is_altered {
+            Box::pin(columns::follow(session, table, changes, &schema)).await?;
+        }
+    }
+    let batch = rows.next_batch().await?;
+    if batch.is_none() && !is_altered {
         return Ok(Some(Step {
             delivery: None,
             next,
             events: 0,
         }));
+    }
+    let rows = match batch {
+        Some(batch) => Rows::new(schema, stream::iter([Ok(batch)])).then(rows),
+        None => Rows::empty(schema),
     };
-    let mut rows = Rows::new(
-        std::sync::Arc::clone(rows.schema()),
-        stream::iter([Ok(batch)]),
-    )
-    .then(rows);
+    let scratch = session.host.scratch()?;
+    let name = format!("{}@{}-{last}", session.spec.name(), first.unwrap_or(0));
+    let staging = stage_events(session, table, rows, first.is_none(), &name, scratch.path());
+    let (file, events) = Box::pin(staging).await?;
+    let positions = BTreeMap::from([(position, next.cast_signed())]);
+    let delivery = Delivery {
+        files: vec![file],
+        positions,
+        staged: Some(scratch),
+        ..Delivery::default()
+    };
+    Ok(Some(Step {
+        delivery: (events > 0 || is_altered).then_some(delivery),
+        next,
+        events,
+    }))
+}
+
+/// Writes the events that a target gets for these rows of a snapshot or feed.
+async fn stage_events(
+    session: &mut Session,
+    table: &str,
+    mut rows: Rows,
+    is_snapshot: bool,
+    name: &str,
+    directory: &Path,
+) -> Result<(SourceFile, u64)> {
     let (_, spec) = session.host.sink.latest(table).await?;
     let is_flat = spec.source.format != SourceFormat::Delta;
     if let Some(sql) = session.transform_of(table) {
@@ -221,32 +266,13 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
     } else if is_flat && !spec.source.columns.contains_key(CHANGE_TYPE) {
         rows = events::inserts_only(rows);
     }
-    let scratch = session.host.scratch()?;
-    let name = format!("{}@{}-{last}", session.spec.name(), first.unwrap_or(0));
-    let (file, events) = if is_flat {
-        stage(
-            events::without_feed_columns(rows, &spec)?,
-            &name,
-            scratch.path(),
-        )
-        .await?
-    } else if first.is_none() || spec.mode == TableMode::Append {
-        stage(rows, &name, scratch.path()).await?
+    if is_flat {
+        stage(events::without_feed_columns(rows, &spec)?, name, directory).await
+    } else if is_snapshot || spec.mode == TableMode::Append {
+        stage(rows, name, directory).await
     } else {
-        events::stage_net(rows, &spec, scratch.path())
+        events::stage_net(rows, &spec, directory)
             .await?
-            .finish(&name)?
-    };
-    let positions = BTreeMap::from([(position, next.cast_signed())]);
-    let delivery = Delivery {
-        files: vec![file],
-        positions,
-        staged: Some(scratch),
-        ..Delivery::default()
-    };
-    Ok(Some(Step {
-        delivery: (events > 0).then_some(delivery),
-        next,
-        events,
-    }))
+            .finish(name)
+    }
 }

@@ -1,15 +1,14 @@
 //! The source table: one of this lake by name, or any Delta table by location.
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
 use tidegate_change::spec::ScdType;
 use tidegate_change::{Result, TableVersion};
-use tidegate_delta::feed::{self, VersionRange};
-use tidegate_delta::{DeltaLog, TableSnapshot};
 use tidegate_query::Rows;
 
+use super::columns::ColumnChanges;
 use super::foreign::Foreign;
+use super::own::Own;
 use crate::host::Host;
 
 /// The latest version of the source table.
@@ -22,7 +21,7 @@ pub(super) struct Origin {
 }
 
 enum Table {
-    Own(DeltaLog, Arc<TableSnapshot>),
+    Own(Own),
     Foreign(Foreign),
 }
 
@@ -55,7 +54,10 @@ impl Origin {
                     id,
                     version,
                     keys,
-                    table: Table::Own(log, snapshot),
+                    table: Table::Own(Own {
+                        log,
+                        latest: snapshot,
+                    }),
                 });
             }
         };
@@ -70,7 +72,7 @@ impl Origin {
     /// All rows, as inserts of the latest version.
     pub(super) async fn snapshot(&self) -> Result<Rows> {
         match &self.table {
-            Table::Own(log, snapshot) => Ok(rows(feed::inserts(log, snapshot)?)),
+            Table::Own(own) => own.snapshot(),
             Table::Foreign(foreign) => foreign.snapshot().await,
         }
     }
@@ -79,21 +81,23 @@ impl Origin {
     pub(super) async fn changes(&self, versions: RangeInclusive<u64>) -> Result<(Rows, u64)> {
         let (first, last) = versions.into_inner();
         match &self.table {
-            Table::Own(log, snapshot) => {
-                let range = VersionRange {
-                    first: TableVersion(first),
-                    last: TableVersion(last),
-                };
-                Ok((rows(feed::changes(log, snapshot, range).await?), last))
-            }
+            Table::Own(own) => own.changes(first, last).await,
             Table::Foreign(foreign) => foreign.changes(first, last).await,
+        }
+    }
+
+    /// What a version after the first did to the columns.
+    pub(super) async fn column_changes(&self, version: u64) -> Result<ColumnChanges> {
+        match &self.table {
+            Table::Own(own) => own.column_changes(version).await,
+            Table::Foreign(foreign) => foreign.column_changes(version).await,
         }
     }
 
     /// When a version was committed, if its log entry can still be read.
     pub(super) async fn time_ms(&self, version: u64) -> Option<i64> {
         match &self.table {
-            Table::Own(log, _) => {
+            Table::Own(Own { log, .. }) => {
                 log.read_commit(TableVersion(version))
                     .await
                     .ok()?
@@ -105,6 +109,8 @@ impl Origin {
     }
 }
 
-fn rows(stream: feed::FeedStream) -> Rows {
-    Rows::new(Arc::clone(stream.schema()), stream.into_stream())
+/// Whether a commit file may change the schema, the properties or the protocol.
+pub(super) fn sets_metadata(commit: &[u8]) -> bool {
+    let has = |action: &[u8]| memchr::memmem::find(commit, action).is_some();
+    has(b"\"metaData\"") || has(b"\"protocol\"")
 }

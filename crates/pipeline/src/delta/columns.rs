@@ -1,0 +1,141 @@
+//! Follows the columns that a source version renames, drops or adds again. Such a version has no feed rows for them.
+
+use std::collections::BTreeMap;
+
+use arrow::datatypes::Schema;
+use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SchemaEvolution, TableMode};
+use tidegate_change::{Result, TableSpec, Warning, types};
+
+use crate::session::Session;
+
+/// What one version did to the source's columns.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct ColumnChanges {
+    pub(super) dropped: Vec<String>,
+    /// New names by old name.
+    pub(super) renamed: BTreeMap<String, String>,
+    pub(super) added: Vec<String>,
+    /// Columns whose values changed in a way that no alter reproduces.
+    pub(super) diverged: Vec<String>,
+}
+
+impl ColumnChanges {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The renames, each after the one that frees its new name. Columns that exchange names have diverged.
+    fn ordered_renames(&mut self) -> Vec<(String, String)> {
+        let (mut open, mut ordered) = (self.renamed.clone(), Vec::new());
+        while let Some((from, _)) = open.iter().find(|(_, to)| !open.contains_key(*to)) {
+            let from = from.clone();
+            ordered.extend(open.remove_entry(&from));
+        }
+        self.diverged.extend(open.into_keys());
+        ordered
+    }
+}
+
+/// Alters a target before it gets the version's rows, which have `schema`. A retry repeats nothing.
+pub(super) async fn follow(
+    session: &mut Session,
+    table: &str,
+    mut changes: ColumnChanges,
+    schema: &Schema,
+) -> Result<()> {
+    let renames = changes.ordered_renames();
+    for column in &changes.diverged {
+        let message = "the source changed this column without feed rows (a nested field was renamed or dropped, or a \
+                       version was restored), so stored values may differ; drop the table to reload it";
+        let warning = Warning::new("SOURCE_COLUMN_DIVERGED", message).in_column(column);
+        session.warn(Some(table), warning).await?;
+    }
+    let sink = session.host.sink.clone();
+    let stored = sink.resolved(table).await?;
+    // An append table is a record of past events, which keep their values.
+    if stored.spec.mode == TableMode::Append {
+        changes.dropped.clear();
+    }
+    if session.transform_of(table).is_some()
+        || stored.spec.schema_evolution == SchemaEvolution::None
+    {
+        let drops = changes.dropped.iter().map(|name| (name, None));
+        for (name, to) in drops.chain(renames.iter().map(|(from, to)| (from, Some(to)))) {
+            if let Some(column) = column_of(&stored, name) {
+                let warning = not_followed(table, &column, to);
+                session.warn(Some(table), warning).await?;
+            }
+        }
+        return Ok(());
+    }
+    let alter = |spec: TableSpec| Box::pin(sink.tables().alter_table(table, spec));
+    for name in &changes.dropped {
+        let stored = sink.resolved(table).await?;
+        // In a retry, the name may already belong to a column that this version renamed.
+        let is_reused = (renames.iter())
+            .any(|(from, to)| to == name && stored.former_names().any(|(own, _)| own == from));
+        if let Some(column) = column_of(&stored, name).filter(|_| !is_reused) {
+            let mut spec = stored.spec;
+            spec.drop_column(&column);
+            alter(spec).await?;
+        }
+    }
+    for (from, to) in &renames {
+        if let Some(spec) = renaming(sink.resolved(table).await?, from, to) {
+            alter(spec).await?;
+        }
+    }
+    for name in &changes.added {
+        if let Some(spec) = adding_again(&sink.resolved(table).await?, name, schema)? {
+            alter(spec).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The target's column for a source column.
+fn column_of(stored: &ResolvedSpec, name: &str) -> Option<String> {
+    let name = stored.spec.source.columns.get(name).map_or(name, |own| own);
+    Some(stored.find_column(name)?.column.name.clone())
+}
+
+fn renaming(stored: ResolvedSpec, from: &str, to: &str) -> Option<TableSpec> {
+    let column = column_of(&stored, from).filter(|column| column != to)?;
+    let mut spec = stored.spec;
+    match spec.source.columns.remove(from) {
+        // The name that the user chose stays.
+        Some(chosen) => drop(spec.source.columns.insert(to.to_owned(), chosen)),
+        None => spec.rename_column(&column, to),
+    }
+    Some(spec)
+}
+
+/// The target ignores a dropped name and redirects a former one, until it is declared again.
+fn adding_again(stored: &ResolvedSpec, name: &str, schema: &Schema) -> Result<Option<TableSpec>> {
+    let own = stored.spec.source.columns.get(name).map_or(name, |own| own);
+    let mut former = stored.former_names();
+    let is_retired = stored.is_dropped(own) || former.any(|(old, _)| old.eq_ignore_ascii_case(own));
+    let Some((_, field)) = schema.fields().find(name).filter(|_| is_retired) else {
+        return Ok(None);
+    };
+    Ok(Some(stored.declaring(ColumnSpec {
+        name: own.to_owned(),
+        type_name: types::type_name(field.data_type())?,
+        default: None,
+        encoding: None,
+        scale: None,
+        format: None,
+    })))
+}
+
+fn not_followed(table: &str, column: &str, to: Option<&String>) -> Warning {
+    let (what, clause) = match to {
+        Some(to) => ("renamed", format!("RENAME COLUMN {column} TO {to}")),
+        None => ("dropped", format!("DROP COLUMN {column}")),
+    };
+    let message = format!(
+        "the source {what} this column, and a table with a transform or `schema_evolution: none` is not altered; \
+         to follow, run: tidegate sql \"ALTER TABLE {table} {clause}\""
+    );
+    Warning::new("SOURCE_COLUMN_DIVERGED", message).in_column(column)
+}

@@ -1,0 +1,100 @@
+//! Reads the feed of a table of this lake.
+
+use std::sync::Arc;
+
+use tidegate_change::spec::{ColumnChange, ResolvedSpec};
+use tidegate_change::{Error, Result, TableVersion};
+use tidegate_delta::actions::SPEC_DOMAIN;
+use tidegate_delta::feed::{self, VersionRange};
+use tidegate_delta::{DeltaLog, TableSnapshot};
+use tidegate_query::Rows;
+
+use super::columns::ColumnChanges;
+use super::origin::sets_metadata;
+
+pub(super) struct Own {
+    pub(super) log: DeltaLog,
+    pub(super) latest: Arc<TableSnapshot>,
+}
+
+impl Own {
+    pub(super) fn snapshot(&self) -> Result<Rows> {
+        Ok(rows(feed::inserts(&self.log, &self.latest)?))
+    }
+
+    /// If the table ever renamed or dropped a column, the range ends before the next schema, and is read in its own.
+    pub(super) async fn changes(&self, first: u64, mut last: u64) -> Result<(Rows, u64)> {
+        let mut earlier = None;
+        if !history(&self.latest)?.is_empty() {
+            for version in first + 1..=last {
+                if self.is_altered(version).await? {
+                    last = version - 1;
+                    break;
+                }
+            }
+            if last < self.latest.version.0 {
+                earlier = Some(self.at(last).await?);
+            }
+        }
+        let range = VersionRange {
+            first: TableVersion(first),
+            last: TableVersion(last),
+        };
+        let snapshot = earlier.as_ref().unwrap_or(&self.latest);
+        Ok((rows(feed::changes(&self.log, snapshot, range).await?), last))
+    }
+
+    pub(super) async fn column_changes(&self, version: u64) -> Result<ColumnChanges> {
+        let mut changes = ColumnChanges::default();
+        if !self.is_altered(version).await? {
+            return Ok(changes);
+        }
+        let (before, after) = (self.at(version - 1).await?, self.at(version).await?);
+        let (old, new) = (history(&before)?, history(&after)?);
+        let names = |own: &TableSnapshot| -> Vec<String> {
+            let fields = own.schema().arrow().fields().iter();
+            fields.map(|field| field.name().clone()).collect()
+        };
+        changes.added = names(&after);
+        let recorded = new.strip_prefix(old.as_slice());
+        for name in names(&before) {
+            let now = ColumnChange::follow(recorded.unwrap_or_default(), &name);
+            let now = now.filter(|now| after.schema().arrow().index_of(now).is_ok());
+            match now.map(str::to_owned) {
+                None => changes.dropped.push(name),
+                Some(now) => {
+                    changes.added.retain(|added| *added != now);
+                    changes.renamed.extend((now != name).then_some((name, now)));
+                }
+            }
+        }
+        if recorded.is_none() {
+            // A restore undid renames or drops.
+            changes.diverged.clone_from(&changes.added);
+        }
+        Ok(changes)
+    }
+
+    /// A missing commit is reported by the feed.
+    async fn is_altered(&self, version: u64) -> Result<bool> {
+        let commit = self.log.read_slot(TableVersion(version)).await?;
+        Ok(commit.is_some_and(|commit| sets_metadata(&commit)))
+    }
+
+    async fn at(&self, version: u64) -> Result<TableSnapshot> {
+        Box::pin(self.log.snapshot(Some(TableVersion(version)))).await
+    }
+}
+
+fn history(snapshot: &TableSnapshot) -> Result<Vec<ColumnChange>> {
+    let Some(json) = snapshot.domains.get(SPEC_DOMAIN) else {
+        return Ok(Vec::new());
+    };
+    let resolved: ResolvedSpec = serde_json::from_str(json)
+        .map_err(|e| Error::corrupt("failed to parse the source's spec").with_source(e))?;
+    Ok(resolved.column_changes)
+}
+
+fn rows(stream: feed::FeedStream) -> Rows {
+    Rows::new(Arc::clone(stream.schema()), stream.into_stream())
+}

@@ -1,0 +1,204 @@
+"""Types and schema changes of Delta sources."""
+
+import json
+import uuid
+from datetime import datetime, timezone
+
+import duckdb
+import pyarrow
+import pyarrow.parquet
+import pytest
+from deltalake import DeltaTable, write_deltalake
+from pipeline_events import once, pipeline
+
+
+class Source:
+    """A Delta table written by hand, with Spark's INT96 timestamps and with features that delta-rs lacks."""
+
+    def __init__(self, cli, *features):
+        self.path, self.version, self.features, self.max_id = cli.cwd / "old", 0, list(features), 0
+        (self.path / "_delta_log").mkdir(parents=True)
+        self.id = str(uuid.uuid4())
+
+    def commit(self, *actions):
+        if self.version == 0:
+            features = {"readerFeatures": self.features, "writerFeatures": [*self.features, "changeDataFeed"]}
+            actions = ({"protocol": {"minReaderVersion": 3, "minWriterVersion": 7} | features}, *actions)
+        (self.path / f"_delta_log/{self.version:020}.json").write_text("\n".join(map(json.dumps, actions)))
+        self.version += 1
+
+    def struct(self, **columns):
+        """With column mapping, a column is its id, or its id and type. Otherwise it is its type."""
+        fields = []
+        for name, kind in columns.items():
+            metadata = {}
+            if "columnMapping" in self.features:
+                number, kind = kind if isinstance(kind, tuple) else (kind, "string")
+                metadata = {"delta.columnMapping.id": number, "delta.columnMapping.physicalName": f"c{number}"}
+                self.max_id = max(self.max_id, number)
+            fields.append({"name": name, "type": kind, "nullable": True, "metadata": metadata})
+        return {"type": "struct", "fields": fields}
+
+    def alter(self, **columns):
+        schema, properties = json.dumps(self.struct(**columns)), {"delta.enableChangeDataFeed": "true"}
+        if "columnMapping" in self.features:
+            properties |= {"delta.columnMapping.mode": "name", "delta.columnMapping.maxColumnId": str(self.max_id)}
+        fixed = {"id": self.id, "format": {"provider": "parquet", "options": {}}, "partitionColumns": []}
+        self.commit({"metaData": fixed | {"schemaString": schema, "configuration": properties}})
+
+    def insert(self, **columns):
+        file = self.path / f"{self.version}.parquet"
+        options = {"use_deprecated_int96_timestamps": True, "store_schema": False}
+        pyarrow.parquet.write_table(pyarrow.table(columns), file, **options)
+        add = {"path": file.name, "size": file.stat().st_size, "modificationTime": 1, "dataChange": True}
+        self.commit({"add": add | {"partitionValues": {}}})
+
+
+def mirror(cli, source="./old", **fields):
+    return pipeline(cli, {"delta": source}, [{"name": "copy", "keys": ["id"]} | fields])
+
+
+def warnings(cli):
+    return [(own["code"], own["column"]) for own in cli.json("table", "describe", "copy")["warnings"]]
+
+
+def array(kind):
+    return {"type": "array", "elementType": kind, "containsNull": True}
+
+
+@pytest.mark.parametrize("command", ["pipeline", "apply"])
+def test_int96_timestamps_keep_their_whole_range_in_the_snapshot_and_the_feed(cli, command):
+    source, expected = Source(cli), []
+    source.alter(id="long", at="timestamp", nested=source.struct(times=array("timestamp")))
+    cli.create({"name": "copy", "keys": ["id"], "source": {"format": "delta"}})
+    for _ in ["snapshot", "feed"]:
+        for text in ["9999-12-31T23:59:59.999999", "0001-01-01T00:00:00.000000", "2024-02-29T12:00:00.000001"]:
+            at = datetime.fromisoformat(text).replace(tzinfo=timezone.utc)
+            source.insert(id=[len(expected)], at=[at], nested=[{"times": [at, None]}])
+            expected.append({"id": len(expected), "at": f"{text}Z", "nested": {"times": [f"{text}Z", None]}})
+        once(cli, mirror(cli)) if command == "pipeline" else cli.apply("copy", "./old")
+        assert cli.rows("copy") == expected
+
+
+def test_a_schema_that_changes_back_is_followed(cli):
+    path = cli.cwd / "old"
+    write_deltalake(path, pyarrow.table({"id": [1]}), configuration={"delta.enableChangeDataFeed": "true"})
+    once(cli, mirror(cli))
+    write_deltalake(path, pyarrow.table({"id": [2]}), mode="append")
+    write_deltalake(path, pyarrow.table({"id": [3], "new": ["x"]}), mode="append", schema_mode="merge")
+    DeltaTable(path).restore(1)
+    write_deltalake(path, pyarrow.table({"id": [4]}), mode="append")
+    once(cli, mirror(cli))
+    assert cli.rows("copy") == DeltaTable(path).to_pyarrow_table().sort_by("id").to_pylist()
+
+
+VARIANTS = {
+    "{'b': 1, 'a': [1.5::double, null]}": '{"b":1,"a":[1.5,null]}',
+    "{'q\"': {'t': true, 'f': false}}": '{"q\\"":{"t":true,"f":false}}',
+    "repeat('é', 70)": json.dumps("é" * 70, ensure_ascii=False),
+    "range(-150, 150)": json.dumps(list(range(-150, 150)), separators=",:"),
+    "[-1::tinyint::variant, 300::smallint::variant, 0.1::float::variant, 'x'::variant]": '[-1,300,0.1,"x"]',
+    "-1.25::decimal(4, 2)": "-1.25",
+    "1234567890.12::decimal(15, 2)": "1234567890.12",
+    "12345678901234567890.5::decimal(30, 1)": "12345678901234567890.5",
+    "'nan'::double": '"NaN"',
+    "date '9999-12-31'": '"9999-12-31"',
+    "time '03:04:05'": '"03:04:05"',
+    "timestamp '2020-01-02 03:04:05'": '"2020-01-02T03:04:05.000000"',
+    "timestamptz '2020-01-02 03:04:05+01'": '"2020-01-02T02:04:05.000000Z"',
+    "timestamp_ns '1969-01-02 03:04:05.123456789'": '"1969-01-02T03:04:05.123456789"',
+    "'abc'::blob": '"YWJj"',
+    "uuid 'f24f9b64-81fa-49d1-b74e-8c09a6e31c56'": '"f24f9b64-81fa-49d1-b74e-8c09a6e31c56"',
+}
+
+
+def test_variants_become_json_text_at_any_depth(cli):
+    """DuckDB encodes the values."""
+    encoded = [duckdb.sql(f"select variant_to_parquet_variant(({sql})::variant)").fetchone()[0] for sql in VARIANTS]
+    source, texts = Source(cli, "variantType"), [*VARIANTS.values(), None]
+    source.alter(id="long", v="variant", nested=source.struct(all=array("variant")))
+    for first in [0, 100]:
+        values = [*encoded, None]
+        source.insert(id=range(first, first + len(values)), v=values, nested=[{"all": [own]} for own in values])
+        once(cli, mirror(cli))
+    assert [(row["v"], row["nested"]) for row in cli.rows("copy")] == [(text, {"all": [text]}) for text in texts] * 2
+    source.insert(id=[999], v=[encoded[0] | {"value": encoded[0]["value"][:9]}])
+    assert "variant encoding" in cli.fails("pipeline", "run", "-f", mirror(cli), "--once")
+
+
+@pytest.fixture
+def mapped(cli):
+    source = Source(cli, "columnMapping")
+    source.alter(id=1, city=2, zip=3)
+    source.insert(c1=["a"], c2=["Oslo"], c3=["0150"])
+    return source
+
+
+@pytest.mark.parametrize("runs_between", [False, True])
+def test_renamed_and_dropped_columns_are_followed_by_id(cli, mapped, runs_between):
+    once(cli, mirror(cli))
+    for columns in [
+        {"id": 1, "town": 2, "zip": 3},
+        {"id": 1, "town": 2},
+        {"key": 1, "town": 2, "zip": 4},
+        {"key": 1, "town": 2, "zip": 4, "city": 5},
+    ]:
+        mapped.alter(**columns)
+        if runs_between:
+            once(cli, mirror(cli))
+    mapped.insert(c1=["b"], c2=["Lima"], c4=["15001"], c5=["new"])
+    once(cli, mirror(cli))
+    assert cli.rows("copy") == [
+        {"key": "a", "town": "Oslo", "zip": None, "city": None},
+        {"key": "b", "town": "Lima", "zip": "15001", "city": "new"},
+    ]
+    assert warnings(cli) == []
+
+
+def test_columns_exchange_names_and_a_rename_is_undone(cli, mapped):
+    once(cli, mirror(cli))
+    for columns in [{"t": 2, "zip": 3}, {"t": 2, "city": 3}, {"zip": 2, "city": 3}]:
+        mapped.alter(id=1, **columns)
+    mapped.insert(c1=["b"], c2=["Lima"], c3=["15001"])
+    once(cli, mirror(cli))
+    assert [(row["zip"], row["city"]) for row in cli.rows("copy")] == [("Oslo", "0150"), ("Lima", "15001")]
+    mapped.alter(id=1, t=2, zip=3)
+    mapped.alter(id=1, city=2, zip=3)
+    once(cli, mirror(cli))
+    assert [(row["city"], row["zip"]) for row in cli.rows("copy")] == [("Oslo", "0150"), ("Lima", "15001")]
+
+
+def test_a_restored_column_and_a_renamed_nested_field_raise_warnings(cli, mapped):
+    once(cli, mirror(cli))
+    mapped.alter(id=1, city=2, s=(4, mapped.struct(x=5)))
+    mapped.alter(id=1, city=2, zip=3, s=(4, mapped.struct(y=5)))
+    once(cli, mirror(cli))
+    diverged = [column for code, column in warnings(cli) if code == "SOURCE_COLUMN_DIVERGED"]
+    assert sorted(diverged) == ["s", "zip"]
+
+
+def test_a_table_without_schema_evolution_gets_the_command(cli, mapped):
+    file = mirror(cli, schema_evolution="none")
+    once(cli, file)
+    mapped.alter(id=1, town=2, zip=3)
+    assert "ALTER TABLE copy RENAME COLUMN city TO town" in cli.run("pipeline", "run", "-f", file, "--once").stderr
+    assert ("SOURCE_COLUMN_DIVERGED", "city") in warnings(cli)
+
+
+def test_a_dropped_key_stops_the_table(cli, mapped):
+    once(cli, mirror(cli))
+    mapped.alter(city=2, zip=3)
+    assert once(cli, mirror(cli), code=1)["copy"]["error"]["code"] == "INVALID_ALTER"
+
+
+def test_a_tidegate_source_passes_on_its_renames_and_drops(cli):
+    cli.create({"name": "bronze", "keys": ["id"], "sequence_by": "v"})
+    cli.apply("bronze", [{"id": 1, "v": 1, "city": "Oslo", "zip": "0150"}])
+    once(cli, mirror(cli, "bronze"))
+    cli.apply("bronze", [{"id": 2, "v": 1, "city": "Lima", "zip": "15001"}])
+    for clause in ["RENAME COLUMN city TO town", "DROP COLUMN zip", "ADD COLUMN zip BIGINT"]:
+        cli.run("sql", f"ALTER TABLE bronze {clause}")
+    cli.apply("bronze", [{"id": 3, "v": 1, "town": "Turin", "zip": 10121}])
+    once(cli, mirror(cli, "bronze"))
+    assert [(row["town"], row["zip"]) for row in cli.rows("copy")] == [("Oslo", None), ("Lima", None), ("Turin", 10121)]
+    assert cli.rows("copy") == cli.rows("bronze")
