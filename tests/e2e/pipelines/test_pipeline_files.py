@@ -5,6 +5,7 @@ import json
 import os
 import shutil
 
+import pytest
 from pipeline_events import by_table, dump, events_applied, once, pipeline, rows, status
 
 KEYED = {"keys": ["id"], "sequence_by": "v"}
@@ -123,3 +124,35 @@ def test_files_named_one_by_one_go_to_the_table_of_their_own_directory(cli):
         cli.run("pipeline", "apply", "-f", file, paths[2])
         assert [[row["id"] for row in cli.rows(f"{name}.{table}")] for table in "ab"] == [[0, 2], [1]]
     assert [line["events"] for line in once(cli, file).values()] == [0, 0]
+
+
+def test_objects_that_are_being_written_wait(cli, s3, background, eventually):
+    s3.put_object(Key="in/a/young.csv", Body="id,v\n1,1")
+    process = background(pipeline(cli, {"path": "s3://landing/in", "settle": "5m"}, defaults=KEYED))
+    eventually(lambda: [table["pending"] for table in status(cli)["tables"]] == [1])
+    process.kill()
+    process.wait()
+    s3.put_object(Key="in/a/young.csv", Body="id,v\n1,100\n")
+    whole = "".join(json.dumps({"id": 2, "v": v}) + "\n" for v in range(5000))
+    s3.put_object(Key="in/a/stalled.jsonl", Body=whole[:-3])
+    file = pipeline(cli, {"path": "s3://landing/in", "settle": "100ms"}, defaults=KEYED)
+    assert "stalled.jsonl: still being written" in cli.run("pipeline", "run", "-f", file, "--once").stderr
+    s3.put_object(Key="in/a/stalled.jsonl", Body=whole)
+    once(cli, file)
+    assert (cli.rows("a"), events_applied(cli, "a")) == ([{"id": 1, "v": 100}, {"id": 2, "v": 4999}], 5001)
+
+
+@pytest.mark.parametrize("path", ["in", "s3://landing/in"])
+def test_a_csv_file_that_continues_its_applied_last_line_raises_a_warning(cli, s3, path):
+    file = pipeline(cli, {"path": path, "settle": "0s"}, defaults=KEYED)
+    for content, count in [
+        ("v,id\n1,7", 0),
+        ("v,id\n2,7\n1,9", 0),
+        ("v,id\n2,7\n1,9\n1,12", 0),
+        ("v,id\n2,7\n1,9\n1,1234\n", 1),
+        ("v,id\n2,7\n1,9\n1,1234\n1,5\n", 1),
+    ]:
+        s3.put_object(Key="in/a/1.csv", Body=cli.write("in/a/1.csv", content).read_bytes())
+        once(cli, file)
+        warnings = cli.json("table", "describe", "a")["warnings"]
+        assert sum(own["count"] for own in warnings if own["code"] == "PARTIAL_RECORD") == count

@@ -6,11 +6,11 @@ use std::path::Path;
 use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
 
+use super::dms_layout::{is_mixed, qualify};
 use super::split::{Part, split};
-use super::{FileSource, LEDGER, Pending};
+use super::{FileSource, LEDGER, Pending, ending};
 use crate::host::{backoff, blocking};
 use crate::report::Failure;
-use crate::routing::names_its_table;
 use crate::run::Event;
 use crate::session::Delivery;
 
@@ -26,7 +26,7 @@ impl FileSource<'_> {
             .session
             .tables()
             .into_iter()
-            .filter(|table| !self.session.is_due(table))
+            .filter(|table| !self.session.is_due(table) || self.snapshot_tables.contains(table))
             .collect();
         let (mut selected, mut bytes) = (Vec::new(), 0);
         for pending in files
@@ -44,6 +44,11 @@ impl FileSource<'_> {
         }
         let has_files = !selected.is_empty();
         if has_files {
+            let texts = selected.iter_mut().map(|(pending, _)| &mut **pending);
+            let texts: Vec<_> = texts
+                .filter(|own| ending::may_be_csv(&own.file.name))
+                .collect();
+            ending::inspect(&self.session.host, texts).await;
             self.apply(selected, &waiting).await?;
         }
         self.pending = files;
@@ -69,7 +74,7 @@ impl FileSource<'_> {
         let file = pending
             .file
             .open(&self.session.host, self.session.spec.file_format)?;
-        if names_its_table(self.session.spec.format) {
+        if is_mixed(&self.session.spec, &file.name) {
             file.prefetch();
         }
         Ok(file)
@@ -105,18 +110,14 @@ impl FileSource<'_> {
                 let part = parts
                     .get(&source)
                     .ok_or_else(|| Error::internal("a file lost one of its parts"))?;
+                let noted = self.note_ending(&table, pending).await?;
                 let (delivery, entries) = planned.entry(table).or_default();
                 delivery.files.push(part.file.clone());
                 if delivery.keys.is_empty() {
                     delivery.keys.clone_from(&part.keys);
                 }
-                let versions: BTreeSet<_> =
-                    pending.digest.iter().chain([&pending.file.stamp]).collect();
-                entries.extend(
-                    versions
-                        .into_iter()
-                        .map(|version| self.entry(pending, &source, version)),
-                );
+                entries.extend(self.entries(pending, &source));
+                entries.extend(noted);
             }
         }
         let mut deliveries = BTreeMap::new();
@@ -130,6 +131,26 @@ impl FileSource<'_> {
                 Err(error) => self.session.fail(&table, &error),
             }
         }
+        self.commit(deliveries).await
+    }
+
+    /// Warns if a file continues a line that the table has applied. Returns the ledger entries for its ending.
+    async fn note_ending(&mut self, table: &str, pending: &Pending) -> Result<Vec<String>> {
+        let (host, ledger) = (&self.session.host, self.ledgers.get(table));
+        match ending::compare(host, ledger, pending).await {
+            Ok((entries, warning)) => {
+                if let Some(warning) = warning {
+                    self.session.warn(Some(table), warning).await?;
+                }
+                return Ok(entries);
+            }
+            Err(error) => self.session.fail(table, &error),
+        }
+        Ok(Vec::new())
+    }
+
+    /// Commits deliveries, and adds their segments to the ledgers.
+    pub(super) async fn commit(&mut self, deliveries: BTreeMap<String, Delivery>) -> Result<()> {
         for table in self.session.commit(deliveries).await? {
             if let Some((ledger, (_, segment))) =
                 self.ledgers.get_mut(&table).zip(self.staged.remove(&table))
@@ -153,7 +174,7 @@ impl FileSource<'_> {
             let landed = pending.file.clone();
             pending.digest = Some(blocking(move || landed.digest()).await?);
         }
-        if !names_its_table(format) {
+        if !is_mixed(&self.session.spec, &file.name) {
             let part = Part {
                 file,
                 keys: Vec::new(),
@@ -163,6 +184,7 @@ impl FileSource<'_> {
         }
         let (budget, scratch) = (*memory, scratch.to_owned());
         let parts = blocking(move || split(&file, format, budget, &scratch)).await?;
+        let parts = qualify(&self.session.spec, &pending.file.name, parts);
         if parts.len() == 1 && parts.contains_key("") {
             let message = format!(
                 "{}: expected {format} events that name their table",
@@ -201,7 +223,12 @@ impl FileSource<'_> {
     }
 
     /// Writes the ledger segment that the table's commit will refer to, and returns its number.
-    async fn record(&mut self, table: &str, keys: &[String], entries: Vec<String>) -> Result<i64> {
+    pub(super) async fn record(
+        &mut self,
+        table: &str,
+        keys: &[String],
+        entries: Vec<String>,
+    ) -> Result<i64> {
         if self.session.stored(table).is_none() {
             self.session.ensure_table(table, keys).await?;
             self.load_ledger(table).await?;

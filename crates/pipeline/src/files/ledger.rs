@@ -3,7 +3,8 @@
 //! A segment is written first, and counts once a commit stores its number. Small segments are merged into their
 //! successor, so a chain has logarithmic length. Merged segments are kept, because a restore may return to them.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use object_store::PutMode;
@@ -28,7 +29,9 @@ pub(super) struct Ledger {
     directory: String,
     /// Oldest first.
     chain: Vec<Segment>,
-    entries: HashSet<Arc<str>>,
+    entries: BTreeSet<Arc<str>>,
+    /// Entries that count already, and are stored with the next segment.
+    deferred: Vec<Arc<str>>,
 }
 
 impl Ledger {
@@ -41,7 +44,8 @@ impl Ledger {
             root,
             directory,
             chain: Vec::new(),
-            entries: HashSet::new(),
+            entries: BTreeSet::new(),
+            deferred: Vec::new(),
         };
         let mut next = head;
         while let Some(number) = next {
@@ -81,9 +85,25 @@ impl Ledger {
         self.entries.contains(entry)
     }
 
+    /// What follows the prefix in the greatest entry that has it. The prefix ends with a tab.
+    pub(super) fn last_with_prefix(&self, prefix: &str) -> Option<&str> {
+        let from = (Bound::Included(prefix), Bound::Unbounded);
+        let entries = self.entries.range::<str, _>(from);
+        entries.map_while(|entry| entry.strip_prefix(prefix)).last()
+    }
+
+    /// Adds the entries of files that were skipped without a commit.
+    pub(super) fn defer(&mut self, added: Vec<String>) {
+        for entry in added.into_iter().map(Arc::<str>::from) {
+            self.entries.insert(Arc::clone(&entry));
+            self.deferred.push(entry);
+        }
+    }
+
     /// Writes the segment that adds these entries.
     pub(super) async fn stage(&self, added: Vec<String>, random: u64) -> Result<Segment> {
         let mut entries: Vec<Arc<str>> = added.into_iter().map(Arc::from).collect();
+        entries.extend(self.deferred.iter().cloned());
         let mut chain = self.chain.iter().rev().peekable();
         while let Some(small) = chain.next_if(|segment| segment.entries.len() < 2 * entries.len()) {
             entries.extend(small.entries.iter().cloned());
@@ -111,6 +131,8 @@ impl Ledger {
         self.chain
             .retain(|kept| Some(kept.number) <= segment.previous);
         self.entries.extend(segment.entries.iter().cloned());
+        self.deferred
+            .retain(|entry| !segment.entries.contains(entry));
         self.chain.push(segment);
     }
 }

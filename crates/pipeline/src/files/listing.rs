@@ -1,13 +1,18 @@
-//! Lists a landing zone, and decides which of its files are complete.
+//! Lists a landing zone, and opens its files.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use serde::de::IgnoredAny;
+use bytes::Bytes;
+use object_store::ObjectStoreExt;
+use object_store::path::Path as StorePath;
 use tidegate_apply::{FileStamp, ObjectVersion, SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::{FileFormat, is_data_file};
+use tidegate_delta::error::storage;
 use tidegate_server::stores::Address;
 
 use crate::host::{Host, blocking};
@@ -25,8 +30,6 @@ const TEMPORARY: [&str; 8] = [
     ".crdownload",
     "._copying_",
 ];
-/// Bytes at the end of a file that are checked for a partial record.
-const TAIL_BYTES: u64 = 1 << 20;
 const DEPTH_MAX: usize = 32;
 
 /// One version of a file.
@@ -100,6 +103,7 @@ pub(super) async fn list(
             }
         }
     }
+    super::dms_layout::flatten_partitions(spec, &mut files);
     Ok(files)
 }
 
@@ -175,7 +179,7 @@ fn visit(
 }
 
 /// The directories of a file's path, without date and Hive partitions.
-fn table_directories(file: &Path) -> Vec<String> {
+pub(super) fn table_directories(file: &Path) -> Vec<String> {
     let is_partition = |part: &str| {
         part.contains('=')
             || part
@@ -235,31 +239,30 @@ impl Landed {
         below.join(".")
     }
 
-    /// Objects appear atomically; local files may be written in place.
     pub(super) fn is_local(&self) -> bool {
         matches!(self.location, Location::Local(..))
     }
 
-    /// Whether a local file visibly ends early: Parquet without its footer, or JSON in the middle of a record.
-    pub(super) fn is_truncated(&self) -> io::Result<bool> {
-        let Location::Local(path, _) = &self.location else {
-            return Ok(false);
-        };
-        let mut file = File::open(path)?;
-        let (mut head, mut tail) = (Vec::new(), Vec::new());
-        file.by_ref().take(4).read_to_end(&mut head)?;
-        file.seek(SeekFrom::Start(self.bytes.saturating_sub(TAIL_BYTES)))?;
-        file.take(TAIL_BYTES).read_to_end(&mut tail)?;
-        if head == b"PAR1" {
-            return Ok(tail.len() < 12 || !tail.ends_with(b"PAR1"));
+    /// Some bytes of the file as it is now.
+    pub(super) async fn read_range(&self, host: &Host, range: Range<u64>) -> Result<Bytes> {
+        match &self.location {
+            Location::Local(path, _) => {
+                let path = host.sink.source_path(path)?;
+                let mut bytes = vec![0; usize::try_from(range.end - range.start).unwrap_or(0)];
+                File::open(path)
+                    .and_then(|file| file.read_exact_at(&mut bytes, range.start))
+                    .map_err(|e| Error::io(&self.name, e))?;
+                Ok(bytes.into())
+            }
+            Location::Object(version) => {
+                let address = Address::parse(&version.source)?;
+                let store = host.sink.options().stores.open(&address)?;
+                let key = StorePath::parse(&version.key);
+                let key = key.map_err(|e| storage(&self.name, e.into()))?;
+                let read = store.get_range(&key, range).await;
+                read.map_err(|e| storage(&self.name, e))
+            }
         }
-        let last = tail
-            .rsplit(|byte| *byte == b'\n')
-            .next()
-            .unwrap_or_default();
-        Ok(head.starts_with(b"{")
-            && last.starts_with(b"{")
-            && serde_json::from_slice::<IgnoredAny>(last).is_err())
     }
 
     /// Identifies the content, so that a file that was only touched or copied again is not applied twice.

@@ -3,6 +3,9 @@
 //! Each trigger lists all files and compares them with each table's ledger, so the order of arrival is irrelevant.
 
 mod batch;
+mod dms_layout;
+mod ending;
+mod exports;
 mod ledger;
 mod listing;
 mod split;
@@ -19,10 +22,11 @@ use crate::checkpoint::Lag;
 use crate::discover::Inventory;
 use crate::host::{Host, blocking};
 use crate::report::Failure;
-use crate::routing::names_its_table;
 use crate::run::Event;
 use crate::session::Session;
 use crate::spec::PipelineSpec;
+use dms_layout::is_mixed;
+use ending::Ending;
 use ledger::{Ledger, Segment};
 use listing::Landed;
 
@@ -40,6 +44,7 @@ struct Pending {
     /// Its source tables with their numbers of records. Unknown until a mixed file has been read.
     sources: Option<BTreeMap<String, Option<u64>>>,
     digest: Option<String>,
+    ending: Option<Ending>,
     /// Why a mixed file could not be read, and when.
     failure: Option<(Failure, Duration)>,
     is_reported: bool,
@@ -55,7 +60,11 @@ struct FileSource<'a> {
     scanned: Ledger,
     /// Ids of listed files that no table needs.
     done: HashSet<String>,
+    /// Those files. A late part of an export is applied together with them.
+    applied: Vec<Landed>,
     pending: Vec<Pending>,
+    /// Tables whose files are applied as exports.
+    snapshot_tables: BTreeSet<String>,
 }
 
 async fn load_scanned(session: &Session) -> Result<Ledger> {
@@ -78,7 +87,9 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
         ledgers: BTreeMap::new(),
         staged: BTreeMap::new(),
         done: HashSet::new(),
+        applied: Vec::new(),
         pending: Vec::new(),
+        snapshot_tables: BTreeSet::new(),
     };
     let mut may_wait = once;
     loop {
@@ -98,8 +109,8 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
             source.session.wait(rest + Duration::from_millis(5)).await?;
             continue;
         }
-        let ready = source.ready();
-        while source.apply_batch(&ready).await? {
+        let ready = source.ready().await;
+        while source.apply_exports(&ready).await? | source.apply_batch(&ready).await? {
             source.save_progress().await?;
             if !once && host.elapsed() >= next {
                 break;
@@ -123,15 +134,14 @@ pub(crate) async fn inventory(
 ) -> Result<Inventory> {
     let mut inventory = Inventory::default();
     for landed in listing::list(host, spec, paths).await? {
-        if !names_its_table(spec.format) {
+        if !is_mixed(spec, &landed.name) {
             inventory.add(&landed.directory(), Vec::new(), None);
             continue;
         }
         let (file, scratch) = (landed.open(host, spec.file_format)?, host.scratch()?);
         let (format, memory) = (spec.format, host.buffer_bytes());
-        for (source, part) in
-            blocking(move || split::split(&file, format, memory, scratch.path())).await?
-        {
+        let parts = blocking(move || split::split(&file, format, memory, scratch.path())).await?;
+        for (source, part) in dms_layout::qualify(spec, &landed.name, parts) {
             inventory.add(&source, part.keys, part.records);
         }
     }
@@ -183,13 +193,15 @@ impl FileSource<'_> {
             .map(|pending| (pending.file.id(), pending))
             .collect();
         let done = std::mem::take(&mut self.done);
+        self.applied.clear();
         for file in files {
             let id = file.id();
             if done.contains(&id) || self.scanned.contains(&id) {
                 self.done.insert(id);
+                self.applied.push(file);
                 continue;
             }
-            let by_directory = !names_its_table(self.session.spec.format);
+            let by_directory = !is_mixed(&self.session.spec, &file.name);
             let sources = by_directory.then(|| BTreeMap::from([(file.directory(), None)]));
             let first_seen = self.session.host.elapsed();
             let new = Pending {
@@ -197,6 +209,7 @@ impl FileSource<'_> {
                 first_seen,
                 sources,
                 digest: None,
+                ending: None,
                 failure: None,
                 is_reported: false,
             };
@@ -206,24 +219,25 @@ impl FileSource<'_> {
 
     /// How long a file has been unchanged. Observing it covers a modification time in the future.
     fn age(&self, pending: &Pending) -> Duration {
-        if !pending.file.is_local() {
-            return Duration::MAX;
-        }
         let host = &self.session.host;
         let by_time = u64::try_from(host.now_ms() - pending.file.modified_ms).unwrap_or(0);
         Duration::from_millis(by_time).max(host.elapsed().saturating_sub(pending.first_seen))
     }
 
     /// The ids of the pending files that are completely written.
-    fn ready(&mut self) -> HashSet<String> {
+    async fn ready(&mut self) -> HashSet<String> {
         let (settle, once) = (self.session.spec.settle, self.session.options.once);
         let mut ready = HashSet::new();
         let mut files = std::mem::take(&mut self.pending);
-        for pending in &mut files {
-            let age = self.age(pending);
-            let is_suspect = !settle.is_zero() && age < ABANDONED && pending.digest.is_none();
-            // A file that cannot be opened reports its error when it is read.
-            if age >= settle && !(is_suspect && pending.file.is_truncated().unwrap_or(false)) {
+        let ages: Vec<_> = files.iter().map(|pending| self.age(pending)).collect();
+        let is_suspect = |age: Duration| !settle.is_zero() && (settle..ABANDONED).contains(&age);
+        let suspects = files.iter_mut().zip(&ages);
+        let suspects = suspects.filter_map(|(pending, age)| is_suspect(*age).then_some(pending));
+        let suspects: Vec<_> = suspects.collect();
+        ending::inspect(&self.session.host, suspects).await;
+        for (pending, age) in files.iter_mut().zip(ages) {
+            let is_truncated = matches!(pending.ending, Some(Ending::Truncated));
+            if age >= settle && !(is_suspect(age) && is_truncated) {
                 ready.insert(pending.file.id());
             } else if (once || age >= settle) && !std::mem::replace(&mut pending.is_reported, true)
             {
@@ -263,12 +277,19 @@ impl FileSource<'_> {
 
     /// A ledger entry: one version of a file and, if the file is mixed, one of its source tables.
     fn entry(&self, pending: &Pending, source: &str, version: &str) -> String {
-        let source = if names_its_table(self.session.spec.format) {
+        let source = if is_mixed(&self.session.spec, &pending.file.name) {
             source
         } else {
             ""
         };
         format!("{}\t{source}\t{version}", pending.file.name)
+    }
+
+    /// The entries that record a file as applied.
+    fn entries(&self, pending: &Pending, source: &str) -> Vec<String> {
+        let versions: BTreeSet<_> = pending.digest.iter().chain([&pending.file.stamp]).collect();
+        let entry = |version: &String| self.entry(pending, source, version);
+        versions.into_iter().map(entry).collect()
     }
 
     /// Forgets the files that no table needs any more, and saves progress and lag.
@@ -314,7 +335,13 @@ impl FileSource<'_> {
                     .min();
             }
             match waiting.is_empty() && pending.sources.is_some() {
-                true => finished.push(pending.file.id()),
+                true if is_mixed(&self.session.spec, &pending.file.name) => {
+                    finished.push(pending.file.id());
+                }
+                true => {
+                    self.done.insert(pending.file.id());
+                    self.applied.push(pending.file);
+                }
                 false => self.pending.push(pending),
             }
         }
@@ -327,7 +354,7 @@ impl FileSource<'_> {
             .pending
             .iter()
             .find_map(|pending| Some(pending.failure.clone()?.0));
-        if names_its_table(self.session.spec.format) && !finished.is_empty() {
+        if !finished.is_empty() {
             let random = self.session.host.sink.options().random.next_u64();
             let segment = self.scanned.stage(finished.clone(), random).await?;
             self.session.checkpoint.ledger = Some(segment.number);

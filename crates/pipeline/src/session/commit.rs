@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tempfile::TempDir;
 use tidegate_apply::SourceFile;
-use tidegate_change::{BatchId, Code, Digest, Error, Result};
+use tidegate_change::{BatchId, Code, Digest, Error, Result, Snapshot};
 use tidegate_cluster::metadata::{BatchKey, OffsetRange, PIPELINE_PREFIX, ProducerSequence};
 use tidegate_server::TableBatch;
 
@@ -28,6 +28,8 @@ pub(crate) struct Delivery {
     pub(crate) staged: Option<TempDir>,
     /// Whether all records are null, so that a transform would find no columns.
     pub(crate) is_all_null: bool,
+    /// Set if the files are a full export.
+    pub(crate) snapshot: Option<Snapshot>,
 }
 
 impl Session {
@@ -137,6 +139,7 @@ impl Session {
             key,
             sources,
             offsets,
+            snapshot: delivery.snapshot.take(),
         })
     }
 }

@@ -1,5 +1,6 @@
 //! The pipeline file: one source, a trigger, and rules that map source tables to target tables.
 
+mod exports;
 mod kafka;
 mod rules;
 #[cfg(test)]
@@ -13,6 +14,7 @@ use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result, yaml};
 use tidegate_decode::FileFormat;
 
+pub(crate) use exports::{Export, ExportNames};
 pub(crate) use kafka::{KafkaSpec, RegistrySpec, Start, is_secret, resolve};
 pub(crate) use rules::{Target, pattern};
 
@@ -30,7 +32,7 @@ pub struct PipelineSpec {
     pub(crate) base: Option<String>,
     pub(crate) format: SourceFormat,
     pub(crate) file_format: Option<FileFormat>,
-    /// How long a local file must be unchanged before it is read.
+    /// How long a file or object must be unchanged before it is read.
     pub(crate) settle: Duration,
     /// The first version of a Delta source to read, instead of its snapshot.
     pub(crate) starting_version: Option<u64>,

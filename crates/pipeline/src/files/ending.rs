@@ -1,0 +1,122 @@
+//! How a file ends: inside a record, or in a line that its writer may still continue.
+
+use std::ops::Range;
+
+use futures::{StreamExt, stream};
+use serde::de::IgnoredAny;
+use tidegate_change::{Result, Warning};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Pending;
+use super::ledger::Ledger;
+use super::listing::Landed;
+use crate::host::Host;
+
+/// Bytes at the end of a local file and of an object that are checked for a partial record.
+const TAIL_BYTES: (u64, u64) = (1 << 20, 64 << 10);
+/// Bytes by which a later version of a file is recognized as a continuation.
+const SEAM_BYTES: u64 = 64;
+const CONCURRENT_READS: usize = 16;
+/// Formats in which a partial record fails to decode.
+const SELF_DELIMITING: [&str; 7] = [
+    ".parquet", ".avro", ".gz", ".zst", ".json", ".jsonl", ".ndjson",
+];
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Ending {
+    Complete,
+    /// Parquet without its footer, or JSON in the middle of a record.
+    Truncated,
+    /// Text without a final line break, with a hash of its last bytes. Only a later version shows whether it was cut.
+    OpenLine(u64),
+}
+
+/// Reads the endings that are not known yet. A file that cannot be read reports its error when it is applied.
+pub(super) async fn inspect(host: &Host, files: Vec<&mut Pending>) {
+    let mut reads = Vec::new();
+    for pending in files.into_iter().filter(|own| own.ending.is_none()) {
+        reads.push(async move { pending.ending = read(host, &pending.file).await.ok() });
+    }
+    let reads = stream::iter(reads).buffer_unordered(CONCURRENT_READS);
+    reads.collect::<()>().await;
+}
+
+/// Whether a cut through a file of this name could go unnoticed.
+pub(super) fn may_be_csv(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    !SELF_DELIMITING.iter().any(|suffix| name.ends_with(suffix))
+}
+
+async fn read(host: &Host, file: &Landed) -> Result<Ending> {
+    let tail_bytes = match file.is_local() {
+        true => TAIL_BYTES.0,
+        false => TAIL_BYTES.1,
+    };
+    let start = file.bytes.saturating_sub(tail_bytes);
+    let tail = file.read_range(host, start..file.bytes).await?;
+    Ok(match start {
+        0 => classify(&tail, &tail),
+        _ => classify(&file.read_range(host, 0..4).await?, &tail),
+    })
+}
+
+fn classify(head: &[u8], tail: &[u8]) -> Ending {
+    let last = tail.rsplit(is_line_break).next().unwrap_or_default();
+    let is_truncated = if head.starts_with(b"PAR1") {
+        tail.len() < 12 || !tail.ends_with(b"PAR1")
+    } else if head.starts_with(b"{") {
+        last.starts_with(b"{") && serde_json::from_slice::<IgnoredAny>(last).is_err()
+    } else if last.is_empty() {
+        false
+    } else {
+        let start = tail.len().saturating_sub(SEAM_BYTES as usize);
+        return Ending::OpenLine(xxh3_64(&tail[start..]));
+    };
+    match is_truncated {
+        true => Ending::Truncated,
+        false => Ending::Complete,
+    }
+}
+
+fn is_line_break(byte: &u8) -> bool {
+    matches!(byte, b'\n' | b'\r')
+}
+
+/// The start of the ledger entries that describe a file's open last lines.
+fn prefix(file: &Landed) -> String {
+    format!("\topen\t{}\t", file.name)
+}
+
+/// The ledger entries for a file's ending, and a warning if the file continues a line that was already applied.
+pub(super) async fn compare(
+    host: &Host,
+    ledger: Option<&Ledger>,
+    pending: &Pending,
+) -> Result<(Vec<String>, Option<Warning>)> {
+    let (file, prefix) = (&pending.file, prefix(&pending.file));
+    let (mut entries, mut warning) = (Vec::new(), None);
+    if let Some(Ending::OpenLine(hash)) = pending.ending {
+        entries.push(format!("{prefix}{:020}\t{hash}", file.bytes));
+    }
+    // The longest earlier version, unless its entry is followed by the one that marks it as reported.
+    let earlier = ledger.and_then(|ledger| ledger.last_with_prefix(&prefix));
+    let parsed = earlier.and_then(|entry| {
+        let (bytes, hash) = entry.split_once('\t')?;
+        Some((entry, bytes.parse::<u64>().ok()?, hash.parse::<u64>().ok()?))
+    });
+    if let Some((entry, bytes, hash)) = parsed.filter(|(_, bytes, _)| *bytes < file.bytes) {
+        let range: Range<u64> = bytes.saturating_sub(SEAM_BYTES)..bytes + 1;
+        let seam = file.read_range(host, range).await?;
+        if let Some((next, before)) = seam.split_last()
+            && xxh3_64(before) == hash
+            && !is_line_break(next)
+        {
+            let message = "a file grew after its partial last line was applied, which may have left a row with a \
+                           cut key or value; correct that row, and raise source.settle or rename files when complete";
+            let position = format!("{} byte {bytes}", file.name);
+            warning = Some(Warning::new("PARTIAL_RECORD", message).at(position));
+            entries.push(format!("{prefix}{entry}\treported"));
+        }
+    }
+    Ok((entries, warning))
+}

@@ -1,0 +1,200 @@
+//! Applies the files of tables in `mode: snapshot`: each full export is one batch, in version order.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use arrow::datatypes::DataType;
+use tidegate_change::spec::TableMode;
+use tidegate_change::{Digest, Result, Snapshot, Warning};
+
+use super::listing::Landed;
+use super::{FileSource, LEDGER, Pending};
+use crate::host::blocking;
+use crate::routing::names_its_table;
+use crate::session::Delivery;
+use crate::spec::{Export, ExportNames};
+
+/// The position that holds the rank of a table's latest export.
+const LATEST: &str = "export";
+
+/// How a table's files are grouped into exports.
+struct Grouping {
+    names: ExportNames,
+    version_type: DataType,
+}
+
+impl Grouping {
+    fn export(&self, file: &Landed) -> Result<Export> {
+        self.names.export(&file.name, &self.version_type)
+    }
+}
+
+impl FileSource<'_> {
+    /// Applies the next export of each snapshot table. Returns false if there was none.
+    pub(super) async fn apply_exports(&mut self, ready: &HashSet<String>) -> Result<bool> {
+        if names_its_table(self.session.spec.format) {
+            return Ok(false);
+        }
+        let mut files = std::mem::take(&mut self.pending);
+        let mut tables = BTreeMap::new();
+        for pending in &files {
+            tables.extend(self.needs(pending));
+        }
+        let (mut deliveries, mut has_advanced) = (BTreeMap::new(), false);
+        for (table, source) in tables {
+            let planned = match self.grouping(&table, &source).await {
+                Ok(Some(grouping)) if self.session.is_due(&table) => {
+                    self.next_export(&table, &grouping, &mut files, ready).await
+                }
+                Err(error) if self.session.is_due(&table) => Err(error),
+                _ => continue,
+            };
+            match planned {
+                Ok(Next::Wait) => {}
+                Ok(Next::Skip) => has_advanced = true,
+                Ok(Next::Apply(delivery)) => drop(deliveries.insert(table, *delivery)),
+                Err(error) => self.session.fail(&table, &error),
+            }
+        }
+        has_advanced |= !deliveries.is_empty();
+        self.pending = files;
+        self.commit(deliveries).await?;
+        Ok(has_advanced)
+    }
+
+    /// None unless the table is, or will be created, in `mode: snapshot`.
+    async fn grouping(&mut self, table: &str, source: &str) -> Result<Option<Grouping>> {
+        let mut targets = self.session.spec.targets(source).into_iter();
+        let Some(target) = targets.find(|target| target.name == table) else {
+            return Ok(None);
+        };
+        let spec = match self.session.stored(table) {
+            Some(_) => self.session.host.sink.latest(table).await?.1,
+            None => target.spec(None, &[])?,
+        };
+        if spec.mode != TableMode::Snapshot {
+            self.snapshot_tables.remove(table);
+            return Ok(None);
+        }
+        self.snapshot_tables.insert(table.to_owned());
+        Ok(Some(Grouping {
+            names: target.exports.unwrap_or_default(),
+            version_type: spec.version_type()?,
+        }))
+    }
+
+    fn is_needed(&mut self, table: &str, pending: &Pending) -> bool {
+        self.needs(pending).iter().any(|(own, _)| own == table)
+    }
+
+    /// Plans the earliest export that the table lacks, once all its files are complete.
+    async fn next_export(
+        &mut self,
+        table: &str,
+        grouping: &Grouping,
+        files: &mut [Pending],
+        ready: &HashSet<String>,
+    ) -> Result<Next> {
+        let mut exports: BTreeMap<Export, Vec<&mut Pending>> = BTreeMap::new();
+        for pending in files.iter_mut() {
+            if self.is_needed(table, pending) {
+                let export = grouping.export(&pending.file)?;
+                exports.entry(export).or_default().push(pending);
+            }
+        }
+        let is_ready = |own: &&mut Pending| ready.contains(&own.file.id());
+        let first = exports.into_iter().next();
+        let Some((export, parts)) = first.filter(|(_, parts)| parts.iter().all(is_ready)) else {
+            return Ok(Next::Wait);
+        };
+        let (mut new, mut entries) = (Vec::new(), Vec::new());
+        for pending in parts {
+            if pending.digest.is_none() {
+                let landed = pending.file.clone();
+                pending.digest = Some(blocking(move || landed.digest()).await?);
+            }
+            // The digest reveals a file that was only touched.
+            if self.is_needed(table, pending) {
+                entries.extend(self.entries(pending, ""));
+                new.push(pending.file.clone());
+            }
+        }
+        if new.is_empty() {
+            return Ok(Next::Skip);
+        }
+        let new_ids: HashSet<_> = new.iter().map(Landed::id).collect();
+        let listed = self.applied.iter().chain(files.iter().map(|own| &own.file));
+        let mut earlier: Vec<_> = listed
+            .filter(|file| grouping.export(file).is_ok_and(|own| own == export))
+            .filter(|file| !new_ids.contains(&file.id()))
+            .cloned()
+            .collect();
+        earlier.retain(|file| {
+            let tables = self.session.route(&file.directory());
+            tables.iter().any(|own| own == table)
+        });
+        self.plan_export(table, export, [earlier, new], entries)
+            .await
+    }
+
+    /// An export is applied again with its late parts, if it is the latest and its earlier parts are still there.
+    async fn plan_export(
+        &mut self,
+        table: &str,
+        export: Export,
+        [earlier, new]: [Vec<Landed>; 2],
+        mut entries: Vec<String>,
+    ) -> Result<Next> {
+        let scope = export.scope.as_deref().unwrap_or_default();
+        let prefix = format!("\texport\t{}\t{scope}\t", export.rank);
+        let ledger = self.ledgers.get(table);
+        let recorded = ledger.and_then(|ledger| ledger.last_with_prefix(&prefix));
+        let is_intact = recorded.is_none_or(|parts| parts == parts_of(earlier.iter()));
+        let latest = self.session.position(table, LATEST);
+        if Some(export.rank) < latest || !is_intact {
+            let message = "an export arrived or changed after its version or a later one was applied, and was \
+                           skipped; to apply it, give all its files a later version";
+            let example = new.first().map_or("", |file| &file.name);
+            let warning = Warning::new("LATE_EXPORT", message).at(example);
+            self.session.warn(Some(table), warning).await?;
+            let Some(ledger) = self.ledgers.get_mut(table) else {
+                return Ok(Next::Wait);
+            };
+            ledger.defer(entries);
+            return Ok(Next::Skip);
+        }
+        // Only a snapshot with a scope may repeat a version.
+        let whole = recorded.map(|_| "TRUE".to_owned());
+        let parts = earlier.iter().chain(&new);
+        entries.push(format!("{prefix}{}", parts_of(parts.clone())));
+        let (host, format) = (&self.session.host, self.session.spec.file_format);
+        let files = parts
+            .map(|file| file.open(host, format))
+            .collect::<Result<_>>()?;
+        let head = self.record(table, &[], entries).await?;
+        let positions = [(LEDGER.to_owned(), head), (LATEST.to_owned(), export.rank)];
+        Ok(Next::Apply(Box::new(Delivery {
+            files,
+            positions: positions.into(),
+            snapshot: Some(Snapshot {
+                version: Some(export.version),
+                position: None,
+                scope: export.scope.or(whole),
+            }),
+            ..Delivery::default()
+        })))
+    }
+}
+
+/// What becomes of a table's earliest pending export.
+enum Next {
+    Wait,
+    Skip,
+    Apply(Box<Delivery>),
+}
+
+/// Identifies a set of files by their names. A larger set sorts later.
+fn parts_of<'a>(files: impl Iterator<Item = &'a Landed>) -> String {
+    let names: BTreeSet<_> = files.map(|file| &file.name).collect();
+    let digest = Digest::of(serde_json::json!(names).to_string().as_bytes());
+    format!("{:010}\t{}", names.len(), serde_json::json!(digest))
+}

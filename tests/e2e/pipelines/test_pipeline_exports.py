@@ -1,0 +1,96 @@
+"""Landing zones of full exports."""
+
+import os
+
+import pytest
+from pipeline_events import once, pipeline
+
+
+def exports(cli, **fields):
+    entry = {"name": "t", "keys": ["id"], "mode": "snapshot", "column_list": ["id", "v"]}
+    return pipeline(cli, {"path": "in", "settle": "0s"}, [entry | fields])
+
+
+def history(cli):
+    return [(row["id"], row["v"], row["__START_AT"], row["__END_AT"]) for row in cli.rows("t")]
+
+
+def late(cli):
+    return [own["count"] for own in cli.json("table", "describe", "t")["warnings"] if own["code"] == "LATE_EXPORT"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "names", "versions"),
+    [
+        ({}, ["z_2026-03-02.csv", "a_20260310.csv"], [20260302, 20260310]),
+        (
+            {"snapshot_version_type": "date"},
+            ["2026/03/02/part-00000.csv", "year=2026/month=03/day=10/000001.csv"],
+            ["2026-03-02", "2026-03-10"],
+        ),
+        (
+            {"snapshot_version_type": "timestamp"},
+            ["t-2026-03-02T09.csv", "t-20260302_101500.csv"],
+            ["2026-03-02T09:00:00.000000Z", "2026-03-02T10:15:00.000000Z"],
+        ),
+        ({"version_pattern": "v2-run{version}.*"}, ["v2-run9.csv", "v2-run10.csv"], [9, 10]),
+    ],
+)
+def test_exports_are_applied_once_in_the_order_of_their_versions(cli, fields, names, versions):
+    cli.write(f"in/{names[1]}", "id,v\n1,a\n3,c\n")
+    first = cli.write(f"in/{names[0]}", "id,v\n1,a\n2,b\n")
+    file = exports(cli, stored_as_scd_type=2, **fields)
+    assert once(cli, file)["t"]["batches"] == 2
+    os.utime(first, (1, 1))
+    assert once(cli, file)["t"]["batches"] == 0
+    assert history(cli) == [(1, "a", versions[0], None), (2, "b", *versions), (3, "c", versions[1], None)]
+    assert late(cli) == []
+
+
+def test_a_late_part_completes_the_latest_export(cli):
+    file = exports(cli, stored_as_scd_type=2, version_pattern="{version}/*")
+    for name, row in [("1/a", "1,a"), ("1/b", "2,b"), ("1/c", "3,c"), ("2/a", "1,x")]:
+        cli.write(f"in/{name}.csv", f"id,v\n{row}\n")
+    assert once(cli, file)["t"]["batches"] == 2
+    for name, row in [("2/b", "2,b"), ("2/c", "3,y")]:
+        cli.write(f"in/{name}.csv", f"id,v\n{row}\n")
+        once(cli, file)
+    assert history(cli) == [(1, "a", 1, 2), (1, "x", 2, None), (2, "b", 1, None), (3, "c", 1, 2), (3, "y", 2, None)]
+    assert late(cli) == []
+    cli.run("verify", "t", "--index")
+
+
+@pytest.mark.parametrize("fault", ["older", "rewritten", "archived"])
+def test_an_export_that_cannot_be_applied_any_more_is_skipped_with_a_warning(cli, fault):
+    file, applied = exports(cli), cli.write("in/2026-03-02/a.csv", "id,v\n1,a\n")
+    once(cli, file)
+    if fault == "archived":
+        applied.unlink()
+    name = {"older": "2026-03-01/a", "rewritten": "2026-03-02/a", "archived": "2026-03-02/b"}[fault]
+    cli.write(f"in/{name}.csv", "id,v\n2,late\n")
+    once(cli, file)
+    assert (cli.rows("t"), late(cli)) == ([{"id": 1, "v": "a"}], [1])
+    cli.write("in/2026-03-03/a.csv", "id,v\n3,c\n")
+    once(cli, file)
+    cli.run("table", "acknowledge", "t")
+    once(cli, file)
+    assert (cli.rows("t"), late(cli)) == ([{"id": 3, "v": "c"}], [])
+
+
+def test_a_file_without_a_version_stops_its_table(cli):
+    cli.write("in/part-1.csv", "id,v\n1,a\n")
+    error = once(cli, exports(cli), code=1)["t"]["error"]
+    assert (error["code"], "part-1.csv" in error["message"]) == ("NULL_SNAPSHOT_VERSION", True)
+    wrong = exports(cli, mode="cdc", version_pattern="{version}")
+    assert "require mode snapshot" in cli.fails("pipeline", "validate", "-f", wrong, code=2)
+
+
+def test_each_partition_directory_replaces_only_its_own_rows(cli):
+    file = exports(cli, scope_by=["region"], column_list=["id", "v", "region"])
+    cli.write("in/region=eu/2026-03-02.csv", "id,v\n1,a\n2,b\n")
+    cli.write("in/region=o%27hare/2026-03-02.csv", "id,v\n3,c\n")
+    once(cli, file)
+    cli.write("in/region=__HIVE_DEFAULT_PARTITION__/2026-03-02.csv", "id,v\n4,d\n")
+    cli.write("in/region=eu/2026-03-03.csv", "id,v\n1,x\n")
+    once(cli, file)
+    assert [tuple(row.values()) for row in cli.rows("t")] == [(1, "x", "eu"), (3, "c", "o'hare"), (4, "d", None)]
