@@ -180,7 +180,8 @@ impl<'a> Round<'a> {
                 if let Some(summary) = self.summaries.last_mut() {
                     summary.other.insert("other_table".to_owned(), 1);
                     let message = "files were skipped because their directory is not source.table's; if they belong \
-                        to it, as the partitions of a parallel load do, set source.table to schema.table";
+                        to it, as the partitions of a parallel load do, set source.table to schema.table and apply \
+                        a directory above the table's";
                     let warning = Warning::new("FILES_SKIPPED", message);
                     summary.warnings.push(warning.at(&own.source.name));
                 }
