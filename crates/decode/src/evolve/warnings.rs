@@ -123,6 +123,12 @@ fn added(spec: &ResolvedSpec, own: &ResolvedColumn) -> Warning {
         Some(_) => "added from the source, and existing rows got the default in the event's schema; if the source \
                     computed their values, take a new snapshot"
             .to_owned(),
+        // Such rows have set the column to NULL (R-N5), so a default would not fill them.
+        None if spec.spec.json_authors_future_columns() => {
+            "added from the source, and NULL in existing rows; if the source gave them a default, resend them or \
+             set it with SQL UPDATE"
+                .to_owned()
+        }
         None => format!(
             "added from the source, and NULL in existing rows; if the source gave them a default, run {}",
             command(spec, "set-default", &[name, "VALUE"])
