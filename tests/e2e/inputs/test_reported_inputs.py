@@ -1,8 +1,11 @@
 """Inputs rebuilt from bug reports, one directory each in tests/inputs.
 
-`spec.yaml` creates the table, and the entries named `1-…`, `2-…` are its batches. `expected.json` holds the final
-rows, or an object with `rows`, optionally `feed`, and `or_refused`, the pattern of an error that is also correct.
-A value `{"any": […]}` has several correct forms. `note.md` gives the origin of the case.
+`spec.yaml` creates the table, and the entries named `1-…`, `2-…` are its batches; for a snapshot table, the number is
+the version. `note.md` gives the origin of the case. `expected.json` holds the final rows, or an object with:
+
+- `rows`, and optionally `feed`;
+- `warnings`: the codes of all warnings. Without it, there must be none;
+- `error`: the `code` with which the last batch fails, and the `text` of its cause or remedy.
 """
 
 import base64
@@ -36,8 +39,6 @@ def normalized(value):
 
 
 def matches(expected, found):
-    if isinstance(expected, dict) and set(expected) == {"any"}:
-        return any(matches(option, found) for option in expected["any"])
     return type(expected) is type(found) and expected == found
 
 
@@ -50,19 +51,30 @@ def assert_rows(expected, found, reader):
     assert not remaining, reader
 
 
+def batches_of(case):
+    """The arguments of `apply` for each batch."""
+    is_snapshot = re.search(r"^mode: snapshot", (case / "spec.yaml").read_text(), re.M)
+    return [
+        sorted(case.glob(f"{number}-*")) + (["--snapshot-version", number] if is_snapshot else [])
+        for number in sorted({path.name[0] for path in case.glob("[0-9]-*")})
+    ]
+
+
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_input_gives_the_expected_table(case, cli, other_readers):
     expected = json.loads((case / "expected.json").read_text())
     expected = {"rows": expected} if isinstance(expected, list) else expected
     table = cli.json("table", "create", "-f", case / "spec.yaml")["table"]
-    for number in sorted({path.name[0] for path in case.glob("[0-9]-*")}):
+    batches = batches_of(case)
+    failing = batches.pop() if "error" in expected else None
+    results = [cli.json("apply", table, *arguments) for arguments in batches]
+    warnings = {warning["code"] for result in results for warning in result.get("warnings", [])}
+    assert sorted(warnings) == expected.get("warnings", [])
+    if failing:
         before = cli.json("read", table)
-        done = cli.run("apply", table, *sorted(case.glob(f"{number}-*")), code=None)
-        if done.returncode:
-            assert "or_refused" in expected, done.stderr
-            assert re.search(expected["or_refused"], " ".join(done.stderr.split()), re.I), done.stderr
-            assert cli.json("read", table) == before
-            return
+        error = " ".join(cli.fails("apply", table, *failing, code=None).split())
+        assert f"error[{expected['error']['code']}]" in error and expected["error"]["text"] in error, error
+        assert cli.json("read", table) == before
     assert_rows(expected["rows"], cli.json("read", table), "tidegate")
     if "feed" in expected:
         changes = cli.json("changes", table, "--from", 1)
