@@ -188,7 +188,7 @@ def test_a_table_without_schema_evolution_gets_the_command(cli, mapped):
 def test_a_dropped_key_stops_the_table(cli, mapped):
     once(cli, mirror(cli))
     mapped.alter(city=2, zip=3)
-    assert once(cli, mirror(cli), code=1)["copy"]["error"]["code"] == "INVALID_ALTER"
+    assert once(cli, mirror(cli), code=2)["copy"]["error"]["code"] == "INVALID_ALTER"
 
 
 def test_a_tidegate_source_passes_on_its_renames_and_drops(cli):
