@@ -13,9 +13,9 @@ def create(cli, name, source=None, **options):
     cli.create(spec(source=dict(format=name) | (source or {}), **options))
 
 
-@pytest.mark.parametrize("directory", ["out", "out/shop", "out/shop/t"])
-def test_a_parallel_load_belongs_to_the_table_above_its_partitions(cli, directory):
-    create(cli, "dms", dict(table="shop.t", metadata_columns=dict(table="origin")))
+@pytest.mark.parametrize("directory, table", [("out", "shop.t"), ("out/shop", "shop.t"), ("out/shop/t", None)])
+def test_a_parallel_load_belongs_to_the_table_above_its_partitions(cli, directory, table):
+    create(cli, "dms", dict(table=table))
     cli.write("out/shop/t/east/LOAD00000001.csv", "1,a\n")
     cli.write("out/shop/t/2025/LOAD00000001.csv", "2,b\n")
     cli.write("out/shop/t/SEGMENT1_LOAD00000001.csv", "3,c\n")
@@ -61,7 +61,7 @@ def test_a_transaction_file_needs_a_table_and_a_schema(cli):
     create(cli, "dms")
     assert "source.table" in cli.fails("apply", "t", file)
     cli.create(dict(name="u", keys=["id"], source=dict(format="dms", table="shop.u")))
-    assert "PreserveTransactions" in cli.fails("apply", "u", file)
+    assert "PreserveTransactions" in cli.fails("apply", "u", file, code=2)
 
 
 def test_a_broken_record_of_a_transaction_file_is_not_another_tables(cli):
