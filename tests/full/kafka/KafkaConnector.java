@@ -1,5 +1,6 @@
 import io.debezium.engine.DebeziumEngine;
 import io.debezium.engine.format.Json;
+import java.nio.charset.StandardCharsets;
 import java.util.Map;
 import java.util.Properties;
 import org.apache.kafka.clients.producer.KafkaProducer;
@@ -19,7 +20,11 @@ public class KafkaConnector {
     var producer = new KafkaProducer<>(options, new StringSerializer(), new StringSerializer());
     DebeziumEngine.create(Json.class).using(settings).notifying((events, committer) -> {
       for (var event : events) {
-        producer.send(new ProducerRecord<>(event.destination(), event.key(), event.value()), (sent, error) -> {
+        var record = new ProducerRecord<>(event.destination(), event.key(), event.value());
+        for (var header : event.headers()) {
+          record.headers().add(header.getKey(), header.getValue().toString().getBytes(StandardCharsets.UTF_8));
+        }
+        producer.send(record, (sent, error) -> {
           if (error != null) {
             error.printStackTrace();
             Runtime.getRuntime().halt(1);

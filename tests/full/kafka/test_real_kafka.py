@@ -10,9 +10,11 @@ import time
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewPartitions
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 from pipeline_events import Database, events_applied, once, pipeline, rows, status
+
+COMPACTED = {"cleanup.policy": "compact", "segment.ms": "1000", "min.cleanable.dirty.ratio": "0"}
 
 
 class Broker:
@@ -32,8 +34,23 @@ class Broker:
     def send(self, topic, records, partition=0, producer=None, **options):
         producer = Producer(self.settings) if producer is None else producer
         for key, value in records:
-            producer.produce(topic, key=json.dumps(key), value=json.dumps(value), partition=partition, **options)
+            producer.produce(topic, key=json.dumps(key), value=value and json.dumps(value), partition=partition, **options)
         assert producer.flush(120) == 0
+
+    def read(self, topic, partitions):
+        """The records that a topic still holds."""
+        options = {"group.id": "reader", "enable.partition.eof": True, "enable.auto.commit": False}
+        with contextlib.closing(Consumer(self.settings | options)) as consumer:
+            consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in range(partitions)])
+            records, ended = [], set()
+            while len(ended) < partitions:
+                record = consumer.poll(120)
+                if error := record.error():
+                    assert error.code() == KafkaError._PARTITION_EOF, error
+                    ended.add(record.partition())
+                else:
+                    records.append(record)
+            return records
 
     def source(self, topic, **options):
         kafka = {"brokers": [self.settings["bootstrap.servers"]], "topics": [topic]}
@@ -100,12 +117,31 @@ def test_start_time_new_partition_retention_and_recreation(cli, serve, broker, e
     for deletion in broker.admin.delete_records([TopicPartition("life", 0, 4)]).values():
         deletion.result()
     node.run("pipeline", "resume", "p")
-    eventually(lambda: "offsets 2 to 3 were lost" in str(status(node)["error"]))
+    eventually(lambda: "offsets 2 to 3 were lost" in str(status(node)["tables"][0]["error"]))
     broker.admin.delete_topics(["life"])["life"].result()
     eventually(lambda: "life" not in broker.admin.list_topics().topics)
     broker.send("life", db.workload(["a"], 9))
-    eventually(lambda: "was recreated" in str(status(node)["error"]))
+    eventually(lambda: "was recreated" in str(status(node)["tables"][0]["error"]))
     assert events_applied(node, "a") == 2
+    node.run("pipeline", "seek", "p", "--to", "earliest")
+    eventually(lambda: events_applied(node, "a") == 12)
+
+
+def test_a_table_that_was_behind_the_retention_of_deletes_is_warned(cli, broker, eventually):
+    config = COMPACTED | {"delete.retention.ms": "100"}
+    broker.admin.create_topics([NewTopic("brief", 1, config=config)])["brief"].result()
+    db, file = Database(), pipeline(cli, broker.source("brief"))
+    broker.send("brief", [db.change("a", 1, 1)])
+    once(cli, file)
+    broker.send("brief", [db.change("a", 1, None), ({"id": 1}, None)])
+
+    def is_compacted():
+        broker.send("brief", [db.change("a", 2, 2)])
+        return broker.read("brief", 1)[0].offset() > 2
+
+    eventually(is_compacted, 300)
+    once(cli, file)
+    assert "COMPACTED_DELETES" in [warning["code"] for warning in cli.json("table", "describe", "a")["warnings"]]
 
 
 @pytest.fixture
@@ -132,6 +168,17 @@ def start_postgres(stack, port):
     subprocess.run(["pg_ctl", "-D", "data", "-l", "log", "-o", settings, "start"], **options)
     stack.callback(subprocess.run, ["pg_ctl", "-D", "data", "-m", "immediate", "stop"], **options)
     return f"postgresql://postgres@127.0.0.1:{port}/postgres"
+
+
+def start_connector(stack, broker, name, database_port, directory):
+    settings = (
+        f"name={name} topic.prefix={name} connector.class=io.debezium.connector.postgresql.PostgresConnector "
+        f"plugin.name=pgoutput database.hostname=127.0.0.1 database.port={database_port} database.user=postgres "
+        f"database.dbname=postgres provide.transaction.metadata=true offset.storage.file.filename={directory}/offsets "
+        "offset.flush.interval.ms=3000"
+    )
+    java = ["java", "-Xmx400m", "-XX:TieredStopAtLevel=1", "KafkaConnector"]
+    return spawn(stack, *java, broker.settings["bootstrap.servers"], *settings.split())
 
 
 def test_pgbench_tables_equal_the_database_after_owner_kills_and_a_broker_restart(
@@ -164,13 +211,7 @@ def test_pgbench_tables_equal_the_database_after_owner_kills_and_a_broker_restar
     subprocess.run(["pgbench", "-iq", database], check=True)
     sql("DELETE FROM pgbench_accounts WHERE aid % 10 > 0; CREATE PUBLICATION dbz_publication FOR ALL TABLES")
     load = spawn(stack, "pgbench", "-n", "-c2", "-R40", "-T900", database)
-    settings = (
-        "name=bank topic.prefix=bank connector.class=io.debezium.connector.postgresql.PostgresConnector "
-        f"plugin.name=pgoutput database.hostname=127.0.0.1 database.port={database_port} database.user=postgres "
-        f"database.dbname=postgres provide.transaction.metadata=true offset.storage.file.filename={cli.cwd}/offsets"
-    )
-    java = ["java", "-Xmx400m", "-XX:TieredStopAtLevel=1", "KafkaConnector"]
-    spawn(stack, *java, broker.settings["bootstrap.servers"], *settings.split())
+    start_connector(stack, broker, "bank", database_port, cli.cwd)
     nodes = {node.endpoint: node for node in map(start, ports)}
     client = type(cli)(cli.binary, cli.cwd, TIDEGATE_ENDPOINT=",".join(nodes))
     eventually(lambda: len(voters()) == 3)
@@ -195,3 +236,112 @@ def test_pgbench_tables_equal_the_database_after_owner_kills_and_a_broker_restar
         client.run("verify", f"pgbench_{table}", "--index")
     assert events_applied(client, "pgbench_history") == int(sql("SELECT count(*) FROM pgbench_history"))
     eventually(lambda: [(line["lag_events"], line["error"]) for line in status(client)["tables"]] == [(0, None)] * 4)
+
+
+SHOP = """
+CREATE SEQUENCE numbers START 1000;
+CREATE TABLE documents (id bigint PRIMARY KEY, n bigint, body text);
+ALTER TABLE documents ALTER body SET STORAGE EXTERNAL;
+INSERT INTO documents SELECT i, 0, repeat(md5(i::text), 100) FROM generate_series(1, 100) i;
+CREATE TABLE items (id bigint PRIMARY KEY, n bigint);
+INSERT INTO items SELECT i, 0 FROM generate_series(1, 200) i;
+CREATE TABLE notes (id bigint PRIMARY KEY, n bigint);
+INSERT INTO notes SELECT i, 0 FROM generate_series(1, 20) i;
+CREATE PUBLICATION dbz_publication FOR ALL TABLES;
+"""
+# Items above 100 are never updated, so only the default can fill a column that is added to them.
+SHOP_LOAD = """
+UPDATE documents SET body = repeat(md5(random()::text), 100)
+    WHERE id = (SELECT id FROM documents ORDER BY random() LIMIT 1) AND random() < 0.3;
+UPDATE documents SET n = n + 1 WHERE id = (SELECT id FROM documents ORDER BY random() LIMIT 1);
+UPDATE documents SET id = nextval('numbers') WHERE id = (SELECT id FROM documents ORDER BY random() LIMIT 1);
+UPDATE items SET n = n + 1 WHERE id = (SELECT 1 + floor(random() * 100));
+UPDATE notes SET n = n + 1 WHERE id = (SELECT 1 + floor(random() * 20));
+"""
+
+
+def create_compacted_topics(broker):
+    # Only one record holds each TOAST value, so it must outlast the pipeline's lag.
+    delayed = COMPACTED | {"min.compaction.lag.ms": "3600000"}
+    configs = {"documents": delayed, "items": COMPACTED, "notes": delayed}
+    topics = [NewTopic(f"shop.public.{table}", 3, config=config) for table, config in configs.items()]
+    for creation in broker.admin.create_topics(topics).values():
+        creation.result()
+    return list(configs)
+
+
+def test_tables_equal_the_database_behind_compacted_topics(cli, serve, broker, stack, free_port, eventually):
+    database_port = free_port()
+    database = start_postgres(stack, database_port)
+
+    def sql(text):
+        return subprocess.check_output(["psql", "-XqAt", "-c", text, database], text=True)
+
+    def last_key():
+        return max((row["id"] for row in rows(node, "documents") or []), default=0)
+
+    def progress():
+        target = int(sql("SELECT last_value FROM numbers")) + 20
+        eventually(lambda: last_key() > target, 300)
+
+    def errors():
+        return {line["table"]: line["error"] for line in status(node)["tables"] if line["error"]}
+
+    def values_of_deleted_items():
+        records = broker.read("shop.public.items", 3)
+        return [record.value() for record in records if json.loads(record.key())["payload"]["id"] > 190]
+
+    def dump(table):
+        return json.loads(sql(f"SELECT json_agg(r ORDER BY id) FROM {table} r"))
+
+    def create_pipeline(entries, *options):
+        settings = dict(defaults={"on_invalid": "quarantine"}, trigger={"interval": "300ms"})
+        file = pipeline(cli, broker.source("shop.public.*"), entries, **settings)
+        node.run("pipeline", "create", *options, "-f", file)
+
+    sql(SHOP)
+    tables = create_compacted_topics(broker)
+    load = spawn(stack, "pgbench", "-n", "-R8", "-T900", "-f", cli.write("load.sql", SHOP_LOAD), database)
+    connector, node = start_connector(stack, broker, "shop", database_port, cli.cwd), serve()
+    create_pipeline([{"match": "public.*"}, {"match": "notes", "on_invalid": "fail"}])
+    progress()
+
+    # A poison record stops only the table that does not quarantine it.
+    producer = Producer(broker.settings)
+    for table in ("documents", "notes"):
+        for partition, value in enumerate([b'{"op": "u", "after', b"\0\0\0", b"\xff\xfe"]):
+            producer.produce(f"shop.public.{table}", value, b"poison", partition)
+    assert producer.flush(120) == 0
+    eventually(lambda: list(errors()) == ["notes"])
+    progress()
+    create_pipeline([{"match": "public.*"}, {"match": "notes", "on_invalid": "quarantine"}], "--replace")
+
+    sql("ALTER TABLE items ADD COLUMN tier text NOT NULL DEFAULT 'basic'")
+    sql("UPDATE items SET tier = 'gold' WHERE id % 50 = 0")
+    for _ in range(2):
+        node.process.kill()
+        node.process.wait()
+        node = serve(port=node.port)
+        progress()
+    connector.kill()
+    connector.wait()
+    start_connector(stack, broker, "shop", database_port, cli.cwd)
+    progress()
+
+    # While the node is down, compaction leaves only the tombstones of deleted rows.
+    node.process.kill()
+    node.process.wait()
+    sql("DELETE FROM items WHERE id > 190")
+    eventually(lambda: values_of_deleted_items() == [None] * 10, 300)
+    node = serve(port=node.port)
+    progress()
+
+    load.terminate()
+    load.wait()
+    eventually(lambda: last_key() == dump("documents")[-1]["id"], 120)
+    for table in tables:
+        with contextlib.suppress(AssertionError):
+            eventually(lambda table=table: rows(node, table) == dump(table), 60)
+        assert node.rows(table) == dump(table), status(node)
+        node.run("verify", table, "--index")
+    eventually(lambda: [(line["lag_events"], line["error"]) for line in status(node)["tables"]] == [(0, None)] * 3)
