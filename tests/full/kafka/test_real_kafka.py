@@ -34,7 +34,7 @@ class Broker:
     def send(self, topic, records, partition=0, producer=None, **options):
         producer = Producer(self.settings) if producer is None else producer
         for key, value in records:
-            producer.produce(topic, key=json.dumps(key), value=value and json.dumps(value), partition=partition, **options)
+            producer.produce(topic, value and json.dumps(value), json.dumps(key), partition, **options)
         assert producer.flush(120) == 0
 
     def read(self, topic, partitions):
