@@ -38,7 +38,8 @@ def test_a_batch_of_only_null_records_moves_the_offsets(cli, kafka, db):
     kafka.send("shop.a", [db.change("a", 1, 1)], 0)
     once(cli, file)
     kafka.send("shop.a", [({"id": 9}, None)] * 2, 0)
-    assert once(cli, file)["a"]["events"] == 0
+    # A tombstone without its delete counts as one.
+    assert once(cli, file)["a"]["events"] == 2
     assert cli.json("table", "describe", "a")["offsets"] == {"shop.a/0": 3}
     assert group_offset(kafka, "shop.a") == 3
 
