@@ -1,7 +1,9 @@
 //! Warnings about changes to the source's columns, with the commands that resolve them.
 
 use tidegate_change::spec::layout::ResolvedColumn;
-use tidegate_change::spec::{ChangeKind, ColumnChange, ResolvedSpec, SchemaEvolution};
+use tidegate_change::spec::{
+    ChangeKind, ColumnChange, ResolvedSpec, SchemaEvolution, SourceFormat,
+};
 use tidegate_change::{Error, Warning};
 
 use crate::findings::Findings;
@@ -50,6 +52,10 @@ impl Findings {
         let vanished = old.iter().map(|own| own.column.name.as_str());
         for from in vanished.filter(|name| self.lacking.contains(*name)) {
             warnings.extend(appeared.iter().map(|to| possible_rename(after, from, to)));
+            // Other formats may omit a column that the source still has.
+            if appeared.is_empty() && after.spec.source.format == SourceFormat::Debezium {
+                warnings.push(possible_drop(after, from));
+            }
         }
         warnings
     }
@@ -143,6 +149,15 @@ fn possible_rename(spec: &ResolvedSpec, from: &str, to: &str) -> Warning {
         command(spec, "rename-column", &[from, to])
     );
     Warning::new("POSSIBLE_RENAME", message).in_column(from)
+}
+
+fn possible_drop(spec: &ResolvedSpec, name: &str) -> Warning {
+    let message = format!(
+        "missing from events, while other rows keep its values; this is harmless if the events are older than the \
+         column, but if the source dropped it, run {}",
+        command(spec, "drop-column", &[name])
+    );
+    Warning::new("POSSIBLE_DROP", message).in_column(name)
 }
 
 fn ignored(spec: &ResolvedSpec, name: &str) -> Warning {

@@ -305,6 +305,12 @@ impl<'p> Rows<'p> {
         let is_unavailable = |index: usize| matches!(cells(index), Cell::Unavailable);
         let old_key =
             old_key.filter(|old| !is_unnamed(old) || (0..self.columns.len()).any(is_unavailable));
+        if old_key.is_some() {
+            // The batch has such a column even if no event sets it, unlike one that the source lacks (R-N5).
+            for (index, authors) in self.authored.iter_mut().enumerate() {
+                authors.any |= is_unavailable(index);
+            }
+        }
         self.push_old_key(old_key, &mut fault)?;
         self.push_position(event)?;
         let before = self.len();
@@ -367,6 +373,8 @@ impl<'p> Rows<'p> {
                     authored = counted && matches!(cell, Cell::Absent);
                     self.absent += u64::from(authored);
                     *self.lacking.get_mut(index)? |= upsert && cell.is_lacking();
+                    // A column that is missing from the batch would take its default in every event.
+                    self.authored.get_mut(index)?.any |= column.default.is_some();
                     builder.append_null();
                     Ok(())
                 }
