@@ -122,10 +122,8 @@ fn conclude(
 ) -> Result<Settlement> {
     if all.is_in_vain {
         // What was found later took back what was found before; the next round keeps its events.
-        return read_again(ReadSpec {
-            may_skip: false,
-            ..spec.clone()
-        });
+        let (may_skip, spec) = (false, spec.clone());
+        return read_again(ReadSpec { may_skip, ..spec });
     }
     let resolved = &spec.resolved;
     let layout = resolved.layout();
