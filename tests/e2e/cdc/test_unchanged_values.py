@@ -38,3 +38,11 @@ def test_a_missing_column_warns_but_an_unchanged_one_does_not(cli):
     (warning,) = cli.apply("t", [debezium(300, {"id": 2, "doc": "other"})])["warnings"]
     assert warning["code"] == "POSSIBLE_DROP"
     assert "tidegate table alter t --drop-column note" in warning["message"]
+
+
+def test_a_connector_that_resends_events_leaves_no_warning(cli):
+    cli.create({"name": "t", "keys": ["id"], "source": {"format": "debezium"}})
+    events = [debezium(100, {"id": 1, "note": "a", "doc": "large"}), debezium(200, {"id": 1, "note": "b", "doc": "x"})]
+    cli.apply("t", events)
+    assert cli.apply("t", events[:1])["late"] == 1
+    assert cli.json("table", "describe", "t")["warnings"] == []

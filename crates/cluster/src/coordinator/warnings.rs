@@ -17,7 +17,7 @@ pub(super) fn of_batch(
 ) -> Result<Option<Action>> {
     let mut lasting = warnings
         .iter()
-        .filter(|warning| warning.is_lasting())
+        .filter(|warning| warning.is_lasting() && !is_log_replay(warning))
         .peekable();
     let ended = tidegate_apply::progress::ended_warning(actions)?;
     if lasting.peek().is_none() && ended.is_none() {
@@ -30,6 +30,12 @@ pub(super) fn of_batch(
         stored.record(warning, time_ms);
     }
     (stored != before).then(|| store(&stored)).transpose()
+}
+
+/// A connector resends events after every restart. If its log positions had restarted instead, a batch fails with
+/// `SOURCE_RESET`; only a sequence column has no such check.
+fn is_log_replay(warning: &Warning) -> bool {
+    warning.code == "ALL_LATE" && warning.column.is_none()
 }
 
 fn store(warnings: &LastingWarnings) -> Result<Action> {
