@@ -32,6 +32,8 @@ impl Rig {
     pub(super) async fn new() -> Self {
         let directory = TempDir::new().unwrap();
         let embedded = Box::pin(Embedded::open(directory.path(), OpenOptions::default())).await;
+        // Creates the directory of the status files, as every run does.
+        crate::status::mark_running(directory.path(), "p").unwrap();
         Self {
             log: FakeLog::default(),
             host: Host::embedded(Arc::new(embedded.unwrap())),
