@@ -130,6 +130,7 @@ pub(crate) struct PartitionRun {
     has_own_changes: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     has_other_tables: bool,
+    /// Whether a dump ever had records out of order. A tombstone's delete may then be late instead of compacted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_unordered: bool,
     /// By offset.
@@ -284,6 +285,10 @@ impl Partitions {
         self.has_untracked |= has_changes && self.runs.is_empty();
         let stored: Vec<String> = self.runs.iter().map(|run| run.topic.clone()).collect();
         self.extend(batch.clone());
+        let is_unordered = self.runs.iter().any(|run| run.is_unordered);
+        for run in &mut self.runs {
+            run.is_unordered = is_unordered;
+        }
         let mut kept = Vec::new();
         for runs in self.runs.chunk_by_mut(|a, b| a.topic == b.topic) {
             let topic = Topic {
@@ -327,7 +332,7 @@ impl Topic {
         let mut names = spec.sequence_by.iter().flat_map(|by| by.names());
         let is_by_place = !is_derived && names.all(|name| name.starts_with("_source_"));
         let has_history = spec.stored_as_scd_type == ScdType::Two;
-        let is_unordered = std::mem::take(&mut run.is_unordered);
+        let is_unordered = run.is_unordered;
         let mut deletes = BTreeMap::new();
         for (offset, orphan) in std::mem::take(&mut run.orphans) {
             let is_selected = self.is_own || (orphan.may_be_selected && !self.is_shared);
