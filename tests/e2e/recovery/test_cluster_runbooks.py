@@ -101,7 +101,7 @@ def test_nodes_with_another_lake_or_protocol_do_not_join(cluster):
     endpoint = f"http://127.0.0.1:{cluster.ports[3]}".encode()
     with grpc.insecure_channel(f"127.0.0.1:{cluster.ports[0]}", [("grpc.enable_http_proxy", 0)]) as channel:
         join = channel.unary_unary("/tidegate.internal.v1.GroupService/Join")
-        with pytest.raises(grpc.RpcError, match="expected cluster protocol version 2, found 1"):
+        with pytest.raises(grpc.RpcError, match="expected cluster protocol version 3, found 1"):
             join(bytes([0x08, 7, 0x1A, len(endpoint)]) + endpoint)
 
     shutil.copytree(cluster.cwd / "lake", cluster.cwd / "copy")
