@@ -2,9 +2,13 @@
 
 use std::sync::Arc;
 
+use arrow::array::ArrayRef;
+use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidegate_change::{BatchId, BatchResult, Counters, Error, Result, TableVersion, Warning};
+use tidegate_change::{
+    BatchId, BatchResult, Counters, Digest, Error, Result, TableSpec, TableVersion, Warning,
+};
 
 use crate::status::causes_of;
 use crate::{time, v1};
@@ -19,6 +23,38 @@ pub struct Snapshot {
     /// For `mode: cdc`: the position in the change stream at which the snapshot was taken.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub position: Option<String>,
+}
+
+impl Snapshot {
+    /// Checks that a batch is of the kind that its table accepts.
+    ///
+    /// # Errors
+    /// `NULL_SNAPSHOT_VERSION`, `NO_SNAPSHOT_POSITION` or `INVALID_ARGUMENT`.
+    pub fn check(snapshot: Option<&Self>, spec: &TableSpec) -> Result<()> {
+        tidegate_change::Snapshot::check(snapshot.map(Self::unscoped).as_ref(), spec)
+    }
+
+    /// The digest of a batch with this content. Equal content under another version is another batch.
+    #[must_use]
+    pub fn digest(&self, content: Digest) -> Digest {
+        self.unscoped().digest(content)
+    }
+
+    /// The sequence of the snapshot's rows, as an array of one element.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the version or position does not have the type of the table's sequence.
+    pub fn sequence(&self, spec: &TableSpec, data_type: &DataType) -> Result<ArrayRef> {
+        self.unscoped().sequence(spec, data_type)
+    }
+
+    fn unscoped(&self) -> tidegate_change::Snapshot {
+        tidegate_change::Snapshot {
+            version: self.version.clone(),
+            position: self.position.clone(),
+            scope: None,
+        }
+    }
 }
 
 /// The message of a result.
