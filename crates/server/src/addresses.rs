@@ -10,7 +10,7 @@ use tidegate_cluster::worker::grpc::{ObjectGate, SourceGate};
 use tidegate_decode::FileFormat;
 
 use crate::config::Sources;
-use crate::source::{SourceSet, expand};
+use crate::embedded::source::{SourceSet, expand};
 use crate::spool::Spool;
 use crate::stores::{Address, RemoteStores};
 

@@ -6,7 +6,7 @@
 //! - [`Node`]: the same behind gRPC and Arrow Flight; [`config`] sets it up.
 //!
 //! Embedded mode and a node are the same coordinator and log. Inside a node, `services` and `flight` take
-//! calls, `batches` runs what they bring, `reads` opens what they ask for, `upkeep` and `optimize` do what
+//! calls, `batches` runs what they bring, `reads` opens what they ask for, `upkeep` does what
 //! batches leave to be done; `group` makes several nodes one cluster, `work` does parts of its batches.
 //!
 //! Layout of a directory: `lake/` the tables, `raft/` log, lock and catalog, `spool/` input that came by
@@ -15,51 +15,39 @@
 
 pub mod access;
 mod addresses;
-mod apply;
 mod batches;
 pub mod config;
-mod description;
 mod embedded;
 pub mod extension;
 mod flight;
-mod glob;
 mod group;
 mod http;
 mod lake;
 mod memory;
 mod monitoring;
 mod node;
-mod optimize;
-mod reader;
 mod reads;
-mod recovery;
-mod repair;
 mod services;
-mod sink;
-mod source;
 mod spool;
-pub mod statements;
 pub mod stores;
 mod threads;
 mod tls;
 mod upkeep;
 mod work;
 
-#[cfg(test)]
-mod tests;
+use embedded::{description, reader};
 
-pub use apply::ApplyOptions;
 pub use config::Config;
-pub use description::{HistoryLine, TableCondition, TableDescription, TableListing};
-pub use embedded::{Embedded, OpenOptions};
+pub use embedded::apply::ApplyOptions;
+pub use embedded::description::{HistoryLine, TableCondition, TableDescription, TableListing};
+pub use embedded::reader::Reader;
+pub use embedded::recovery::RecoveredTable;
+pub use embedded::sink::{Sink, TableBatch};
+pub use embedded::source::{LocalFile, LocalInput, LocalStream, SourceArgument, local_files};
+pub use embedded::{Embedded, OpenOptions, statements};
 pub use lake::Lake;
 pub use node::{Node, NodeEnd};
-pub use optimize::Optimized;
-pub use reader::Reader;
 pub use reads::{Opened, open as open_ticket};
-pub use recovery::RecoveredTable;
-pub use sink::{Sink, TableBatch};
-pub use source::{LocalFile, LocalInput, LocalStream, SourceArgument, local_files};
 pub use stores::RemoteStores;
 pub use tidegate_apply::{BatchObserver, BatchPhase, BatchProgress, TableCheck};
 pub use tidegate_change::{Error, Result};
@@ -67,3 +55,4 @@ pub use tidegate_cluster::metadata::ProducerSequence;
 pub use tidegate_cluster::{ConflictCounts, Restored, VacuumReport};
 pub use tidegate_decode::FileFormat;
 pub use upkeep::VerifyOptions;
+pub use upkeep::optimize::Optimized;

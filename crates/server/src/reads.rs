@@ -4,8 +4,8 @@ use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_query::{ChangesStart, FeedBounds, ReadOptions, Rows};
 use tidegate_rpc::flight::{ChangesTicket, ReadTicket, RejectsTicket, StreamTicket, Ticket};
 
-use crate::description::resolved_spec;
-use crate::reader::Reader;
+use crate::embedded::description::resolved_spec;
+use crate::embedded::reader::Reader;
 
 /// Rows, and the version that they reach where a stream reader asked.
 #[derive(Debug)]

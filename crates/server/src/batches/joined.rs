@@ -11,8 +11,8 @@ use tidegate_rpc::v1;
 use tidegate_rpc::v1::batch_service_client::BatchServiceClient;
 use tonic::metadata::MetadataMap;
 
-use crate::apply::IdentifiedBatch;
 use crate::embedded::Embedded;
+use crate::embedded::apply::IdentifiedBatch;
 use crate::group::Elsewhere;
 use crate::services::deadline;
 

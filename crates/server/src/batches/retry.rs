@@ -3,9 +3,9 @@
 use futures::FutureExt;
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
 
-use crate::apply::Submission;
 use crate::embedded::Embedded;
-use crate::source::SourceSet;
+use crate::embedded::apply::Submission;
+use crate::embedded::source::SourceSet;
 
 impl Embedded {
     /// The stored result of a batch whose sources no longer exist; `error` if its id is not committed.

@@ -11,12 +11,12 @@ use tokio::sync::Semaphore;
 use super::joined::{self, Runner};
 use super::record::{BatchRecord, BatchStatus};
 use super::records::{Records, Taken};
-use crate::apply::{IdentifiedBatch, Submission};
 use crate::config::Limits;
 use crate::embedded::Embedded;
+use crate::embedded::apply::{IdentifiedBatch, Submission};
 use crate::group::Elsewhere;
-use crate::optimize::BackgroundUpkeep;
 use crate::threads::WorkThreads;
+use crate::upkeep::optimize::BackgroundUpkeep;
 
 /// The batches of a node. Clones are one and the same.
 #[derive(Clone, Debug)]

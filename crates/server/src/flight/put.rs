@@ -24,9 +24,9 @@ use tonic::{Request, Status};
 use super::intake::{Intake, IntakeLimits, Received};
 use super::table_of;
 use crate::access::{Caller, Permission};
-use crate::apply::{ApplyOptions, Submission};
 use crate::batches::{BatchRecord, BatchStatus};
-use crate::description::resolved_spec;
+use crate::embedded::apply::{ApplyOptions, Submission};
+use crate::embedded::description::resolved_spec;
 use crate::node::Serving;
 use crate::services::{Answers, deadline, phase_word};
 

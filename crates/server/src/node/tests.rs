@@ -24,9 +24,9 @@ use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus}
 
 use crate::config::{Config, NodeRole, Span};
 use crate::embedded::OpenOptions;
+use crate::embedded::tests::one_file;
 use crate::node::{Node, NodeEnd};
 use crate::services::deadline;
-use crate::tests::one_file;
 
 /// Workers that write one file a batch, and wait for a permit before they do.
 #[derive(Debug)]

@@ -22,11 +22,11 @@ use tonic::{Request, Response, Status};
 use super::batch_list::list_batches;
 use super::{Answers, deadline};
 use crate::addresses::Places;
-use crate::apply::{ApplyOptions, Submission};
 use crate::batches::{BatchRecord, BatchStatus, Runner, status_on_peers};
+use crate::embedded::apply::{ApplyOptions, Submission};
+use crate::embedded::source::SourceSet;
 use crate::group::{Elsewhere, is_forwarded};
 use crate::node::Serving;
-use crate::source::SourceSet;
 
 /// Time between two messages of a watch, at least; the end comes at once.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);

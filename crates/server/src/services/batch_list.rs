@@ -12,8 +12,8 @@ use super::batch::batch_message;
 use super::page;
 use crate::access::{Caller, Permission};
 use crate::batches::BatchStatus;
+use crate::embedded::reader::Reader;
 use crate::node::Serving;
-use crate::reader::Reader;
 
 /// Commits that are read at one time.
 const READS: usize = 8;

@@ -10,8 +10,8 @@ use tonic::{Request, Response, Status};
 
 use super::change;
 use crate::node::Serving;
-use crate::optimize::Optimized;
 use crate::upkeep::VerifyOptions;
+use crate::upkeep::optimize::Optimized;
 
 /// Upkeep over gRPC.
 #[derive(Clone, Debug)]

@@ -17,8 +17,8 @@ use tonic::{Request, Response, Status};
 
 use super::{Answers, deadline, page, rows};
 use crate::access::{Caller, Permission};
-use crate::description::{HistoryLine, TableDescription};
 use crate::embedded::Embedded;
+use crate::embedded::description::{HistoryLine, TableDescription};
 use crate::node::Serving;
 use crate::reads;
 

@@ -7,6 +7,7 @@
 //! Nothing here changes rows, and a batch never fails because of it.
 
 mod checkpoint;
+pub(crate) mod optimize;
 mod schedule;
 
 use std::collections::BTreeSet;
@@ -19,9 +20,9 @@ use tidegate_change::{Code, Result};
 use tidegate_cluster::{Stores, VacuumReport};
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
-use crate::description::resolved_spec;
 use crate::embedded::Embedded;
-use crate::reader::Reader;
+use crate::embedded::description::resolved_spec;
+use crate::embedded::reader::Reader;
 
 use checkpoint::Backlogs;
 

@@ -12,7 +12,7 @@ use tidegate_decode::FileFormat;
 use tidegate_rpc::flight::{CHUNK, FILE, FILE_NUMBER};
 
 use super::{Content, IntakeLimits, Written, column, invalid, source_file};
-use crate::source::InputDigest;
+use crate::embedded::source::InputDigest;
 use crate::spool::SpoolDirectory;
 
 /// Longest name of a file, bytes.

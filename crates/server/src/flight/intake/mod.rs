@@ -24,7 +24,7 @@ use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_decode::FileFormat;
 use tidegate_rpc::flight::{CHUNK, FILE, FILE_NUMBER, PutContent};
 
-use crate::source::SourceSet;
+use crate::embedded::source::SourceSet;
 use crate::spool::{Spool, SpoolDirectory};
 
 /// Columns of raw records.

@@ -10,8 +10,8 @@ use tidegate_change::spec::MaintenanceMode;
 use tidegate_change::{Result, TableVersion};
 use tidegate_cluster::{Compacted, CompactionJob};
 
-use crate::description::resolved_spec;
 use crate::embedded::Embedded;
+use crate::embedded::description::resolved_spec;
 use crate::threads::WorkThreads;
 
 /// Jobs that one call runs at most: new batches may bring new work for ever.

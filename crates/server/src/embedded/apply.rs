@@ -11,8 +11,8 @@ use tidegate_cluster::{BatchRequest, Cancellation};
 use tidegate_decode::FileFormat;
 
 use crate::embedded::Embedded;
+use crate::embedded::source::{SourceArgument, SourceSet};
 use crate::monitoring::BatchTimer;
-use crate::source::{SourceArgument, SourceSet};
 
 /// How to apply a batch.
 #[derive(Clone, Debug, Default)]

@@ -1,5 +1,18 @@
 //! The writer of a local directory.
 
+pub(crate) mod apply;
+pub(crate) mod description;
+mod explain;
+mod glob;
+pub(crate) mod reader;
+pub(crate) mod recovery;
+mod replay;
+pub(crate) mod sink;
+pub(crate) mod source;
+pub mod statements;
+#[cfg(test)]
+pub(crate) mod tests;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,11 +31,11 @@ use tidegate_cluster::{
 use tidegate_delta::store::StepHook;
 use tidegate_expression::check_conditions;
 
-use crate::description::{HistoryLine, TableDescription, TableListing};
+use crate::embedded::description::{HistoryLine, TableDescription, TableListing};
+use crate::embedded::reader::Reader;
 use crate::lake::Lake;
 use crate::memory;
 use crate::monitoring::CommitLog;
-use crate::reader::Reader;
 use crate::spool::Spool;
 use crate::stores::RemoteStores;
 use crate::upkeep::Upkeep;

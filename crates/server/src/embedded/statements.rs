@@ -9,10 +9,10 @@ use tidegate_apply::edit::RowEditor;
 use tidegate_change::{BatchResult, Digest, Error, Result};
 
 use crate::addresses::Places;
-use crate::apply::{ApplyOptions, Submission};
 use crate::embedded::Embedded;
+use crate::embedded::apply::{ApplyOptions, Submission};
+use crate::embedded::source::{SourceArgument, SourceSet};
 use crate::extension::NodeHandle;
-use crate::source::{SourceArgument, SourceSet};
 use crate::spool::Spool;
 use crate::stores::RemoteStores;
 

@@ -10,8 +10,8 @@ use tidegate_cluster::heads::Heads;
 use tidegate_cluster::metadata::State;
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 
-use crate::description::{HistoryLine, TableDescription, TableListing, resolved_spec};
 use crate::embedded::RAFT_DIRECTORY;
+use crate::embedded::description::{HistoryLine, TableDescription, TableListing, resolved_spec};
 use crate::lake::Lake;
 use crate::stores::RemoteStores;
 

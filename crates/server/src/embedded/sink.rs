@@ -14,13 +14,13 @@ use tidegate_delta::{TableRoot, TableSnapshot};
 
 use crate::addresses::confined;
 use crate::config::Sources;
-use crate::description::resolved_spec;
+use crate::embedded::description::resolved_spec;
 use crate::embedded::{Embedded, OpenOptions};
 use crate::extension::NodeHandle;
 use crate::monitoring::BatchTimer;
-use crate::optimize::BackgroundUpkeep;
 use crate::stores::Address;
 use crate::threads::WorkThreads;
+use crate::upkeep::optimize::BackgroundUpkeep;
 
 /// The tables that pipelines write to.
 #[derive(Clone, Debug)]

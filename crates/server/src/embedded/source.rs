@@ -8,7 +8,7 @@ use tidegate_apply::work::{FileStamp, SourceFile, SourceInput};
 use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_decode::FileFormat;
 
-use crate::glob;
+use crate::embedded::glob;
 use crate::spool::{Spool, SpoolDirectory};
 use crate::stores::{self, Address, RemoteStores};
 

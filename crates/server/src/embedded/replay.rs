@@ -12,9 +12,9 @@ use tidegate_decode::FileFormat;
 use tidegate_query::{rejects_at, replayable};
 use tidegate_rpc::batch::version_message;
 
-use crate::apply::{ApplyOptions, Submission};
 use crate::embedded::Embedded;
-use crate::source::SourceSet;
+use crate::embedded::apply::{ApplyOptions, Submission};
+use crate::embedded::source::SourceSet;
 use crate::spool::SpoolDirectory;
 
 impl Embedded {

@@ -7,8 +7,8 @@ use tidegate_apply::{KeyState, Limits, VerifyWork, is_index_damage, key_state};
 use tidegate_change::{Code, Result, TableVersion};
 use tidegate_delta::TableSnapshot;
 
-use crate::description::resolved_spec;
-use crate::reader::Reader;
+use crate::embedded::description::resolved_spec;
+use crate::embedded::reader::Reader;
 
 impl Reader {
     /// Returns a key's row or tombstone and its sequence, with the version and batch that wrote it.

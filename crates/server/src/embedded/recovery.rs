@@ -10,7 +10,7 @@ use tidegate_cluster::{Restored, Stores};
 use tidegate_delta::DeltaLog;
 
 use crate::embedded::Embedded;
-use crate::reader::Reader;
+use crate::embedded::reader::Reader;
 
 /// What recovery did with one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

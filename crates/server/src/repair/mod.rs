@@ -1,4 +1,0 @@
-//! Diagnosing and repairing the contents of a table.
-
-mod explain;
-mod replay;
