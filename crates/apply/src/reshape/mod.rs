@@ -30,8 +30,14 @@ use crate::table::{Attempt, TableView, state_files};
 use crate::work::{Manifest, Work};
 use crate::writing::slice_output::Output;
 
-/// The warnings that compare a batch's columns with the table's, which its next run cannot find again.
-const RAISED_ONCE: [&str; 3] = ["COLUMN_CHANGED", "NEW_COLUMN", "POSSIBLE_RENAME"];
+/// The warnings that compare a batch's columns with the table's. Only the run before the rewrite can do that.
+const RAISED_ONCE: [&str; 4] = [
+    "COLUMN_CHANGED",
+    "NEW_COLUMN",
+    POSSIBLE_DROP,
+    "POSSIBLE_RENAME",
+];
+const POSSIBLE_DROP: &str = "POSSIBLE_DROP";
 
 /// A change of spec that the stored rows must follow.
 #[derive(Debug)]
@@ -74,6 +80,12 @@ impl Manifest {
             manifest.counters.events = settled.counts.events;
             manifest
         }))
+    }
+
+    /// Corrects the warnings of a run that follows the batch's own [`Reshape`]. That run finds the batch's new columns
+    /// in the table, so the events that predate them look like a drop.
+    pub fn follow_reshape(&mut self) {
+        self.warnings.retain(|own| own.code != POSSIBLE_DROP);
     }
 }
 

@@ -27,6 +27,9 @@ impl Coordinator {
         batch: &Submitted<'_>,
         manifest: &mut Manifest,
     ) -> Result<bool> {
+        if batch.column_warnings.get().is_some() {
+            manifest.follow_reshape();
+        }
         let Some(after) = &manifest.resolved else {
             return Ok(false);
         };
