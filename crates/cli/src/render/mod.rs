@@ -7,7 +7,9 @@ pub(crate) mod yaml;
 use std::io::Write;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch, StringArray};
+use arrow::array::{
+    ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch, StringArray, UInt64Array,
+};
 use serde::Serialize;
 use serde_json::Value;
 use tidegate_change::{Error, Result};
@@ -98,6 +100,10 @@ fn column(values: &[&Value]) -> ArrayRef {
         if all(|value| value.as_i64().is_some()) {
             return Arc::new(values.iter().map(|v| v.as_i64()).collect::<Int64Array>());
         }
+        // Node ids use all 64 bits, which a float would round.
+        if all(Value::is_u64) {
+            return Arc::new(values.iter().map(|v| v.as_u64()).collect::<UInt64Array>());
+        }
         if all(Value::is_number) {
             return Arc::new(values.iter().map(|v| v.as_f64()).collect::<Float64Array>());
         }
@@ -181,6 +187,14 @@ mod tests {
         assert_eq!(names, ["version", "at", "marks"]);
         assert_eq!(batch.column(0).data_type(), &DataType::Int64);
         assert!(batch.column(1).is_null(0));
+    }
+
+    #[test]
+    fn integers_beyond_a_long_stay_exact() {
+        let ids = [Some(7), None, Some(14_994_840_699_261_194_001_u64)];
+        let values = ids.map(Value::from);
+        let column = column(&values.iter().collect::<Vec<_>>());
+        assert_eq!(column.to_data(), UInt64Array::from(ids.to_vec()).to_data());
     }
 
     #[test]
