@@ -1,7 +1,7 @@
 //! `tidegate optimize`, `tidegate vacuum`, `tidegate verify`
 
 use clap::Args;
-use tidegate_change::Result;
+use tidegate_change::{Code, Result};
 
 use crate::context::Context;
 use crate::render;
@@ -59,16 +59,24 @@ pub(crate) async fn vacuum(context: &Context, arguments: VacuumArguments) -> Res
 
 pub(crate) async fn verify(context: &Context, arguments: VerifyArguments) -> Result<()> {
     let table = &arguments.table;
-    let check = context.backend().verify(table, arguments.index).await?;
-    if !arguments.against.is_empty() && check.differences_count == 0 {
-        return Box::pin(super::compare::run(
+    let has_dump = !arguments.against.is_empty();
+    let compare = || {
+        Box::pin(super::compare::run(
             context,
             table,
             &arguments.against,
             arguments.limit,
         ))
-        .await;
-    }
+    };
+    let check = match context.backend().verify(table, arguments.index).await {
+        Ok(check) if has_dump && check.differences_count == 0 => return compare().await,
+        // A comparison only reads rows, so it does not need the role that checks files.
+        Err(error) if has_dump && !arguments.index && error.code() == Code::PermissionDenied => {
+            context.say(&format!("the table's files are not checked: {error}"));
+            return compare().await;
+        }
+        check => check?,
+    };
     render::object(context, &check)?;
     check
         .require_agreement(table)
