@@ -5,7 +5,8 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::Serialize;
 use tidegate_change::text::time::write_timestamp;
@@ -48,13 +49,14 @@ impl AuditLog {
                 principal,
                 address,
                 operation,
+                statement,
                 object,
                 event,
                 detail,
                 ..
             } = *record;
             let address = address.map(tracing::field::display);
-            tracing::info!(target: "tidegate::audit", request, principal, address, operation, object, detail, "{event}");
+            tracing::info!(target: "tidegate::audit", request, principal, address, operation, statement, object, detail, "{event}");
             return Ok(());
         }
         let mut line = serde_json::to_vec(record).map_err(|e| unwritable(e.into()))?;
@@ -74,28 +76,63 @@ struct Record<'a> {
     principal: &'a str,
     address: Option<SocketAddr>,
     operation: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    statement: Option<&'a str>,
     object: &'a str,
     event: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<&'a str>,
 }
 
-/// The audit records of one request.
+/// What all audit records of one request share.
 #[derive(Debug)]
-pub(super) struct Trail {
+pub(super) struct AuditedRequest {
     pub(super) log: Arc<AuditLog>,
-    pub(super) request: String,
+    pub(super) id: String,
     pub(super) principal: String,
     pub(super) address: Option<SocketAddr>,
     pub(super) operation: String,
-    /// Objects that the request was allowed to change, until its end is recorded.
-    pub(super) changing: Mutex<Vec<String>>,
+}
+
+/// The audit records of one request, or of one of its SQL statements.
+#[derive(Debug)]
+pub(super) struct Trail {
+    request: Arc<AuditedRequest>,
+    statement: Option<&'static str>,
+    /// Objects that it was allowed to change, until its end is recorded.
+    changing: Mutex<Vec<String>>,
+    is_detached: AtomicBool,
 }
 
 impl Trail {
+    pub(super) fn new(request: Arc<AuditedRequest>, statement: Option<&'static str>) -> Self {
+        Self {
+            request,
+            statement,
+            changing: Mutex::default(),
+            is_detached: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn for_statement(&self, kind: &'static str) -> Self {
+        Self::new(Arc::clone(&self.request), Some(kind))
+    }
+
+    /// Moves the unfinished changes to a new trail, which the end of the call does not finish.
+    pub(super) fn detach(&self) -> Self {
+        self.is_detached.store(true, Ordering::Relaxed);
+        let detached = Self::new(Arc::clone(&self.request), self.statement);
+        detached.changing().append(&mut self.changing());
+        detached
+    }
+
+    pub(super) fn is_detached(&self) -> bool {
+        self.is_detached.load(Ordering::Relaxed)
+    }
+
     /// Written before the change, so that a crash cannot hide it. The change must not run if this fails.
     pub(super) fn allowed(&self, object: &str) -> Result<()> {
-        let mut changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changing = self.changing();
         if !changing.iter().any(|known| known == object) {
             self.record("allowed", object, None)?;
             changing.push(object.to_owned());
@@ -107,36 +144,47 @@ impl Trail {
         self.report("denied", object, &reason.to_string());
     }
 
-    pub(super) fn finished(&self, status: &str) {
-        let mut changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        for object in changing.drain(..) {
-            self.report("finished", &object, status);
+    pub(super) fn finished(&self, status: tonic::Code) {
+        for object in self.changing().drain(..) {
+            self.report("finished", &object, &format!("{status:?}"));
         }
+    }
+
+    fn changing(&self) -> MutexGuard<'_, Vec<String>> {
+        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn report(&self, event: &str, object: &str, detail: &str) {
         if let Err(error) = self.record(event, object, Some(detail)) {
-            tracing::error!(%error, principal = self.principal, event, "failed to write an audit record");
+            tracing::error!(%error, principal = self.request.principal, event, "failed to write an audit record");
         }
     }
 
     fn record(&self, event: &str, object: &str, detail: Option<&str>) -> Result<()> {
-        let mut time = Vec::new();
+        let (request, mut time) = (&*self.request, Vec::new());
         write_timestamp(
-            self.log.clock.now_ms().saturating_mul(1_000),
+            request.log.clock.now_ms().saturating_mul(1_000),
             true,
             &mut time,
         );
-        self.log.write(&Record {
+        request.log.write(&Record {
             time: &String::from_utf8_lossy(&time),
-            request: &self.request,
-            principal: &self.principal,
-            address: self.address,
-            operation: truncated(&self.operation),
+            request: &request.id,
+            principal: &request.principal,
+            address: request.address,
+            operation: truncated(&request.operation),
+            statement: self.statement,
             object: truncated(object),
             event,
             detail: detail.map(truncated),
         })
+    }
+}
+
+impl Drop for Trail {
+    /// Work that was abandoned may or may not have made its change.
+    fn drop(&mut self) {
+        self.finished(tonic::Code::Unknown);
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tidegate_change::{Code, Error, Result};
+use tidegate_rpc::status::status_of;
 use tonic::Extensions;
 
 use super::audit::Trail;
@@ -100,6 +101,27 @@ impl Caller {
         }
     }
 
+    /// The same client, running one SQL statement. Its audit records name the statement's kind, such as
+    /// `DROP TABLE`, and end with [`Self::conclude`] instead of with the call.
+    #[must_use]
+    pub fn for_statement(&self, kind: &'static str) -> Self {
+        self.with_trail(|trail| trail.for_statement(kind))
+    }
+
+    /// Records the result of the changes that were allowed so far: their error, or none if they succeeded.
+    pub fn conclude(&self, error: Option<&Error>) {
+        self.finish(error.map_or(tonic::Code::Ok, |error| status_of(error).code()));
+    }
+
+    /// Hands the changes that were allowed so far to the returned caller. The client may hang up from here on.
+    pub(crate) fn detach(&self) -> Self {
+        self.with_trail(Trail::detach)
+    }
+
+    pub(super) fn is_detached(&self) -> bool {
+        self.trail.as_deref().is_some_and(Trail::is_detached)
+    }
+
     /// Records a denial and returns its error.
     pub(crate) fn deny(&self, object: &str, error: Error) -> Error {
         if let Some(trail) = &self.trail {
@@ -109,9 +131,16 @@ impl Caller {
     }
 
     /// Records the status with which the request ended, if it was allowed to change anything.
-    pub(super) fn finish(&self, status: &str) {
+    pub(super) fn finish(&self, status: tonic::Code) {
         if let Some(trail) = &self.trail {
             trail.finished(status);
+        }
+    }
+
+    fn with_trail(&self, derive: impl FnOnce(&Trail) -> Trail) -> Self {
+        Self {
+            principal: Arc::clone(&self.principal),
+            trail: self.trail.as_deref().map(derive).map(Arc::new),
         }
     }
 }

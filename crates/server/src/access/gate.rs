@@ -1,13 +1,13 @@
 //! The admission steps that gRPC and HTTP share: authenticate, open the audit trail, and count the call.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::http::request::Parts;
 use tidegate_change::{Code, Error, Random, Result};
 use tidegate_rpc::peers::{Origin, Peers};
 
-use super::audit::{AuditLog, Trail};
+use super::audit::{AuditLog, AuditedRequest, Trail};
 use super::authenticator::{ANONYMOUS, Authenticator, NODE};
 use super::caller::{Caller, Principal};
 use super::quota::{Quotas, Slot};
@@ -102,15 +102,14 @@ impl Gate {
     }
 
     fn caller(&self, principal: Principal, request: &Parts) -> Caller {
-        let trail = Trail {
+        let audited = AuditedRequest {
             log: Arc::clone(&self.audit),
-            request: format!("{:016x}", self.random.next_u64()),
+            id: format!("{:016x}", self.random.next_u64()),
             principal: principal.name.clone(),
             address: address_of(request),
             operation: request.uri.path().to_owned(),
-            changing: Mutex::default(),
         };
-        Caller::new(principal, trail)
+        Caller::new(principal, Trail::new(Arc::new(audited), None))
     }
 }
 

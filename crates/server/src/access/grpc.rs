@@ -122,7 +122,9 @@ impl Call {
                 None => Ok(()),
             },
             Some(Rule::Authenticated) => Ok(()),
-            Some(Rule::Public | Rule::Peer) | None => gate.deny_by_default(caller),
+            Some(Rule::Public | Rule::Peer | Rule::Pipeline(_)) | None => {
+                gate.deny_by_default(caller)
+            }
         };
         allowed.map(|()| body).map_err(failed)
     }
@@ -138,17 +140,21 @@ impl Call {
             return;
         }
         self.slot = None;
-        let status = format!("{code:?}");
-        metrics().count_rpc(&self.method, &status);
+        metrics().count_rpc(&self.method, &format!("{code:?}"));
         if let Some(caller) = &self.caller {
-            caller.finish(&status);
+            caller.finish(code);
         }
     }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
-        self.end(tonic::Code::Cancelled);
+        self.end(
+            match self.caller.as_ref().is_some_and(Caller::is_detached) {
+                true => tonic::Code::Ok,
+                false => tonic::Code::Cancelled,
+            },
+        );
     }
 }
 

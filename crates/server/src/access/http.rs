@@ -3,12 +3,18 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
+use tidegate_change::Result;
 
+use super::authenticator::ANONYMOUS;
+use super::caller::Caller;
+use super::cross_site;
 use super::gate::Gate;
+use super::role::Permission;
 use super::rules::{Rule, http_rule};
-use crate::http::{Failure, TableQuery};
+use crate::http::{Failure, PipelineQuery, TableQuery};
 
 /// The middleware in front of every HTTP route.
 pub(crate) async fn guard_http(
@@ -31,10 +37,30 @@ pub(crate) async fn guard_http(
         Some(Rule::Requires(permission)) => caller.require(permission)?,
         Some(Rule::Named(permission)) => {
             let query = TableQuery::parse(&parts.uri)?;
-            caller.require(permission(&query.table))?;
+            authorize(&caller, &parts, permission(&query.table), &query.table)?;
+            parts.extensions.insert(query);
+        }
+        Some(Rule::Pipeline(permission)) => {
+            let query = PipelineQuery::parse(&parts.uri)?;
+            authorize(&caller, &parts, permission, &query.pipeline)?;
             parts.extensions.insert(query);
         }
         _ => gate.deny_by_default(&caller)?,
     }
-    Ok(next.run(Request::from_parts(parts, body)).await)
+    let response = next.run(Request::from_parts(parts, body)).await;
+    caller.finish(Failure::grpc_code_of(&response));
+    Ok(response)
+}
+
+fn authorize(
+    caller: &Caller,
+    request: &Parts,
+    permission: Permission<'_>,
+    object: &str,
+) -> Result<()> {
+    if permission.is_audited() {
+        cross_site::check(&request.headers, caller.name() == ANONYMOUS)
+            .map_err(|error| caller.deny(object, error))?;
+    }
+    caller.require_on(permission, object)
 }

@@ -6,7 +6,9 @@
 
 mod audit;
 mod authenticator;
+mod batch;
 mod caller;
+mod cross_site;
 mod gate;
 mod grpc;
 mod http;

@@ -3,7 +3,7 @@
 use prost::Message;
 use tidegate_change::{Code, Error, Result, TableSpec, yaml};
 
-use self::Rule::{Authenticated, Custom, Named, Node, Peer, Public, Requires, Upload};
+use self::Rule::{Authenticated, Custom, Named, Node, Peer, Pipeline, Public, Requires, Upload};
 use super::caller::Caller;
 use super::role::Permission::{self, Admin, Inspect, Maintain, Monitor, Operate, Read, Write};
 
@@ -24,6 +24,8 @@ pub(super) enum Rule {
     Named(fn(&str) -> Permission<'_>),
     /// A permission on the node whose id is field 1 of the message.
     Node(Permission<'static>),
+    /// A permission on the pipeline named by the `pipeline` parameter over HTTP.
+    Pipeline(Permission<'static>),
     /// A check of the whole message.
     Custom(fn(&Caller, &[u8]) -> Result<()>),
 }
@@ -79,6 +81,7 @@ fn api_rule(service: &str, method: &str) -> Option<Rule> {
 
         ("PipelineService", "AcknowledgePipelineWarnings") => OPERATE,
         ("PipelineService", "ListPipelines" | "GetPipeline") => Requires(Monitor),
+        ("PipelineService", "ListPipelineEvents" | "GetPipelineDefinition") => Requires(Monitor),
         ("PipelineService", "PausePipeline" | "ResumePipeline") => OPERATE,
         ("PipelineService", "CreatePipeline" | "RunPipeline" | "DiscoverPipeline") => {
             Custom(pipeline_file)
@@ -100,7 +103,12 @@ pub(super) fn http_rule(path: &str) -> Option<Rule> {
         "/" | "/favicon.ico" => Public,
         _ if path.starts_with("/assets/") => Public,
         "/metrics" | "/api/nodes" | "/api/pipelines" => Requires(Monitor),
-        "/api/session" | "/api/tables" | "/api/sql" => Authenticated,
+        "/api/pipeline" => Pipeline(Monitor),
+        "/api/pipeline/pause" | "/api/pipeline/resume" | "/api/pipeline/acknowledge" => {
+            Pipeline(Operate)
+        }
+        "/api/table/acknowledge" => OPERATE,
+        "/api/session" | "/api/attention" | "/api/tables" | "/api/sql" => Authenticated,
         "/api/table" | "/api/history" => INSPECT,
         "/api/changes" | "/api/rejects" => READ,
         _ => return None,

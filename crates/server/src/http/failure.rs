@@ -1,12 +1,12 @@
 //! Errors as HTTP responses.
 
-use axum::Json;
 use axum::http::StatusCode;
 use axum::http::header::WWW_AUTHENTICATE;
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use serde_json::{Value, json};
 use tidegate_change::{Code, Error, Kind};
-use tidegate_rpc::status::causes_of;
+use tidegate_rpc::status::{causes_of, status_of};
 
 /// The result of an API handler.
 pub(super) type Reply = Result<Json<Value>, Failure>;
@@ -26,6 +26,16 @@ impl Failure {
                 error,
             },
             _ => error.into(),
+        }
+    }
+
+    /// The gRPC status that corresponds to a response, for the audit log.
+    pub(crate) fn grpc_code_of(response: &Response) -> tonic::Code {
+        match response.extensions().get::<tonic::Code>() {
+            Some(code) => *code,
+            None if response.status().is_success() => tonic::Code::Ok,
+            // axum rejected the method or the body.
+            None => tonic::Code::InvalidArgument,
         }
     }
 }
@@ -57,6 +67,7 @@ impl IntoResponse for Failure {
             "hint": error.hint(),
             "causes": causes_of(&error),
         });
-        (status, challenge, Json(body)).into_response()
+        let code = Extension(status_of(&error).code());
+        (status, challenge, code, Json(body)).into_response()
     }
 }

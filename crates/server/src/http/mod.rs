@@ -95,3 +95,17 @@ impl TableQuery {
         Ok(Query::try_from_uri(uri).map_err(invalid)?.0)
     }
 }
+
+/// The query string of the routes about one pipeline. Handlers get it from the gate, which has authorized it.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct PipelineQuery {
+    pub(crate) pipeline: String,
+}
+
+impl PipelineQuery {
+    pub(crate) fn parse(uri: &Uri) -> Result<Self> {
+        let invalid =
+            |e| Error::new(Code::InvalidArgument, "expected ?pipeline=NAME").with_source(e);
+        Ok(Query::try_from_uri(uri).map_err(invalid)?.0)
+    }
+}
