@@ -1,5 +1,6 @@
 """Files have the offset index that point reads use, but no column index, with which Trino returns deleted rows."""
 
+import tarfile
 from pathlib import Path
 
 import pyarrow.parquet as pq
@@ -21,3 +22,19 @@ def test_files_have_an_offset_index_and_key_statistics_but_no_column_index(cli):
             columns = {column.path_in_schema: column for column in map(group.column, range(group.num_columns))}
             assert all(column.has_offset_index and not column.has_column_index for column in columns.values())
             assert columns["id"].statistics.has_min_max
+    assert not cli.json("table", "describe", "t")["warnings"]
+
+
+def test_a_deletion_vector_on_a_file_of_an_earlier_release_warns_until_the_file_is_rewritten(cli, repo):
+    def warnings_after(sequence):
+        cli.apply("latest", [{"id": 1, "seq": sequence, "v": "x"}])
+        return {warning["code"]: warning["message"] for warning in cli.json("table", "describe", "latest")["warnings"]}
+
+    with tarfile.open(repo / "tests/e2e/released/c6d4f27/data.tar.xz") as archive:
+        archive.extractall(cli.cwd)
+    assert "optimize TABLE --full" in warnings_after(100)["COLUMN_INDEX"]
+    cli.run("table", "acknowledge", "latest")
+    assert "COLUMN_INDEX" in warnings_after(101)
+    cli.run("optimize", "latest", "--full")
+    cli.run("table", "acknowledge", "latest")
+    assert not warnings_after(102)

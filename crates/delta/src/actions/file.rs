@@ -150,6 +150,8 @@ pub mod tags {
     pub const KEY_RANGE: &str = "tidegate.key_range";
     /// Whether some row has a floor, leaf sequences or deletes of its own.
     pub const SPARSE: &str = "tidegate.sparse";
+    /// `false` on a file that was written without a Parquet column index. It is only in the log.
+    pub const COLUMN_INDEX: &str = "tidegate.column_index";
     /// Where the floors stand that rows got after the file was written, see [`FloorsPart`](super::FloorsPart).
     pub const FLOORS: &str = "tidegate.floors";
 }
@@ -242,6 +244,12 @@ impl AddFile {
     #[must_use]
     pub fn holds_sparse(&self) -> bool {
         self.tag(tags::SPARSE) != Some("false")
+    }
+
+    /// Whether the file may have a Parquet column index, as those of earlier releases and other writers do.
+    #[must_use]
+    pub fn may_have_column_index(&self) -> bool {
+        self.tag(tags::COLUMN_INDEX) != Some("false")
     }
 
     /// The floors that its rows got later, if any did.

@@ -388,6 +388,7 @@ impl Encoder {
         let notes = tags.iter();
         let notes = notes.map(|(name, value)| KeyValue::new(name.clone(), value.clone()));
         let notes = notes.collect();
+        tags.insert(tags::COLUMN_INDEX.to_owned(), Some(false.to_string()));
         let add = AddFile {
             path: path::encode(&self.relative_path),
             partition_values: self.partition.values().clone(),
