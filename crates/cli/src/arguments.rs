@@ -132,6 +132,9 @@ pub(crate) struct GlobalOptions {
     /// Print only results and errors.
     #[arg(short, long, global = true, help_heading = "Global options")]
     pub(crate) quiet: bool,
+    /// Memory limit of the whole process, at least 512MiB. Defaults to 80% of the container's or machine's memory.
+    #[arg(long, global = true, value_name = "SIZE", env = "TIDEGATE_MEMORY_LIMIT", value_parser = bytes, hide_short_help = true, help_heading = "Global options")]
+    pub(crate) memory_limit: Option<Bytes>,
     /// Memory budget of a batch, such as 512MiB; the excess spills to disk. Defaults to a quarter of
     /// the machine's memory, up to 1GiB.
     #[arg(

@@ -8,6 +8,8 @@ use tidegate_change::clock::{FixedClock, SystemClock, SystemRandom};
 use tidegate_change::{Clock, Code, Error, Result};
 use tidegate_client::{Client, ClientOptions, TlsOptions, Token};
 use tidegate_query::output::{Output, OutputFormat};
+use tidegate_server::config::Bytes;
+use tidegate_server::memory::MemorySettings;
 use tidegate_server::{Config, Embedded, OpenOptions, Reader, RemoteStores};
 
 use crate::arguments::GlobalOptions;
@@ -37,10 +39,8 @@ pub(crate) struct Context {
     pub(crate) quiet: bool,
     /// Whether to wait for the directory.
     pub(crate) wait_lock: bool,
-    /// Bytes of memory of a batch, where they are given.
-    pub(crate) memory: Option<u64>,
-    /// The cache budget in bytes, if it is set.
-    pub(crate) cache_memory: Option<u64>,
+    /// The memory settings that were given.
+    pub(crate) memory: MemorySettings,
     /// Time.
     pub(crate) clock: Arc<dyn Clock>,
 }
@@ -52,6 +52,14 @@ impl Context {
         let config = Config::read(options.config.as_deref(), |name| {
             std::env::var(name).ok().filter(|_| applies(name))
         })?;
+        let bytes = |flag: Option<Bytes>, setting| flag.or(setting).map(|bytes| bytes.0);
+        let memory = MemorySettings {
+            limit: bytes(options.memory_limit, config.memory_limit),
+            batch: bytes(options.memory, config.memory),
+            caches: bytes(options.cache_memory, config.cache_memory),
+            ..MemorySettings::default()
+        };
+        memory.validate()?;
         Ok(Self {
             config: options.config.clone(),
             stores: RemoteStores::new(config.stores),
@@ -66,11 +74,7 @@ impl Context {
             format: output_format(options)?,
             quiet: options.quiet,
             wait_lock: options.wait_lock,
-            memory: options.memory.or(config.memory).map(|bytes| bytes.0),
-            cache_memory: options
-                .cache_memory
-                .or(config.cache_memory)
-                .map(|bytes| bytes.0),
+            memory,
             clock: clock(std::env::var(CLOCK_VARIABLE).ok().as_deref())?,
         })
     }
@@ -125,12 +129,11 @@ impl Context {
 
     /// How a directory is opened for writing.
     pub(crate) fn open_options(&self) -> OpenOptions {
-        let default = OpenOptions::default();
+        let default = OpenOptions::default().with_memory(self.memory.plan());
         OpenOptions {
             clock: Arc::clone(&self.clock),
             random: Arc::new(SystemRandom),
             wait_lock: self.wait_lock,
-            memory_bytes: self.memory.unwrap_or(default.memory_bytes),
             lake: self.lake.clone(),
             stores: self.stores.clone(),
             ..default

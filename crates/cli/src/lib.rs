@@ -48,8 +48,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn dispatch(context: &Context, command: Command) -> Result<Served> {
     logging::start(matches!(command, Command::Serve(_)))?;
     allow_many_files();
-    let half = context.open_options().memory_bytes / 2;
-    cache_budget::set(context.cache_memory.unwrap_or(half));
+    cache_budget::set(context.open_options().memory().caches);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()

@@ -10,6 +10,7 @@ use tidegate_apply::SourceFile;
 use tidegate_change::{Code, Error, Result};
 use tidegate_query::Rows;
 use tidegate_server::extension::NodeHandle;
+use tidegate_server::memory::{ReadBuffer, StagingTurn};
 use tidegate_server::{Embedded, Reader, Sink};
 
 /// Evaluates the `transform` of a table entry.
@@ -91,6 +92,22 @@ impl Host {
         usize::try_from(self.sink.options().memory_bytes / 8)
             .unwrap_or(usize::MAX)
             .max(1 << 20)
+    }
+
+    /// An empty buffer for the undecoded records of one batch.
+    pub(crate) fn read_buffer(&self) -> ReadBuffer {
+        self.sink.tables().memory().read_buffer()
+    }
+
+    /// How many bytes a source's client may prefetch, and the reservation to keep while it is open.
+    pub(crate) fn prefetch(&self) -> (usize, ReadBuffer) {
+        let readers = self.sink.local_state().pipelines.len();
+        self.sink.tables().memory().prefetch(readers)
+    }
+
+    /// Waits until a source may be decoded into staged files. Release the turn before committing.
+    pub(crate) async fn staging_turn(&self) -> Result<StagingTurn> {
+        self.sink.tables().memory().staging_turn().await
     }
 
     /// A temporary directory for one batch.

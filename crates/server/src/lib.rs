@@ -23,7 +23,7 @@ mod flight;
 mod group;
 mod http;
 mod lake;
-mod memory;
+pub mod memory;
 mod monitoring;
 mod node;
 mod reads;

@@ -85,7 +85,11 @@ impl NodeWork {
             links: Arc::clone(&links) as Arc<dyn WorkerLinks>,
             clock: Arc::clone(&options.clock),
             limits: Limits {
-                memory_bytes: options.memory_bytes,
+                memory_bytes: match config.has_role(NodeRole::Worker) {
+                    true => options.memory().worker,
+                    // It only reads the sources of its own batches.
+                    false => options.memory_bytes / 2,
+                },
                 spill_directory: Some(spill),
             },
             // Later batches leave the runs alone that are as large.

@@ -4,7 +4,6 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use tidegate_change::{Error, Result};
 use tidegate_client::Client;
-use tidegate_server::OpenOptions;
 
 use super::serve::{self, NodeOptions};
 use crate::context::{CLOCK_VARIABLE, Context};
@@ -35,6 +34,7 @@ struct Effective {
     output: &'static str,
     wait_lock: bool,
     memory: u64,
+    memory_limit: u64,
     clock: Option<String>,
     node: serde_json::Value,
 }
@@ -56,15 +56,15 @@ fn show(context: &Context, arguments: Arguments) -> Result<()> {
     let node = serve::load(context, arguments.node)?;
     let own = || local.join("lake").display().to_string();
     let lake = node.lake.clone().unwrap_or_else(own);
+    let memory = context.memory.plan();
     let effective = Effective {
         endpoint: context.cluster().map(Client::address),
         local: local.display().to_string(),
         lake,
         output: context.format.word(),
         wait_lock: context.wait_lock,
-        memory: context
-            .memory
-            .unwrap_or_else(|| OpenOptions::default().memory_bytes),
+        memory: memory.batch,
+        memory_limit: memory.limit,
         clock: std::env::var(CLOCK_VARIABLE).ok(),
         node: node.with_aliases()?,
     };

@@ -128,8 +128,9 @@ pub(crate) fn load(context: &Context, options: NodeOptions) -> Result<Config> {
         data: context.local_is_named.then(|| context.local.clone()),
         lake: context.lake.clone(),
         peers: options.peers,
-        memory: context.memory.map(Bytes),
-        cache_memory: context.cache_memory.map(Bytes),
+        memory_limit: context.memory.limit.map(Bytes),
+        memory: context.memory.batch.map(Bytes),
+        cache_memory: context.memory.caches.map(Bytes),
         roles,
         insecure_dev: options.insecure_dev,
     };

@@ -23,6 +23,16 @@ impl Coordinator {
     /// A table that fails is left out and gets the error that [`Self::submit`] would return. Tables that lose
     /// a race with another writer are executed again and decided by a later entry.
     pub async fn submit_all(&self, requests: &[BatchRequest]) -> Vec<Result<BatchResult>> {
+        self.submit_all_within(requests, self.options.limits.memory_bytes)
+            .await
+    }
+
+    /// Like [`Self::submit_all`], with a share of memory other than the configured one.
+    pub async fn submit_all_within(
+        &self,
+        requests: &[BatchRequest],
+        memory_bytes: u64,
+    ) -> Vec<Result<BatchResult>> {
         let mut results = BTreeMap::new();
         let mut tables = BTreeMap::new();
         for (position, request) in requests.iter().enumerate() {
@@ -44,7 +54,7 @@ impl Coordinator {
         // ORDER: tables are locked by ascending id, so concurrent calls cannot deadlock.
         for (id, (position, mut batch)) in tables {
             locks.push(self.locks.of(&id).lock_owned().await);
-            batch.memory_bytes /= concurrency;
+            batch.memory_bytes = memory_bytes / concurrency;
             waiting.push((position, batch));
         }
         while !waiting.is_empty() {

@@ -351,7 +351,8 @@ pub(super) fn source_bytes(work: &Work) -> u64 {
 }
 
 /// Bytes of a source, as it is stored; 0 where it does not tell.
-pub(super) fn bytes_of(input: &SourceInput) -> u64 {
+#[must_use]
+pub fn bytes_of(input: &SourceInput) -> u64 {
     match input {
         SourceInput::Bytes(bytes) => bytes.len() as u64,
         SourceInput::Object(object) => object.version().bytes,

@@ -28,6 +28,7 @@ use tidegate_change::{Code, Error, Result};
 use crate::placement::{Placement, Placements};
 use crate::worker::{Worker, WorkerLinks};
 use crate::workers::Workers;
+pub use attempt::bytes_of;
 use attempt::{Attempt, source_bytes};
 use sharing::owners_count;
 

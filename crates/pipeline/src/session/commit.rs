@@ -42,6 +42,7 @@ impl Session {
         for (table, delivery) in &mut deliveries {
             match self.batch(table, delivery).await {
                 Ok(batch) => batches.push(batch),
+                Err(error) if self.is_stop(&error) => return Err(error),
                 Err(error) => self.fail(table, &error),
             }
         }
@@ -51,7 +52,8 @@ impl Session {
         }
         let tables: Vec<_> = batches.iter().map(|batch| batch.table.clone()).collect();
         let mut results = Vec::new();
-        for (table, result) in tables.into_iter().zip(self.host.sink.commit(batches).await) {
+        let outcomes = self.host.sink.commit(batches, &self.options.stop).await;
+        for (table, result) in tables.into_iter().zip(outcomes) {
             match result {
                 Ok(result) => {
                     self.progress(&table).batch = self.batch_number(&table).cast_signed();
@@ -59,7 +61,9 @@ impl Session {
                     results.push(result);
                     committed.insert(table);
                 }
-                Err(error) if error.code() == Code::Fenced => return Err(error),
+                Err(error) if error.code() == Code::Fenced || self.is_stop(&error) => {
+                    return Err(error);
+                }
                 Err(error) => self.fail(&table, &error),
             }
         }
@@ -67,12 +71,16 @@ impl Session {
             self.notify(Event::Committed(&results));
         }
         for result in results {
-            self.host.sink.maintain(&result.table).await;
             let earlier = self.reports.remove(&result.table);
             self.reports
                 .insert(result.table.clone(), TableReport::after(earlier, result));
         }
         Ok(committed)
+    }
+
+    /// Whether an error only says that the run was stopped.
+    fn is_stop(&self, error: &Error) -> bool {
+        error.code() == Code::Cancelled && self.options.stop.is_asked()
     }
 
     /// Table versions never repeat, even after a restore, so they can number batches.
@@ -93,6 +101,7 @@ impl Session {
             // `sources` keeps the downloads until the rows are staged.
             let remote = sources.clone();
             let local = blocking(move || staging::download(remote)).await?;
+            let _turn = self.options.stop.guard(self.host.staging_turn()).await?;
             let rows = self
                 .host
                 .transform(sql, TransformInput::Files(local))

@@ -2,7 +2,8 @@
 //!
 //! - [`BatchRecord`]: one batch and how it stands.
 //! - [`Records`]: the batches that run, and the newest that ended.
-//! - [`Batches`]: takes batches, runs them in turn, answers for them.
+//! - [`Batches`]: accepts the batches of clients, and runs them whether or not the client waits.
+//! - [`Tracked`]: keeps a record current while its batch passes the entrance.
 //! - `joined`: a batch that another node runs already.
 //!
 //! Nothing here is needed for exactly-once: a batch that is forgotten, by a restart say, is submitted again
@@ -14,8 +15,11 @@ mod record;
 mod records;
 mod retry;
 mod run;
+mod tracked;
 
 pub(crate) use joined::Runner;
 pub(crate) use peers::status_on_peers;
 pub(crate) use record::{BatchRecord, BatchStatus};
+pub(crate) use records::Records;
 pub(crate) use run::Batches;
+pub(crate) use tracked::Tracked;

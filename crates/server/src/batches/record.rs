@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tidegate_apply::{BatchObserver, BatchProgress};
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
-use tidegate_cluster::Cancellation;
 use tidegate_cluster::metadata::TableId;
+use tidegate_cluster::{BatchRequest, Cancellation};
 use tokio::sync::watch;
 
 /// How a batch stands.
@@ -52,17 +52,13 @@ pub(crate) struct BatchRecord {
 }
 
 impl BatchRecord {
-    pub(super) fn new(
-        (table, table_id): (String, TableId),
-        (batch_id, input_digest): (BatchId, Digest),
-        cancellation: Cancellation,
-    ) -> Self {
+    pub(super) fn of(request: &BatchRequest, table_id: TableId) -> Self {
         Self {
-            table,
+            table: request.table.clone(),
             table_id,
-            batch_id,
-            input_digest,
-            cancellation,
+            batch_id: request.key.id.clone(),
+            input_digest: request.key.input_digest,
+            cancellation: request.cancellation.clone(),
             status: watch::Sender::new(BatchStatus::Queued),
         }
     }

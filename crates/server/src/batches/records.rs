@@ -15,14 +15,25 @@ type Key = (TableId, BatchId);
 
 /// What a node remembers of its batches, newest last.
 #[derive(Debug, Default)]
-pub(super) struct Records(Mutex<Known>);
+pub(crate) struct Records(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
     by_key: BTreeMap<Key, Arc<BatchRecord>>,
-    /// Ended ones, oldest first; a key may be here that runs again.
+    /// Ended ones, oldest first.
     ended: VecDeque<Arc<BatchRecord>>,
     running_count: usize,
+}
+
+impl Known {
+    /// Removes a record, unless a later run of the batch has replaced it.
+    fn remove(&mut self, record: &Arc<BatchRecord>) {
+        let key = (record.table_id.clone(), record.batch_id.clone());
+        let current = self.by_key.get(&key);
+        if current.is_some_and(|current| Arc::ptr_eq(current, record)) {
+            self.by_key.remove(&key);
+        }
+    }
 }
 
 impl Records {
@@ -50,7 +61,10 @@ impl Records {
             return Err(Error::new(Code::ResourceExhausted, message));
         }
         let record = Arc::new(new);
-        known.by_key.insert(key, Arc::clone(&record));
+        if let Some(earlier) = known.by_key.insert(key, Arc::clone(&record)) {
+            // A batch that keeps failing must not displace the records of others.
+            known.ended.retain(|ended| !Arc::ptr_eq(ended, &earlier));
+        }
         known.running_count += 1;
         Ok(Taken::New(record))
     }
@@ -64,15 +78,15 @@ impl Records {
             let Some(oldest) = known.ended.pop_front() else {
                 return;
             };
-            let key = (oldest.table_id.clone(), oldest.batch_id.clone());
-            let is_current = known
-                .by_key
-                .get(&key)
-                .is_some_and(|current| Arc::ptr_eq(current, &oldest));
-            if is_current {
-                known.by_key.remove(&key);
-            }
+            known.remove(&oldest);
         }
+    }
+
+    /// Notes that a batch ended, and keeps no record of it.
+    pub(super) fn forget(&self, record: &Arc<BatchRecord>) {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        known.running_count = known.running_count.saturating_sub(1);
+        known.remove(record);
     }
 
     /// All batches that are remembered.

@@ -1,16 +1,14 @@
-//! Takes batches and runs them in turn.
+//! Accepts the batches of clients, and runs them whether or not the client waits.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use tidegate_apply::{BatchObserver, BatchProgress};
+use tidegate_apply::BatchObserver;
 use tidegate_change::{BatchId, BatchResult, Code, Error, Kind, Result};
 use tidegate_cluster::metadata::{BatchKey, Standing, TableId, TableState};
-use tokio::sync::Semaphore;
 
 use super::joined::{self, Runner};
 use super::record::{BatchRecord, BatchStatus};
-use super::records::{Records, Taken};
+use super::records::Taken;
 use crate::config::Limits;
 use crate::embedded::Embedded;
 use crate::embedded::apply::{IdentifiedBatch, Submission};
@@ -26,13 +24,9 @@ pub(crate) struct Batches(Arc<Inner>);
 struct Inner {
     embedded: Arc<Embedded>,
     elsewhere: Elsewhere,
-    upkeep: BackgroundUpkeep,
+    /// Keeps maintenance in the background while the node runs.
+    _upkeep: Arc<BackgroundUpkeep>,
     threads: Arc<WorkThreads>,
-    records: Records,
-    /// One batch of a table at a time, in the order in which they came.
-    queues: Mutex<BTreeMap<TableId, Arc<tokio::sync::Mutex<()>>>>,
-    /// Batches of all tables that are executed at one time.
-    turns: Semaphore,
     queued_max: usize,
 }
 
@@ -43,22 +37,13 @@ impl Batches {
         threads: Arc<WorkThreads>,
         limits: &Limits,
     ) -> Result<Self> {
-        let upkeep = BackgroundUpkeep::new(Arc::clone(&embedded), Arc::clone(&threads))?;
         Ok(Self(Arc::new(Inner {
-            upkeep,
+            _upkeep: BackgroundUpkeep::of(&embedded, || Ok(Arc::clone(&threads)))?,
             embedded,
             elsewhere,
             threads,
-            records: Records::default(),
-            queues: Mutex::default(),
-            turns: Semaphore::new(limits.batches),
             queued_max: limits.batches_queued.saturating_add(limits.batches),
         })))
-    }
-
-    /// The node's background maintenance.
-    pub(crate) fn upkeep(&self) -> &BackgroundUpkeep {
-        &self.0.upkeep
     }
 
     /// Takes a batch: starts it, joins the same one that runs, here or at another node, or answers with what
@@ -70,11 +55,7 @@ impl Batches {
     pub(crate) async fn submit(&self, submission: Submission) -> Result<Arc<BatchRecord>> {
         let batch = self.0.embedded.identify(submission).await?;
         let request = &batch.request;
-        let record = BatchRecord::new(
-            (request.table.clone(), batch.table_id.clone()),
-            (request.key.id.clone(), request.key.input_digest),
-            request.cancellation.clone(),
-        );
+        let record = BatchRecord::of(request, batch.table_id.clone());
         let coordinator = &self.0.embedded.coordinator;
         let looked_up = coordinator.looked_up(&request.table, &request.key);
         let (answer, table) = looked_up.await?;
@@ -82,11 +63,10 @@ impl Batches {
             record.set(BatchStatus::Succeeded(Arc::new(answer)));
             return Ok(Arc::new(record));
         }
-        if self.0.turns.is_closed() {
-            return Err(stopping());
-        }
+        let entrance = &self.0.embedded.entrance;
+        entrance.require_open()?;
         let joins = self.0.joins(&batch, &table).await?;
-        match self.0.records.take(record, self.0.queued_max)? {
+        match entrance.records.take(record, self.0.queued_max)? {
             Taken::Running(record) => Ok(record),
             Taken::New(record) => {
                 self.start(Arc::clone(&record), batch, joins);
@@ -101,10 +81,11 @@ impl Batches {
     /// What refuses the batch.
     pub(crate) async fn dry_run(&self, submission: Submission) -> Result<BatchResult> {
         let batch = self.0.embedded.identify(submission).await?;
-        let inner = Arc::clone(&self.0);
+        let embedded = Arc::clone(&self.0.embedded);
+        embedded.entrance.require_open()?;
         self.0
             .threads
-            .run(async move { inner.run(&batch).await })
+            .run(async move { embedded.run(&batch).await })
             .await
     }
 
@@ -121,17 +102,17 @@ impl Batches {
 
     /// A batch that this node remembers.
     pub(crate) fn get(&self, table: &TableId, batch: &BatchId) -> Option<Arc<BatchRecord>> {
-        self.0.records.get(table, batch)
+        self.0.embedded.entrance.records.get(table, batch)
     }
 
     /// All batches that this node remembers, in no order.
     pub(crate) fn all(&self) -> Vec<Arc<BatchRecord>> {
-        self.0.records.all()
+        self.0.embedded.entrance.records.all()
     }
 
     /// Takes no more batches and starts none that wait.
     pub(crate) fn close(&self) {
-        self.0.turns.close();
+        self.0.embedded.entrance.close();
     }
 
     /// Asks all batches that run to stop before they are prepared.
@@ -152,7 +133,7 @@ impl Batches {
             if joins && let Some(answer) = runs.joined(&batch).await? {
                 return Ok(answer);
             }
-            runs.run(&batch).await
+            runs.embedded.run(&batch).await
         });
         // Not counted as work of its own: it only tells what the work came to.
         drop(self.0.threads.spawn(async move {
@@ -172,13 +153,8 @@ impl Batches {
                 );
             }
             let now_ms = inner.embedded.options.clock.now_ms();
-            let is_in = outcome.is_ok();
             record.set(BatchStatus::of(outcome, now_ms));
-            inner.records.end(&record);
-            // Nobody waits for it: the batch is answered, and the next one may begin.
-            if is_in {
-                inner.upkeep.keep_up(&record.table).await;
-            }
+            inner.embedded.entrance.records.end(&record);
             Ok(())
         }));
     }
@@ -202,24 +178,6 @@ impl Inner {
     async fn joined(&self, batch: &IdentifiedBatch) -> Result<Option<BatchResult>> {
         let answer = joined::answer(&self.embedded, &self.elsewhere, batch);
         batch.request.cancellation.guard(answer).await
-    }
-
-    async fn run(&self, batch: &IdentifiedBatch) -> Result<BatchResult> {
-        let queue = self.queue_of(&batch.table_id);
-        let waiting = async {
-            let table = queue.lock().await;
-            let turn = self.turns.acquire().await.map_err(|_| stopping())?;
-            Ok((table, turn))
-        };
-        let _turn = batch.request.cancellation.guard(waiting).await?;
-        if let Some(observer) = &batch.request.observer {
-            observer.observe(BatchProgress::default());
-        }
-        let result = self.embedded.run(batch).await?;
-        if !batch.request.dry_run {
-            self.upkeep.look_at(&batch.request.table);
-        }
-        Ok(result)
     }
 
     /// What a batch came to whose work failed here: once it was prepared, others may bring it into the table.
@@ -250,13 +208,6 @@ impl Inner {
             false => error,
         })
     }
-
-    fn queue_of(&self, table: &TableId) -> Arc<tokio::sync::Mutex<()>> {
-        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
-        // One where nobody waits is made anew when it is needed: tables come and go.
-        queues.retain(|_, queue| Arc::strong_count(queue) > 1);
-        Arc::clone(queues.entry(table.clone()).or_default())
-    }
 }
 
 /// Whether an error ends a batch before it is prepared, as what refuses its events does; the store may also refuse
@@ -270,15 +221,8 @@ fn is_before_commit(error: &Error) -> bool {
 }
 
 /// The error of a batch that is in the table, or may be soon: nobody may take it for one that left nothing.
-fn unknown(error: Error) -> Error {
+pub(super) fn unknown(error: Error) -> Error {
     Error::new(Code::OutcomeUnknown, error.to_string())
         .with_hint("the batch may have committed or may still commit; retry it to get its result")
         .with_source(error)
-}
-
-fn stopping() -> Error {
-    Error::new(
-        Code::Unavailable,
-        "the node is shutting down and accepts no more batches",
-    )
 }

@@ -26,6 +26,8 @@ pub struct Overrides {
     pub lake: Option<String>,
     /// `--peers`
     pub peers: Option<Vec<String>>,
+    /// `--memory-limit`
+    pub memory_limit: Option<Bytes>,
     /// `--memory`
     pub memory: Option<Bytes>,
     /// `--cache-memory`
@@ -55,6 +57,7 @@ impl Config {
         config.cluster.peers = flags.peers.unwrap_or(config.cluster.peers);
         config.roles = flags.roles.unwrap_or(config.roles);
         config.lake = flags.lake.or(config.lake);
+        config.memory_limit = flags.memory_limit.or(config.memory_limit);
         config.memory = flags.memory.or(config.memory);
         config.cache_memory = flags.cache_memory.or(config.cache_memory);
         config.insecure_dev |= flags.insecure_dev;

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
 
+use crate::memory::{CONCURRENT_BATCHES_DEFAULT, MemorySettings, ProcessKind, QUERY_BYTES_DEFAULT};
 use crate::stores::Address;
 pub use auth::{Auth, Http, Oidc, RoleBinding};
 pub(crate) use auth::{is_loopback_host, provider_url};
@@ -45,6 +46,8 @@ pub struct Config {
     pub insecure_dev: bool,
     /// How long running batches may take to end when the node stops, at most 9 s.
     pub drain: Span,
+    /// Memory of the whole node. Defaults to four fifths of the container's or machine's.
+    pub memory_limit: Option<Bytes>,
     /// Memory of a batch; what exceeds it goes to temporary files. By default a quarter of the machine's, at
     /// most 1GiB.
     pub memory: Option<Bytes>,
@@ -78,6 +81,7 @@ impl Default for Config {
             roles: NodeRole::ALL.to_vec(),
             insecure_dev: false,
             drain: Span::from_ms(8_000),
+            memory_limit: None,
             memory: None,
             cache_memory: None,
             limits: Limits::default(),
@@ -140,7 +144,7 @@ pub struct Limits {
     pub put_files: usize,
     /// Columns of a `DoPut`, nested ones included.
     pub columns: usize,
-    /// Batches that are executed at one time.
+    /// Batches that run concurrently, including those of pipelines and SQL.
     pub batches: usize,
     /// Batches that wait.
     pub batches_queued: usize,
@@ -166,9 +170,9 @@ impl Default for Limits {
             spool_bytes: Bytes(512 << 30),
             put_files: 100_000,
             columns: 10_000,
-            batches: 2,
+            batches: CONCURRENT_BATCHES_DEFAULT,
             batches_queued: 1024,
-            query_memory: Bytes(1 << 30),
+            query_memory: Bytes(QUERY_BYTES_DEFAULT),
             query_timeout: Span::from_ms(600_000),
         }
     }
@@ -238,6 +242,7 @@ impl Config {
         self.check_exposure()?;
         self.check_cluster()?;
         self.check_auth()?;
+        self.memory_settings().validate()?;
         let limits = &self.limits;
         let positive = [
             ("limits.message_bytes", limits.message_bytes.0),
@@ -288,6 +293,25 @@ impl Config {
                 ))
             }
             _ => Ok(()),
+        }
+    }
+
+    /// The settings that decide the node's memory budgets.
+    #[must_use]
+    pub fn memory_settings(&self) -> MemorySettings {
+        let works = self.is_clustered() && self.has_role(NodeRole::Worker);
+        let queries = self.limits.query_memory.0;
+        MemorySettings {
+            kind: match (self.has_role(NodeRole::Meta), works) {
+                (false, _) => ProcessKind::Worker,
+                (true, false) => ProcessKind::Coordinator,
+                (true, true) => ProcessKind::CoordinatorAndWorker,
+            },
+            limit: self.memory_limit.map(|bytes| bytes.0),
+            batch: self.memory.map(|bytes| bytes.0),
+            caches: self.cache_memory.map(|bytes| bytes.0),
+            queries: (queries != QUERY_BYTES_DEFAULT).then_some(queries),
+            concurrent_batches: Some(self.limits.batches),
         }
     }
 
@@ -372,7 +396,8 @@ mod tests {
 
     #[test]
     fn values_that_contradict_each_other_are_refused() {
-        let refused: [fn(&mut Config); 9] = [
+        let refused: [fn(&mut Config); 10] = [
+            |config| config.memory_limit = Some(Bytes(64 << 20)),
             |config| config.tls.certificate = Some("a".into()),
             |config| config.tls.client_authority = Some("a".into()),
             |config| config.tls.peer_authority = Some("a".into()),

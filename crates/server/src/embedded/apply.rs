@@ -11,8 +11,8 @@ use tidegate_cluster::{BatchRequest, Cancellation};
 use tidegate_decode::FileFormat;
 
 use crate::embedded::Embedded;
+use crate::embedded::entrance::Origin;
 use crate::embedded::source::{SourceArgument, SourceSet};
-use crate::monitoring::BatchTimer;
 
 /// How to apply a batch.
 #[derive(Clone, Debug, Default)]
@@ -109,12 +109,7 @@ impl Embedded {
             }
         };
         let submission = Submission::of_files(table, set, options.clone())?;
-        let result = self.run(&self.identify(submission).await?).await?;
-        if !options.dry_run {
-            self.compact_after_batch(table).await;
-            self.keep_up(table).await;
-        }
-        Ok(result)
+        self.run(&self.identify(submission).await?).await
     }
 
     /// The newest version of a table.
@@ -164,20 +159,15 @@ impl Embedded {
         })
     }
 
-    /// Runs a batch, or returns the answer that the table holds. Upkeep is the caller's.
+    /// Runs a batch, or returns the answer that the table holds.
     ///
     /// # Errors
     /// As [`Self::apply`].
     pub(crate) async fn run(&self, batch: &IdentifiedBatch) -> Result<BatchResult> {
-        let mut request = batch.request.clone();
-        let timer = BatchTimer::attach(&mut request, &self.options.clock);
-        let result = self.coordinator.submit(&request).await;
-        timer.finish(&request, result.as_ref().err());
-        let result = result?;
-        if !request.dry_run {
-            self.note_heads();
-        }
-        Ok(result)
+        let requests = vec![batch.request.clone()];
+        let mut results = Box::pin(self.run_batch(requests, Origin::Caller)).await;
+        let missing = || Error::internal("a batch has no result");
+        results.pop().ok_or_else(missing)?
     }
 
     /// The given id, or one by which the same place in a sequence, or the same content on the same table, is

@@ -2,6 +2,7 @@
 
 pub(crate) mod apply;
 pub(crate) mod description;
+mod entrance;
 mod explain;
 mod glob;
 pub(crate) mod reader;
@@ -34,11 +35,13 @@ use tidegate_expression::check_conditions;
 use crate::embedded::description::{HistoryLine, TableDescription, TableListing};
 use crate::embedded::reader::Reader;
 use crate::lake::Lake;
-use crate::memory;
+use crate::memory::{MemoryBudget, MemoryPlan, MemorySettings};
 use crate::monitoring::CommitLog;
 use crate::spool::Spool;
 use crate::stores::RemoteStores;
 use crate::upkeep::Upkeep;
+use crate::upkeep::optimize::Scheduling;
+use entrance::Entrance;
 
 /// Directory of log, lock and catalog.
 pub(crate) const RAFT_DIRECTORY: &str = "raft";
@@ -62,6 +65,8 @@ pub struct OpenOptions {
     pub step_hook: Option<Arc<dyn StepHook>>,
     /// Bytes of memory that the data of a batch takes, about; what exceeds it goes to temporary files.
     pub memory_bytes: u64,
+    /// All budgets of the process. Without it, they follow from `memory_bytes` and the machine.
+    pub memory_plan: Option<MemoryPlan>,
     /// Root of the tables, a directory or an address of a store; `lake` below the directory where it is not
     /// given. A directory remembers an address.
     pub lake: Option<String>,
@@ -87,11 +92,32 @@ impl OpenOptions {
             random: Arc::new(SystemRandom),
             wait_lock: false,
             step_hook: None,
-            memory_bytes: memory::bytes_default(),
+            memory_bytes: MemorySettings::default().plan().batch,
+            memory_plan: None,
             lake: None,
             stores: RemoteStores::default(),
             probe_lake: false,
         }
+    }
+
+    /// Sets all memory budgets.
+    #[must_use]
+    pub fn with_memory(self, plan: MemoryPlan) -> Self {
+        Self {
+            memory_bytes: plan.batch,
+            memory_plan: Some(plan),
+            ..self
+        }
+    }
+
+    /// The memory budgets.
+    #[must_use]
+    pub fn memory(&self) -> MemoryPlan {
+        let settings = MemorySettings {
+            batch: Some(self.memory_bytes),
+            ..MemorySettings::default()
+        };
+        self.memory_plan.unwrap_or_else(|| settings.plan())
     }
 }
 
@@ -108,6 +134,9 @@ pub struct Embedded {
     /// Input of batches that has to lie on this machine.
     pub(crate) sources: Spool,
     pub(crate) upkeep: Upkeep,
+    pub(crate) scheduling: Scheduling,
+    pub(crate) entrance: Entrance,
+    memory: MemoryBudget,
 }
 
 impl Embedded {
@@ -166,9 +195,11 @@ impl Embedded {
             random: Arc::clone(&options.random),
             node: member.node(),
         };
+        let plan = options.memory();
         let coordinator_options = CoordinatorOptions {
             limits: Limits {
-                memory_bytes: options.memory_bytes,
+                // For jobs that rewrite a table. Each batch brings its own share.
+                memory_bytes: plan.compaction,
                 spill_directory: Some(directory.join(SPILL_DIRECTORY)),
             },
             observer: Some(Arc::new(CommitLog)),
@@ -183,6 +214,9 @@ impl Embedded {
             coordinator: Coordinator::new(parts, coordinator_options),
             options,
             upkeep: Upkeep::default(),
+            scheduling: Scheduling::default(),
+            entrance: Entrance::default(),
+            memory: MemoryBudget::new(plan),
         };
         embedded.clear(SPOOL_DIRECTORY);
         embedded.clear(SPILL_DIRECTORY);
@@ -193,6 +227,12 @@ impl Embedded {
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
+    }
+
+    /// The memory budgets and their use.
+    #[must_use]
+    pub fn memory(&self) -> &MemoryBudget {
+        &self.memory
     }
 
     /// Where the tables lie.

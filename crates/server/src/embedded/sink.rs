@@ -15,9 +15,9 @@ use tidegate_delta::{TableRoot, TableSnapshot};
 use crate::addresses::confined;
 use crate::config::Sources;
 use crate::embedded::description::resolved_spec;
+use crate::embedded::entrance::Origin;
 use crate::embedded::{Embedded, OpenOptions};
 use crate::extension::NodeHandle;
-use crate::monitoring::BatchTimer;
 use crate::stores::Address;
 use crate::threads::WorkThreads;
 use crate::upkeep::optimize::BackgroundUpkeep;
@@ -26,8 +26,8 @@ use crate::upkeep::optimize::BackgroundUpkeep;
 #[derive(Clone, Debug)]
 pub struct Sink {
     embedded: Arc<Embedded>,
-    /// Without it, maintenance runs after each batch.
-    maintenance: Option<BackgroundUpkeep>,
+    /// Keeps maintenance in the background while this sink exists.
+    maintenance: Option<Arc<BackgroundUpkeep>>,
     /// Without it, any source may be read.
     sources: Option<Sources>,
 }
@@ -65,7 +65,7 @@ impl Sink {
     pub fn node(node: &NodeHandle) -> Self {
         Self {
             embedded: Arc::clone(node.embedded()),
-            maintenance: Some(node.serving.batches.upkeep().clone()),
+            maintenance: None,
             sources: Some(node.config().sources.clone()),
         }
     }
@@ -76,8 +76,8 @@ impl Sink {
     /// `IO` if threads cannot be started.
     pub fn maintain_in_background(&mut self) -> Result<()> {
         if self.maintenance.is_none() {
-            let threads = Arc::new(WorkThreads::start()?);
-            self.maintenance = Some(BackgroundUpkeep::new(Arc::clone(&self.embedded), threads)?);
+            let threads = || WorkThreads::start().map(Arc::new);
+            self.maintenance = Some(BackgroundUpkeep::of(&self.embedded, threads)?);
         }
         Ok(())
     }
@@ -191,7 +191,13 @@ impl Sink {
     }
 
     /// Commits the batches with one Raft entry, leaving out those that fail. Results are in the same order.
-    pub async fn commit(&self, batches: Vec<TableBatch>) -> Vec<Result<BatchResult>> {
+    /// `stop` cancels them only while they wait to be admitted.
+    pub async fn commit(
+        &self,
+        batches: Vec<TableBatch>,
+        stop: &Cancellation,
+    ) -> Vec<Result<BatchResult>> {
+        let cancellation = Cancellation::default();
         let request = |batch: TableBatch| BatchRequest {
             table: batch.table,
             table_id: Some(batch.table_id),
@@ -201,31 +207,15 @@ impl Sink {
             snapshot: batch.snapshot,
             editor: None,
             dry_run: false,
-            cancellation: Cancellation::default(),
+            cancellation: cancellation.clone(),
             observer: None,
         };
-        let mut requests: Vec<_> = batches.into_iter().map(request).collect();
-        let clock = &self.embedded.options.clock;
-        let timers: Vec<_> = requests
-            .iter_mut()
-            .map(|request| BatchTimer::attach(request, clock))
-            .collect();
-        let results = Box::pin(self.embedded.coordinator.submit_all(&requests)).await;
-        for ((timer, request), result) in timers.iter().zip(&requests).zip(&results) {
-            timer.finish(request, result.as_ref().err());
-        }
-        self.embedded.note_heads();
-        results
+        let requests = batches.into_iter().map(request).collect();
+        Box::pin(self.embedded.run_batch(requests, Origin::Pipeline { stop })).await
     }
 
     /// Runs or schedules the maintenance that is due after a batch.
     pub async fn maintain(&self, table: &str) {
-        if let Some(background) = &self.maintenance {
-            background.look_at(table);
-            background.keep_up(table).await;
-        } else {
-            Box::pin(self.embedded.compact_after_batch(table)).await;
-            Box::pin(self.embedded.keep_up(table)).await;
-        }
+        Box::pin(self.embedded.maintain_after_batch(table)).await;
     }
 }

@@ -79,7 +79,7 @@ pub(super) async fn schema(
 ) -> Result<SchemaResult> {
     let work = async {
         let wanted = wanted(request.get_ref())?;
-        authorize(request.extensions(), &wanted)?;
+        Caller::of(request.extensions())?.require(Permission::Inspect(table_in(&wanted)))?;
         reads::open(&serving.embedded.current_reader().await?, wanted).await
     };
     let opened = deadline::bounded(request.metadata(), work).await?;
@@ -127,13 +127,16 @@ pub(super) fn authorize_shuffle(serving: &Serving, extensions: &Extensions) -> R
 }
 
 fn authorize(extensions: &Extensions, wanted: &Wanted) -> Result<()> {
-    let table = match wanted {
+    Caller::of(extensions)?.require(Permission::Read(table_in(wanted)))
+}
+
+fn table_in(wanted: &Wanted) -> &str {
+    match wanted {
         Wanted::Read(ticket) => &ticket.table,
         Wanted::Changes(ticket) => &ticket.table,
         Wanted::Stream(ticket) => &ticket.table,
         Wanted::Rejects(ticket) => &ticket.table,
-    };
-    Caller::of(extensions)?.require(Permission::Read(table))
+    }
 }
 
 /// A path is a table at its newest version, a command is a ticket.

@@ -93,10 +93,12 @@ impl Put {
         };
         if request.dry_run {
             let result = self.serving.batches.dry_run(submission).await?;
+            caller.detach().conclude(None);
             self.tell(PutAnswer::Result(result_to_json(&result)?)).await;
             return Ok(());
         }
         let record = self.serving.batches.submit(submission).await?;
+        caller.conclude_with_batch(&record);
         let batch_id = record.batch_id.0.clone();
         self.tell(PutAnswer::Taken { batch_id }).await;
         let result = self.follow(&record).await?;

@@ -149,9 +149,10 @@ impl Node {
         installers: &[Install],
     ) -> Result<Self> {
         config.validate()?;
-        let memory_bytes = config.memory.map_or(options.memory_bytes, |bytes| bytes.0);
+        let memory = config.memory_settings().plan();
+        tidegate_change::cache_budget::set(memory.caches);
+        let options = options.with_memory(memory);
         let options = OpenOptions {
-            memory_bytes,
             lake: config.lake.clone().or(options.lake),
             stores: RemoteStores::new(config.stores.clone()),
             probe_lake: true,

@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status};
 
 use super::batch_list::list_batches;
 use super::{Answers, deadline};
+use crate::access::Caller;
 use crate::addresses::Places;
 use crate::batches::{BatchRecord, BatchStatus, Runner, status_on_peers};
 use crate::embedded::apply::{ApplyOptions, Submission};
@@ -307,7 +308,7 @@ impl BatchService for BatchApi {
         &self,
         request: Request<v1::SubmitBatchRequest>,
     ) -> Result<Response<v1::SubmitBatchResponse>, Status> {
-        let (metadata, _, asked) = request.into_parts();
+        let (metadata, extensions, asked) = request.into_parts();
         check_batch_id(&asked.batch_id)?;
         let waits = asked.wait;
         // Waiting ends before the call's own bound, so that the answer says how the batch stands.
@@ -315,6 +316,9 @@ impl BatchService for BatchApi {
         let over = deadline::elapsed(limit);
         let work = async {
             let found = self.submit(asked).await?;
+            if let (Found::Record(record), Ok(caller)) = (&found, Caller::of(&extensions)) {
+                caller.conclude_with_batch(record);
+            }
             if let (Found::Record(record), true) = (&found, waits) {
                 tokio::select! {
                     _ = record.ended() => {}

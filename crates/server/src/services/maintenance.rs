@@ -9,6 +9,7 @@ use tidegate_rpc::v1::maintenance_service_server::MaintenanceService;
 use tonic::{Request, Response, Status};
 
 use super::change;
+use crate::memory::Demand;
 use crate::node::Serving;
 use crate::upkeep::VerifyOptions;
 use crate::upkeep::optimize::Optimized;
@@ -129,9 +130,15 @@ impl MaintenanceService for MaintenanceApi {
     ) -> Result<Response<v1::VerifyResponse>, Status> {
         let asked = request.get_ref().clone();
         let check = change(&self.serving, request.metadata(), |embedded| async move {
+            let demand = Demand {
+                input_bytes: 0,
+                scans_table: true,
+                is_from_pipeline: false,
+            };
+            let grant = embedded.memory().admit(demand).await?;
             let options = VerifyOptions {
                 with_index: asked.index,
-                memory_bytes: embedded.options.memory_bytes,
+                memory_bytes: grant.memory_bytes,
                 spill: embedded.spill(),
             };
             let reader = embedded.current_reader().await?;

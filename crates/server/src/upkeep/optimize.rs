@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use serde::Serialize;
 use tidegate_apply::compaction::{CompactionBounds, CompactionCounts, CompactionScope};
@@ -22,6 +22,22 @@ const WAITED_ROWS_MAX: u64 = 4 << 20;
 const FIRST_ROWS_MAX: u64 = 1 << 19;
 /// How many of these there are at most: batches may bring new files for ever.
 const FIRST_JOBS_MAX: u32 = 8;
+
+/// How the maintenance of a process runs.
+#[derive(Debug, Default)]
+pub(crate) struct Scheduling {
+    /// Set while a node or a continuous pipeline keeps maintenance in the background.
+    background: Mutex<Weak<BackgroundUpkeep>>,
+    /// Held by the one job that may use most of the compaction budget.
+    long_job: tokio::sync::Mutex<()>,
+}
+
+impl Scheduling {
+    fn background(&self) -> MutexGuard<'_, Weak<BackgroundUpkeep>> {
+        let background = self.background.lock();
+        background.unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// What optimizing a table did.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -65,7 +81,7 @@ impl Embedded {
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the store says; what was done before stays.
     pub async fn optimize(&self, table: &str, full: bool) -> Result<Optimized> {
-        let bounds = CompactionBounds::of_memory(self.options.memory_bytes);
+        let bounds = self.compaction_bounds();
         let mut scope = match full {
             true => CompactionScope::All { since: None },
             false => CompactionScope::Asked,
@@ -73,6 +89,7 @@ impl Embedded {
         let mut counts = CompactionCounts::default();
         let mut version = None;
         for _ in 0..JOBS_MAX {
+            let _turn = self.scheduling.long_job.lock().await;
             let Some(done) = self.coordinator.compact(table, scope, bounds).await? else {
                 break;
             };
@@ -110,11 +127,28 @@ impl Embedded {
         Ok(compacted)
     }
 
+    fn compaction_bounds(&self) -> CompactionBounds {
+        CompactionBounds::of_memory(self.memory().plan().compaction)
+    }
+
+    /// Schedules what is due on a table or, in a process that may end with the batch, runs it.
+    pub(crate) async fn maintain_after_batch(&self, table: &str) {
+        let background = self.scheduling.background().upgrade();
+        if let Some(background) = background {
+            background.look_at(table);
+            background.keep_up(table);
+        } else {
+            Box::pin(self.compact_after_batch(table)).await;
+            Box::pin(self.keep_up(table)).await;
+        }
+    }
+
     /// Runs one job that is due, a small one, at the end of a batch that nobody else does it for.
     ///
     /// The batch is in, whatever becomes of it.
-    pub(crate) async fn compact_after_batch(&self, table: &str) {
-        let mut bounds = CompactionBounds::of_memory(self.options.memory_bytes);
+    async fn compact_after_batch(&self, table: &str) {
+        let _turn = self.scheduling.long_job.lock().await;
+        let mut bounds = self.compaction_bounds();
         bounds.rows_max = bounds.rows_max.min(WAITED_ROWS_MAX);
         let compacted = async || {
             let due = CompactionScope::Due;
@@ -223,8 +257,22 @@ impl Lane {
 }
 
 impl BackgroundUpkeep {
-    pub(crate) fn new(embedded: Arc<Embedded>, threads: Arc<WorkThreads>) -> Result<Self> {
-        let all = CompactionBounds::of_memory(embedded.options.memory_bytes);
+    /// The background maintenance of a directory, started if there is none. It lasts while a holder remains.
+    pub(crate) fn of(
+        embedded: &Arc<Embedded>,
+        threads: impl FnOnce() -> Result<Arc<WorkThreads>>,
+    ) -> Result<Arc<Self>> {
+        let mut current = embedded.scheduling.background();
+        if let Some(running) = current.upgrade() {
+            return Ok(running);
+        }
+        let started = Arc::new(Self::new(Arc::clone(embedded), threads()?)?);
+        *current = Arc::downgrade(&started);
+        Ok(started)
+    }
+
+    fn new(embedded: Arc<Embedded>, threads: Arc<WorkThreads>) -> Result<Self> {
+        let all = embedded.compaction_bounds();
         let short = CompactionBounds {
             rows_max: all.rows_max.min(WAITED_ROWS_MAX),
             held_bytes_max: all.held_bytes_max / 4,
@@ -249,7 +297,7 @@ impl BackgroundUpkeep {
     /// Looks soon whether a table that got a batch has work that is due.
     ///
     /// Work ends with the process: what it leaves is collected like that of a batch.
-    pub(crate) fn look_at(&self, table: &str) {
+    fn look_at(&self, table: &str) {
         for lane in &self.lanes {
             let mut waiting = lane.waiting();
             waiting.tables.insert(table.to_owned());
@@ -274,6 +322,10 @@ impl BackgroundUpkeep {
     async fn run(self, lane: Lane) {
         let _running = Running(lane.clone());
         while let Some(table) = lane.next() {
+            let _turn = match lane.scope {
+                CompactionScope::Young => None,
+                _ => Some(self.embedded.scheduling.long_job.lock().await),
+            };
             let compacted = self.compact(&table, &lane).await;
             if self.embedded.note_compaction(&table, compacted) {
                 // There may be more; other tables have their turn first.
@@ -282,16 +334,20 @@ impl BackgroundUpkeep {
         }
     }
 
-    /// Does what else is due on a table after a batch.
-    pub(crate) async fn keep_up(&self, table: &str) {
+    /// Starts what else is due on a table after a batch. Only a shutdown waits for it.
+    fn keep_up(&self, table: &str) {
         let (embedded, name) = (Arc::clone(&self.embedded), table.to_owned());
-        let kept = self.behind.run(async move {
+        let work = async move {
             embedded.keep_up(&name).await;
             Ok(())
-        });
-        if let Err(error) = kept.await {
-            tracing::warn!(table, %error, "maintenance was interrupted; retrying after a later batch");
-        }
+        };
+        let (behind, table) = (Arc::clone(&self.behind), table.to_owned());
+        drop(self.threads.spawn(async move {
+            if let Err(error) = behind.run(work).await {
+                tracing::warn!(table, %error, "maintenance was interrupted; retrying after a later batch");
+            }
+            Ok(())
+        }));
     }
 
     async fn compact(&self, table: &str, lane: &Lane) -> Result<Option<Compacted>> {
