@@ -28,6 +28,7 @@ mod composing;
 mod deliveries;
 mod engine;
 mod events;
+mod expectations;
 mod foreign;
 mod history;
 mod index_rebuild;

@@ -11,8 +11,15 @@ use tidegate_change::{Code, Error, Result};
 /// The refusal of a batch for one of its events.
 #[must_use]
 pub(crate) fn refusal(table: &str, code: Code, file: &str, detail: &str) -> Error {
-    Error::new(code, format!("table {table}: {file} {detail}"))
-        .with_hint("correct the source, or set on_invalid: quarantine to send invalid events to the rejects table")
+    let hint = match code {
+        Code::ExpectationFailed => {
+            "nothing was applied; correct the source, or change the rule to drop such rows"
+        }
+        _ => {
+            "correct the source, or set on_invalid: quarantine to send invalid events to the rejects table"
+        }
+    };
+    Error::new(code, format!("table {table}: {file} {detail}")).with_hint(hint)
 }
 
 /// The columns of the rejects table.

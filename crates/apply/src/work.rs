@@ -136,6 +136,8 @@ pub struct Manifest {
     pub offsets: BTreeMap<String, i64>,
     /// Records that are no row events, by class.
     pub other: BTreeMap<String, u64>,
+    /// What the table's expectations found.
+    pub expectations: tidegate_change::ExpectationReport,
     /// Store keys of all files written, for clean-up of an aborted attempt.
     pub written: Vec<String>,
     /// The spec with the columns that this batch added.

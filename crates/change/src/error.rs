@@ -93,6 +93,8 @@ codes! {
     Resnapshot = "RESNAPSHOT", Invalid;
     /// A batch would quarantine more events than the spec allows.
     TooManyRejects = "TOO_MANY_REJECTS", Invalid;
+    /// A row violates an expectation that fails or quarantines.
+    ExpectationFailed = "EXPECTATION_FAILED", Invalid;
     /// A table differs from the dump that it was compared with.
     TableDiffers = "TABLE_DIFFERS", Invalid;
     /// A feed read without start (R-F1).

@@ -39,7 +39,10 @@ pub mod yaml;
 pub use clock::{Clock, Random};
 pub use error::{Code, Error, Kind, Result};
 pub use key::{CanonicalKeys, IndexHash, KeyBucket, KeyHash};
-pub use outcome::{AttemptId, BatchId, BatchResult, Counters, Digest, TableVersion, WriterId};
+pub use outcome::{
+    AttemptId, BatchId, BatchResult, Counters, Digest, ExpectationCounts, ExpectationReport,
+    TableVersion, WriterId,
+};
 pub use snapshot::Snapshot;
 pub use source::SourceBatch;
 pub use spec::TableSpec;

@@ -179,6 +179,33 @@ impl Counters {
     }
 }
 
+/// The rows that one expectation tested.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpectationCounts {
+    /// Rows that satisfied it.
+    pub passed: u64,
+    /// Rows that violated it.
+    pub failed: u64,
+}
+
+impl ExpectationCounts {
+    /// Adds another part's counts.
+    pub fn add(&mut self, other: Self) {
+        self.passed += other.passed;
+        self.failed += other.failed;
+    }
+
+    /// Adds the counts of `other` to those of the same rules in `report`.
+    pub fn add_all(report: &mut ExpectationReport, other: &ExpectationReport) {
+        for (rule, counts) in other {
+            report.entry(rule.clone()).or_default().add(*counts);
+        }
+    }
+}
+
+/// Counts by the name of the expectation.
+pub type ExpectationReport = BTreeMap<String, ExpectationCounts>;
+
 /// The answer to a batch; the same for every retry of the same batch id.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct BatchResult {
@@ -198,6 +225,9 @@ pub struct BatchResult {
     /// Records that are no row events, by class.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other: BTreeMap<String, u64>,
+    /// What the table's expectations found.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub expectations: ExpectationReport,
     /// Duration of the apply, seconds.
     pub seconds: f64,
     /// Conditions that did not fail the batch.
@@ -216,6 +246,8 @@ struct StoredResult {
     offsets: BTreeMap<String, i64>,
     #[serde(default)]
     other: BTreeMap<String, u64>,
+    #[serde(default)]
+    expectations: ExpectationReport,
     #[serde(default)]
     seconds: f64,
     #[serde(default)]
@@ -240,6 +272,7 @@ impl BatchResult {
             offsets: stored.offsets,
             counters,
             other: stored.other,
+            expectations: stored.expectations,
             seconds: stored.seconds,
             warnings: stored.warnings,
         })
@@ -264,6 +297,14 @@ mod tests {
                 ..Counters::default()
             },
             other: BTreeMap::from([("heartbeat".into(), 1)]),
+            expectations: [(
+                "positive".into(),
+                ExpectationCounts {
+                    passed: 2,
+                    failed: 1,
+                },
+            )]
+            .into(),
             seconds: 0.25,
             warnings: vec![Warning::new("TIES", "text").at("a.csv line 2")],
         };

@@ -1,6 +1,8 @@
 //! The expressions of a spec, checked before any event is there.
 
 use arrow::datatypes::{Field, Schema};
+use tidegate_change::spec::layout::pseudo_column_type;
+use tidegate_change::spec::{Dialect, PSEUDO_COLUMNS};
 use tidegate_change::{Code, Result, TableSpec};
 
 use crate::Compiled;
@@ -13,11 +15,17 @@ use crate::Compiled;
 /// # Errors
 /// `INVALID_EXPRESSION` or `UNKNOWN_COLUMN`, naming the table and the field.
 pub fn check_conditions(spec: &TableSpec) -> Result<()> {
+    let pseudo = PSEUDO_COLUMNS
+        .into_iter()
+        .filter(|name| !spec.declares(name));
+    let pseudo =
+        pseudo.filter_map(|name| Some(Ok(Field::new(name, pseudo_column_type(name)?, true))));
     let declared = spec
         .schema
         .iter()
         .flatten()
         .map(|column| Ok(Field::new(&column.name, column.data_type()?, true)))
+        .chain(pseudo)
         .collect::<Result<Vec<_>>>()?;
     let is_complete = spec.schema.is_some()
         && !spec.source.format.has_envelope()
@@ -27,9 +35,19 @@ pub fn check_conditions(spec: &TableSpec) -> Result<()> {
         ("apply_as_deletes", &spec.apply_as_deletes),
         ("apply_as_truncates", &spec.apply_as_truncates),
     ];
-    for (field, sql) in conditions {
-        let Some(sql) = sql else { continue };
-        match Compiled::condition(sql, &schema) {
+    let conditions = conditions.into_iter();
+    let conditions =
+        conditions.filter_map(|(field, sql)| Some((field.to_owned(), spec.dialect, sql.as_ref()?)));
+    let rules = spec.expectations.iter();
+    let rules = rules.map(|rule| {
+        (
+            format!("expectation {}", rule.name),
+            Dialect::Spark,
+            &rule.expect,
+        )
+    });
+    for (field, dialect, sql) in conditions.chain(rules) {
+        match Compiled::condition_in(dialect, sql, &schema) {
             Ok(_) => {}
             Err(error) if error.code() == Code::UnknownColumn && !is_complete => {}
             Err(error) => return Err(error.context(format!("table {}: {field}", spec.name))),

@@ -7,7 +7,8 @@ use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::{
-    BatchId, BatchResult, Counters, Digest, Error, Result, TableSpec, TableVersion, Warning,
+    BatchId, BatchResult, Counters, Digest, Error, ExpectationCounts, Result, TableSpec,
+    TableVersion, Warning,
 };
 
 use crate::status::causes_of;
@@ -83,6 +84,11 @@ pub fn result_message(result: &BatchResult) -> v1::BatchResult {
         bytes_written: counters.bytes_written,
         elapsed: Some(time::duration(result.seconds)),
         other: result.other.clone(),
+        expectations: (result.expectations.iter())
+            .map(|(rule, &ExpectationCounts { passed, failed })| {
+                (rule.clone(), v1::ExpectationCounts { passed, failed })
+            })
+            .collect(),
         warnings: result
             .warnings
             .iter()
@@ -122,6 +128,11 @@ pub fn result_from(table: &str, batch_id: &str, message: v1::BatchResult) -> Res
             bytes_written: message.bytes_written,
         },
         other: message.other,
+        expectations: (message.expectations.into_iter())
+            .map(|(rule, v1::ExpectationCounts { passed, failed })| {
+                (rule, ExpectationCounts { passed, failed })
+            })
+            .collect(),
         warnings: message.warnings.into_iter().map(warning_from).collect(),
         seconds: message.elapsed.as_ref().map_or(0.0, time::seconds),
     })
@@ -209,6 +220,14 @@ mod tests {
             version: TableVersion(7),
             watermark: serde_json::from_str("{\"lsn\":18446744073709551615,\"rank\":2}").unwrap(),
             offsets: BTreeMap::from([("topic/0".to_owned(), 12)]),
+            expectations: [(
+                "positive".into(),
+                ExpectationCounts {
+                    passed: 2,
+                    failed: 1,
+                },
+            )]
+            .into(),
             counters: Counters {
                 events: 1,
                 inserted: 2,

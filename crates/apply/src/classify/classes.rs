@@ -28,6 +28,18 @@ pub(super) enum Class {
     /// A condition of the spec has no result for the event.
     Undecided,
     Rejected,
+    /// An expectation discards the event.
+    Dropped,
+}
+
+impl Class {
+    /// The kind of change, if the event is one.
+    pub(super) fn kind(self) -> Option<EventKind> {
+        match self {
+            Self::Change(kind) => Some(kind),
+            _ => None,
+        }
+    }
 }
 
 /// A decoded part with what was worked out of it.
@@ -109,14 +121,9 @@ impl Classifier {
         rejects: &mut Vec<InvalidEvent>,
     ) -> Class {
         let mut reject = |code, field: Option<String>| {
-            let origin = &part.batch.origin;
-            // What the source can still tell is the event as it came; else its columns stand for it.
-            let raw = origin.raw(row);
-            let raw = raw.unwrap_or_else(|| row_json(part.source, row, self.layout.source.len()));
-            let (file, place) = (&origin.file, origin.place(row));
             rejects.push(InvalidEvent {
                 field,
-                ..rule_reject(code, file, place, raw)
+                ..self.reject(code, part, row)
             });
             Class::Rejected
         };
@@ -124,7 +131,7 @@ impl Classifier {
             Class::Ignored => return class,
             Class::NoInsert => return reject(Code::AppendOnly, None),
             Class::Undecided => return reject(Code::InvalidExpression, None),
-            Class::Change(_) | Class::Truncate | Class::Rejected => {}
+            Class::Change(_) | Class::Truncate | Class::Rejected | Class::Dropped => {}
         }
         // In the order in which Spark's AUTO CDC looks, for an event that lacks both.
         if part.null_sequence.value(row) {
@@ -145,6 +152,14 @@ impl Classifier {
             return reject(Code::InvalidValue, Some(column.to_owned()));
         }
         class
+    }
+
+    /// The reject for an event. It holds the raw record if the source still has it, and else the event's columns.
+    pub(super) fn reject(&self, code: Code, part: &Part<'_>, row: usize) -> InvalidEvent {
+        let origin = &part.batch.origin;
+        let raw = origin.raw(row);
+        let raw = raw.unwrap_or_else(|| row_json(part.source, row, self.layout.source.len()));
+        rule_reject(code, &origin.file, origin.place(row), raw)
     }
 
     /// The partition column whose value no directory can be called by.

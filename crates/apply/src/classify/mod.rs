@@ -8,6 +8,7 @@
 mod appended;
 mod batch_values;
 mod classes;
+mod expectations;
 pub(crate) mod nanoseconds;
 mod operation_column;
 mod partitions;
@@ -26,12 +27,13 @@ use tidegate_change::sequence::normalize_floats;
 use tidegate_change::source::{InvalidEvent, SourceBatch};
 use tidegate_change::spec::layout::{SequenceSource, pseudo_column_type};
 use tidegate_change::spec::{PSEUDO_COLUMNS, TableLayout, TableMode, TableSpec};
-use tidegate_change::{Error, Result, Warning, json};
+use tidegate_change::{Error, ExpectationReport, Result, Warning, json};
 use tidegate_expression::Compiled;
 use tidegate_merge::{EventKind, PayloadColumn};
 
 use self::classes::{Class, Part};
 use self::sequence::null_sequences;
+use crate::expectations::Rule;
 
 /// The changes of one decoded part, valid ones only.
 #[derive(Debug)]
@@ -54,6 +56,8 @@ pub(crate) struct Classified {
     pub rejects: Vec<InvalidEvent>,
     /// Values that cannot be stored exactly.
     pub warnings: Vec<Warning>,
+    /// What the table's expectations found.
+    pub expectations: ExpectationReport,
     /// Events read, whatever becomes of them.
     pub events: u64,
     /// Truncates that the policy ignores (R-X6), and deletes where rows are only inserted (R-I1).
@@ -75,6 +79,7 @@ pub(crate) struct Classifier {
     batch: batch_values::BatchValues,
     deletes: Option<Compiled>,
     truncates: Option<Compiled>,
+    rules: Vec<Rule>,
     resyncs: appended::Resyncs,
 }
 
@@ -84,21 +89,10 @@ impl Classifier {
     /// # Errors
     /// `INVALID_EXPRESSION` or `UNKNOWN_COLUMN` of a condition.
     pub(crate) fn new(spec: &TableSpec, layout: &TableLayout) -> Result<Self> {
-        let mut fields: Vec<Field> = layout
-            .source
-            .iter()
-            .zip(&layout.source_types)
-            .map(|(c, data_type)| Field::new(&c.column.name, data_type.clone(), true))
-            .collect();
-        for name in PSEUDO_COLUMNS {
-            if let Some(data_type) = pseudo_column_type(name) {
-                fields.push(Field::new(name, data_type, true));
-            }
-        }
-        let nameable = Schema::new(fields);
+        let nameable = source_schema(layout);
         let compile = |sql: &Option<String>| match sql {
             Some(sql) if spec.mode != TableMode::InsertOnly => {
-                Compiled::new(sql, &nameable).map(Some)
+                Compiled::new_in(spec.dialect, sql, &nameable).map(Some)
             }
             _ => Ok(None),
         };
@@ -106,12 +100,20 @@ impl Classifier {
             .map_err(|e| e.context(format!("table {}: apply_as_deletes", spec.name)))?;
         let truncates = compile(&spec.apply_as_truncates)
             .map_err(|e| e.context(format!("table {}: apply_as_truncates", spec.name)))?;
-        let conditions = [deletes.as_ref(), truncates.as_ref()];
-        let source_schema = Arc::new(named_columns(&nameable, layout, conditions));
+        let rules = spec.expectations.iter();
+        let rules: Vec<Rule> = rules
+            .map(|rule| Rule::new(spec, rule, &nameable))
+            .collect::<Result<_>>()?;
+        let conditions = deletes.iter().chain(&truncates);
+        let conditions: Vec<&Compiled> = conditions
+            .chain(rules.iter().map(|rule| &rule.condition))
+            .collect();
+        let source_schema = Arc::new(named_columns(&nameable, layout, &conditions));
         Ok(Self {
             batch: batch_values::BatchValues::default(),
             deletes,
             truncates,
+            rules,
             sequence_type: layout
                 .sequence_type
                 .clone()
@@ -143,7 +145,11 @@ impl Classifier {
             null_sequence: &null_sequence,
             keys: &keys,
         };
-        let classes = self.classes(&part, &mut rejects)?;
+        let mut classes = self.classes(&part, &mut rejects)?;
+        let mut checked = self.check_expectations(&part, &mut classes, &mut rejects)?;
+        checked
+            .warnings
+            .extend(self.empty_partitions(batch, &source, &classes));
 
         let picked = |wanted: fn(Class) -> bool| -> UInt32Array {
             (0u32..)
@@ -162,13 +168,6 @@ impl Classifier {
                 taken(array, &changes)
             }
         };
-        let kinds = classes
-            .iter()
-            .filter_map(|class| match class {
-                Class::Change(kind) => Some(*kind),
-                _ => None,
-            })
-            .collect();
         let old_keys = match &batch.old_keys {
             Some(old) if old.null_count() < old.len() && self.layout.position.is_none() => {
                 let old: ArrayRef = Arc::new(old.clone());
@@ -183,10 +182,11 @@ impl Classifier {
                 .map(|k| gather(k).map(|k| normalize_floats(&k)))
                 .collect::<Result<_>>()?,
             sequence: gather(&sequence)?,
-            kinds,
+            kinds: classes.iter().filter_map(|class| class.kind()).collect(),
             payload: self.payload(batch, &source, &changes, all)?,
             old_keys,
-            warnings: self.empty_partitions(batch, &source, &classes),
+            warnings: checked.warnings,
+            expectations: checked.report,
             rows: places(batch, &changes),
             truncates: taken(&sequence, &truncated)?,
             events: (batch.len() + batch.invalid.len()) as u64,
@@ -292,20 +292,32 @@ impl Classifier {
     }
 }
 
+/// The columns that a condition may read.
+pub(crate) fn source_schema(layout: &TableLayout) -> Schema {
+    let mut fields: Vec<Field> = layout
+        .source
+        .iter()
+        .zip(&layout.source_types)
+        .map(|(c, data_type)| Field::new(&c.column.name, data_type.clone(), true))
+        .collect();
+    for name in PSEUDO_COLUMNS {
+        if let Some(data_type) = pseudo_column_type(name) {
+            fields.push(Field::new(name, data_type, true));
+        }
+    }
+    Schema::new(fields)
+}
+
 /// All source columns, and the pseudo-columns that the sequence or a condition names: each that is made is made for
 /// every event.
-fn named_columns(
-    nameable: &Schema,
-    layout: &TableLayout,
-    conditions: [Option<&Compiled>; 2],
-) -> Schema {
+fn named_columns(nameable: &Schema, layout: &TableLayout, conditions: &[&Compiled]) -> Schema {
     let is_named = |name: &String| {
         let by_sequence = match &layout.sequence_by {
             SequenceSource::Column(own) => own == name,
             SequenceSource::Struct(own) => own.contains(name),
             SequenceSource::Position | SequenceSource::None => false,
         };
-        let mut conditions = conditions.iter().flatten();
+        let mut conditions = conditions.iter();
         by_sequence || conditions.any(|own| own.columns().any(|column| column == name))
     };
     let fields = nameable.fields().iter().enumerate();

@@ -61,7 +61,7 @@ impl Classifier {
     }
 
     /// The column that lists what each event authors (R-N6).
-    fn listed_columns(&self, source: &RecordBatch) -> Option<ArrayRef> {
+    pub(super) fn listed_columns(&self, source: &RecordBatch) -> Option<ArrayRef> {
         let name = self.spec.columns_to_update.as_ref()?;
         let column = source.column_by_name(name)?;
         matches!(column.data_type(), DataType::List(_)).then(|| Arc::clone(column))
@@ -69,7 +69,7 @@ impl Classifier {
 }
 
 /// Which events list the column; a NULL list lists all (R-N6).
-fn authors(list: &ArrayRef, column: &str) -> BooleanBuffer {
+pub(super) fn authors(list: &ArrayRef, column: &str) -> BooleanBuffer {
     let list = list.as_list::<i32>();
     BooleanBuffer::collect_bool(list.len(), |row| {
         if list.is_null(row) {

@@ -234,6 +234,7 @@ impl Composer {
             watermark: progress.watermark,
             offsets: settled.counts.offsets,
             other: settled.counts.other,
+            expectations: settled.counts.expectations,
             written: std::mem::take(&mut output.written),
             resolved: settled.evolved.then_some(settled.resolved),
             warnings,

@@ -7,6 +7,7 @@
 //! Updates that keep their key are written as they arrive (`updates`). Rows that take or release a key wait until
 //! all edits are known (`keys`), because one statement may move a key from one row to another.
 
+mod expectations;
 mod keys;
 mod rules;
 mod updates;
@@ -105,6 +106,7 @@ pub async fn edit(work: &Work, editor: &dyn RowEditor) -> Result<Manifest> {
         departures: KeptBatches::new(&directory, work.limits.list_bytes()),
         released: keys::Released::default(),
         appended: 0,
+        checks: expectations::Checks::new(&table)?,
     };
     let mut edits = editor.edits(&work.root, &work.snapshot).await?;
     let applied = async {
@@ -131,6 +133,7 @@ struct Pass<'a> {
     released: keys::Released,
     /// Rows written to a table without a key.
     appended: u64,
+    checks: expectations::Checks,
 }
 
 impl Pass<'_> {
@@ -138,6 +141,10 @@ impl Pass<'_> {
         let counters = &mut self.output.counters;
         match edit {
             RowEdit::Insert(rows) => {
+                let rows = match self.checks.kept(&rows)? {
+                    Some(kept) => updates::select(&rows, &kept)?,
+                    None => rows,
+                };
                 counters.inserted += rows.num_rows() as u64;
                 self.arrivals.push(rows)
             }
@@ -145,7 +152,13 @@ impl Pass<'_> {
                 counters.deleted += old.rows.num_rows() as u64;
                 self.release(old)
             }
-            RowEdit::Update(old, new) => self.update(&old, &new).await,
+            RowEdit::Update(old, new) => {
+                let (old, new) = match self.checks.kept(&new)? {
+                    Some(kept) => (old.select(&kept)?, updates::select(&new, &kept)?),
+                    None => (old, new),
+                };
+                self.update(&old, &new).await
+            }
         }
     }
 
@@ -199,6 +212,8 @@ impl Pass<'_> {
             actions,
             counters,
             watermark: table.progress.watermark.clone(),
+            expectations: self.checks.report,
+            warnings: self.checks.warnings.into_vec(),
             ..Manifest::default()
         })
     }

@@ -116,7 +116,7 @@ impl Pass<'_> {
 }
 
 impl TargetRows {
-    fn select(&self, mask: &BooleanBuffer) -> Result<Self> {
+    pub(super) fn select(&self, mask: &BooleanBuffer) -> Result<Self> {
         let addresses = mask.set_indices().filter_map(|row| self.addresses.get(row));
         Ok(Self {
             rows: select(&self.rows, mask)?,

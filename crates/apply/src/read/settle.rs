@@ -176,6 +176,7 @@ fn conclude(
             absent: all.absent,
             unrepresentable: all.unrepresentable,
             other: all.other,
+            expectations: all.expectations,
             warnings: all.warnings,
             offsets: all.offsets,
         },

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::Warnings;
 use tidegate_change::spec::{ResolvedSpec, TableLayout};
+use tidegate_change::{ExpectationReport, Warnings};
 use tidegate_delta::TableSnapshot;
 
 use super::order::ReadOrder;
@@ -108,6 +108,9 @@ pub struct ReadCounts {
     pub unrepresentable: u64,
     /// Records that are no row events, by class.
     pub other: BTreeMap<String, u64>,
+    /// What the table's expectations found.
+    #[serde(default)]
+    pub expectations: ExpectationReport,
     /// Warnings from decoding and classifying.
     #[serde(default)]
     pub warnings: Warnings,

@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::source::InvalidEvent;
 use tidegate_change::spec::OnInvalid;
-use tidegate_change::{Code, Result, SourceBatch, Warnings, json};
+use tidegate_change::{
+    Code, ExpectationCounts, ExpectationReport, Result, SourceBatch, Warnings, json,
+};
 use tidegate_decode::Findings;
 
 use crate::classify::Classified;
@@ -28,6 +30,9 @@ pub struct ReadSummary {
     pub is_in_vain: bool,
     /// Records that are no row events, by class.
     pub other: BTreeMap<String, u64>,
+    /// What the table's expectations found.
+    #[serde(default)]
+    pub expectations: ExpectationReport,
     /// Warnings from decoding and classifying.
     #[serde(default)]
     pub warnings: Warnings,
@@ -141,6 +146,7 @@ impl ReadSummary {
     ) -> Result<()> {
         self.events += classified.events;
         self.ignored += classified.ignored;
+        ExpectationCounts::add_all(&mut self.expectations, &classified.expectations);
         self.timing.add(&classified.timing);
         for warning in &classified.warnings {
             self.warnings.push(warning.clone());
@@ -196,6 +202,7 @@ impl ReadSummary {
         self.valid += other.valid;
         self.format_hint = self.format_hint.take().or(other.format_hint);
         self.ignored += other.ignored;
+        ExpectationCounts::add_all(&mut self.expectations, &other.expectations);
         self.timing.add(&other.timing);
         self.absent += other.absent;
         self.warnings.add(&other.warnings);

@@ -15,6 +15,8 @@ use crate::{Code, Error, Result, types};
 pub fn alter(stored: &ResolvedSpec, mut new: TableSpec) -> Result<ResolvedSpec> {
     new.source.epoch = new.source.epoch.max(stored.spec.source.epoch);
     let mut stored = stored.clone();
+    // The new rules decide whether a column may be renamed or dropped.
+    stored.spec.expectations.clone_from(&new.expectations);
     // First, so that dropping a key is reported as such.
     for (name, to) in new.clone().take_column_changes() {
         stored.request(&name, to.as_deref())?;
@@ -47,7 +49,9 @@ fn refused(spec: &TableSpec, what: &str) -> Error {
 
 fn check_fixed(old: &TableSpec, new: &TableSpec) -> Result<()> {
     let moved = new.location.is_some() && new.location != old.location;
+    let has_conditions = old.apply_as_deletes.is_some() || old.apply_as_truncates.is_some();
     let fixed = [
+        ("dialect", has_conditions && old.dialect != new.dialect),
         ("name", old.name != new.name),
         ("location", moved),
         ("keys", old.keys != new.keys),

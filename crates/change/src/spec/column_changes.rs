@@ -95,12 +95,12 @@ impl TableSpec {
 
     /// The setting that keeps a column from being dropped, or from being renamed if `is_renamed`.
     fn pinned_by(&self, name: &str, is_renamed: bool) -> Option<&'static str> {
-        let reads = |condition: &Option<String>| {
-            let text = condition.as_deref().unwrap_or_default();
+        let is_in = |text: &str| {
             // Odd parts are string literals.
             let mut parts = text.split('\'').step_by(2);
             parts.any(|part| has_word(&part.to_lowercase(), &name.to_lowercase()))
         };
+        let reads = |condition: &Option<String>| condition.as_deref().is_some_and(is_in);
         let has = |names: &[String]| names.iter().any(|own| own == name);
         let is = |own: &Option<String>| !is_renamed && own.as_deref() == Some(name);
         let is_sequence = match &self.sequence_by {
@@ -116,6 +116,10 @@ impl TableSpec {
             ("event_time", is(&self.event_time)),
             ("apply_as_deletes", reads(&self.apply_as_deletes)),
             ("apply_as_truncates", reads(&self.apply_as_truncates)),
+            (
+                "expectations",
+                self.expectations.iter().any(|rule| is_in(&rule.expect)),
+            ),
         ];
         let mut settings = settings.into_iter();
         settings.find_map(|(setting, uses)| uses.then_some(setting))

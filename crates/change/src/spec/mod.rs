@@ -7,6 +7,7 @@
 pub mod alter;
 mod column_changes;
 mod duration;
+mod expectations;
 pub mod layout;
 mod options;
 mod parse;
@@ -19,11 +20,12 @@ use serde::{Deserialize, Serialize};
 
 pub use column_changes::{ChangeKind, ColumnChange};
 pub use duration::{Retention, parse_duration_ms};
+pub use expectations::Expectation;
 pub use layout::{ResolvedSpec, TableLayout};
 pub use options::{
-    AbsentFields, Buckets, DeleteMode, FeedMode, IgnoreNull, LatePolicy, MaintenanceMode,
-    OnInvalid, OnTruncate, OnUnrepresentable, OneOrMany, ScdType, SchemaEvolution, TableMode,
-    TimestampEncoding,
+    AbsentFields, Buckets, DeleteMode, Dialect, FeedMode, IgnoreNull, LatePolicy, MaintenanceMode,
+    OnInvalid, OnTruncate, OnUnrepresentable, OnViolation, OneOrMany, ScdType, SchemaEvolution,
+    TableMode, TimestampEncoding,
 };
 pub use source::{OnReset, OnResnapshot, SourceSpec};
 pub use source_format::SourceFormat;
@@ -133,6 +135,12 @@ pub struct TableSpec {
     /// SQL over the source columns: true is a truncate (R-X1).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apply_as_truncates: Option<String>,
+    /// The SQL semantics of the two conditions above.
+    #[serde(default, skip_serializing_if = "Dialect::is_legacy")]
+    pub dialect: Dialect,
+    /// Data-quality rules for inserted and updated rows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expectations: Vec<Expectation>,
     /// The stored columns; or see `except_column_list` (R-CL1).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub column_list: Option<Vec<String>>,

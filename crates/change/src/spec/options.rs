@@ -76,6 +76,35 @@ words! {
     } default Fail
 }
 words! {
+    /// What happens to a row that violates an expectation.
+    OnViolation {
+        /// It is kept, counted and reported.
+        Warn = "warn",
+        /// It is counted and discarded.
+        Drop = "drop",
+        /// It goes to the rejects table.
+        Quarantine = "quarantine",
+        /// The batch fails.
+        Fail = "fail",
+    } default Warn
+}
+words! {
+    /// The SQL semantics of a spec's conditions.
+    Dialect {
+        /// DataFusion's, which specs without the field keep.
+        Legacy = "legacy",
+        /// Spark's in ANSI mode, as in queries.
+        Spark = "spark",
+    } default Legacy
+}
+
+impl Dialect {
+    pub(super) fn is_legacy(&self) -> bool {
+        *self == Self::Legacy
+    }
+}
+
+words! {
     /// What happens to events below the purge horizon.
     LatePolicy {
         /// They go to the rejects table (R-G4).

@@ -45,6 +45,7 @@ impl TableSpec {
         self.check_column_changes()?;
         self.check_change_options()?;
         self.check_update_list()?;
+        self.check_expectations()?;
         self.check_physical()
     }
 

@@ -64,10 +64,13 @@ impl Warning {
         self
     }
 
-    /// Whether the table keeps it until it is acknowledged. A batch without row events is routine in a stream.
+    /// Whether the table keeps it until it is acknowledged. Two conditions are routine in a stream: a batch without
+    /// row events, and the events that a connector resends after a restart. If its log positions had restarted instead,
+    /// the batch would fail with `SOURCE_RESET`; only a sequence column has no such check.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
-        self.message != Self::NO_ROW_EVENTS
+        let is_log_replay = self.code == "ALL_LATE" && self.column.is_none();
+        self.message != Self::NO_ROW_EVENTS && !is_log_replay
     }
 
     fn identity(&self) -> (&str, Option<&str>, &str) {

@@ -83,6 +83,7 @@ pub(super) async fn stored_answer(
         offsets: Default::default(),
         counters: Counters::default(),
         other: Default::default(),
+        expectations: Default::default(),
         seconds: 0.0,
         warnings: Vec::new(),
     }))

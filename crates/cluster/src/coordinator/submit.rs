@@ -147,7 +147,21 @@ impl Coordinator {
     /// `BATCH_CONTENT_MISMATCH` for an id that was used with other content, what refuses the batch, or what
     /// keeps its outcome from being known; then the same batch may be submitted again.
     pub async fn submit(&self, request: &BatchRequest) -> Result<BatchResult> {
+        self.submit_within(request, self.options.limits.memory_bytes)
+            .await
+    }
+
+    /// Like [`Self::submit`], with a share of memory other than the configured one.
+    ///
+    /// # Errors
+    /// Those of [`Self::submit`].
+    pub async fn submit_within(
+        &self,
+        request: &BatchRequest,
+        memory_bytes: u64,
+    ) -> Result<BatchResult> {
         let mut batch = self.accept(request).await?;
+        batch.memory_bytes = memory_bytes;
         let lock = self.locks.of(&batch.id);
         let waiting = async { Ok(lock.lock().await) };
         let _working = request.cancellation.guard(waiting).await?;
@@ -288,6 +302,7 @@ impl Coordinator {
             offsets: next_offsets(&manifest.offsets, &request.offsets),
             counters: manifest.counters,
             other: manifest.other.clone(),
+            expectations: manifest.expectations.clone(),
             warnings: batch.with_column_warnings(&manifest.warnings),
             seconds: seconds(self.parts.clock.monotonic_ns().saturating_sub(started)),
         };

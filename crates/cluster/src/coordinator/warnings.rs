@@ -15,12 +15,14 @@ pub(super) fn of_batch(
     actions: &[Action],
     time_ms: i64,
 ) -> Result<Option<Action>> {
+    let column_index = super::column_index::warning(snapshot, actions);
     let mut lasting = warnings
         .iter()
-        .filter(|warning| warning.is_lasting() && !is_log_replay(warning))
+        .filter(|warning| warning.is_lasting())
+        .chain(&column_index)
         .peekable();
-    let ended = tidegate_apply::progress::ended_warning(actions)?;
-    if lasting.peek().is_none() && ended.is_none() {
+    let ended = Vec::from_iter(tidegate_apply::progress::ended_warning(actions)?);
+    if lasting.peek().is_none() && ended.is_empty() {
         return Ok(None);
     }
     let before: LastingWarnings = snapshot.domain(LastingWarnings::DOMAIN)?;
@@ -30,12 +32,6 @@ pub(super) fn of_batch(
         stored.record(warning, time_ms);
     }
     (stored != before).then(|| store(&stored)).transpose()
-}
-
-/// A connector resends events after every restart. If its log positions had restarted instead, a batch fails with
-/// `SOURCE_RESET`; only a sequence column has no such check.
-fn is_log_replay(warning: &Warning) -> bool {
-    warning.code == "ALL_LATE" && warning.column.is_none()
 }
 
 fn store(warnings: &LastingWarnings) -> Result<Action> {

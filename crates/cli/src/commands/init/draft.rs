@@ -37,7 +37,7 @@ impl Draft<'_> {
             .unwrap_or_else(|| default_name.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
         let mut sections = vec![
             format!(
-                "# Review this spec, then run `tidegate table create -f SPEC`.\nname: {}\nmode: {}",
+                "# Review this spec, then run `tidegate table create -f SPEC`.\nname: {}\nmode: {}\ndialect: spark",
                 scalar(&name),
                 arguments.mode
             ),
