@@ -1,8 +1,12 @@
 //! The spec that follows from what decoding met and the plan did not know (R-E1, R-E2).
 
-pub(crate) mod ddl;
+pub(crate) mod announced;
+mod ddl;
 pub(crate) mod defaults;
+mod definition;
+mod fills;
 mod statement;
+mod tokens;
 mod warnings;
 
 use tidegate_change::spec::layout::ResolvedColumn;
@@ -64,6 +68,7 @@ pub fn evolve(
             grow_column(&mut next, field)?;
         }
         defaults::adopt(&mut next, spec, findings, first);
+        findings.adopt_fills(&mut next, since)?;
     }
     if policy == SchemaEvolution::WidenTypes {
         for field in &findings.widened {
@@ -160,7 +165,9 @@ fn grow_column(next: &mut ResolvedSpec, field: &SeenField) -> Result<()> {
 }
 
 fn is_reserved(resolved: &ResolvedSpec, name: &str) -> bool {
-    RESERVED.iter().any(|reserved| same_name(reserved, name))
+    let is_bound = |reserved: &str| reserved.starts_with("__");
+    let applies = |reserved: &&&str| !is_bound(reserved) || resolved.spec.keeps_history();
+    (RESERVED.iter().filter(applies)).any(|reserved| same_name(reserved, name))
         || name.trim().to_ascii_lowercase().starts_with(HIDDEN_PREFIX)
         || (resolved.spec.is_soft_delete() && (name == "is_deleted" || name == "deleted_at"))
 }

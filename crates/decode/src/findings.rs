@@ -9,7 +9,7 @@ use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result, SourceBatch, types};
 
-use crate::evolve::ddl::{self, Announced};
+use crate::evolve::announced::Announcements;
 use crate::evolve::defaults::FieldDefault;
 use crate::members;
 use crate::names::{fold, same_name};
@@ -85,9 +85,9 @@ pub struct Findings {
     /// The first default that a schema gave to each field.
     #[serde(default)]
     pub(crate) defaults: BTreeMap<String, FieldDefault>,
-    /// The column changes in schema change records.
+    /// What schema change records announce.
     #[serde(default)]
-    pub(crate) announced: Vec<Announced>,
+    pub(crate) ddl: Announcements,
 }
 
 impl Findings {
@@ -104,7 +104,7 @@ impl Findings {
         for (name, default) in other.defaults {
             self.defaults.entry(name).or_insert(default);
         }
-        self.announced.extend(other.announced);
+        self.ddl.merge(other.ddl);
         self.has_fixed_fields |= other.has_fixed_fields;
         match (&self.position, other.position) {
             (Some(a), Some(b)) if *a != b => {
@@ -191,7 +191,7 @@ pub(crate) struct FieldOrder<'p> {
     lacking: BTreeSet<String>,
     lacking_first: Option<BTreeSet<String>>,
     defaults: BTreeMap<String, FieldDefault>,
-    announced: Vec<Announced>,
+    pub(crate) ddl: Announcements,
     has_events: bool,
     position: Option<DataType>,
     position_at: Option<FoundAt>,
@@ -226,13 +226,17 @@ impl<'p> FieldOrder<'p> {
             lacking: BTreeSet::new(),
             lacking_first: None,
             defaults: BTreeMap::new(),
-            announced: Vec::new(),
+            ddl: Announcements::default(),
             has_events: false,
             position: None,
             position_at: None,
             file: Arc::clone(file),
             line: 0,
         }
+    }
+
+    pub(crate) fn plan(&self) -> &'p DecodePlan {
+        self.plan
     }
 
     /// Says where what is found next stands.
@@ -408,10 +412,9 @@ impl<'p> FieldOrder<'p> {
         }
     }
 
-    /// Notes the column changes in a schema change record.
+    /// Notes the changes in a schema change record.
     pub(crate) fn observe_ddl(&mut self, line: &str) {
-        let announced = ddl::announced(self.plan, line, &self.here());
-        self.announced.extend(announced.unwrap_or_default());
+        self.ddl.add(self.plan, line, &self.here());
     }
 
     fn observe(&mut self, name: &str, note: impl FnOnce(&mut Seen)) {
@@ -505,7 +508,7 @@ impl<'p> FieldOrder<'p> {
             lacking: self.lacking,
             lacking_first: self.lacking_first,
             defaults: self.defaults,
-            announced: self.announced,
+            ddl: self.ddl,
             has_fixed_fields: self.has_events,
             fields,
             position: self.position,

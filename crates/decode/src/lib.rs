@@ -53,9 +53,9 @@ pub use options::check_options;
 pub use order::{
     Advance, Observed, OrderRules, SourceState, append_identity, without_unused_members,
 };
-pub use parquet_file::AscendingFile;
+pub use parquet_file::{AscendingFile, LegacyCalendar};
 pub use paths::{is_data_file, partitions_above};
 pub use plan::{DecodePlan, Decoded};
-pub use rows::{NANOSECONDS, SEQUENCE_TRUNCATED};
+pub use rows::{HAS_UNAVAILABLE, NANOSECONDS, SEQUENCE_TRUNCATED};
 pub use sample::{Sampled, sample};
 pub use tidegate_change::{Error, Result};

@@ -37,10 +37,11 @@ impl Decoder<'_> {
             // Only Debezium's record key consists of the row's key columns.
             record.key = None;
         }
-        match (
-            message.and_then(|message| self.payload(message, &mut record)),
-            format,
-        ) {
+        let message = message.and_then(|message| self.payload(message, &mut record));
+        if matches!(&message, Ok(Some(own)) if is_ddl(own, format)) {
+            self.fields.observe_ddl(line);
+        }
+        match (message, format) {
             (Err(Malformed), _) => {
                 self.rows
                     .refuse(place, "expected a JSON object as the record's value");
@@ -194,6 +195,18 @@ impl Decoder<'_> {
         let mut entry = LogEntry::new(PositionKind::GoldenGate, &members);
         entry.commit_micros = message.word("op_ts").and_then(parse_micros);
         self.add_change(&mut record, operation, Some(entry), place)
+    }
+}
+
+/// Whether a message has a DDL statement. Canal's truncate is an event instead.
+fn is_ddl(message: &Object<'_>, format: SourceFormat) -> bool {
+    match format {
+        SourceFormat::Maxwell => message.has("sql") && !message.has("data"),
+        SourceFormat::Canal => {
+            message.word("isDdl") == Some("true") && message.word("type") != Some("TRUNCATE")
+        }
+        SourceFormat::DebeziumFlat => message.has("ddl") && message.object("source").is_some(),
+        _ => false,
     }
 }
 

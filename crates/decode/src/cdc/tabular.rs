@@ -245,6 +245,7 @@ impl Reader<'_> {
         let has_placeholders =
             source.format == SourceFormat::DebeziumFlat || source.unavailable_value.is_some();
         let (mut indices, mut authored, mut values) = (Vec::new(), Vec::new(), Vec::new());
+        let mut fields = batch.columns.schema_ref().fields().to_vec();
         for (position, column) in plan
             .columns
             .iter()
@@ -266,6 +267,12 @@ impl Reader<'_> {
                         column.data_type == DataType::Binary,
                     )
                 });
+                if available.count_set_bits() < batch.len()
+                    && let Some(field) = fields.get_mut(index)
+                {
+                    let metadata = Arc::make_mut(field).metadata_mut();
+                    metadata.insert(crate::HAS_UNAVAILABLE.into(), String::new());
+                }
                 mask = Some(mask.map_or_else(|| available.clone(), |mask| &mask & &available));
             }
             indices.push(index);
@@ -276,7 +283,13 @@ impl Reader<'_> {
             indices.push(index);
             authored.push(None);
         }
-        batch.columns = batch.columns.project(&indices).map_err(failed)?;
+        let marked = batch
+            .columns
+            .clone()
+            .with_schema(Arc::new(Schema::new(fields)));
+        batch.columns = marked
+            .and_then(|own| own.project(&indices))
+            .map_err(failed)?;
         batch.authored = authored;
         Ok(values)
     }

@@ -52,6 +52,21 @@ impl Record<'_> {
     }
 }
 
+/// Whether a plain row has a wrapper around a value whose column is not declared to hold such an object.
+pub(crate) fn has_wrapped_field(plan: &DecodePlan, row: Raw<'_>) -> bool {
+    let mut is_wrapped = false;
+    let scanned = row.members(|name, value| {
+        if branch(value).is_some_and(|(kind, _)| TYPES.contains(&kind)) {
+            let column = plan.names.get(&name.decode()?);
+            let column = column.and_then(|column| plan.columns.get(*column));
+            is_wrapped |=
+                column.is_some_and(|own| own.rules.is_inferred || !own.data_type.is_nested());
+        }
+        Ok(())
+    });
+    scanned.is_ok() && is_wrapped
+}
+
 /// Whether a flattened row has wrappers around the fields that the transformation added.
 pub(super) fn is_flattened_avro_json(line: &str) -> bool {
     ["\"__op\":", "\"__deleted\":"].iter().any(|name| {

@@ -1,31 +1,28 @@
-//! What a record is, and the events that it makes.
+//! Reads lines, and tells what kind of record each is.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 
-use arrow::datatypes::DataType;
 use bytes::Bytes;
 use tidegate_change::source::{Place, SourceOperation};
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result, Warning};
 
 use super::avro_json::{is_flattened_avro_json, plain_line};
-use super::envelope::envelope_value;
-use super::image::{Image, is_document, unwrapped};
-use super::key_change::{FirstHalf, old_key_header, unnamed_old_key};
-use super::record::{Known, Record, RowFields};
-use super::schema::{Binding, Described, RowSchema, Schemas};
+use super::image::is_document;
+use super::key_change::FirstHalf;
+use super::record::{Known, Record};
+use super::schema::{Described, Schemas};
 use super::shape::Shapes;
 use super::source_block::{SourceBlock, plain, whole};
 use super::tables::{Selection, Tables};
 use crate::chunk::Chunk;
 use crate::findings::{FieldOrder, Findings};
-use crate::order::{LogEntry, Partitions, Position, StreamFile, Tracker};
+use crate::order::{Partitions, StreamFile, Tracker};
 use crate::paths::PathValue;
 use crate::plan::{DecodePlan, Decoded};
 use crate::records::LineRecords;
-use crate::rows::{BATCH_EVENTS, Cell, Event, Rows};
-use crate::scan::{Malformed, Raw, Scanned};
+use crate::rows::{BATCH_EVENTS, Rows};
+use crate::scan::{Raw, Scanned};
 
 /// The lines of a text; None for one that is no UTF-8.
 fn lines_of(bytes: &[u8]) -> Box<dyn Iterator<Item = Option<&str>> + '_> {
@@ -122,11 +119,11 @@ pub(crate) struct Decoder<'p> {
     pub(super) keys: Schemas,
     shapes: Shapes,
     path: &'p [PathValue],
-    first_half: Option<FirstHalf>,
+    pub(super) first_half: Option<FirstHalf>,
     /// Topic, partition and next offset.
     offsets: Vec<(String, i64, i64)>,
     pub(super) partitions: Partitions,
-    has_metadata: bool,
+    pub(super) has_metadata: bool,
     tables: Tables<'p>,
     pub(crate) tracker: Tracker<'p>,
     /// Whether flattened rows have `__deleted`, so that tombstones are redundant.
@@ -134,17 +131,7 @@ pub(crate) struct Decoder<'p> {
     pub(super) has_checked_key: bool,
 }
 
-/// What is common to the events of a record.
-struct Context<'r, 'a> {
-    record: &'r Record<'a>,
-    source: &'r SourceBlock<'a>,
-    place: Place,
-    position: Option<&'r Position<'r>>,
-    commit_micros: Option<i64>,
-    binding: Option<Arc<Binding>>,
-}
-
-impl<'p> Decoder<'p> {
+impl Decoder<'_> {
     fn finish(self) -> Result<Findings> {
         let mut findings = self.fields.findings();
         findings.order = self.tracker.finish();
@@ -290,76 +277,6 @@ impl<'p> Decoder<'p> {
         selection.is_taken()
     }
 
-    /// Adds the events of a change in any format.
-    pub(crate) fn add_change(
-        &mut self,
-        record: &mut Record<'_>,
-        operation: SourceOperation,
-        mut entry: Option<LogEntry<'_>>,
-        place: Place,
-    ) -> Result<()> {
-        let is_own = self.takes_table(record.source.get_or_insert_default(), place);
-        self.track_change(record, operation, is_own);
-        if !is_own {
-            return Ok(());
-        }
-        let Ok(binding) = self.binding(record) else {
-            self.rows
-                .refuse_field(place, Some("schema"), "failed to parse the row's schema");
-            return Ok(());
-        };
-        let digests = || record.digests(operation, &self.plan.keys);
-        // By reference from here on: both are large.
-        let position = entry.as_mut().map(|entry| {
-            entry.set_operation(operation);
-            self.tracker.position(entry, &place, digests)
-        });
-        let Ok(position) = position.as_ref().map(|own| own.as_ref()).transpose() else {
-            self.rows.other.count("superseded");
-            return Ok(());
-        };
-        if let Some((run, _)) = self.run_of(record) {
-            run.add_own(position);
-        }
-        if operation == SourceOperation::Update && record.before.is_none() {
-            self.check_update_key(record, place);
-        }
-        let (before, after) = (record.before.take(), record.after.take());
-        let context = Context {
-            record,
-            source: record
-                .source
-                .as_ref()
-                .ok_or_else(|| Error::internal("a change has no source"))?,
-            place,
-            position,
-            commit_micros: entry.as_ref().and_then(|entry| entry.commit_micros),
-            binding,
-        };
-        let (field, added) = match operation {
-            SourceOperation::Delete => ("before", self.add_delete(&context, before)?),
-            SourceOperation::Truncate => ("op", self.add_truncate(&context)?),
-            _ => (
-                "after",
-                match after {
-                    Some(after) => self.add_upsert(&context, operation, before, after)?,
-                    None => Err(Malformed),
-                },
-            ),
-        };
-        if added.is_err() {
-            let (before, after) = self.plan.change.image_fields();
-            let field = match (self.plan.change.source.format, field) {
-                (SourceFormat::Maxwell | SourceFormat::Canal, _) => "data",
-                (_, "before") => before,
-                _ => after,
-            };
-            let detail = "the change event has no row";
-            self.rows.refuse_field(place, Some(field), detail);
-        }
-        Ok(())
-    }
-
     /// Dumps of some tools hold key and value as text: they are put in as JSON and read again.
     fn add_wrapped(&mut self, record: &Record<'_>, wrapped: Raw<'_>, place: Place) -> Result<()> {
         let value = wrapped.string().filter(|text| is_document(text));
@@ -415,272 +332,6 @@ impl<'p> Decoder<'p> {
             None => self.offsets.push((topic.to_owned(), partition, next)),
         }
     }
-
-    /// The types of a record's row, where it has a schema that tells them.
-    fn binding(&mut self, record: &Record<'_>) -> Scanned<Option<Arc<Binding>>> {
-        let Some(schema) = self.values.current().filter(|_| record.has_schema) else {
-            return Ok(None);
-        };
-        let binding = match &schema.row {
-            RowSchema::Untyped => return Ok(None),
-            RowSchema::Unreadable => return Err(Malformed),
-            RowSchema::Typed(binding) => Arc::clone(binding),
-        };
-        if !schema.reported {
-            schema.reported = true;
-            binding.report(&mut self.fields);
-        }
-        Ok(Some(binding))
-    }
-
-    fn add_upsert<'a>(
-        &mut self,
-        context: &Context<'_, 'a>,
-        operation: SourceOperation,
-        before: Option<RowFields<'a>>,
-        after: RowFields<'a>,
-    ) -> Result<Scanned<()>> {
-        let record = context.record;
-        let binding = context.binding.clone();
-        let image = self.image(after, binding.clone());
-        let header = record.headers.and_then(old_key_header).map(unwrapped);
-        let half = self
-            .first_half
-            .take()
-            .filter(|_| plain(record.op) == Some("c"));
-        if let Some(header) = &header {
-            let old = self.key_image(Raw(header), binding);
-            let Ok(old) = old else {
-                return Ok(Err(Malformed));
-            };
-            return self
-                .push(context, operation, |column| image.cell(column), Some(&old))
-                .map(Ok);
-        }
-        if let Some(half) = half.filter(|half| context.source.tie().as_ref() == Some(&half.tie)) {
-            let Ok(old) = self.key_image(Raw(&half.key), half.binding.clone()) else {
-                return Ok(Err(Malformed));
-            };
-            if self.is_other_key(&old, &image) {
-                let old = Some(&old);
-                return self
-                    .push(context, operation, |column| image.cell(column), old)
-                    .map(Ok);
-            }
-        }
-        if let Some(before) = before {
-            let old = self.image(before, binding);
-            if self.is_other_key(&old, &image) {
-                self.push(
-                    context,
-                    SourceOperation::Delete,
-                    |column| old.cell(column),
-                    None,
-                )?;
-                let old = Some(&old);
-                return self
-                    .push(context, operation, |column| image.cell(column), old)
-                    .map(Ok);
-            }
-        }
-        self.push(context, operation, |column| image.cell(column), None)
-            .map(Ok)
-    }
-
-    fn add_delete<'a>(
-        &mut self,
-        context: &Context<'_, 'a>,
-        before: Option<RowFields<'a>>,
-    ) -> Result<Scanned<()>> {
-        let record = context.record;
-        let binding = context.binding.clone();
-        if before.is_none() && record.key.is_none() {
-            return Ok(Err(Malformed));
-        }
-        let before_text = before.as_ref().map(|before| before.text.0);
-        let row = match before {
-            Some(before) => self.image(before, binding.clone()),
-            None => Image {
-                slots: Vec::new(),
-                binding: binding.clone(),
-            },
-        };
-        let key_text = record.key.map(unwrapped);
-        let key = match &key_text {
-            Some(key) => self.key_image(Raw(key), binding.clone()).map(Some),
-            None => Ok(None),
-        };
-        let Ok(key) = key else {
-            return Ok(Err(Malformed));
-        };
-        let columns = &self.plan.columns;
-        if let Some(column) = self.filler_key(record, key.as_ref(), &row, before_text) {
-            let detail = "the delete has a filler in this key column, which is not in the source's replica identity; use \
-                the primary key as `keys`, or set REPLICA IDENTITY FULL and `source.check_delete_keys: false`";
-            self.rows.refuse_field(
-                context.place,
-                columns.get(column).map(|column| column.name.as_str()),
-                detail,
-            );
-            return Ok(Ok(()));
-        }
-        let is_key = |column: usize| self.plan.keys.contains(&column);
-        let from_key = |column: usize| {
-            is_key(column) && key.as_ref().is_some_and(|key| key.raw(column).is_some())
-        };
-        let cells: Vec<Cell<'_>> = (0..columns.len())
-            .map(|column| match &key {
-                Some(key) if from_key(column) => key.cell(column),
-                _ => match row.cell(column) {
-                    Cell::Absent => Cell::NotAuthored,
-                    cell => cell,
-                },
-            })
-            .collect();
-        let cell = |column: usize| cells.get(column).copied().unwrap_or(Cell::NotAuthored);
-        self.push(context, SourceOperation::Delete, cell, None)?;
-        let key = key_text.as_deref().or(before_text);
-        let half = key.zip(context.source.tie());
-        self.first_half = half.map(|(key, tie)| FirstHalf {
-            key: key.to_owned(),
-            binding,
-            tie,
-        });
-        Ok(Ok(()))
-    }
-
-    /// Adds a delete of which only the key is known.
-    pub(super) fn delete_key(
-        &mut self,
-        record: &Record<'_>,
-        place: Place,
-        position: Option<&Position<'_>>,
-        key: &Image<'_>,
-    ) -> Result<()> {
-        self.first_half = None;
-        let context = Context {
-            record,
-            source: &SourceBlock::default(),
-            place,
-            position,
-            commit_micros: None,
-            binding: None,
-        };
-        let keys = &self.plan.keys;
-        let cell = |column: usize| match keys.contains(&column) {
-            true => key.cell(column),
-            false => Cell::NotAuthored,
-        };
-        self.push(&context, SourceOperation::Delete, cell, None)
-    }
-
-    fn add_truncate(&mut self, context: &Context<'_, '_>) -> Result<Scanned<()>> {
-        self.first_half = None;
-        let cell = |_: usize| Cell::NotAuthored;
-        self.push(context, SourceOperation::Truncate, cell, None)
-            .map(Ok)
-    }
-
-    fn push<'c>(
-        &mut self,
-        context: &Context<'_, 'c>,
-        operation: SourceOperation,
-        cells: impl Fn(usize) -> Cell<'c>,
-        old_key: Option<&'c Image<'c>>,
-    ) -> Result<()> {
-        let plan = self.plan;
-        let record = context.record;
-        if operation != SourceOperation::Delete {
-            self.first_half = None;
-        }
-        let old_cells = old_key.and_then(|image| old_cells(plan, context, image));
-        let event = Event {
-            place: context.place,
-            operation,
-            position: context.position,
-            topic: plain(record.topic),
-        };
-        let has_metadata = self.has_metadata;
-        let format = plan.change.source.format;
-        let cell = |index: usize| {
-            let planned = plan.columns.get(index);
-            if has_metadata && let Some(field) = planned.and_then(|column| column.metadata) {
-                return Cell::Envelope(envelope_value(
-                    field,
-                    record,
-                    context.source,
-                    context.commit_micros,
-                ));
-            }
-            let cell = cells(index);
-            match cell {
-                _ if format == SourceFormat::Flat => cell,
-                Cell::Absent if record.is_partial => Cell::Unavailable,
-                Cell::Typed(raw, source) => {
-                    let bytes = matches!(source, super::SourceType::Bytes);
-                    if plan.placeholder.matches(raw, bytes) {
-                        Cell::Unavailable
-                    } else {
-                        cell
-                    }
-                }
-                Cell::Json(raw) if is_decimal_for_text(plan, index, raw) => {
-                    Cell::Typed(raw, &VARIABLE_SCALE)
-                }
-                Cell::Json(raw) => {
-                    let bytes = planned.is_some_and(|c| matches!(c.data_type, DataType::Binary));
-                    if plan.placeholder.matches(raw, bytes) {
-                        Cell::Unavailable
-                    } else {
-                        cell
-                    }
-                }
-                other => other,
-            }
-        };
-        let unnamed = unnamed_old_key(record, context.source);
-        self.rows
-            .push(&event, cell, old_cells.as_deref().or(unnamed))
-    }
-}
-
-/// The table's old key, of a record that changes its own; None where the table's is another one, of which the
-/// old record tells nothing.
-fn old_cells<'c>(
-    plan: &DecodePlan,
-    context: &Context<'_, 'c>,
-    old: &'c Image<'c>,
-) -> Option<Vec<Cell<'c>>> {
-    let cell = |key: &usize| {
-        let column = plan.columns.get(*key)?;
-        if let Some(field) = column.metadata {
-            let value =
-                envelope_value(field, context.record, context.source, context.commit_micros);
-            return Some(Cell::Envelope(value));
-        }
-        let cell = old.cell(*key);
-        (column.default.is_some() || !cell.is_lacking()).then_some(cell)
-    };
-    plan.keys.iter().map(cell).collect()
-}
-
-static VARIABLE_SCALE: super::SourceType = super::SourceType::VariableScaleDecimal;
-
-/// Whether a schema-less value is a `VariableScaleDecimal` for a string column, which then gets its digits. Keys,
-/// sequences and the rows of append tables keep the JSON text, because stored rows are identified by it.
-fn is_decimal_for_text(plan: &DecodePlan, column: usize, raw: Raw<'_>) -> bool {
-    raw.0.starts_with('{')
-        && matches!(
-            plan.change.source.format,
-            SourceFormat::Debezium | SourceFormat::DebeziumFlat
-        )
-        && !plan.keys.is_empty()
-        && plan
-            .columns
-            .get(column)
-            .is_some_and(|own| own.data_type == DataType::Utf8 && !own.strict)
-        && raw.0.matches(':').count() == 2
-        && crate::column::variable_scale(raw).is_ok()
 }
 
 /// The operation that Debezium's letter stands for.

@@ -2,7 +2,7 @@
 //!
 //! - `record`: the parts of a line; `shape`: how they are found; `source_block` is the envelope's `source`.
 //! - `schema`: Connect schemas, parsed once; `types`: their types; `typed`: how values decode.
-//! - `decoder`: what a record is, and the events that it makes; `key_change`: which two belong together;
+//! - `decoder`: what a record is; `events`: the events that it makes; `key_change`: which two belong together;
 //!   `image`: rows and keys by column.
 //! - `envelope`: metadata columns; `tombstone`: records without a value; `avro_json`: Avro printed as JSON.
 //! - `tables`: `source.table`; `identity`: keys that deletes lack; `placeholder`: unavailable values (R-K6).
@@ -10,6 +10,7 @@
 mod avro_json;
 mod decoder;
 mod envelope;
+mod events;
 mod identity;
 mod image;
 mod key_change;
@@ -23,6 +24,7 @@ mod tombstone;
 mod typed;
 mod types;
 
+pub(crate) use avro_json::has_wrapped_field;
 pub(crate) use decoder::{Decoder, decode_lines};
 pub(crate) use envelope::envelope_value;
 pub(crate) use image::unwrapped;

@@ -19,7 +19,9 @@ const WRAPS_MAX: usize = 2;
 
 /// What dump tools write around a record beside its topic, partition, offset, key, value and headers: kcat, rpk,
 /// kafkactl and those that print a consumer's record.
-pub(crate) const OF_DUMPS: [&str; 12] = [
+pub(crate) const OF_DUMPS: [&str; 14] = [
+    "routed",
+    "routed_table",
     "tstype",
     "ts",
     "broker",

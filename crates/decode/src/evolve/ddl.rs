@@ -1,82 +1,20 @@
-//! Debezium's schema change records: which of their column changes a table follows.
+//! Which of the changes in schema change records a table follows.
 
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tidegate_change::Warning;
 use tidegate_change::spec::{ChangeKind, ColumnChange, ResolvedSpec, SchemaEvolution, TableMode};
 
-use super::{is_reserved, statement, warnings};
-use crate::findings::{Findings, FoundAt};
+use super::announced::{Announced, Origin};
+use super::statement::TableChange;
+use super::{is_reserved, warnings};
+use crate::findings::Findings;
 use crate::names::same_name;
-use crate::plan::DecodePlan;
-
-/// A column change that the source announced.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Announced {
-    change: ColumnChange,
-    origin: Origin,
-    time_ms: Option<i64>,
-    at: FoundAt,
-}
-
-/// How the altered table relates to `source.table`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-enum Origin {
-    Only,
-    /// The setting is a list or a pattern.
-    OneOfSeveral,
-    /// There is no such setting; this is the table's qualified name.
-    Named(String),
-}
-
-/// The column changes of a schema change record, unless it belongs to another table.
-pub(crate) fn announced(plan: &DecodePlan, line: &str, at: &FoundAt) -> Option<Vec<Announced>> {
-    let record: Value = serde_json::from_str(line).ok()?;
-    let mut levels = std::iter::successors(Some(&record), |value| wrapped(value));
-    let (value, sql) = levels.find_map(|value| Some((value, value.get("ddl")?.as_str()?)))?;
-    let source = value.get("source")?;
-    let text = |name: &str| source.get(name)?.as_str().filter(|text| !text.is_empty());
-    let (db, schema, table) = (text("db"), text("schema"), text("table")?);
-    let origin = match &plan.change.filter {
-        Some(filter) if !filter.matches(db, schema, table) => return None,
-        Some(filter) if filter.single().is_some() => Origin::Only,
-        Some(_) => Origin::OneOfSeveral,
-        // A Kafka pipeline sends a schema change only to the tables of its source table.
-        None if record.get("routed") == Some(&Value::Bool(true)) => Origin::Only,
-        None => {
-            let parts: Vec<&str> = db.into_iter().chain(schema).chain([table]).collect();
-            Origin::Named(parts.join("."))
-        }
-    };
-    // The log position; the time is left out if there is one, since it may differ between deliveries.
-    let members = ["file", "pos", "scn", "commit_lsn"].map(|name| source.get(name));
-    let time = source.get("ts_ms");
-    let identity = serde_json::json!([sql, members, time.filter(|_| members == [None; 4])]);
-    let digest = xxhash_rust::xxh3::xxh3_64(identity.to_string().as_bytes());
-    let changes = statement::column_changes(sql).into_iter();
-    let changes = changes.map(|change| Announced {
-        change: ColumnChange {
-            statement: Some(format!("{digest:016x}")),
-            ..change
-        },
-        origin: origin.clone(),
-        time_ms: time.and_then(Value::as_i64),
-        at: at.clone(),
-    });
-    Some(changes.collect())
-}
-
-/// The value of a dumped record, or the payload next to a schema.
-fn wrapped(outer: &Value) -> Option<&Value> {
-    outer.get("value").or_else(|| outer.get("payload"))
-}
 
 impl Findings {
     /// The spec after the column changes that the source announced; None if the table follows none of them.
     /// `latest_ms` is the commit time of the table's latest change.
     #[must_use]
     pub fn follow_ddl(&self, spec: &ResolvedSpec, latest_ms: Option<i64>) -> Option<ResolvedSpec> {
-        if self.announced.is_empty() {
+        if self.ddl.columns.is_empty() {
             return None;
         }
         Some(self.walk_ddl(spec, latest_ms).0).filter(|next| next != spec)
@@ -84,8 +22,28 @@ impl Findings {
 
     /// Whether the batch has a schema change record about this column, so that earlier events still have it.
     pub(super) fn announces(&self, name: &str) -> bool {
-        let mut all = self.announced.iter();
+        let mut all = self.ddl.columns.iter();
         all.any(|own| same_name(&own.change.name, name))
+    }
+
+    /// Whether a record can be about this table.
+    pub(super) fn may_own(&self, origin: &Origin) -> bool {
+        let Origin::Named(name) = origin else {
+            return true;
+        };
+        let matches = |table: &String| match name.strip_suffix('*') {
+            Some(database) => table.starts_with(database),
+            None => table == name,
+        };
+        self.tables.is_empty() || self.tables.iter().any(matches)
+    }
+
+    /// The warnings about changes to the source table as a whole.
+    pub(super) fn table_warnings(&self) -> impl Iterator<Item = Warning> {
+        let is_applied = |change| change == TableChange::Truncated && self.ddl.has_truncates;
+        let all = self.ddl.tables.iter();
+        all.filter(move |(change, origin, _)| self.may_own(origin) && !is_applied(*change))
+            .map(|(change, _, at)| warnings::table_changed(*change).at(at.to_string()))
     }
 
     /// Applies what can be followed safely, and warns of the rest.
@@ -94,11 +52,8 @@ impl Findings {
         spec: &ResolvedSpec,
         latest_ms: Option<i64>,
     ) -> (ResolvedSpec, Vec<Warning>) {
-        let is_own = |own: &&Announced| match &own.origin {
-            Origin::Named(name) => self.tables.is_empty() || self.tables.contains(name),
-            Origin::Only | Origin::OneOfSeveral => true,
-        };
-        let mut all: Vec<&Announced> = self.announced.iter().filter(is_own).collect();
+        let all = self.ddl.columns.iter();
+        let mut all: Vec<&Announced> = all.filter(|own| self.may_own(&own.origin)).collect();
         all.sort_by_key(|own| own.time_ms);
         let (mut next, mut found) = (spec.clone(), Vec::new());
         for (position, own) in all.iter().enumerate() {

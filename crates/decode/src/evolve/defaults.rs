@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidegate_change::spec::{ResolvedSpec, TableMode};
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{json, types};
 
 use crate::findings::Findings;
@@ -25,10 +25,6 @@ pub(super) fn adopt(
     findings: &Findings,
     first: bool,
 ) {
-    // The values of an appended row identify it, so a default would make a redelivered record a new one.
-    if spec.spec.mode == TableMode::Append {
-        return;
-    }
     for (name, default) in &findings.defaults {
         let is_new = match first {
             true => findings.lacking.contains(name),

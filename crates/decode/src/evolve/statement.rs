@@ -1,6 +1,10 @@
-//! The column changes in an `ALTER TABLE` statement of MySQL, MariaDB or Oracle.
+//! What a DDL statement of MySQL, MariaDB or Oracle does to columns and rows.
 
+use serde::{Deserialize, Serialize};
 use tidegate_change::spec::{ChangeKind, ColumnChange};
+
+use super::definition::Fill;
+use super::tokens::{Token, Tokens, split_list, tokenize};
 
 /// Words after `DROP` that start something other than a column.
 const NOT_COLUMNS: [&str; 15] = [
@@ -21,146 +25,134 @@ const NOT_COLUMNS: [&str; 15] = [
     "unique",
 ];
 
-#[derive(Debug, PartialEq)]
-enum Token {
-    Word(String),
-    Quoted(String),
-    /// Punctuation, or `'` for a string literal.
-    Mark(char),
+/// A change to a table as a whole, for which the source sends no row events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum TableChange {
+    Dropped,
+    Renamed,
+    Truncated,
+    /// Partitions were truncated, dropped or exchanged.
+    Partitions,
 }
 
-/// The columns that a statement renames, drops or adds, in its order.
-pub(super) fn column_changes(sql: &str) -> Vec<ColumnChange> {
-    let tokens = tokenize(sql);
-    let statements = tokens.split(|token| *token == Token::Mark(';'));
-    statements
-        .filter_map(|tokens| clauses(Tokens(tokens)))
-        .flat_map(split_list)
-        .flat_map(|clause| changes_of(clause).unwrap_or_default())
-        .collect()
+/// A column change, with the value that an added column has in existing rows.
+pub(super) type ColumnClause = (ColumnChange, Option<Fill>);
+
+/// The effects of some statements, in their order.
+#[derive(Debug, Default)]
+pub(super) struct Effects {
+    pub columns: Vec<ColumnClause>,
+    /// With the parts of the table's name. A dropped database is its name and `*`.
+    pub tables: Vec<(TableChange, Vec<String>)>,
 }
 
-fn tokenize(mut sql: &str) -> Vec<Token> {
-    let is_word = |c: char| c.is_alphanumeric() || matches!(c, '_' | '$' | '#');
-    let mut tokens = Vec::new();
-    while let Some(first) = sql.chars().next() {
-        let (_, rest) = sql.split_at(first.len_utf8());
-        sql = if let Some(comment) = sql.strip_prefix("/*") {
-            comment.split_once("*/").map_or("", |(_, rest)| rest)
-        } else if sql.starts_with("--") || first == '#' {
-            sql.split_once('\n').map_or("", |(_, rest)| rest)
-        } else if matches!(first, '`' | '"' | '\'') {
-            let (text, rest) = quoted(rest, first);
-            tokens.push(match first {
-                '\'' => Token::Mark(first),
-                _ => Token::Quoted(text),
-            });
-            rest
-        } else if is_word(first) {
-            let (word, rest) = sql.split_at(sql.find(|c| !is_word(c)).unwrap_or(sql.len()));
-            tokens.push(Token::Word(word.to_owned()));
-            rest
-        } else {
-            tokens.extend((!first.is_whitespace()).then_some(Token::Mark(first)));
-            rest
-        };
+pub(super) fn effects(sql: &str) -> Effects {
+    let mut effects = Effects::default();
+    for tokens in tokenize(sql).split(|token| *token == Token::Mark(';')) {
+        effects.add_statement(Tokens(tokens));
     }
-    tokens
+    effects
 }
 
-/// The text up to the closing quote, and what follows it.
-fn quoted(sql: &str, quote: char) -> (String, &str) {
-    let (mut text, mut chars) = (String::new(), sql.chars());
-    while let Some(c) = chars.next() {
-        let is_escape = c == '\\' && quote != '`';
-        if is_escape || (c == quote && chars.as_str().starts_with(quote)) {
-            text.extend(chars.next());
-        } else if c == quote {
-            break;
-        } else {
-            text.push(c);
+impl Effects {
+    fn add_statement(&mut self, mut tokens: Tokens<'_>) -> Option<()> {
+        if tokens.take("alter") {
+            return self.add_alter(tokens);
         }
-    }
-    (text, chars.as_str())
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Tokens<'a>(&'a [Token]);
-
-impl<'a> Tokens<'a> {
-    /// Skips keywords if all of them follow.
-    fn take(&mut self, words: &str) -> bool {
-        let mut rest = self.0;
-        for word in words.split(' ') {
-            match rest.split_first() {
-                Some((Token::Word(own), next)) if own.eq_ignore_ascii_case(word) => rest = next,
-                _ => return false,
+        if tokens.take("drop database") || tokens.take("drop schema") {
+            tokens.take("if exists");
+            self.add_table(TableChange::Dropped, &[tokens.name()?, "*"]);
+            return Some(());
+        }
+        let drops = ["drop table", "drop tables", "create or replace table"];
+        let change = if drops.iter().any(|words| tokens.take(words)) {
+            TableChange::Dropped
+        } else if tokens.take("rename") {
+            TableChange::Renamed
+        } else {
+            tokens.take("truncate").then_some(TableChange::Truncated)?
+        };
+        tokens.take("table");
+        tokens.take("tables");
+        tokens.take("if exists");
+        for mut item in split_list(tokens) {
+            self.add_table(change, &item.qualified_name()?);
+            if change == TableChange::Renamed && item.skip_past("to") {
+                self.add_table(change, &item.qualified_name()?);
             }
         }
-        self.0 = rest;
-        true
+        Some(())
     }
 
-    fn take_mark(&mut self, mark: char) -> bool {
-        let rest = self.0.strip_prefix(&[Token::Mark(mark)]);
-        self.0 = rest.unwrap_or(self.0);
-        rest.is_some()
+    fn add_alter(&mut self, mut tokens: Tokens<'_>) -> Option<()> {
+        tokens.take("online");
+        tokens.take("ignore");
+        tokens.take("table").then_some(())?;
+        tokens.take("if exists");
+        let table = tokens.qualified_name()?;
+        tokens.take("nowait");
+        if tokens.take("wait") {
+            tokens.name()?;
+        }
+        for clause in split_list(tokens) {
+            let Some((change, other)) = table_change(clause) else {
+                self.columns.extend(changes_of(clause).unwrap_or_default());
+                continue;
+            };
+            self.add_table(change, &table);
+            other.iter().for_each(|name| self.add_table(change, name));
+        }
+        Some(())
     }
 
-    fn name(&mut self) -> Option<&'a str> {
-        let (Token::Word(name) | Token::Quoted(name), rest) = self.0.split_first()? else {
-            return None;
-        };
-        self.0 = rest;
-        Some(name)
-    }
-
-    /// One name, or the first name of each item in parentheses.
-    fn names(mut self) -> Vec<&'a str> {
-        let items = match self.take_mark('(') {
-            true => split_list(self),
-            false => vec![self],
-        };
-        items.into_iter().filter_map(|mut own| own.name()).collect()
+    fn add_table(&mut self, change: TableChange, name: &[&str]) {
+        let name = name.iter().map(|part| (*part).to_owned());
+        self.tables.push((change, name.collect()));
     }
 }
 
-/// What follows the table's name.
-fn clauses(mut tokens: Tokens<'_>) -> Option<Tokens<'_>> {
-    tokens.take("alter").then_some(())?;
-    tokens.take("online");
-    tokens.take("ignore");
-    tokens.take("table").then_some(())?;
-    tokens.take("if exists");
-    tokens.name()?;
-    while tokens.take_mark('.') {
-        tokens.name()?;
+/// What a clause does to its table, and the other table that it does the same to.
+fn table_change(mut clause: Tokens<'_>) -> Option<(TableChange, Option<Vec<&str>>)> {
+    if clause.take("rename") {
+        let parts = [
+            "column",
+            "index",
+            "key",
+            "constraint",
+            "partition",
+            "subpartition",
+        ];
+        let is_part = parts.iter().any(|word| clause.take(word));
+        clause.take("to");
+        clause.take("as");
+        return (!is_part).then(|| (TableChange::Renamed, clause.qualified_name()));
     }
-    tokens.take("nowait");
-    if tokens.take("wait") {
-        tokens.name()?;
-    }
-    Some(tokens)
+    let verbs = [
+        "truncate", "drop", "exchange", "discard", "import", "convert",
+    ];
+    let objects = [
+        "partition",
+        "partitions",
+        "subpartition",
+        "subpartitions",
+        "tablespace",
+        "table",
+    ];
+    let moves_rows =
+        verbs.iter().any(|word| clause.take(word)) && objects.iter().any(|word| clause.take(word));
+    let other = clause.skip_past("table").then(|| clause.qualified_name());
+    moves_rows.then(|| (TableChange::Partitions, other.flatten()))
 }
 
-/// Splits at the commas outside parentheses.
-fn split_list(tokens: Tokens<'_>) -> Vec<Tokens<'_>> {
-    let mut depth = 0;
-    let items = tokens.0.split(|token| {
-        depth += i32::from(*token == Token::Mark('(')) - i32::from(*token == Token::Mark(')'));
-        depth == 0 && *token == Token::Mark(',')
-    });
-    items.map(Tokens).collect()
-}
-
-fn changes_of(mut clause: Tokens<'_>) -> Option<Vec<ColumnChange>> {
+fn changes_of(mut clause: Tokens<'_>) -> Option<Vec<ColumnClause>> {
     let is_rename = clause.take("rename column");
     if is_rename || clause.take("change column") || clause.take("change") {
         clause.take("if exists");
         let from = clause.name()?;
         (!is_rename || clause.take("to")).then_some(())?;
         let to = clause.name()?;
-        return (!from.eq_ignore_ascii_case(to)).then(|| vec![ColumnChange::new(from, Some(to))]);
+        let change = ColumnChange::new(from, Some(to));
+        return (!from.eq_ignore_ascii_case(to)).then(|| vec![(change, None)]);
     }
     let kind = if clause.take("add") {
         ChangeKind::Added
@@ -176,11 +168,14 @@ fn changes_of(mut clause: Tokens<'_>) -> Option<Vec<ColumnChange>> {
     }
     clause.take("if exists");
     clause.take("if not exists");
-    let change = |name| ColumnChange {
-        kind: kind.clone(),
-        ..ColumnChange::new(name, None)
+    let change = |mut item: Tokens<'_>| {
+        let change = ColumnChange {
+            kind: kind.clone(),
+            ..ColumnChange::new(item.name()?, None)
+        };
+        Some((change, Fill::of(item).filter(|_| kind == ChangeKind::Added)))
     };
-    Some(clause.names().into_iter().map(change).collect())
+    Some(clause.items().into_iter().filter_map(change).collect())
 }
 
 #[cfg(test)]
@@ -188,17 +183,20 @@ mod tests {
     use super::*;
 
     fn changes(sql: &str) -> String {
-        let text = |change: &ColumnChange| match change.target() {
+        let text = |(change, _): &ColumnClause| match change.target() {
             Some(to) => format!("{}>{to}", change.name),
             None if change.kind == ChangeKind::Added => format!("+{}", change.name),
             None => format!("-{}", change.name),
         };
-        let texts: Vec<_> = column_changes(sql).iter().map(text).collect();
+        let effects = effects(sql);
+        let tables = effects.tables.iter();
+        let tables = tables.map(|(change, name)| format!("{change:?}:{}", name.join(".")));
+        let texts: Vec<_> = effects.columns.iter().map(text).chain(tables).collect();
         texts.join(" ")
     }
 
     #[test]
-    fn column_clauses_are_found() {
+    fn changes_are_found() {
         for (sql, expected) in [
             ("ALTER TABLE t RENAME COLUMN a TO b", "a>b"),
             (
@@ -209,20 +207,38 @@ mod tests {
             ("ALTER TABLE t SET UNUSED COLUMN a", "-a"),
             ("ALTER TABLE t ADD (a NUMBER(5,2), b DATE)", "+a +b"),
             ("ALTER TABLE t DROP COLUMN IF EXISTS a", "-a"),
+            (
+                "DROP TABLE IF EXISTS `d`.`t`, u /* x */",
+                "Dropped:d.t Dropped:u",
+            ),
+            ("DROP DATABASE d", "Dropped:d.*"),
+            ("RENAME TABLE t TO d.u", "Renamed:t Renamed:d.u"),
+            (
+                "ALTER TABLE t DROP a, RENAME TO u",
+                "-a Renamed:t Renamed:u",
+            ),
+            ("TRUNCATE t", "Truncated:t"),
+            ("ALTER TABLE t TRUNCATE PARTITION p0, p1", "Partitions:t"),
+            ("ALTER TABLE t DROP PARTITION p0", "Partitions:t"),
+            (
+                "ALTER TABLE t EXCHANGE PARTITION p WITH TABLE u",
+                "Partitions:t Partitions:u",
+            ),
         ] {
             assert_eq!(changes(sql), expected, "{sql}");
         }
     }
 
     #[test]
-    fn other_clauses_change_no_column() {
+    fn other_statements_change_nothing() {
         for sql in [
             "ALTER TABLE t DROP PRIMARY KEY, DROP INDEX a, DROP FOREIGN KEY b, ADD KEY a (a, b)",
             "ALTER TABLE t CHANGE a a int COMMENT 'it''s \\', drop b'",
             "ALTER TABLE t ALTER COLUMN a DROP DEFAULT",
-            "ALTER TABLE t RENAME TO u, RENAME INDEX a TO b",
+            "ALTER TABLE t RENAME INDEX a TO b, CONVERT TO CHARACTER SET utf8mb4",
             "ALTER TABLE t DROP UNUSED COLUMNS",
-            "DROP TABLE t",
+            "ALTER TABLE t ADD PARTITION (PARTITION p VALUES LESS THAN (5))",
+            "DROP TEMPORARY TABLE t",
             "ALTER TABLE t DROP",
         ] {
             assert_eq!(changes(sql), "", "{sql}");

@@ -6,6 +6,7 @@ use tidegate_change::spec::{
 };
 use tidegate_change::{Error, Warning};
 
+use super::statement::TableChange;
 use crate::findings::Findings;
 
 const NOT_APPLIED: &str = "DDL_NOT_APPLIED";
@@ -19,10 +20,11 @@ impl Findings {
         after: &ResolvedSpec,
         latest_ms: Option<i64>,
     ) -> Vec<Warning> {
-        let mut warnings = match self.announced.is_empty() {
+        let mut warnings = match self.ddl.columns.is_empty() {
             true => Vec::new(),
             false => self.walk_ddl(after, latest_ms).1,
         };
+        warnings.extend(self.table_warnings().chain(self.fill_warnings(after)));
         let Some(before) = before else {
             warnings.extend(self.renames_within(after));
             return warnings;
@@ -126,7 +128,7 @@ fn command(spec: &ResolvedSpec, flag: &str, arguments: &[&str]) -> String {
 fn added(spec: &ResolvedSpec, own: &ResolvedColumn) -> Warning {
     let name = &own.column.name;
     let message = match own.column.default {
-        Some(_) => "added from the source, and existing rows got the default in the event's schema; if the source \
+        Some(_) => "added from the source, and existing rows got the source's default; if the source \
                     computed their values, take a new snapshot"
             .to_owned(),
         // Such rows have set the column to NULL (R-N5), so a default would not fill them.
@@ -202,6 +204,36 @@ pub(super) fn not_applied(spec: &ResolvedSpec, change: &ColumnChange, reason: &s
         NOT_APPLIED,
         format!("{what}, but {reason}; to follow the source, run {command}"),
     )
+}
+
+pub(super) fn not_filled(spec: &ResolvedSpec, name: &str) -> Warning {
+    let message = format!(
+        "the source added it with a value in existing rows, which they lack here; for a constant run {} once the \
+         table has the column, otherwise take a new snapshot",
+        command(spec, "set-default", &[name, "VALUE"])
+    );
+    Warning::new(NOT_APPLIED, message).in_column(name)
+}
+
+pub(super) fn table_changed(change: TableChange) -> Warning {
+    let message = match change {
+        TableChange::Dropped => {
+            "the source table was dropped, and its rows remain here; drop this table, or resync it with a snapshot"
+        }
+        TableChange::Renamed => {
+            "the source table was renamed or replaced; add its new name to source.table or to the pipeline's `match`, \
+             and resync with a snapshot if another table took its name"
+        }
+        TableChange::Truncated => {
+            "the source table was truncated, and its rows remain here unless the connector sends truncate events; set \
+             skipped.operations=none, and resync with a snapshot"
+        }
+        TableChange::Partitions => {
+            "partitions of the source table were truncated, dropped or exchanged, which sends no row events; resync \
+             with a snapshot"
+        }
+    };
+    Warning::new("SOURCE_DDL", message)
 }
 
 pub(super) fn refused(change: &ColumnChange, error: &Error) -> Warning {

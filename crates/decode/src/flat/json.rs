@@ -5,12 +5,17 @@ use tidegate_change::source::Place;
 use tidegate_change::{Result, Warning};
 
 use crate::chunk::{Chunk, Content};
-use crate::debezium::FLAT_TOMBSTONE;
+use crate::debezium::{FLAT_TOMBSTONE, has_wrapped_field};
 use crate::findings::{FieldOrder, Findings, Infer};
 use crate::plan::{DecodePlan, Decoded};
 use crate::records::LineRecords;
 use crate::rows::{BATCH_EVENTS, Cell, Event, Rows};
 use crate::scan::{Malformed, Raw, Scanner};
+
+/// One row in this many is checked for the wrappers of Avro's JSON encoding, as are the first ones.
+const WRAPPER_SAMPLE: u64 = 64;
+const WRAPPERS: &str = "values are wrapped as in Avro's JSON encoding, such as {\"string\": \"a\"}, and were not \
+    unwrapped; apply the Avro file itself or read the topic with a pipeline, or declare the column as a struct";
 
 /// The text of one row, and where it came from.
 #[derive(Clone, Copy, Debug)]
@@ -112,6 +117,12 @@ fn add_row<'a>(
     if scanned == Err(Malformed) || scanner.peek().is_some() {
         rows.refuse_json(place, text);
         return Ok(());
+    }
+    let is_sampled = row < WRAPPER_SAMPLE || row.is_multiple_of(WRAPPER_SAMPLE);
+    if is_sampled && has_wrapped_field(fields.plan(), Raw(text.trim())) {
+        let at = format!("{} {place}", rows.source().file);
+        rows.warnings
+            .push(Warning::new("WRONG_FORMAT", WRAPPERS).at(at));
     }
     let event = Event {
         topic,

@@ -2,36 +2,42 @@
 //!
 //! An event at fault keeps its place until the end, so that columns stay in step; `keep` drops it then.
 
+mod authored;
+mod event;
 mod explain;
 mod fault;
 mod keep;
 mod needed;
 mod notes;
+mod old_keys;
 mod sparse;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::builder::BooleanBufferBuilder;
-use arrow::array::{ArrayRef, Int32Array, RecordBatch, RecordBatchOptions, StructArray};
-use arrow::buffer::{BooleanBuffer, NullBuffer};
-use arrow::datatypes::{DataType, Field, Fields, Schema};
+use arrow::array::{ArrayRef, Int32Array, RecordBatch, RecordBatchOptions};
+use arrow::buffer::BooleanBuffer;
+use arrow::datatypes::{DataType, Field, Schema};
 use tidegate_change::position::FROM_FILE_NAME;
 use tidegate_change::source::{InvalidEvent, Origin, OtherRecords, Place, SourceOperation};
 use tidegate_change::spec::AbsentFields;
-use tidegate_change::text::{Failure, Parsed};
-use tidegate_change::{Code, Error, Result, SourceBatch};
+use tidegate_change::text::Failure;
+use tidegate_change::{Error, Result, SourceBatch};
 
+use self::authored::Authored;
+pub(crate) use self::event::{Cell, Event};
 use self::fault::Fault;
 pub(crate) use self::fault::INVALID_ENCODING;
 pub(crate) use self::keep::keep;
 use self::notes::Tally;
 pub use self::notes::{NANOSECONDS, SEQUENCE_TRUNCATED};
+use self::old_keys::is_unnamed;
 use self::sparse::Sparse;
-use crate::column::{Column, Notes, Scalar, note};
-use crate::debezium::{SourceType, append_typed};
+use crate::column::{Column, Notes};
+use crate::debezium::append_typed;
 use crate::findings::{FoundAt, two_positions};
-use crate::order::{OtherKind, Position, Positions};
+use crate::order::{OtherKind, Positions};
 use crate::parquet_file::append_arrow;
 use crate::paths::PathValue;
 use crate::plan::DecodePlan;
@@ -42,55 +48,8 @@ use crate::seen::Seen;
 /// Most events in a batch, about: halves of a key change are not cut apart.
 pub(crate) const BATCH_EVENTS: usize = 1 << 16;
 
-/// What an event says of one column.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Cell<'a> {
-    /// A JSON value without type.
-    Json(Raw<'a>),
-    /// A JSON value of a type that the event's schema names.
-    Typed(Raw<'a>, &'a SourceType),
-    /// Text, of CSV.
-    Text(&'a str),
-    /// A value of the envelope.
-    Envelope(Option<Scalar<'a>>),
-    /// A value of an array.
-    Arrow(&'a ArrayRef, usize),
-    /// NULL.
-    Null,
-    /// The event has no such field.
-    Absent,
-    /// The event's schema has no such field (R-N5).
-    NotAuthored,
-    /// The source could not tell the value (R-K6).
-    Unavailable,
-}
-
-impl Cell<'_> {
-    /// Whether there is no such field, so that the column's default stands in.
-    pub(crate) fn is_lacking(&self) -> bool {
-        matches!(self, Self::Absent | Self::NotAuthored)
-    }
-}
-
-/// An event apart from its columns.
-pub(crate) struct Event<'a> {
-    pub(crate) place: Place,
-    pub(crate) operation: SourceOperation,
-    pub(crate) position: Option<&'a Position<'a>>,
-    pub(crate) topic: Option<&'a str>,
-}
-
-impl Event<'_> {
-    /// An event of a source without envelope.
-    pub(crate) fn flat(place: Place) -> Self {
-        Self {
-            place,
-            operation: SourceOperation::Unspecified,
-            position: None,
-            topic: None,
-        }
-    }
-}
+/// Field metadata that marks a column in which some event has an unavailable value (R-K6).
+pub const HAS_UNAVAILABLE: &str = "tidegate.has_unavailable";
 
 /// The batch so far.
 #[derive(Debug)]
@@ -130,53 +89,6 @@ pub(crate) struct Rows<'p> {
     nanos: Vec<i32>,
     absent: u64,
     unrepresentable: u64,
-}
-
-/// Which events author a column, taken in runs: most author all columns.
-#[derive(Debug)]
-struct Authored {
-    bits: Option<BooleanBufferBuilder>,
-    /// What the last events do, and how many in a row; `bits` has those before.
-    last: bool,
-    run: usize,
-    any: bool,
-}
-
-impl Authored {
-    fn new() -> Self {
-        Self {
-            bits: None,
-            last: true,
-            run: 0,
-            any: false,
-        }
-    }
-
-    #[inline]
-    fn push(&mut self, authored: bool) {
-        if authored != self.last {
-            self.end_run();
-            self.last = authored;
-        }
-        self.run += 1;
-        self.any |= authored;
-    }
-
-    #[inline(never)]
-    fn end_run(&mut self) {
-        let bits = self
-            .bits
-            .get_or_insert_with(|| BooleanBufferBuilder::new(0));
-        bits.append_n(std::mem::take(&mut self.run), self.last);
-    }
-
-    /// None when all events do.
-    fn finish(&mut self) -> Option<BooleanBuffer> {
-        if self.bits.is_some() {
-            self.end_run();
-        }
-        self.bits.as_mut().map(BooleanBufferBuilder::finish)
-    }
 }
 
 impl<'p> Rows<'p> {
@@ -305,12 +217,6 @@ impl<'p> Rows<'p> {
         let is_unavailable = |index: usize| matches!(cells(index), Cell::Unavailable);
         let old_key =
             old_key.filter(|old| !is_unnamed(old) || (0..self.columns.len()).any(is_unavailable));
-        if old_key.is_some() {
-            // The batch has such a column even if no event sets it, unlike one that the source lacks (R-N5).
-            for (index, authors) in self.authored.iter_mut().enumerate() {
-                authors.any |= is_unavailable(index);
-            }
-        }
         self.push_old_key(old_key, &mut fault)?;
         self.push_position(event)?;
         let before = self.len();
@@ -364,17 +270,26 @@ impl<'p> Rows<'p> {
                 builder.append_null();
                 Ok(())
             }
-            Cell::Absent | Cell::NotAuthored | Cell::Unavailable => match &column.default {
+            Cell::Absent | Cell::NotAuthored | Cell::Unavailable | Cell::Omitted => match &column
+                .default
+            {
                 Some(default) if operation != SourceOperation::Truncate && cell.is_lacking() => {
+                    // Conditions see the default either way. The merge gives it to a row that has no value to keep.
+                    authored =
+                        plan.absent == AbsentFields::Null || column.strict || plan.keys.is_empty();
+                    self.authored.get_mut(index)?.any = true;
                     builder.append_json(Raw(default))
                 }
                 _ => {
                     let counted = upsert && plan.absent == AbsentFields::Null;
                     authored = counted && matches!(cell, Cell::Absent);
                     self.absent += u64::from(authored);
-                    *self.lacking.get_mut(index)? |= upsert && cell.is_lacking();
+                    let is_unavailable = matches!(cell, Cell::Unavailable);
+                    *self.lacking.get_mut(index)? |= upsert && !is_unavailable;
+                    let authors = self.authored.get_mut(index)?;
+                    authors.has_unavailable |= upsert && is_unavailable;
                     // A column that is missing from the batch would take its default in every event.
-                    self.authored.get_mut(index)?.any |= column.default.is_some();
+                    authors.any |= authors.has_unavailable || column.default.is_some();
                     builder.append_null();
                     Ok(())
                 }
@@ -430,59 +345,6 @@ impl<'p> Rows<'p> {
             event,
             upsert,
         )
-    }
-
-    fn push_old_key(
-        &mut self,
-        cells: Option<&[Cell<'_>]>,
-        fault: &mut Option<Fault>,
-    ) -> Result<()> {
-        let plan = self.plan;
-        let Some(cells) = cells else {
-            if let Some((keys, validity)) = &mut self.old_keys {
-                keys.iter_mut().for_each(Column::append_null);
-                validity.append(false);
-            }
-            return Ok(());
-        };
-        if self.old_keys.is_none() {
-            let columns = plan.keys.iter().filter_map(|key| plan.columns.get(*key));
-            let mut keys = columns.map(|c| c.builder()).collect::<Result<Vec<_>>>()?;
-            let length = self.operations.len();
-            keys.iter_mut()
-                .for_each(|key| (0..length).for_each(|_| key.append_null()));
-            let mut validity = BooleanBufferBuilder::new(length);
-            validity.append_n(length, false);
-            self.old_keys = Some((keys, validity));
-        }
-        let Some((keys, validity)) = &mut self.old_keys else {
-            return Err(Error::internal("old keys have no columns"));
-        };
-        if is_unnamed(cells) {
-            keys.iter_mut().for_each(Column::append_null);
-            validity.append(true);
-            return Ok(());
-        }
-        let mut whole = Ok(());
-        for (position, key) in keys.iter_mut().enumerate() {
-            let default = plan
-                .keys
-                .get(position)
-                .and_then(|key| plan.columns.get(*key));
-            let default = default.and_then(|column| column.default.as_deref());
-            let cell = cells.get(position).copied().unwrap_or(Cell::Absent);
-            note(&mut whole, append_key(key, cell, default));
-        }
-        validity.append(whole.is_ok());
-        if whole.is_err() && fault.is_none() {
-            *fault = Some(Fault {
-                field: "__debezium.oldkey".into(),
-                code: Code::InvalidValue,
-                detail: "failed to read the old key of a key change".into(),
-                policy: None,
-            });
-        }
-        Ok(())
     }
 
     /// Records of one topic share its name.
@@ -600,6 +462,10 @@ impl<'p> Rows<'p> {
                         .metadata_mut()
                         .insert(FROM_FILE_NAME.into(), String::new());
                 }
+                if authors.has_unavailable {
+                    let metadata = field.metadata_mut();
+                    metadata.insert(HAS_UNAVAILABLE.into(), String::new());
+                }
                 fields.push(field);
                 arrays.push(builder.finish()?);
                 authored.push(authors.finish());
@@ -616,42 +482,5 @@ impl<'p> Rows<'p> {
         let columns = RecordBatch::try_new_with_options(schema, arrays, &options)
             .map_err(|e| Error::internal("decoded columns are out of step").with_source(e))?;
         Ok((columns, authored))
-    }
-
-    fn finish_old_keys(&mut self) -> Result<Option<StructArray>> {
-        let plan = self.plan;
-        let Some((mut keys, mut validity)) = self.old_keys.take() else {
-            return Ok(None);
-        };
-        let planned = plan.keys.iter().filter_map(|key| plan.columns.get(*key));
-        let fields: Fields = planned
-            .map(|c| Field::new(&c.name, c.data_type.clone(), true))
-            .collect();
-        let arrays = keys
-            .iter_mut()
-            .map(Column::finish)
-            .collect::<Result<Vec<_>>>()?;
-        let length = validity.len();
-        let nulls = Some(NullBuffer::new(validity.finish()));
-        StructArray::try_new_with_length(fields, arrays, nulls, length)
-            .map(Some)
-            .map_err(|e| Error::internal("old keys are out of step").with_source(e))
-    }
-}
-
-fn is_unnamed(old_key: &[Cell<'_>]) -> bool {
-    matches!(old_key, [Cell::Unavailable])
-}
-
-fn append_key(key: &mut Column, cell: Cell<'_>, default: Option<&str>) -> Parsed<()> {
-    match (cell, default) {
-        (Cell::Json(raw), _) if !raw.is_null() => key.append_json(raw),
-        (Cell::Typed(raw, source), _) if !raw.is_null() => append_typed(key, raw, source),
-        (Cell::Envelope(Some(value)), _) => key.append(value),
-        (Cell::Absent | Cell::NotAuthored, Some(default)) => key.append_json(Raw(default)),
-        _ => {
-            key.append_null();
-            Err(Failure::Invalid)
-        }
     }
 }

@@ -72,7 +72,7 @@ fn types_widen_only_where_the_spec_says_so() {
 #[test]
 fn names_that_no_column_can_have_are_refused() {
     for (name, code) in [
-        ("__START_AT", Code::ReservedColumn),
+        ("_commit_version", Code::ReservedColumn),
         ("__tidegate_seq", Code::ReservedColumn),
         ("ID", Code::InvalidRecord),
     ] {

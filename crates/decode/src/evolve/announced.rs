@@ -1,0 +1,176 @@
+//! Reads the schema change records of Debezium, Maxwell and Canal.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tidegate_change::spec::ColumnChange;
+
+use super::definition::Fill;
+use super::statement::{self, TableChange};
+use crate::findings::FoundAt;
+use crate::names::same_name;
+use crate::plan::DecodePlan;
+
+/// What some schema change records announce.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Announcements {
+    pub(super) columns: Vec<Announced>,
+    pub(super) tables: Vec<(TableChange, Origin, FoundAt)>,
+    /// Whether the stream also has truncate events.
+    pub(crate) has_truncates: bool,
+}
+
+/// A column change that the source announced.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Announced {
+    pub change: ColumnChange,
+    pub fill: Option<Fill>,
+    pub origin: Origin,
+    pub time_ms: Option<i64>,
+    pub at: FoundAt,
+}
+
+/// How the altered table relates to `source.table`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) enum Origin {
+    Only,
+    /// The setting is a list or a pattern.
+    OneOfSeveral,
+    /// There is no such setting; this is the table's qualified name.
+    Named(String),
+}
+
+/// A schema change record of any format.
+struct DdlRecord<'a> {
+    sql: &'a str,
+    /// Debezium's `source`, or else the message.
+    source: &'a Value,
+    /// The source table that a pipeline delivered the record for; empty if it does not say.
+    routed: Option<&'a str>,
+}
+
+impl Announcements {
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.columns.extend(other.columns);
+        self.tables.extend(other.tables);
+        self.has_truncates |= other.has_truncates;
+    }
+
+    /// Adds the changes in a line, unless they belong to another table.
+    pub(crate) fn add(&mut self, plan: &DecodePlan, line: &str, at: &FoundAt) {
+        let levels = std::iter::successors(serde_json::from_str(line).ok(), wrapped);
+        let levels: Vec<Value> = levels.collect();
+        let Some(record) = DdlRecord::find(&levels) else {
+            return;
+        };
+        let effects = statement::effects(record.sql);
+        // A snapshot describes each table by dropping and creating it.
+        let snapshot = record.source.get("snapshot");
+        let is_snapshot =
+            snapshot.is_some_and(|own| !own.is_null() && own != "false" && own != false);
+        for (change, name) in effects.tables.iter().filter(|_| !is_snapshot) {
+            let name: Vec<&str> = name.iter().map(String::as_str).collect();
+            let origin = record.origin(plan, &name);
+            self.tables
+                .extend(origin.map(|own| (*change, own, at.clone())));
+        }
+        // After a rename, Debezium lists both names.
+        let mut names = record
+            .text("table")
+            .into_iter()
+            .flat_map(|own| own.split(','));
+        let Some(origin) = names.find_map(|name| record.origin(plan, &[name])) else {
+            return;
+        };
+        let statement = Some(record.digest());
+        let columns = effects.columns.into_iter();
+        self.columns.extend(columns.map(|(change, fill)| Announced {
+            change: ColumnChange {
+                statement: statement.clone(),
+                ..change
+            },
+            fill,
+            origin: origin.clone(),
+            time_ms: record.time().and_then(Value::as_i64),
+            at: at.clone(),
+        }));
+    }
+}
+
+/// The value of a dumped record, or the payload next to a schema.
+fn wrapped(outer: &Value) -> Option<Value> {
+    match outer.get("value").or_else(|| outer.get("payload"))? {
+        Value::String(text) => serde_json::from_str(text).ok(),
+        inner => Some(inner.clone()),
+    }
+}
+
+impl<'a> DdlRecord<'a> {
+    fn find(levels: &'a [Value]) -> Option<Self> {
+        let (sql, source) = levels.iter().find_map(|own| match own.get("ddl") {
+            Some(sql) => Some((sql.as_str()?, own.get("source")?)),
+            None => Some((own.get("sql")?.as_str()?, own)),
+        })?;
+        let outer = levels.first()?;
+        let table = outer.get("routed_table").and_then(Value::as_str);
+        let is_routed = outer.get("routed") == Some(&Value::Bool(true));
+        Some(Self {
+            sql,
+            source,
+            routed: is_routed.then(|| table.unwrap_or_default()),
+        })
+    }
+
+    fn text(&self, name: &str) -> Option<&'a str> {
+        let text = self.source.get(name)?.as_str();
+        text.filter(|text| !text.is_empty())
+    }
+
+    /// In milliseconds. Maxwell uses that unit for DDL, unlike for rows.
+    fn time(&self) -> Option<&'a Value> {
+        let mut names = ["ts_ms", "es", "ts"].into_iter();
+        names.find_map(|name| self.source.get(name))
+    }
+
+    /// Identifies the statement by its log position, or else by its time, which may differ between deliveries.
+    fn digest(&self) -> String {
+        let [file, pos, scn, lsn, position] =
+            ["file", "pos", "scn", "commit_lsn", "position"].map(|name| self.source.get(name));
+        let members = [file, pos.or(position), scn, lsn];
+        let time = self.time().filter(|_| members == [None; 4]);
+        let identity = serde_json::json!([self.sql, members, time]).to_string();
+        format!("{:016x}", xxhash_rust::xxh3::xxh3_64(identity.as_bytes()))
+    }
+
+    /// How a table that the record names relates to this one; None if it is another.
+    fn origin(&self, plan: &DecodePlan, name: &[&str]) -> Option<Origin> {
+        let (table, qualifiers) = name.split_last()?;
+        let qualifier = qualifiers.last().copied();
+        let db = self.text("db").or_else(|| self.text("database"));
+        let (db, schema) = match self.text("schema") {
+            Some(schema) => (db, qualifier.or(Some(schema))),
+            None => (qualifier.or(db), None),
+        };
+        let is_database = *table == "*";
+        let is_routed = |routed: &str| {
+            let own = routed.rsplit('.').next().unwrap_or_default();
+            own.is_empty() || is_database || same_name(own, table)
+        };
+        match (&plan.change.filter, self.routed) {
+            (_, Some(_)) if is_database => Some(Origin::Only),
+            (Some(_), None) if is_database => {
+                let names = plan.change.source.table.iter().flat_map(|own| own.names());
+                let mut databases = names.filter_map(|name| name.split_once('.'));
+                let is_inside = databases.any(|(own, _)| Some(own) == qualifier);
+                is_inside.then_some(Origin::Only)
+            }
+            (Some(filter), _) if !filter.matches(db, schema, table) => None,
+            (Some(filter), _) if filter.single().is_some() => Some(Origin::Only),
+            (Some(_), _) => Some(Origin::OneOfSeveral),
+            (None, Some(routed)) => is_routed(routed).then_some(Origin::Only),
+            (None, None) => {
+                let parts: Vec<&str> = db.into_iter().chain(schema).chain([*table]).collect();
+                Some(Origin::Named(parts.join(".")))
+            }
+        }
+    }
+}

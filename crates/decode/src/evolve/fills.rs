@@ -1,0 +1,81 @@
+//! The values that the source's `ADD COLUMN` gave to existing rows.
+
+use tidegate_change::spec::layout::ResolvedColumn;
+use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SchemaEvolution, SourceFormat};
+use tidegate_change::{Result, Warning, types};
+
+use super::announced::{Announced, Origin};
+use super::definition::Fill;
+use super::{is_reserved, warnings};
+use crate::findings::Findings;
+use crate::names::same_name;
+
+impl Findings {
+    /// The added columns whose value the rows of this table should have, and do not.
+    fn open_fills<'a>(&'a self, spec: &ResolvedSpec) -> Vec<(&'a Announced, &'a Fill)> {
+        let is_open = |own: &&Announced| {
+            let name = &own.change.name;
+            match spec.find_column(name) {
+                // Rows that are as old as the column have values of their own.
+                Some(known) => {
+                    known.column.default.is_none()
+                        && (known.since > 0 || self.lacking.contains(&known.column.name))
+                }
+                None => {
+                    spec.spec.schema_evolution != SchemaEvolution::None
+                        && !spec.columns.is_empty()
+                        && !spec.is_dropped(name)
+                        && !spec.former_names().any(|(old, _)| same_name(old, name))
+                }
+            }
+        };
+        let all = self.ddl.columns.iter();
+        let all = all.filter(|own| self.may_own(&own.origin)).filter(is_open);
+        all.filter_map(|own| Some((own, own.fill.as_ref()?)))
+            .collect()
+    }
+
+    /// Makes those values defaults where they are certain. A column that no event has shown yet is added `since`.
+    pub(super) fn adopt_fills(&self, next: &mut ResolvedSpec, since: u32) -> Result<()> {
+        for (own, fill) in self.open_fills(next) {
+            let (name, source) = (&own.change.name, &next.spec.source);
+            let is_certain = match &own.origin {
+                Origin::Only => true,
+                Origin::OneOfSeveral => false,
+                Origin::Named(table) => self.tables.contains(table),
+            };
+            // Maxwell can omit NULLs, which would then take the default.
+            let hides_nulls = source.format == SourceFormat::Maxwell && fill.is_nullable;
+            let is_mapped = source.columns.keys().any(|from| same_name(from, name));
+            if !is_certain || hides_nulls || is_mapped || is_reserved(next, name) {
+                continue;
+            }
+            let mut columns = next.columns.iter_mut().map(|own| &mut own.column);
+            if let Some(column) = columns.find(|own| same_name(&own.name, name)) {
+                if !next.spec.declares(&column.name) {
+                    column.default = fill.value(&column.data_type()?);
+                }
+            } else if let Some(data_type) = fill.data_type()
+                && let Some(default) = fill.value(&data_type)
+            {
+                let column = ColumnSpec {
+                    name: name.clone(),
+                    type_name: types::type_name(&data_type)?,
+                    default: Some(default),
+                    encoding: None,
+                    scale: None,
+                    format: None,
+                };
+                next.columns.push(ResolvedColumn { column, since });
+            }
+        }
+        Ok(())
+    }
+
+    /// The warnings for the values that did not become defaults.
+    pub(super) fn fill_warnings(&self, spec: &ResolvedSpec) -> Vec<Warning> {
+        let open = self.open_fills(spec).into_iter();
+        open.map(|(own, _)| warnings::not_filled(spec, &own.change.name).at(own.at.to_string()))
+            .collect()
+    }
+}
