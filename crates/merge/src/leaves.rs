@@ -29,6 +29,8 @@ pub(crate) struct Leaf {
     /// Whether a stored NULL is unauthored whatever the row's schema number: the leaf ignores NULLs, and may be newer
     /// than the row.
     pub(crate) is_open_if_null: bool,
+    /// Its value while no event has set it, as an array of one row; None is NULL.
+    pub(crate) default: Option<ArrayRef>,
 }
 
 /// The leaves of a table, column by column in table order.
@@ -50,10 +52,19 @@ impl Leaves {
                     && (table_column.since > 0
                         || (schema_number > 0
                             && matches!(table_column.data_type, DataType::Struct(_)))),
+                default: None,
             };
             push_leaves(leaf, &mut leaves);
         }
         Self(leaves)
+    }
+
+    /// Gives the leaves of a payload column their parts of its default.
+    pub(crate) fn set_default(&mut self, column: usize, value: &ArrayRef) -> Result<()> {
+        for leaf in self.0.iter_mut().filter(|leaf| leaf.column == column) {
+            leaf.default = Some(leaf.values(value)?);
+        }
+        Ok(())
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -198,6 +209,11 @@ impl Leaf {
             array = masked(child, parent.nulls())?;
         }
         Ok(array)
+    }
+
+    /// The value of a row in which no event has set the leaf.
+    pub(crate) fn unset(&self) -> ArrayRef {
+        self.default.clone().unwrap_or_else(|| self.nulls(1))
     }
 
     /// As many NULLs of the leaf's type.

@@ -6,8 +6,8 @@ use arrow::array::{ArrayRef, AsArray, StringArray};
 use arrow::datatypes::DataType;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 use tidegate_change::spec::layout::{ColumnRole, TableColumn};
-use tidegate_change::spec::{FeedMode, LatePolicy, ScdType, TableLayout, TableMode};
-use tidegate_change::{Code, TableSpec};
+use tidegate_change::spec::{AbsentFields, FeedMode, LatePolicy, ScdType, TableLayout, TableMode};
+use tidegate_change::{Code, TableSpec, json};
 
 use crate::leaves::Leaves;
 use crate::{Error, Result, Revisions};
@@ -89,7 +89,7 @@ impl MergeRules {
             feed: spec.change_data_feed == FeedMode::True,
             sequence_type,
             encoder,
-            leaves: Leaves::new(&payload, layout.schema_number),
+            leaves: leaves(layout, spec, &payload)?,
             payload,
             context,
             revisions: Revisions::default(),
@@ -137,7 +137,7 @@ impl MergeRules {
     }
 
     /// All truncates, remembered and new.
-    pub(crate) fn truncates(&self) -> impl Iterator<Item = &SequenceBytes> {
+    pub fn truncates(&self) -> impl Iterator<Item = &SequenceBytes> {
         let all = self
             .context
             .truncates
@@ -161,6 +161,20 @@ impl MergeRules {
     pub(crate) fn ignores_null(column: &TableColumn) -> bool {
         matches!(column.role, ColumnRole::Payload { ignore_null: true })
     }
+}
+
+/// Under `absent_fields: keep` an event does not set a field that it lacks, so defaults are applied here (R-N5).
+fn leaves(layout: &TableLayout, spec: &TableSpec, payload: &[TableColumn]) -> Result<Leaves> {
+    let mut leaves = Leaves::new(payload, layout.schema_number);
+    for (at, column) in payload.iter().enumerate() {
+        if spec.absent_fields == AbsentFields::Keep
+            && let Some(source) = layout.source.get(column.source)
+            && let Some(default) = &source.column.default
+        {
+            leaves.set_default(at, &json::scalar(&column.data_type, default)?)?;
+        }
+    }
+    Ok(leaves)
 }
 
 /// The current versions of SCD 2 are the rows of SCD 1 (R-H13), so both group and carry alike.

@@ -166,14 +166,20 @@ impl Image {
         })
     }
 
-    /// Fills the leaves that are not authored from the previous state, or with NULL.
+    /// Fills the leaves that are not authored from the previous state, or else with their defaults.
     pub(super) fn inherit(&mut self, rules: &HistoryRules, previous: Option<&Self>) {
         if self.inherited.is_empty() {
             return;
         }
         let sources = (0..rules.leaves.len()).map(|leaf| match self.authors(leaf) {
             true => self.source(leaf).cloned(),
-            false => previous?.non_null(leaf).cloned(),
+            false => match previous {
+                Some(previous) => previous.non_null(leaf).cloned(),
+                None => rules.leaves[leaf].default.as_ref().map(|_| PageRow {
+                    page: Arc::clone(&rules.defaults),
+                    row: 0,
+                }),
+            },
         });
         self.values = Values::Mixed(sources.collect());
     }

@@ -28,6 +28,7 @@ pub use timeline::Timeline;
 
 use crate::leaves::Leaf;
 use crate::{Error, MergeRules, Result};
+use image::Page;
 use record::Bound;
 
 /// The rules of one SCD 2 table for one batch.
@@ -37,6 +38,8 @@ pub struct HistoryRules {
     layout: HistoryLayout,
     /// The visible leaves.
     leaves: Vec<Leaf>,
+    /// One row with the values of leaves that no event has set.
+    defaults: Arc<Page>,
     /// Positions of the leaves whose changes open a version.
     tracked: Vec<usize>,
     /// All truncates, ascending. Each acts as a delete of every key.
@@ -71,6 +74,7 @@ impl HistoryRules {
             merge: Arc::clone(merge),
             takes_late_events: spec.mode != TableMode::Snapshot,
             layout,
+            defaults: Page::new(leaves.iter().map(Leaf::unset).collect()),
             leaves,
             truncates,
         })

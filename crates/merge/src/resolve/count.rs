@@ -10,7 +10,7 @@ use tidegate_change::{Code, Counters};
 use crate::group::instants::is_upsert;
 use crate::resolve::state::State;
 use crate::resolve::ties::StoredTies;
-use crate::sequences::{NONE, handle};
+use crate::sequences::{NONE, handle, position};
 use crate::{Grouped, MergeMode, MergeRules, Stored, StoredRef};
 
 /// The counts, and the events that are not taken.
@@ -63,17 +63,20 @@ impl Counter<'_> {
     fn count_instants(&self, counted: &mut Counted) {
         let with_deletes = self.rules.takes_deletes();
         for instant in &self.grouped.instants.list {
-            let own = self
-                .stored
-                .refs
-                .get(crate::sequences::position(instant.group));
+            let own = self.stored.refs.get(position(instant.group));
             let unknown = own.is_some_and(|own| *own == StoredRef::Absent);
             let below = self
                 .horizon
                 .is_some_and(|horizon| self.state.pool.compare_bytes(instant.row, horizon).is_le());
             let rejected = unknown && below;
             counted.counters.duplicates += instant.duplicates(!rejected);
-            let ties = if rejected {
+            let mut events = self.grouped.rows(position(instant.group)).iter();
+            let is_revised = !self.grouped.revisions.is_empty()
+                && events.any(|event| {
+                    self.grouped.revisions.contains(event)
+                        && self.state.pool.is_equal(*event, instant.row)
+                });
+            let ties = if rejected || is_revised {
                 0
             } else {
                 instant.ties(with_deletes)

@@ -23,7 +23,7 @@ use crate::{Error, Grouped, MergeRules, Result, Stored, StoredRef};
 enum Sources {
     /// Places of events' values.
     Events(UInt32Array),
-    /// (0 event, 1 stored row, 2 NULL; place of the value)
+    /// (0 event, 1 stored row, 2 unset; place of the value)
     Mixed(Vec<(usize, usize)>),
 }
 
@@ -137,8 +137,8 @@ impl Gatherer<'_> {
             Sources::Events(places) => take_or_share(&events, places).map_err(failed),
             Sources::Mixed(places) => {
                 let stored = self.state.rows.values.get(leaf).ok_or_else(missing)?;
-                let null = own.nulls(1);
-                interleave(&[events.as_ref(), stored.as_ref(), null.as_ref()], places)
+                let unset = own.unset();
+                interleave(&[events.as_ref(), stored.as_ref(), unset.as_ref()], places)
                     .map_err(failed)
             }
         }

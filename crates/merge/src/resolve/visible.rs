@@ -34,12 +34,17 @@ pub(super) fn visible_changes(
         }
     }
     let events = grouped.events.len();
-    for (leaf, stored_values) in state.rows.values.iter().enumerate() {
+    let leaves = state.rows.values.iter().zip(rules.leaves.iter());
+    for (leaf, (stored_values, description)) in leaves.enumerate() {
         let (mut groups, mut new, mut old) = (Vec::new(), Vec::new(), Vec::new());
         for (group, outcome, row) in &met {
             let source = plan.leaf_source(outcome, leaf);
             if source == NONE {
-                set(&mut changed, *group, stored_values.is_valid(position(*row)));
+                let differs = match &description.default {
+                    Some(own) => !equal(own, &stored_values.slice(position(*row), 1))?.value(0),
+                    None => stored_values.is_valid(position(*row)),
+                };
+                set(&mut changed, *group, differs);
             } else if position(source) < events && !changed.get(*group).is_some_and(|own| *own) {
                 groups.push(*group);
                 new.push(grouped.events.payload_row(source));
