@@ -46,3 +46,57 @@ def test_a_connector_that_resends_events_leaves_no_warning(cli):
     cli.apply("t", events)
     assert cli.apply("t", events[:1])["late"] == 1
     assert cli.json("table", "describe", "t")["warnings"] == []
+
+
+def lasting(cli):
+    return [warning["code"] for warning in cli.json("table", "describe", "t")["warnings"]]
+
+
+@pytest.mark.parametrize("options", [{}, {"stored_as_scd_type": 2}])
+def test_an_unchanged_value_of_an_unknown_row_warns_until_the_row_arrives(cli, options):
+    cli.create({"name": "t", "keys": ["id"], "schema": SCHEMA, "source": {"format": "debezium"}} | options)
+    cli.apply("t", [debezium(200, {"id": 1, "note": "b"})])
+    assert lasting(cli) == ["UNRESOLVED_VALUES"]
+    cli.apply("t", [debezium(100, {"id": 1, "note": "a", "doc": "large"})])
+    assert ({row["doc"] for row in cli.rows("t")}, lasting(cli)) == ({"large"}, [])
+
+
+@pytest.mark.parametrize("op", ["c", "u"])
+def test_a_key_change_whose_delete_was_compacted_warns(cli, op):
+    """Compaction leaves the old key's tombstone, and the new key's insert or a later update."""
+    cli.create({"name": "t", "keys": ["id"], "schema": SCHEMA, "source": {"format": "debezium"}})
+    changes = [(1, debezium(100, {"id": 1, "note": "a", "doc": "large"})), (1, None)]
+    changes.append((2, debezium(200, {"id": 2, "note": "a"}) | {"op": op}))
+    records = [dict(topic="t", partition=0, offset=2 * n, key={"id": k}, value=v) for n, (k, v) in enumerate(changes)]
+    records[2]["headers"] = {"__debezium.oldkey": {"id": 1}} if op == "c" else {}
+    cli.apply("t", records[:1])
+    cli.apply("t", records[1:])
+    assert lasting(cli) == ["KEY_CHANGE_PENDING" if op == "c" else "UNRESOLVED_VALUES"]
+
+
+@pytest.mark.parametrize("options", [{}, {"stored_as_scd_type": 2}, {"schema": SCHEMA}])
+def test_an_unchanged_value_survives_a_rename_without_schemas(cli, options):
+    cli.create({"name": "t", "keys": ["id"], "source": {"format": "debezium"}} | options)
+    cli.apply("t", [debezium(100, {"id": 1, "note": "a", "doc": "large"})])
+    update = debezium(200, {"id": 1, "note": "b"})
+    update["after"]["body"] = update["after"].pop("doc")
+    assert "POSSIBLE_RENAME" in [warning["code"] for warning in cli.apply("t", [update])["warnings"]]
+    cli.run("table", "alter", "t", "--rename-column", "doc", "body")
+    assert {row["body"] for row in cli.rows("t")} == {"large"}
+
+
+@pytest.mark.parametrize("options", [{}, {"stored_as_scd_type": 2}, {"change_data_feed": True}])
+def test_a_default_fills_only_what_absent_fields_cannot_keep(cli, options):
+    schema = [*SCHEMA, {"name": "seq", "type": "long"}]
+    cli.create({"name": "t", "keys": ["id"], "sequence_by": "seq", "schema": schema, "absent_fields": "keep"} | options)
+    cli.apply("t", [dict(id=1, seq=1, doc="set"), dict(id=2, seq=1), dict(id=3, seq=1, doc=None), dict(id=4, seq=2)])
+    cli.apply("t", [dict(id=key, seq=3, note="b") for key in (1, 2, 3)] + [dict(id=4, seq=1, doc="late")])
+    cli.apply("t", cli.write("more.csv", "id,seq,note\n1,4,c\n5,4,c\n"))
+    docs = [row["doc"] for row in cli.rows("t") if row.get("__END_AT") is None]
+    assert docs == ["set", "none", None, "late", "none"]
+
+
+def test_avro_wrappers_in_plain_rows_warn(cli):
+    cli.create({"name": "t", "keys": ["id"], "sequence_by": "id", "schema": SCHEMA})
+    cli.apply("t", [{"id": 1, "note": {"string": "a"}}])
+    assert lasting(cli) == ["WRONG_FORMAT"]

@@ -148,7 +148,7 @@ def test_a_scoped_snapshot_deletes_only_within_its_scope(any_cli, fields):
     cli.apply("t", [*rows("eeeuuuw"), {"id": 7, "v": None}], "--snapshot-version", 1)
     # Key 1 moves from e to u and key 3 from u to e; keys 2 and 5 are deleted.
     cli.apply("t", rows("e--e"), *scoped(2, "e"))
-    cli.apply("t", rows("-u--u"), *scoped(2, "u"))
+    assert cli.apply("t", rows("-u--u"), *scoped(2, "u"))["ties"] == 0
     current = [row for row in cli.rows("t") if row.get("__END_AT") is None and not row.get("is_deleted")]
     assert {row["id"]: row["v"] for row in current} == {0: "e", 1: "u", 3: "e", 4: "u", 6: "w", 7: None}
     empty = cli.write("empty.csv", "id,v\n")

@@ -36,15 +36,23 @@ impl Classifier {
     }
 
     pub(super) fn append_keys(&self, batch: &SourceBatch) -> Result<ArrayRef> {
+        self.identities(batch, &self.layout.column_changes)
+    }
+
+    /// The keys of events that were decoded with these column changes.
+    pub(crate) fn identities(
+        &self,
+        batch: &SourceBatch,
+        changes: &[ColumnChange],
+    ) -> Result<ArrayRef> {
         let enveloped = &self.spec.source.metadata_columns;
-        let changes = &self.layout.column_changes;
         let original = |name| ColumnChange::original_name(changes, name);
         let enveloped: Vec<&str> = enveloped
             .values()
             .map(|name| original(name.as_str()))
             .collect();
         let is_content = |name: &str| !enveloped.contains(&name);
-        let batch = &*self.with_original_names(batch)?;
+        let batch = &*with_original_names(batch, changes)?;
         let Some(sequence) = &batch.position else {
             return position_keys(batch, is_content);
         };
@@ -76,27 +84,6 @@ impl Classifier {
         Ok(Arc::new(distinct.collect::<Result<BinaryArray>>()?))
     }
 
-    /// Column names are part of a row's identity, which a rename must not change.
-    fn with_original_names<'b>(&self, batch: &'b SourceBatch) -> Result<Cow<'b, SourceBatch>> {
-        let changes = &self.layout.column_changes;
-        if changes.is_empty() {
-            return Ok(Cow::Borrowed(batch));
-        }
-        let fields = batch.columns.schema_ref().fields().iter().map(|field| {
-            Field::clone(field).with_name(ColumnChange::original_name(changes, field.name()))
-        });
-        let columns = RecordBatch::try_new_with_options(
-            Arc::new(Schema::new(fields.collect::<Vec<_>>())),
-            batch.columns.columns().to_vec(),
-            &RecordBatchOptions::new().with_row_count(Some(batch.len())),
-        );
-        Ok(Cow::Owned(SourceBatch {
-            columns: columns
-                .map_err(|e| Error::internal("failed to rename columns").with_source(e))?,
-            ..batch.clone()
-        }))
-    }
-
     /// Ignores the rows that a later snapshot has replaced.
     pub(super) fn ignore_replaced(&self, batch: &SourceBatch, classes: &mut [Class]) -> Result<()> {
         if let (Some(sequence), Some(completed)) = (&batch.position, &self.resyncs.completed) {
@@ -108,6 +95,28 @@ impl Classifier {
         }
         Ok(())
     }
+}
+
+/// Column names are part of a row's identity, which a rename must not change.
+fn with_original_names<'b>(
+    batch: &'b SourceBatch,
+    changes: &[ColumnChange],
+) -> Result<Cow<'b, SourceBatch>> {
+    if changes.is_empty() {
+        return Ok(Cow::Borrowed(batch));
+    }
+    let fields = batch.columns.schema_ref().fields().iter().map(|field| {
+        Field::clone(field).with_name(ColumnChange::original_name(changes, field.name()))
+    });
+    let columns = RecordBatch::try_new_with_options(
+        Arc::new(Schema::new(fields.collect::<Vec<_>>())),
+        batch.columns.columns().to_vec(),
+        &RecordBatchOptions::new().with_row_count(Some(batch.len())),
+    );
+    Ok(Cow::Owned(SourceBatch {
+        columns: columns.map_err(|e| Error::internal("failed to rename columns").with_source(e))?,
+        ..batch.clone()
+    }))
 }
 
 fn are_below(sequence: &ArrayRef, bound: &Value) -> Result<Vec<bool>> {

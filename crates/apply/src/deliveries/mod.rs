@@ -6,11 +6,15 @@
 //!
 //! - `fingerprint`: the checksums that reading computes.
 //! - `history`: the earlier files of one name, and the decision.
+//! - `identity`: the columns that identify records after a column change.
+//! - `twins`: records that nothing tells apart.
 //! - `stored`: the histories in the Delta log.
 
 mod fingerprint;
 mod history;
+pub(crate) mod identity;
 mod stored;
+pub(crate) mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +28,7 @@ use tidegate_delta::actions::DomainMetadata;
 
 pub(crate) use self::fingerprint::Fingerprint;
 use self::history::Salts;
+use self::identity::FormerColumns;
 use self::stored::{Histories, name_id};
 use crate::work::Work;
 
@@ -36,6 +41,8 @@ pub(crate) struct Deliveries {
     cuts: BTreeMap<u64, BTreeSet<u64>>,
     /// By source.
     salts: BTreeMap<u32, Salts>,
+    #[serde(default)]
+    pub(crate) former_columns: FormerColumns,
     /// Only the coordinator needs these.
     #[serde(skip)]
     known: Arc<Histories>,
@@ -69,6 +76,7 @@ impl Deliveries {
             cuts: cuts.collect(),
             names,
             salts: BTreeMap::new(),
+            former_columns: work.snapshot.domain(identity::DOMAIN)?,
             known: Arc::new(known),
         })
     }

@@ -1,6 +1,7 @@
 //! Events that were read and wait for the merge: in memory as they came, and once they exceed their share
 //! of it in temporary files by ranges of the key hash. Sorted input keeps its key ranges instead.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -63,6 +64,7 @@ pub(crate) struct Backlog {
     events: u64,
     has_key_changes: bool,
     has_deletes: bool,
+    has_incomplete: bool,
     /// Whether key changes that lack values were filled in elsewhere and those in files no longer count.
     are_lacking_void: bool,
 }
@@ -162,6 +164,7 @@ impl Backlog {
             events: 0,
             has_key_changes: false,
             has_deletes: false,
+            has_incomplete: false,
             are_lacking_void: false,
         }
     }
@@ -188,6 +191,8 @@ impl Backlog {
         let old_keys = part.old_keys.as_ref();
         self.has_key_changes |= old_keys.is_some_and(|old| old.null_count() < old.len());
         self.has_deletes |= part.kinds.contains(&EventKind::Delete);
+        self.has_incomplete = self.has_incomplete
+            || (part.clues.is_some() && (0..part.len()).any(|event| part.is_incomplete(event)));
         self.parts.push(part);
         // Sorted parts gain nothing from waiting, and the next ones can reuse their memory.
         if self.bytes > self.held_bytes_max || !self.ordered.is_empty() {
@@ -310,12 +315,28 @@ impl Backlog {
     /// # Errors
     /// What the disk or the callback says.
     pub(crate) fn visit(&self, mut visit: impl FnMut(&EventPart) -> Result<()>) -> Result<()> {
-        let reader = self.reader();
-        let ordered = self.ordered.iter().map(|(_, batch)| batch);
-        for batch in ordered.chain(self.ranges.iter().flatten()) {
-            visit(&reader.load(batch)?)?;
+        (0..)
+            .map_while(|number| self.part(number).transpose())
+            .try_for_each(|part| visit(part?.as_ref()))
+    }
+
+    /// The part with this number; None after the last.
+    ///
+    /// # Errors
+    /// Disk failures.
+    pub(crate) fn part(&self, mut number: usize) -> Result<Option<Cow<'_, EventPart>>> {
+        let load = |batch| self.reader().load(batch).map(|part| Some(Cow::Owned(part)));
+        if let Some((_, batch)) = self.ordered.get(number) {
+            return load(batch);
         }
-        self.parts.iter().try_for_each(visit)
+        number -= self.ordered.len();
+        for range in &self.ranges {
+            if let Some(batch) = range.get(number) {
+                return load(batch);
+            }
+            number -= range.len();
+        }
+        Ok(self.parts.get(number).map(Cow::Borrowed))
     }
 
     /// Takes out the key changes that lack values; their filled copies come back by [`Self::take`].
@@ -416,6 +437,11 @@ impl Backlog {
     /// Whether some event is a delete.
     pub(crate) fn has_deletes(&self) -> bool {
         self.has_deletes
+    }
+
+    /// Whether some upsert has an unavailable value.
+    pub(crate) fn has_incomplete(&self) -> bool {
+        self.has_incomplete
     }
 
     /// Whether some events are in files.

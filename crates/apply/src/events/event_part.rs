@@ -1,8 +1,8 @@
 //! Classified events, as columns in memory and as a record batch for files and wires.
 //!
 //! The record batch has keys, `sequence`, `is_upsert`, `hash` (the key hash), `source` and `row` (where the event came
-//! from), `old_key` (R-K6), then by payload column its `value` and whether it is `authored`. Old keys and payload columns
-//! that no event has are left out.
+//! from), `old_key` (R-K6), `clues`, then by payload column its `value` and whether it is `authored`. Old keys, clues and
+//! payload columns that no event has are left out.
 
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ use tidegate_merge::{EventKind, PayloadColumn};
 
 use crate::allocated::allocated_bytes;
 use crate::classify::Classified;
+use crate::events::clues;
 
 /// Events of a batch that were classified together or belong together. Every part has one entry per event.
 #[derive(Clone, Debug)]
@@ -35,6 +36,8 @@ pub(crate) struct EventPart {
     pub payload: Vec<PayloadColumn>,
     /// Old keys of key changes (R-K6).
     pub old_keys: Option<StructArray>,
+    /// Commit times and unavailable values; see [`clues`].
+    pub clues: Option<ArrayRef>,
     /// Where the events came from.
     pub places: Places,
 }
@@ -85,6 +88,7 @@ impl EventPart {
             kinds: std::mem::take(&mut classified.kinds),
             payload: std::mem::take(&mut classified.payload),
             old_keys: classified.old_keys.take(),
+            clues: None,
             places: Places {
                 sources: Sources::One(source),
                 rows: std::mem::take(&mut classified.rows),
@@ -101,17 +105,14 @@ impl EventPart {
     pub(crate) fn bytes(&self) -> usize {
         let payload = self.payload.iter().filter_map(|p| p.values.as_ref());
         let old = self.old_keys.iter().flat_map(|old| old.columns());
-        let columns = self.keys.iter().chain([&self.sequence]);
+        let columns = self.keys.iter().chain([&self.sequence]).chain(&self.clues);
         let own = size_of::<KeyHash>() + size_of::<EventKind>() + size_of::<u64>();
         allocated_bytes(columns.chain(payload).chain(old)) + self.len() * own
     }
 
     /// Whether the event changes its key and leaves a column open that the old key may fill (R-K6).
     pub(crate) fn lacks_values(&self, event: usize) -> bool {
-        self.old_keys
-            .as_ref()
-            .is_some_and(|old| old.is_valid(event))
-            && self.kinds.get(event) == Some(&EventKind::Upsert)
+        self.is_key_change(event)
             && self
                 .payload
                 .iter()
@@ -168,6 +169,7 @@ impl EventPart {
             kinds: picked(&self.kinds, events)?,
             payload: payload.collect::<Result<_>>()?,
             old_keys,
+            clues: self.clues.as_ref().map(&gather).transpose()?,
             places: Places {
                 sources: match &self.places.sources {
                     Sources::One(source) => Sources::One(*source),
@@ -196,7 +198,7 @@ pub(crate) struct EventSchema {
 }
 
 /// Columns between keys and payload.
-const FIXED: usize = 6;
+const FIXED: usize = 7;
 
 impl EventSchema {
     /// The schema for a layout whose sequence type is known.
@@ -218,6 +220,7 @@ impl EventSchema {
             Field::new("source", DataType::UInt32, false),
             Field::new("row", DataType::UInt64, false),
             Field::new("old_key", DataType::Struct(old_key.clone()), true),
+            Field::new("clues", clues::data_type(), true),
         ]);
         let mut payload = 0;
         for column in layout.payload_columns() {
@@ -261,6 +264,10 @@ impl EventSchema {
             places.push(columns.len());
             columns.push(self.old_keys(old)?);
         }
+        if let Some(clues) = &part.clues {
+            places.push(self.keys + FIXED - 1);
+            columns.push(Arc::clone(clues));
+        }
         for (at, column) in part.payload.iter().enumerate() {
             let Some(values) = &column.values else {
                 continue;
@@ -293,7 +300,7 @@ impl EventSchema {
             Some(column)
         });
         let columns: Vec<_> = columns.collect();
-        let required = columns.iter().take(self.keys + FIXED - 1);
+        let required = columns.iter().take(self.keys + FIXED - 2);
         match next.is_none() && required.copied().all(|column| column.is_some()) {
             true => Ok(columns),
             false => Err(wrong_schema()),
@@ -348,6 +355,7 @@ impl EventSchema {
                 .collect(),
             payload: payload.collect(),
             old_keys: old.filter(|old| old.null_count() < old.len()).cloned(),
+            clues: known(self.keys + 6).cloned(),
             places: Places {
                 sources: Sources::Each(fixed(3)?.as_primitive::<UInt32Type>().values().to_vec()),
                 rows: fixed(4)?.as_primitive::<UInt64Type>().values().to_vec(),

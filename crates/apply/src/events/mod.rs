@@ -2,6 +2,7 @@
 
 pub(crate) mod backlog;
 pub(crate) mod bucket_set;
+mod clues;
 pub(crate) mod event_part;
 pub(crate) mod ordered;
 pub(crate) mod partition;

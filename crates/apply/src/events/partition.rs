@@ -13,6 +13,7 @@ use tidegate_change::spec::TableLayout;
 use tidegate_change::{Error, KeyHash, Result};
 use tidegate_merge::{EventKind, Events, PayloadColumn};
 
+use crate::events::clues;
 use crate::events::event_part::{EventPart, Places, Sources};
 
 /// The events of one range of the key hash.
@@ -161,10 +162,13 @@ impl Regrouped<'_> {
     pub(crate) fn gather(&self, picked: &Picked) -> Result<EventPart> {
         let columns = self.layout.payload_columns().enumerate();
         let values = columns.map(|(at, column)| self.values(picked, at, &column.data_type));
-        self.gather_with(picked, values.collect::<Result<_>>()?)
+        Ok(EventPart {
+            clues: self.clues(picked)?,
+            ..self.gather_with(picked, values.collect::<Result<_>>()?)?
+        })
     }
 
-    /// Gathers events into one part, but for the values of payload columns, which are these.
+    /// Gathers events without their clues, and with these values of the payload columns.
     fn gather_with(&self, picked: &Picked, values: Vec<Option<ArrayRef>>) -> Result<EventPart> {
         let keys = self.layout.key_columns().enumerate().map(|(key, column)| {
             self.column(picked, &column.data_type, |part| {
@@ -186,6 +190,7 @@ impl Regrouped<'_> {
             kinds: self.kinds(picked)?,
             payload,
             old_keys: self.old_keys(picked)?,
+            clues: None,
             places: self.places(picked)?,
         })
     }
@@ -300,6 +305,16 @@ impl Regrouped<'_> {
             gathered: Some(gathered.clone()),
         };
         Ok(gathered)
+    }
+
+    fn clues(&self, picked: &Picked) -> Result<Option<ArrayRef>> {
+        if self.parts.iter().all(|part| part.clues.is_none()) {
+            return Ok(None);
+        }
+        let data_type = clues::data_type();
+        let nulls = |part: &EventPart| Some(new_null_array(&data_type, part.len()));
+        let of = |part: &EventPart| part.clues.clone().or_else(|| nulls(part));
+        self.column(picked, &data_type, of).map(Some)
     }
 
     fn old_keys(&self, picked: &Picked) -> Result<Option<StructArray>> {

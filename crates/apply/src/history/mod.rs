@@ -21,7 +21,7 @@ use crate::merging::slice::{self, SliceMeans, SliceOutput};
 use crate::table::TableView;
 use crate::writing::slice_output::Output;
 use fold::{Fold, KeyPlan};
-pub(crate) use records::visit_records;
+pub(crate) use records::{locate, read_places, visit_records};
 
 /// Merges one slice.
 ///

@@ -20,7 +20,7 @@ use crate::table::{TableView, state_files};
 const FIRST_RECORD_BYTES: usize = 32 << 10;
 
 /// Where the index has these records.
-pub(super) async fn locate(
+pub(crate) async fn locate(
     table: &TableView,
     hashes: &[IndexHash],
 ) -> Result<Vec<Option<RecordPlace>>> {
@@ -71,7 +71,7 @@ pub(crate) async fn visit_records(
 }
 
 /// Reads these columns of data files and of state files. Each batch comes with its rows' indices into `places`.
-pub(super) async fn read_places(
+pub(crate) async fn read_places(
     table: &TableView,
     places: &[RecordPlace],
     columns: (&SchemaRef, &SchemaRef),

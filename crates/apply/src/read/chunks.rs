@@ -8,11 +8,13 @@ use tidegate_change::source::InvalidEvent;
 use tidegate_change::spec::TableLayout;
 use tidegate_decode::{Chunk, Chunks, DecodePlan, Input, open, open_path};
 
+use super::former_keys::FormerPlan;
 use super::settle::known_or_empty;
 use super::spec::ReadSpec;
 use super::summary::ReadSummary;
 use super::{NumberedSource, snapshot};
 use crate::classify::Classifier;
+use crate::deliveries::twins;
 use crate::events::event_part::EventPart;
 use crate::limits::Limits;
 use crate::reject;
@@ -24,6 +26,7 @@ pub(crate) struct Classifying {
     pub layout: TableLayout,
     classifier: Classifier,
     encoder: SequenceEncoder,
+    former: Option<FormerPlan>,
 }
 
 /// A chunk of a source.
@@ -69,6 +72,7 @@ pub(crate) fn prepare(
     let classifying = Classifying {
         classifier: classifier.for_batch(spec)?.with_order(&spec.order.rules),
         encoder: SequenceEncoder::new(&sequence)?,
+        former: FormerPlan::new(spec)?,
         layout,
     };
     Ok((plan, Some(classifying)))
@@ -128,12 +132,16 @@ pub(crate) fn decode(
         parts: Vec::with_capacity(decoded.batches.len()),
         rejects: Vec::new(),
     };
+    let former =
+        classifying.and_then(|own| Some(own.former.as_ref()?.keys(&chunk.chunk, &own.classifier)));
+    let mut former = former.transpose()?;
     for batch in decoded.batches {
         own.summary.take_source(&batch);
         let on_invalid = spec.resolved.spec.on_invalid;
         let Some(Classifying {
             classifier,
             encoder,
+            layout,
             ..
         }) = classifying
         else {
@@ -149,9 +157,18 @@ pub(crate) fn decode(
             ..
         } = &mut own.summary;
         classifier.check_operation_columns(&batch, findings, spec.established, warnings)?;
+        if let Some((former, keys)) = former.as_mut().zip(classified.keys.first_mut()) {
+            former.replace(keys, &classified.rows);
+        }
         spec.deliveries
             .identify(chunk.source, &mut classified.keys, fingerprint);
-        let part = spec.as_snapshot_rows(EventPart::of(chunk.source, &mut classified)?)?;
+        let part = EventPart::of(chunk.source, &mut classified)?.with_clues(&batch, layout)?;
+        let twins = layout
+            .position
+            .as_ref()
+            .and_then(|_| twins::warning(&batch, &part));
+        classified.warnings.extend(twins);
+        let part = spec.as_snapshot_rows(part)?;
         own.summary
             .take_classified(&classified, &part, encoder, on_invalid)?;
         own.rejects.extend(rejects_of(&classified.rejects)?);

@@ -7,6 +7,7 @@
 //! keeps no events.
 
 pub(crate) mod chunks;
+mod former_keys;
 mod mismatch;
 pub(crate) mod order;
 pub(crate) mod settle;

@@ -76,6 +76,12 @@ impl ColumnPlan {
         self.targets.iter().any(Target::changes_values)
     }
 
+    /// Whether a column is dropped or merged into another.
+    pub(super) fn removes_columns(&self) -> bool {
+        let kept = self.targets.iter().filter(|own| !own.sources.is_empty());
+        kept.count() < self.before.columns.len()
+    }
+
     /// Whether state files hold a column that changes: all have the key, and those of SCD 2 whole rows.
     pub(super) fn changes_states(&self) -> bool {
         let keys = self.before.keys.iter();

@@ -7,6 +7,7 @@
 mod authors;
 mod columns;
 mod rows;
+mod versions;
 
 use std::sync::Arc;
 
@@ -19,6 +20,8 @@ use tidegate_delta::{PartitionValues, TableDefinition, TableRoot, TableSnapshot}
 use tidegate_index::OpenIndexes;
 
 use self::columns::ColumnPlan;
+use self::versions::EqualVersions;
+use crate::deliveries::identity::{self, FormerColumns};
 use crate::index_rebuild;
 use crate::limits::Limits;
 use crate::read::settle::Settled;
@@ -44,6 +47,8 @@ const POSSIBLE_DROP: &str = "POSSIBLE_DROP";
 pub struct Reshape {
     snapshot: Arc<TableSnapshot>,
     plan: ColumnPlan,
+    /// What identifies the records of an append table afterwards.
+    former_columns: Option<FormerColumns>,
 }
 
 /// Where and as what a [`Reshape`] writes.
@@ -115,8 +120,17 @@ impl Reshape {
             return Err(Error::new(Code::Unsupported, message)
                 .with_hint("copy the rows into a new table with CREATE TABLE … AS SELECT"));
         }
-        let snapshot = Arc::clone(snapshot);
-        Ok(Some(Self { snapshot, plan }))
+        let mut former_columns = None;
+        if plan.before.position.is_some() {
+            let former: &mut FormerColumns =
+                former_columns.insert(snapshot.domain(identity::DOMAIN)?);
+            former.add(before, after);
+        }
+        Ok(Some(Self {
+            snapshot: Arc::clone(snapshot),
+            plan,
+            former_columns,
+        }))
     }
 
     /// Writes the new files and their index. Returns the actions of the commit, and its warnings.
@@ -130,10 +144,21 @@ impl Reshape {
         report_reader_features(&self.snapshot, &actions, &mut warnings);
         let table = self.view(work, &actions)?;
         let data_change = self.plan.changes_values();
+        let mut versions = EqualVersions::default();
         for file in self.snapshot.files.iter() {
             actions.push(Action::Remove(file.to_remove(work.now_ms, data_change)));
-            let written = Box::pin(self.rewrite_file(&table, file, &work.limits)).await?;
-            actions.extend(written.map(Action::Add));
+            let written = self.rewrite_file(&table, file, &work.limits, &mut versions);
+            actions.extend(Box::pin(written).await?.map(Action::Add));
+        }
+        versions
+            .warning()
+            .into_iter()
+            .for_each(|own| warnings.push(own));
+        if let Some(former) = &self.former_columns {
+            actions.push(Action::Domain(DomainMetadata::of(
+                identity::DOMAIN,
+                former,
+            )?));
         }
         if self.plan.changes_states() {
             let mut files = Vec::new();
@@ -173,6 +198,7 @@ impl Reshape {
         table: &TableView,
         file: &AddFile,
         limits: &Limits,
+        versions: &mut EqualVersions,
     ) -> Result<Option<AddFile>> {
         let options = ReadOptions {
             batch_bytes: Some(limits.stored_bytes(1)),
@@ -182,6 +208,9 @@ impl Reshape {
         let mut open: Option<DataFileWriter> = None;
         while let Some(batch) = stream.next_batch().await? {
             let rows = rows::convert(&self.plan, &batch.rows, &table.file_schema, &table.encoder)?;
+            if self.plan.removes_columns() {
+                versions.add(table, &rows)?;
+            }
             let writer = match &mut open {
                 Some(writer) => writer,
                 slot => {

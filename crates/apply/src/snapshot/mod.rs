@@ -60,6 +60,10 @@ pub(crate) async fn merge(
     };
     let mut result = slice::run_whole(means, changes).await?;
     result.output.counters.unchanged += unchanged as u64;
+    if means.table.resolved.spec.mode == TableMode::Snapshot {
+        // Only a key that another scope of this version has deleted can tie, and it has moved (R-P8).
+        (result.output.counters.ties, result.tie_example) = (0, None);
+    }
     for (path, rows) in seen {
         result.output.seen.entry(path).or_default().extend(rows);
     }

@@ -19,6 +19,7 @@ use tidegate_delta::schema::conform;
 use tidegate_delta::{TableSnapshot, names};
 use tidegate_merge::{Departure, DepartureOutlines, MergeRules};
 
+use super::occupancy::watched::{Unsettled, WatchChanges, WatchedKey};
 use crate::table::TableView;
 use crate::table::progress::{sequence_from_json, sequence_to_json};
 use crate::writing::attempt_output::AttemptOutput;
@@ -47,6 +48,8 @@ pub(crate) struct Journal {
     pub files: Vec<JournalFile>,
     /// The greatest sequence of a key change that has left the journal.
     pub horizon: Value,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub watched: Vec<WatchedKey>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -71,11 +74,21 @@ pub(crate) struct JournalChanges {
     pub(super) added: Vec<JournalFile>,
     /// By path: the number of waiting rows that were replaced.
     pub(super) replaced: BTreeMap<String, u64>,
+    #[serde(default)]
+    pub(super) watched: WatchChanges,
+}
+
+/// What left the journal while it was waiting for events.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Abandoned {
+    pub(super) changes: u64,
+    pub(super) keys: Unsettled,
 }
 
 impl JournalChanges {
     pub(super) fn add(&mut self, other: Self) {
         self.added.extend(other.added);
+        self.watched.add(other.watched);
         for (path, count) in other.replaced {
             *self.replaced.entry(path).or_default() += count;
         }
@@ -175,7 +188,7 @@ impl Journal {
         self.files.iter().any(JournalFile::has_changes)
     }
 
-    /// The action for the next version, if the journal changes, and the number of waiting changes that leave it.
+    /// The action for the next version, if the journal changes, and what leaves it.
     ///
     /// # Errors
     /// Storage failures.
@@ -184,7 +197,7 @@ impl Journal {
         rules: &MergeRules,
         changes: &JournalChanges,
         output: &mut AttemptOutput,
-    ) -> Result<(Option<Action>, u64)> {
+    ) -> Result<(Option<Action>, Abandoned)> {
         let before = Self::of(&table.snapshot)?;
         let mut next = before.clone();
         for file in &mut next.files {
@@ -193,12 +206,16 @@ impl Journal {
         }
         let retention = table.resolved.spec.tombstone_retention.ms();
         let retention = retention.map_or(RETENTION_MS, |own| own.min(RETENTION_MS));
-        let expired = next.expired(&changes.added, table.now_ms.saturating_sub(retention));
+        let begin_ms = table.now_ms.saturating_sub(retention);
+        let expired = next.expired(&changes.added, begin_ms);
         let mut horizon: Option<SequenceBytes> = sequence_from_json(&table.encoder, &next.horizon)?;
-        let mut abandoned = 0;
+        let mut abandoned = Abandoned {
+            changes: 0,
+            keys: changes.watched.apply(&mut next.watched, begin_ms),
+        };
         for file in next.files.drain(..expired) {
             horizon = horizon.max(sequence_from_json(&table.encoder, &file.max_change)?);
-            abandoned += file.waiting;
+            abandoned.changes += file.waiting;
         }
         next.horizon = sequence_to_json(&table.encoder, horizon.as_ref())?;
         if !changes.added.is_empty() {

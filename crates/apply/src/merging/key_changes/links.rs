@@ -65,6 +65,8 @@ pub(super) struct Links {
     pub waiting: HashMap<IndexHash, SequenceBytes>,
     /// Upserts that precede a key change which the journal no longer has.
     pub too_late: u64,
+    /// Key changes of displaced rows that lack values. They get those of the row that took their key.
+    pub displaced: u64,
 }
 
 impl Links {
@@ -294,6 +296,12 @@ impl LinkSet {
         let mut all: Vec<Link> = self.all.into_iter().flatten().collect();
         all.sort_by(|a, b| a.sequence.cmp(&b.sequence));
         let (mut links, mut reached) = (Links::default(), HashSet::new());
+        let stays = all.iter().filter(|link| link.old == link.new);
+        let stays: HashSet<_> = stays.map(|link| (&link.sequence, link.old)).collect();
+        let leaves = |link: &&Link| link.is_affected && link.new.is_some() && link.new != link.old;
+        let leaving = all.iter().filter(leaves);
+        let displaced = leaving.filter(|link| stays.contains(&(&link.sequence, link.old)));
+        links.displaced = displaced.count() as u64;
         for link in all {
             if link.is_affected || link.old.is_some_and(|key| reached.contains(&key)) {
                 reached.extend(link.new);

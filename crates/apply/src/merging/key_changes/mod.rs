@@ -1,6 +1,7 @@
 //! Key changes take unavailable values along (R-K6), before anything is merged.
 //!
 //! - `journal`: the files in which the table keeps recent key changes and deleted rows for later batches;
+//! - `occupancy`: whether keys have the rows that their events expect;
 //! - `links`: which of those the batch affects, and which it adds;
 //! - `chains`: their events, in groups that fit in memory;
 //! - `windows`: the values, computed for as many rows at a time as fit in memory.
@@ -8,6 +9,7 @@
 mod chains;
 pub(crate) mod journal;
 mod links;
+mod occupancy;
 mod windows;
 
 use arrow::array::{Array, ArrayRef, UInt32Array};
@@ -26,7 +28,7 @@ use crate::events::partition::{Picked, Regrouped};
 use crate::merging::slice::SliceMeans;
 use crate::table::TableView;
 use chains::Chains;
-use journal::{Journal, JournalChanges};
+use journal::{Abandoned, Journal, JournalChanges};
 use links::Links;
 use windows::Windows;
 
@@ -42,6 +44,12 @@ pub struct KeyChanges {
     pub(crate) pending: u64,
     /// Upserts that precede a key change which the journal no longer has.
     pub(crate) too_late: u64,
+    /// Keys that had two rows, of which the events do not tell the outcome (R-K10).
+    #[serde(default)]
+    pub(crate) undetermined: u64,
+    /// Updates with an unavailable value that no event can supply any more.
+    #[serde(default)]
+    pub(crate) incomplete: u64,
 }
 
 impl KeyChanges {
@@ -49,10 +57,12 @@ impl KeyChanges {
         self.journal.add(other.journal);
         self.pending += other.pending;
         self.too_late += other.too_late;
+        self.undetermined += other.undetermined;
+        self.incomplete += other.incomplete;
     }
 
-    /// The warnings, given the number of waiting changes that left the journal.
-    pub(crate) fn warnings(&self, abandoned: u64) -> impl Iterator<Item = Warning> {
+    /// The warnings, given what left the journal.
+    pub(crate) fn warnings(&self, abandoned: Abandoned) -> impl Iterator<Item = Warning> {
         let unresolved = |message: &str| Warning::new("UNRESOLVED_VALUES", message);
         let all = [
             pending_warning().times(self.pending),
@@ -60,7 +70,18 @@ impl KeyChanges {
                 "the old key's delete of a key change never arrived, so unchanged values of the new row may be NULL \
                  or stale; snapshot the table again",
             )
-            .times(abandoned),
+            .times(abandoned.changes),
+            incomplete_warning().times(self.journal.watched.incomplete()),
+            unresolved(
+                "an update omitted an unchanged value of a row that the table did not have, so it is NULL; snapshot \
+                 the table again, and set REPLICA IDENTITY FULL to prevent this",
+            )
+            .times(self.incomplete + abandoned.keys.incomplete),
+            unresolved(
+                "a key change moved a row onto a key that still had one, and the events do not tell which of them \
+                 changed next, so a row may be missing or wrong; snapshot the table again",
+            )
+            .times(self.undetermined + abandoned.keys.doubled),
             unresolved(
                 "events arrived that are older than a key change which the table no longer tracks; unless this is a \
                  replay, unchanged values of the new row may be stale, so snapshot the table again",
@@ -77,21 +98,32 @@ fn pending_warning() -> Warning {
     Warning::new("KEY_CHANGE_PENDING", message)
 }
 
-/// The lasting warning that a batch's actions end, because no key change is waiting any more.
+fn incomplete_warning() -> Warning {
+    let message = "an update omitted an unchanged value of a row that the table does not have, so it is NULL; this \
+                   clears when the whole row arrives, otherwise snapshot the table again";
+    Warning::new("UNRESOLVED_VALUES", message)
+}
+
+/// The lasting warnings that a batch's actions end, because nothing is waiting for events any more.
 ///
 /// # Errors
 /// `CORRUPT` if the actions hold an invalid journal.
-pub fn ended_warning(actions: &[Action]) -> Result<Option<Warning>> {
+pub fn ended_warning(actions: &[Action]) -> Result<Vec<Warning>> {
     for action in actions {
         if let Action::Domain(domain) = action
             && domain.domain == journal::DOMAIN
         {
             let journal: Journal = domain.value()?;
             let is_waiting = journal.files.iter().any(|file| file.waiting > 0);
-            return Ok((!is_waiting).then(pending_warning));
+            let is_incomplete = journal.watched.iter().any(|key| key.is_incomplete());
+            let ended = [
+                (!is_waiting).then(pending_warning),
+                (!is_incomplete).then(incomplete_warning),
+            ];
+            return Ok(ended.into_iter().flatten().collect());
         }
     }
-    Ok(None)
+    Ok(Vec::new())
 }
 
 /// The result of [`carry`].
@@ -117,9 +149,14 @@ pub(crate) async fn carry(
         return Ok(Outcome::default());
     }
     let journal = Journal::of(&table.snapshot)?;
+    let report = Box::pin(occupancy::check(means, &journal.watched, backlog)).await?;
     let keeps_deletes = backlog.has_deletes() && keeps_deletes(table, &journal);
-    if !backlog.has_key_changes() && !keeps_deletes && journal == Journal::default() {
-        return Ok(Outcome::default());
+    let is_empty = journal.files.is_empty() && journal.horizon.is_null();
+    if !backlog.has_key_changes() && !keeps_deletes && is_empty {
+        return Ok(Outcome {
+            report,
+            ..Outcome::default()
+        });
     }
     let links = Links::find(means, &journal, backlog, keeps_deletes).await?;
     let mut windows = Windows::new(means, &journal, &links, backlog.carried(), bytes_max);
@@ -138,7 +175,9 @@ pub(crate) async fn carry(
             Box::pin(windows.run(&events, &group.links, backlog)).await?;
         }
     }
-    windows.finish().await
+    let mut outcome = windows.finish().await?;
+    outcome.report.add(report);
+    Ok(outcome)
 }
 
 /// Whether a delete may be the first half of a key change whose second half lacks values and comes in a later batch.
@@ -148,10 +187,13 @@ fn keeps_deletes(table: &TableView, journal: &Journal) -> bool {
     let can_be_large = |own: &DataType| !own.is_primitive() && *own != DataType::Boolean;
     let mut columns = table.layout.payload_columns();
     // MySQL logs whole rows, unless the table has shown otherwise.
-    let is_mysql = matches!(&table.layout.sequence_type, Some(DataType::Struct(members)) if members.find("pos").is_some());
     is_split
         && columns.any(|column| can_be_large(&column.data_type))
-        && (!is_mysql || journal.has_changes())
+        && (!has_binlog_positions(table) || journal.has_changes())
+}
+
+fn has_binlog_positions(table: &TableView) -> bool {
+    matches!(&table.layout.sequence_type, Some(DataType::Struct(members)) if members.find("pos").is_some())
 }
 
 fn hashes(keys: &[ArrayRef]) -> Result<Vec<IndexHash>> {

@@ -84,6 +84,7 @@ impl<'a> Windows<'a> {
     ) -> Self {
         let mut outcome = Outcome::default();
         outcome.report.too_late = links.too_late;
+        outcome.report.undetermined = links.displaced;
         Self {
             means,
             journal,
@@ -248,7 +249,8 @@ impl<'a> Windows<'a> {
             }
             Status::Unresolved | Status::Complete => {}
         }
-        if carried.is_revision {
+        // A row that stays on its key outlives the delete of the row that it displaced.
+        if carried.is_revision || link.old == link.new {
             self.outcome.revisions.add(&row.departure)?;
         }
         if let Some(origin) = index
@@ -307,6 +309,7 @@ impl<'a> Windows<'a> {
             kinds: vec![EventKind::Upsert; carried.len()],
             payload: filled_payload(rules, &unset, &carried)?,
             old_keys: None,
+            clues: None,
             places: Places {
                 sources: Sources::One(0),
                 rows: vec![0; carried.len()],

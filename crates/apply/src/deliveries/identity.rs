@@ -1,0 +1,83 @@
+//! Keeps the identity of an append table's records when columns are dropped, merged or given a default (R-K7).
+//!
+//! A record is identified by its decoded values. After such a change it is therefore decoded a second time, with the
+//! columns that were removed and without the later defaults.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use tidegate_change::spec::layout::ResolvedColumn;
+use tidegate_change::spec::{ChangeKind, ColumnChange, ResolvedSpec};
+
+/// The domain that holds a table's [`FormerColumns`].
+pub(crate) const DOMAIN: &str = "tidegate.former_columns";
+
+/// How the columns that identify records differ from the table's.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct FormerColumns {
+    /// Dropped or merged columns, each with whether the spec declared it.
+    removed: Vec<(ResolvedColumn, bool)>,
+    /// The first names of the columns that got a default after the table had rows.
+    filled: BTreeSet<String>,
+}
+
+impl FormerColumns {
+    /// Records a change of spec.
+    pub(crate) fn add(&mut self, before: &ResolvedSpec, after: &ResolvedSpec) {
+        let changes = after.column_changes.get(before.column_changes.len()..);
+        let (changes, all) = (
+            renames(changes.unwrap_or_default()),
+            renames(&after.column_changes),
+        );
+        let mut had_default = BTreeSet::new();
+        for own in &before.columns {
+            let name = ColumnChange::follow(&changes, &own.column.name);
+            let name = name.unwrap_or(&own.column.name);
+            had_default.extend(own.column.default.as_ref().map(|_| name));
+            if after.column(name).is_none() {
+                let mut removed = own.clone();
+                name.clone_into(&mut removed.column.name);
+                self.removed.retain(|(known, _)| known.column.name != name);
+                self.removed
+                    .push((removed, before.spec.declares(&own.column.name)));
+            }
+        }
+        for column in after.columns.iter().map(|own| &own.column) {
+            if column.default.is_some() && !had_default.contains(column.name.as_str()) {
+                let name = ColumnChange::original_name(&all, &column.name);
+                self.filled.insert(name.to_owned());
+            }
+        }
+    }
+
+    /// The spec that decodes records as before; None if that is the table's own.
+    pub(crate) fn spec(&self, current: &ResolvedSpec) -> Option<ResolvedSpec> {
+        if *self == Self::default() {
+            return None;
+        }
+        let mut spec = current.clone();
+        spec.column_changes = renames(&current.column_changes);
+        for (own, is_declared) in &self.removed {
+            if current.find_column(&own.column.name).is_none() {
+                spec.columns.push(own.clone());
+                let declared = spec.spec.schema.as_mut().filter(|_| *is_declared);
+                declared
+                    .into_iter()
+                    .for_each(|all| all.push(own.column.clone()));
+            }
+        }
+        for column in spec.columns.iter_mut().map(|own| &mut own.column) {
+            let name = ColumnChange::original_name(&spec.column_changes, &column.name);
+            if self.filled.contains(name) {
+                column.default = None;
+            }
+        }
+        Some(spec)
+    }
+}
+
+fn renames(changes: &[ColumnChange]) -> Vec<ColumnChange> {
+    let is_rename = |own: &&ColumnChange| matches!(own.kind, ChangeKind::Renamed(_));
+    changes.iter().filter(is_rename).cloned().collect()
+}

@@ -1,0 +1,101 @@
+//! What events reveal about the state of their keys in the source, apart from their values.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, StructArray};
+use arrow::buffer::BooleanBuffer;
+use arrow::datatypes::{DataType, Field, Fields, Int64Type, TimestampMicrosecondType};
+use tidegate_change::spec::TableLayout;
+use tidegate_change::{Error, Result, SourceBatch};
+use tidegate_decode::HAS_UNAVAILABLE;
+use tidegate_merge::EventKind;
+
+use super::event_part::EventPart;
+
+fn fields() -> Fields {
+    Fields::from(vec![
+        Field::new("commit_time", DataType::Int64, true),
+        Field::new("is_incomplete", DataType::Boolean, true),
+    ])
+}
+
+/// The type of [`EventPart::clues`].
+pub(super) fn data_type() -> DataType {
+    DataType::Struct(fields())
+}
+
+impl EventPart {
+    /// Adds the clues of the batch that these events were classified from.
+    ///
+    /// # Errors
+    /// `INTERNAL` if the events do not match the layout.
+    pub(crate) fn with_clues(mut self, batch: &SourceBatch, layout: &TableLayout) -> Result<Self> {
+        let mut incomplete: Option<BooleanBuffer> = None;
+        for (column, payload) in layout.payload_columns().zip(&self.payload) {
+            let field = batch.columns.schema_ref().field_with_name(&column.name);
+            if let Some(authored) = &payload.authored
+                && field.is_ok_and(|field| field.metadata().contains_key(HAS_UNAVAILABLE))
+            {
+                let unset = !authored;
+                incomplete = Some(incomplete.map_or_else(|| unset.clone(), |own| &own | &unset));
+            }
+        }
+        if layout.position.is_some() || (incomplete.is_none() && batch.position.is_none()) {
+            return Ok(self);
+        }
+        // The events of one record have one time.
+        let mut records = batch.origin.rows.iter().enumerate().peekable();
+        let times = self.places.rows.iter().map(|record| {
+            while records.next_if(|(_, own)| *own < record).is_some() {}
+            commit_time(batch, records.peek()?.0)
+        });
+        let incomplete = incomplete.unwrap_or_else(|| BooleanBuffer::new_unset(self.len()));
+        let columns: Vec<ArrayRef> = vec![
+            Arc::new(times.collect::<Int64Array>()),
+            Arc::new(BooleanArray::new(incomplete, None)),
+        ];
+        let clues = StructArray::try_new(fields(), columns, None)
+            .map_err(|e| Error::internal("clues do not match their events").with_source(e))?;
+        self.clues = Some(Arc::new(clues));
+        Ok(self)
+    }
+
+    /// When the source committed an event, in microseconds. The events of a transaction share it.
+    pub(crate) fn commit_time(&self, event: usize) -> Option<i64> {
+        let times = self.clue(0, event)?.as_primitive::<Int64Type>();
+        Some(times.value(event))
+    }
+
+    /// Whether an event is an upsert with an unavailable value (R-K6).
+    pub(crate) fn is_incomplete(&self, event: usize) -> bool {
+        let flags = self.clue(1, event);
+        self.kinds[event] == EventKind::Upsert
+            && flags.is_some_and(|flags| flags.as_boolean().value(event))
+    }
+
+    /// Whether an event is the upsert half of a key change.
+    pub(crate) fn is_key_change(&self, event: usize) -> bool {
+        let old_keys = self.old_keys.as_ref();
+        self.kinds[event] == EventKind::Upsert && old_keys.is_some_and(|old| old.is_valid(event))
+    }
+
+    fn clue(&self, member: usize, event: usize) -> Option<&ArrayRef> {
+        let clues = self.clues.as_ref().filter(|own| own.is_valid(event))?;
+        Some(clues.as_struct().column(member)).filter(|own| own.is_valid(event))
+    }
+}
+
+fn commit_time(batch: &SourceBatch, event: usize) -> Option<i64> {
+    let times = batch.commit_times.as_ref()?;
+    let times = times.as_primitive_opt::<TimestampMicrosecondType>()?;
+    if times.is_valid(event) {
+        return Some(times.value(event));
+    }
+    // A DMS change sequence starts with the commit time as YYYYMMDDhhmmss.
+    let positions = batch.position.as_ref()?.as_struct_opt()?;
+    let texts = positions.column_by_name("change_seq")?;
+    let digits = texts.as_string_opt::<i32>()?.value(event).get(..14)?;
+    let seconds: i64 = digits.parse().ok().filter(|seconds| *seconds > 0)?;
+    // Without the century, the count fits in microseconds.
+    Some(seconds % 1_000_000_000_000 * 1_000_000)
+}
