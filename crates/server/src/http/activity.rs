@@ -1,10 +1,10 @@
 //! The recent commits of each table, cached so that refreshing a chart reads only the new ones.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::Serialize;
-use tidegate_change::{Result, TableVersion};
+use tidegate_change::{ExpectationCounts, ExpectationReport, Result, TableVersion};
 use tidegate_cluster::metadata::{State, TableId};
 use tidegate_delta::DeltaLog;
 
@@ -13,13 +13,33 @@ const READ_MAX: usize = 60;
 /// Commits cached for a table.
 const CACHED_MAX: usize = 300;
 
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(super) struct Commit {
     version: u64,
     time_ms: i64,
     /// `None` if the commit is not a batch.
     events: Option<u64>,
     quarantined: u64,
+    #[serde(skip)]
+    expectations: Option<Arc<ExpectationReport>>,
+}
+
+/// The counts of each expectation, summed over the batches that tested any.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct ExpectationTotals {
+    batches: u64,
+    rules: ExpectationReport,
+}
+
+impl ExpectationTotals {
+    pub(super) fn of(commits: &[Commit]) -> Self {
+        let mut totals = Self::default();
+        for report in commits.iter().flat_map(|commit| &commit.expectations) {
+            totals.batches += 1;
+            ExpectationCounts::add_all(&mut totals.rules, report);
+        }
+        totals
+    }
 }
 
 #[derive(Debug, Default)]
@@ -47,12 +67,15 @@ impl Activity {
             .history_below(Some(head.next()), Some(missing.min(READ_MAX)))
             .await?
         {
-            let counters = entry.info.batch_result()?.map(|result| result.counters);
+            let result = entry.info.batch_result()?;
+            let counters = result.as_ref().map(|result| result.counters);
+            let report = result.map(|result| result.expectations);
             commits.push(Commit {
                 version: entry.version.0,
                 time_ms: entry.timestamp_ms,
                 events: counters.map(|counters| counters.events),
                 quarantined: counters.map_or(0, |counters| counters.quarantined),
+                expectations: report.filter(|report| !report.is_empty()).map(Arc::new),
             });
         }
         if commits.len() == missing {

@@ -1,11 +1,14 @@
-//! The HTTP listener: health checks, metrics, and the console with its read-only JSON API.
+//! The HTTP listener: health checks, metrics, and the console with its JSON API.
 
 mod activity;
 mod assets;
 mod failure;
+mod pipelines;
+mod problems;
 mod rows;
 mod server;
 mod status;
+mod survey;
 mod tables;
 
 use std::sync::Arc;
@@ -34,9 +37,15 @@ pub(crate) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Site>>)> {
         ("/metrics", get(status::metrics)),
         ("/api/session", get(status::session)),
         ("/api/nodes", get(status::nodes)),
-        ("/api/pipelines", get(status::pipelines)),
+        ("/api/attention", get(survey::attention)),
+        ("/api/pipelines", get(pipelines::list)),
+        ("/api/pipeline", get(pipelines::describe)),
+        ("/api/pipeline/pause", post(pipelines::pause)),
+        ("/api/pipeline/resume", post(pipelines::resume)),
+        ("/api/pipeline/acknowledge", post(pipelines::acknowledge)),
         ("/api/tables", get(tables::list)),
         ("/api/table", get(tables::describe)),
+        ("/api/table/acknowledge", post(tables::acknowledge)),
         ("/api/history", get(tables::history)),
         ("/api/changes", get(rows::changes)),
         ("/api/rejects", get(rows::rejects)),
@@ -78,6 +87,18 @@ impl Site {
         };
         self.serving.as_ref().ok_or_else(worker)
     }
+
+    fn monitor(&self) -> Result<&dyn PipelineMonitor> {
+        let monitor = self.pipelines.as_deref();
+        monitor.ok_or_else(|| Error::new(Code::Unsupported, "this node does not run pipelines"))
+    }
+}
+
+/// The warnings to acknowledge. An empty list selects all.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Acknowledgement {
+    codes: Vec<String>,
 }
 
 /// The query string of the routes about one table. Handlers get it from the gate, which has authorized it.

@@ -1,4 +1,4 @@
-//! Handlers for readiness, metrics, nodes and pipelines. Node ids are strings, as JavaScript would round them.
+//! Handlers for readiness, metrics, the session and nodes. Node ids are strings, as JavaScript would round them.
 
 use std::sync::Arc;
 
@@ -40,6 +40,7 @@ pub(super) async fn session(
         "name": caller.name(),
         "authenticates": site.serving()?.config.auth.is_enabled(),
         "can_monitor": caller.allows(Permission::Monitor),
+        "can_operate": caller.allows(Permission::Operate),
         "version": env!("CARGO_PKG_VERSION"),
         "problems": problems,
     })))
@@ -65,22 +66,4 @@ pub(super) async fn nodes(State(site): State<Arc<Site>>) -> Reply {
         "problems": status.problems,
         "nodes": nodes.collect::<Vec<_>>(),
     })))
-}
-
-pub(super) async fn pipelines(State(site): State<Arc<Site>>) -> Reply {
-    let views = match &site.pipelines {
-        Some(monitor) => monitor.pipelines().await?,
-        None => Vec::new(),
-    };
-    let pipelines = views.iter().map(|view| {
-        json!({
-            "name": view.name,
-            "source": view.source,
-            "state": view.state,
-            "owner": view.owner.map(|id| id.to_string()),
-            "error": view.error,
-            "tables": view.tables,
-        })
-    });
-    Ok(Json(pipelines.collect()))
 }

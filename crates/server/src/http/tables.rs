@@ -1,4 +1,4 @@
-//! Handlers for table metadata. They use this node's copy of the state, so they also work without a quorum.
+//! Handlers for table metadata. Reads use this node's copy of the state, so they also work without a quorum.
 
 use std::sync::Arc;
 
@@ -7,13 +7,16 @@ use axum::{Extension, Json};
 use futures::StreamExt;
 use serde_json::{Value, json};
 use tidegate_change::{Error, Result, TableVersion};
-use tidegate_cluster::metadata::TableStatus;
 
+use super::activity::{Commit, ExpectationTotals};
 use super::failure::Reply;
-use super::{Site, TableQuery};
+use super::pipelines::partitions;
+use super::problems::{Condition, Problem, worst};
+use super::survey::{Survey, of_warnings};
+use super::{Acknowledgement, Site, TableQuery};
 use crate::access::{Caller, Permission};
-use crate::description::{HistoryLine, TableDescription, resolved_spec};
-use crate::reader::Reader;
+use crate::embedded::description::{HistoryLine, TableDescription, resolved_spec};
+use crate::embedded::reader::Reader;
 
 const CONCURRENT_TABLES: usize = 8;
 const HISTORY_PAGE: usize = 50;
@@ -24,35 +27,48 @@ pub(super) async fn list(
 ) -> Reply {
     let embedded = &site.serving()?.embedded;
     site.activity.forget_dropped(&embedded.member().state());
-    let reader = embedded.reader();
+    let (survey, reader) = (Survey::take(&site, &caller).await?, embedded.reader());
     let reads: Vec<_> = reader
         .names_after(None)
         .filter(|name| caller.allows(Permission::Inspect(name)))
-        .map(|name| summary_or_error(&site, &reader, name))
+        .map(|name| summary_or_error(&site, &survey, &reader, name))
         .collect();
     let tables: Vec<_> = futures::stream::iter(reads)
         .buffered(CONCURRENT_TABLES)
         .collect()
         .await;
-    Ok(Json(
-        json!({"now_ms": embedded.options.clock.now_ms(), "tables": tables}),
-    ))
+    Ok(Json(json!({"now_ms": survey.now_ms(), "tables": tables})))
 }
 
 pub(super) async fn describe(
     State(site): State<Arc<Site>>,
-    Extension(query): Extension<TableQuery>,
+    Extension(caller): Extension<Caller>,
+    Extension(TableQuery { table: name, .. }): Extension<TableQuery>,
 ) -> Reply {
     let embedded = &site.serving()?.embedded;
-    let table = summary(&site, &embedded.reader(), &query.table).await?;
-    let snapshot = embedded.coordinator.known_snapshot(&query.table).await?;
+    let survey = Survey::take(&site, &caller).await?;
+    let (table, commits) = summary(&site, &survey, &embedded.reader(), &name).await?;
+    let snapshot = embedded.coordinator.known_snapshot(&name).await?;
     let schema: Value = serde_json::from_str(&snapshot.metadata.schema_string)
         .map_err(|e| Error::corrupt("invalid table schema").with_source(e))?;
+    let mut feeds = Vec::new();
+    for (pipeline, target) in survey.feeds(&name) {
+        feeds.push(json!({
+            "name": pipeline.name,
+            "lag": site.monitor()?.lag_history(&pipeline.name).remove(&name).unwrap_or_default(),
+            "partitions": partitions(std::slice::from_ref(target)),
+        }));
+    }
+    let spec = json!(resolved_spec(&name, &snapshot)?.spec);
     Ok(Json(json!({
-        "now_ms": embedded.options.clock.now_ms(),
+        "now_ms": survey.now_ms(),
         "table": table,
+        "feeds": feeds,
+        "expectations": ExpectationTotals::of(&commits),
         "columns": schema["fields"],
-        "spec": resolved_spec(&query.table, &snapshot)?.spec,
+        // JavaScript would round the spec's large numbers.
+        "spec_text": format!("{spec:#}"),
+        "spec": spec,
     })))
 }
 
@@ -72,13 +88,36 @@ pub(super) async fn history(
     Ok(Json(json!(lines)))
 }
 
-/// One unreadable table must not hide the others.
-async fn summary_or_error(site: &Site, reader: &Reader, name: &str) -> Value {
-    let failed = |error: Error| json!({"name": name, "state": "unreadable", "error": error.to_string(), "commits": []});
-    summary(site, reader, name).await.unwrap_or_else(failed)
+pub(super) async fn acknowledge(
+    State(site): State<Arc<Site>>,
+    Extension(query): Extension<TableQuery>,
+    Json(Acknowledgement { codes }): Json<Acknowledgement>,
+) -> Reply {
+    let serving = site.serving()?;
+    let embedded = Arc::clone(&serving.embedded);
+    let work = async move { Box::pin(embedded.acknowledge(&query.table, &codes)).await };
+    let warnings = serving.threads.run(work).await?;
+    Ok(Json(json!({"warnings": warnings})))
 }
 
-async fn summary(site: &Site, reader: &Reader, name: &str) -> Result<Value> {
+/// One unreadable table must not hide the others.
+async fn summary_or_error(site: &Site, survey: &Survey<'_>, reader: &Reader, name: &str) -> Value {
+    match summary(site, survey, reader, name).await {
+        Ok((table, _)) => table,
+        Err(error) => status(
+            survey,
+            name,
+            vec![Problem::of_error(Condition::Unreadable, &error)],
+        ),
+    }
+}
+
+async fn summary(
+    site: &Site,
+    survey: &Survey<'_>,
+    reader: &Reader,
+    name: &str,
+) -> Result<(Value, Vec<Commit>)> {
     let embedded = &site.serving()?.embedded;
     let (id, table) = embedded.coordinator.known_table_named(name).await?;
     let snapshot = embedded.coordinator.known_snapshot(name).await?;
@@ -88,21 +127,36 @@ async fn summary(site: &Site, reader: &Reader, name: &str) -> Result<Value> {
         .await?;
     let description =
         TableDescription::of(name, embedded.lake().shown(&table.location), &snapshot, 0)?;
-    let (state, error) = match &table.status {
-        TableStatus::Active => ("active", None),
-        TableStatus::Quarantined { reason } => ("quarantined", Some(reason)),
-        TableStatus::Dropping { .. } => ("dropping", None),
-    };
-    Ok(json!({
+    let mut summary = status(survey, name, of_warnings(&description.warnings));
+    for (field, value) in [
+        ("location", json!(description.location)),
+        ("version", json!(description.version)),
+        ("rows", json!(description.rows)),
+        ("files", json!(description.files)),
+        ("bytes", json!(description.bytes)),
+        (
+            "last_batch_ms",
+            json!(table.marks.iter().map(|mark| mark.time_ms).max()),
+        ),
+        ("commits", json!(commits)),
+    ] {
+        summary[field] = value;
+    }
+    Ok((summary, commits))
+}
+
+/// What is known about a table even if it cannot be read.
+fn status(survey: &Survey<'_>, name: &str, stored: Vec<Problem>) -> Value {
+    let problems = survey.problems(name, stored);
+    let pipelines = survey.feeds(name).into_iter().map(
+        |(pipeline, target)| json!({"name": pipeline.name, "lag_seconds": target.lag_seconds}),
+    );
+    json!({
         "name": name,
-        "state": state,
-        "error": error,
-        "location": description.location,
-        "version": description.version,
-        "rows": description.rows,
-        "files": description.files,
-        "bytes": description.bytes,
-        "last_batch_ms": table.marks.iter().map(|mark| mark.time_ms).max(),
-        "commits": commits,
-    }))
+        "state": worst(&problems),
+        "error": problems.first().map(|problem| &problem.message),
+        "problems": problems,
+        "pipelines": pipelines.collect::<Vec<_>>(),
+        "commits": [],
+    })
 }

@@ -17,11 +17,14 @@ async function request(path, options = {}) {
   throw Object.assign(new Error(), details, { status: response.status });
 }
 
-export function get(path, parameters = {}) {
+function withQuery(path, parameters = {}) {
   const defined = Object.entries(parameters).filter(([, value]) => value !== undefined);
-  return request(`${path}?${new URLSearchParams(defined)}`);
+  return `${path}?${new URLSearchParams(defined)}`;
 }
 
-export function post(path, body) {
-  return request(path, { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(body) });
+export const get = (path, parameters) => request(withQuery(path, parameters));
+
+export function post(path, body, parameters) {
+  const headers = { "content-type": "application/json" };
+  return request(withQuery(path, parameters), { method: "POST", headers, body: JSON.stringify(body) });
 }

@@ -1,21 +1,25 @@
 // Routing, sign-in and periodic refresh. A page fills its element, and may return a function that refreshes it.
+// That function returns the problems that the page shows in full; all others are summarized above the page.
 
 import { clearToken, get, hasToken, setToken } from "./api.js";
-import { nodesPage, pipelinesPage } from "./cluster.js";
+import { nodesPage } from "./cluster.js";
 import { code, empty, failure, fill, heading, html, link } from "./elements.js";
+import { pipelinePage, pipelinesPage } from "./pipelines.js";
+import { grouped, problemSummary, without } from "./problems.js";
 import { sqlPage } from "./sql.js";
 import { tablePage, tablesPage } from "./tables.js";
 
 const REFRESH_MS = 3000;
+const IN_USE = "main :is(a, .action):is(:focus-visible, :active)";
 const PAGES = new Map([
   ["tables", (page, ...path) => (path.length ? tablePage(page, ...path) : tablesPage(page))],
-  ["pipelines", pipelinesPage],
+  ["pipelines", (page, name) => (name ? pipelinePage(page, name) : pipelinesPage(page))],
   ["nodes", nodesPage],
   ["sql", sqlPage],
 ]);
-const [root, banner, footer, menu] = ["#page", "#banner", "#session", "aside nav"].map((id) =>
-  document.querySelector(id),
-);
+const PARTS = ["#page", "#banner", "#notice", "#attention", "#session", "aside nav"];
+const [root, banner, notice, summary, footer, menu] = PARTS.map((id) => document.querySelector(id));
+let updateNow = null;
 
 function signIn(error) {
   const input = html("input", { type: "password", required: true, pattern: "[ -~]+", autocomplete: "off" });
@@ -34,8 +38,7 @@ function signIn(error) {
   );
   clearToken();
   menu.hidden = true;
-  fill(banner);
-  fill(footer);
+  for (const part of [banner, notice, summary, footer]) fill(part);
   fill(root, form);
   input.focus();
 }
@@ -62,10 +65,16 @@ function notFound(page) {
 /** Loads the page's data. Results that arrive after the user has left the page are ignored. */
 async function update(page, refresh) {
   try {
-    const session = await get("session");
+    const [session, attention] = await Promise.all([get("session"), get("attention")]);
     if (!page.isConnected) return;
     if (menu.hidden) showSession(session);
-    await refresh?.();
+    const context = { session, now: attention.now_ms, problems: grouped(attention.tables, attention.pipelines) };
+    let shown = [];
+    try {
+      shown = (await refresh?.(context)) ?? [];
+    } finally {
+      if (page.isConnected) fill(summary, problemSummary(without(context.problems, shown), context));
+    }
     const message = `This node is not ready, so its data may be stale: ${session.problems.join("; ")}.`;
     if (page.isConnected) fill(banner, session.problems.length > 0 && failure({ message }));
   } catch (error) {
@@ -80,17 +89,19 @@ async function navigate() {
   for (const item of menu.children) item.ariaCurrent = item.hash === `#/${section}` ? "page" : null;
   document.title = `${path[0] ?? menu.querySelector("[aria-current]")?.textContent ?? "Not found"} · Tidegate`;
   const page = html("div");
-  fill(banner);
+  for (const part of [banner, notice, summary]) fill(part);
   fill(root, page);
   const refresh = (PAGES.get(section) ?? notFound)(page, ...path);
+  updateNow = () => update(page, refresh);
   await update(page, refresh);
   while (page.isConnected) {
     await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
-    // Redrawing would clear a selection, or take the keyboard focus from a link.
-    const isInUse = !getSelection().isCollapsed || page.querySelector("a:focus-visible");
+    // Redrawing would clear a selection, or take the keyboard focus from a link or a button.
+    const isInUse = !getSelection().isCollapsed || document.querySelector(IN_USE);
     if (page.isConnected && !document.hidden && !isInUse) await update(page, refresh);
   }
 }
 
 addEventListener("hashchange", navigate);
+addEventListener("changed", () => updateNow());
 navigate();

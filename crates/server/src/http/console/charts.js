@@ -1,10 +1,11 @@
-// Throughput and freshness, computed from the recent commits of tables (latest first).
+// Throughput and freshness, computed from the recent commits of tables (latest first), and the lag of pipelines.
 
 import { card, empty, html, svg } from "./elements.js";
 import { compact, duration, timestamp } from "./format.js";
 
 const BUCKETS = 30;
 const MINUTE = 60_000;
+const RECENT = 10 * MINUTE;
 const DAY = 1440 * MINUTE;
 const PLOT = { left: 56, right: 540, top: 14, bottom: 150 };
 
@@ -75,18 +76,32 @@ function bars(points) {
   );
 }
 
+/** Leaves a gap where a point is missing. */
 function area(points) {
-  const outline = [[points[0][0], PLOT.bottom], ...points, [points.at(-1)[0], PLOT.bottom]];
-  return [svg("polygon", { points: outline.join(" ") }), svg("polyline", { points: points.join(" ") })];
+  const runs = [[]];
+  for (const point of points) {
+    if (point) runs.at(-1).push(point);
+    else runs.push([]);
+  }
+  return runs
+    .filter((run) => run.length > 0)
+    .map((run) => {
+      const [first, last] = [run[0], run.at(-1)];
+      const line = [[first[0] - BUCKET_WIDTH / 2, first[1]], ...run, [last[0] + BUCKET_WIDTH / 2, last[1]]];
+      const outline = [[line[0][0], PLOT.bottom], ...line, [line.at(-1)[0], PLOT.bottom]];
+      return [svg("polygon", { points: outline.join(" ") }), svg("polyline", { points: line.join(" ") })];
+    });
 }
 
+/** A value is `null` where it is unknown. */
 function chart(title, note, values, range, format, draw) {
-  if (maximum(values) === 0) return card(title, note, empty("No recent batches."));
   const [top, height] = [roundedUp(maximum(values)), PLOT.bottom - PLOT.top];
   const left = (index) => PLOT.left + index * BUCKET_WIDTH;
-  const points = values.map((value, index) => [left(index + 0.5), PLOT.bottom - (value / top) * height]);
+  const point = (value, index) => (value === null ? null : [left(index + 0.5), PLOT.bottom - (value / top) * height]);
+  const points = values.map(point);
   const tooltips = values.map((value, index) => {
-    const text = svg("title", {}, `${timestamp(range.start + index * range.step)}: ${format(value)}`);
+    const time = timestamp(range.start + index * range.step);
+    const text = svg("title", {}, `${time}: ${value === null ? "unknown" : format(value)}`);
     return svg("rect", { class: "hover", x: left(index), y: PLOT.top, width: BUCKET_WIDTH, height }, text);
   });
   const attributes = { class: "chart", viewBox: "0 0 560 184", role: "img", "aria-label": title };
@@ -95,12 +110,43 @@ function chart(title, note, values, range, format, draw) {
 
 export function activityCharts(tables, range) {
   const subject = tables.length > 1 ? ", stalest table" : "";
+  const activity = (title, note, values, ...style) =>
+    maximum(values) ? chart(title, note, values, range, ...style) : card(title, note, empty("No recent batches."));
   return html(
     "div",
     { class: "charts" },
-    chart("Throughput", "events per second", throughput(tables, range), range, compact, bars),
-    chart("Freshness", `time since the last batch${subject}`, staleness(tables, range), range, duration, area),
+    activity("Throughput", "events per second", throughput(tables, range), compact, bars),
+    activity("Freshness", `time since the last batch${subject}`, staleness(tables, range), duration, area),
   );
+}
+
+/** The largest lag in each bucket. A sample, oldest first, holds until the next one. */
+function lagIn(samples, field, range) {
+  const lags = Array(BUCKETS).fill(null);
+  samples.forEach((sample, index) => {
+    const last = bucketOf((samples[index + 1]?.time_ms ?? range.end) - 1, range);
+    for (let bucket = Math.max(bucketOf(sample.time_ms, range), 0); bucket <= last; bucket++) {
+      if (sample[field] !== null) lags[bucket] = Math.max(lags[bucket], sample[field]);
+    }
+  });
+  return lags;
+}
+
+/** Lag in the last minutes and, once there is more, in all that the node remembers. */
+export function lagCharts(samples, now, note) {
+  const known = Math.max(now - (samples[0]?.time_ms ?? now), MINUTE);
+  const lengths = known > 2 * RECENT ? [RECENT, known] : [known];
+  const draw = (title, field, format, length) => {
+    const range = { start: now - length, end: now, step: length / BUCKETS };
+    const [values, text] = [lagIn(samples, field, range), `${note}, last ${duration(length / 1000)}`];
+    const isKnown = values.some((value) => value !== null);
+    return isKnown ? chart(title, text, values, range, format, area) : card(title, text, empty("Not measured."));
+  };
+  const both = (length) => [
+    draw("Lag (time)", "lag_seconds", duration, length),
+    draw("Lag (events)", "lag_events", compact, length),
+  ];
+  return lengths.map((length) => html("div", { class: "charts" }, both(length)));
 }
 
 export function sparkline(values) {

@@ -3,9 +3,9 @@
 import { count, plural } from "./format.js";
 
 const TONES = {
-  good: ["active", "live", "running", "ready", "insert"],
-  bad: ["quarantined", "unreadable", "dead", "gone", "failed", "not ready", "delete"],
-  warning: ["paused", "draining", "dropping", "unknown", "degraded"],
+  good: ["active", "live", "running", "ready", "recovered", "insert"],
+  bad: ["quarantined", "unreadable", "dead", "gone", "failed", "failing", "error", "not ready", "delete"],
+  warning: ["paused", "starting", "lagging", "warned", "draining", "dropping", "unknown", "degraded"],
   accent: ["leader", "key", "update_postimage"],
 };
 
@@ -33,10 +33,8 @@ export const code = (text) => html("code", {}, text);
 export const muted = (...text) => html("span", { class: "muted" }, text);
 export const empty = (...text) => html("p", { class: "empty" }, text);
 
-export function badge(text) {
-  const tone = Object.keys(TONES).find((tone) => TONES[tone].includes(text)) ?? "";
-  return html("span", { class: `badge ${tone}` }, text);
-}
+export const toneOf = (text) => Object.keys(TONES).find((tone) => TONES[tone].includes(text)) ?? "";
+export const badge = (text) => html("span", { class: `badge ${toneOf(text)}` }, text);
 
 export const heading = (title, subtitle) => html("header", {}, html("h1", {}, title), muted(subtitle));
 

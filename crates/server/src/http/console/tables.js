@@ -1,7 +1,7 @@
 // The list of tables, and the page of one table.
 
 import { get } from "./api.js";
-import { activityCharts, sparkline, throughput, timeRange } from "./charts.js";
+import { activityCharts, lagCharts, sparkline, throughput, timeRange } from "./charts.js";
 import {
   badge,
   card,
@@ -19,12 +19,24 @@ import {
   rowCount,
   stats,
 } from "./elements.js";
-import { ago, bytes, compact, count, dataType, plural, timestamp } from "./format.js";
+import { ago, bytes, compact, count, dataType, duration, plural, timestamp } from "./format.js";
+import { partitionCard } from "./pipelines.js";
+import { grouped, pipelineLink, problemList, rank } from "./problems.js";
+
+const PROBLEMS_MAX = 50;
 
 const total = (items, field) => items.reduce((sum, item) => sum + (item[field] ?? 0), 0);
 const mean = (values) => values.reduce((a, b) => a + b) / values.length;
 
-function tableGrid(tables, range, now) {
+const pipelinesOf = (table, session) =>
+  table.pipelines.map(({ name }, index) => [index > 0 && ", ", pipelineLink(name, session)]);
+
+function lagOf(table) {
+  const lags = table.pipelines.map((pipeline) => pipeline.lag_seconds).filter((lag) => lag !== null);
+  return duration(lags.length ? Math.max(...lags) : null);
+}
+
+function tableGrid(tables, range, now, session) {
   const rejects = (table) =>
     total(
       table.commits.filter((commit) => commit.time_ms >= range.start),
@@ -33,10 +45,12 @@ function tableGrid(tables, range, now) {
   const columns = [
     ["Name", (table) => link(table.name, "tables", table.name)],
     ["State", (table) => html("span", { title: table.error }, badge(table.state))],
+    ["Pipeline", (table) => pipelinesOf(table, session)],
+    ["Lag", lagOf, "number"],
     ["Last batch", (table) => ago(table.last_batch_ms, now)],
     ["Throughput", (table) => sparkline(throughput([table], range))],
     [
-      "Recent rejects",
+      "Rejects",
       (table) => (rejects(table) ? link(count(rejects(table)), "tables", table.name, "rejects") : muted("0")),
       "number",
     ],
@@ -44,12 +58,13 @@ function tableGrid(tables, range, now) {
     ["Size", (table) => bytes(table.bytes), "number"],
     ["Version", (table) => count(table.version), "number"],
   ];
-  return tables.length ? grid(columns, tables) : empty("No table matches the filter.");
+  const worstFirst = tables.toSorted((a, b) => rank(a.state) - rank(b.state));
+  return tables.length ? grid(columns, worstFirst) : empty("No table matches the filter.");
 }
 
 export function tablesPage(page) {
   let latest = null;
-  const [overview, list] = [html("div"), html("div", {}, empty("Loading…"))];
+  const [problems, overview, list] = [html("div"), html("div"), html("div", {}, empty("Loading…"))];
   const filter = html("input", {
     type: "search",
     placeholder: "Filter tables",
@@ -58,7 +73,8 @@ export function tablesPage(page) {
   });
   fill(
     page,
-    heading("Tables", "Freshness and throughput of the tables in this lake"),
+    heading("Tables", "State, freshness and throughput of the tables in this lake"),
+    problems,
     overview,
     card("All tables", filter, list),
   );
@@ -75,16 +91,20 @@ export function tablesPage(page) {
     });
     fill(overview, summary, activityCharts(tables, range));
     const none = empty("No tables to show. Create one with ", code("tidegate table create"), ".");
-    fill(list, latest.tables.length ? tableGrid(tables, range, latest.now_ms) : none);
+    fill(list, latest.tables.length ? tableGrid(tables, range, latest.now_ms, latest.session) : none);
   }
 
-  return async () => {
-    latest = await get("tables");
+  return async (context) => {
+    const more = context.problems.length - PROBLEMS_MAX;
+    const rest = more > 0 && html("p", {}, `${plural(more, "further problem")} are shown on their tables' pages.`);
+    fill(problems, problemList(context.problems.slice(0, PROBLEMS_MAX), context), rest);
+    latest = { ...(await get("tables")), session: context.session };
     draw();
+    return context.problems;
   };
 }
 
-async function schemaTab({ columns, spec }) {
+async function schemaTab({ columns, spec, spec_text }) {
   const uses = { key: spec.keys, sequence: spec.sequence_by, partition: spec.partition_by };
   const usesOf = (column) => Object.keys(uses).filter((use) => [uses[use]].flat().includes(column.name));
   const layout = [
@@ -99,7 +119,7 @@ async function schemaTab({ columns, spec }) {
       "details",
       { class: "card" },
       html("summary", {}, "Table spec"),
-      html("pre", {}, JSON.stringify(spec, null, 2)),
+      html("pre", {}, spec_text),
     ),
   ];
 }
@@ -135,6 +155,18 @@ async function rejectsTab({ table }) {
   return card("Quarantined events", rowCount(result), rows);
 }
 
+function expectationCard({ batches, rules }) {
+  const share = ({ passed, failed }) => (failed ? `${compact((100 * failed) / (passed + failed))}%` : muted("0%"));
+  const columns = [
+    ["Rule", ([name]) => name],
+    ["Passed", ([, counts]) => count(counts.passed), "number"],
+    ["Failed", ([, counts]) => html("span", { class: counts.failed > 0 && "warning" }, count(counts.failed)), "number"],
+    ["Share failed", ([, counts]) => share(counts), "number"],
+  ];
+  const [rows, note] = [Object.entries(rules), batches === 1 ? "batch" : `${count(batches)} batches`];
+  return rows.length > 0 && card("Expectations", `rows in the last ${note}`, grid(columns, rows));
+}
+
 const TABS = new Map([
   ["schema", ["Schema", schemaTab]],
   ["history", ["History", historyTab]],
@@ -149,13 +181,15 @@ export function tablePage(page, name, tab = "schema", version) {
   );
   let isShown = false;
 
-  return async () => {
+  return async (context) => {
     const details = await get("table", { table: name });
-    const { table, now_ms } = details;
+    const { table, feeds, expectations, now_ms } = details;
+    const problems = grouped([{ name, problems: table.problems }]);
+    const writers = table.pipelines.length > 0 && [" · pipeline ", pipelinesOf(table, context.session)];
     fill(
       overview,
-      heading([name, badge(table.state)], table.location),
-      table.error && failure({ message: table.error }),
+      heading([name, badge(table.state)], [table.location, writers]),
+      problemList(problems, context),
       stats({
         Rows: count(table.rows),
         Size: bytes(table.bytes),
@@ -164,12 +198,15 @@ export function tablePage(page, name, tab = "schema", version) {
         "Last batch": ago(table.last_batch_ms, now_ms),
       }),
       activityCharts([table], timeRange([table], now_ms)),
+      feeds.map((feed) => [lagCharts(feed.lag, now_ms, `pipeline ${feed.name}`), partitionCard(feed.partitions)]),
+      expectationCard(expectations),
     );
     // A tab is loaded once, so that rows do not move while they are being read.
-    if (isShown) return;
+    if (isShown) return problems;
     isShown = true;
     fill(page, overview, html("nav", { class: "tabs", "aria-label": "Table" }, tabs), content);
     const [, load] = TABS.get(tab) ?? TABS.get("schema");
     fill(content, await load(details, version).catch(failure));
+    return problems;
   };
 }

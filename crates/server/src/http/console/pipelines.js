@@ -1,0 +1,113 @@
+// The list of pipelines, and the page of one pipeline.
+
+import { get } from "./api.js";
+import { lagCharts } from "./charts.js";
+import { badge, card, code, empty, fill, grid, heading, html, link, muted, stats } from "./elements.js";
+import { count, duration, plural, timestamp } from "./format.js";
+import { grouped, pauseButton, problemList, rank, tableLink } from "./problems.js";
+
+const targetsOf = (pipeline) => pipeline.tables.map((table) => ({ ...table, name: table.table }));
+const problemsOf = (pipeline) => grouped(targetsOf(pipeline), pipeline.problems);
+const origin = ({ source, owner }) => `${source} · ${owner ? `node ${owner}` : "no owner"}`;
+
+function largestLag(tables) {
+  const lags = tables.map((table) => table.lag_seconds).filter((lag) => lag !== null);
+  return duration(lags.length ? Math.max(...lags) : null);
+}
+
+function targetGrid(pipeline) {
+  const columns = [
+    ["Table", tableLink],
+    ["State", (table) => badge(table.state)],
+    ["Pending (offsets, files or versions)", (table) => count(table.pending), "number"],
+    ["Lag (events)", (table) => count(table.lag_events), "number"],
+    ["Lag (time)", (table) => duration(table.lag_seconds), "number"],
+  ];
+  const tables = targetsOf(pipeline).sort((a, b) => rank(a.state) - rank(b.state));
+  return tables.length ? grid(columns, tables) : empty("No table has received events yet.");
+}
+
+export const pipelinesPage = (page) => async (context) => {
+  const pipelines = await get("pipelines");
+  const tables = pipelines.flatMap((pipeline) => pipeline.tables);
+  const none = empty("No pipelines yet. Create one with ", code("tidegate pipeline create"), ".");
+  const cards = pipelines
+    .map((pipeline) => [pipeline, problemsOf(pipeline)])
+    .sort(([, [a]], [, [b]]) => rank(a?.state) - rank(b?.state))
+    .map(([pipeline, problems]) =>
+      card(
+        [link(pipeline.name, "pipelines", pipeline.name), badge(pipeline.state)],
+        origin(pipeline),
+        problemList(problems, context),
+        targetGrid(pipeline),
+      ),
+    );
+  fill(
+    page,
+    heading("Pipelines", "Continuous ingestion, with the state and lag of each table"),
+    stats({
+      Pipelines: count(pipelines.length),
+      "Target tables": count(tables.length),
+      "Largest lag": largestLag(tables),
+      Errors: count([...pipelines, ...tables].filter(({ error }) => error).length),
+    }),
+    cards.length ? cards : html("div", { class: "card" }, none),
+  );
+  return pipelines.flatMap(problemsOf);
+};
+
+/** The lag in each partition. Only Kafka sources have partitions. */
+export function partitionCard({ rows, count: total }) {
+  const columns = [
+    ["Table", (row) => row.table],
+    ["Topic", (row) => row.topic],
+    ["Partition", (row) => row.partition, "number"],
+    ["Next offset", (row) => row.next_offset, "number"],
+    ["End offset", (row) => row.end_offset, "number"],
+    ["Lag (offsets)", (row) => (row.lag ? html("strong", {}, count(row.lag)) : muted("0")), "number"],
+  ];
+  const note = total > rows.length ? `the ${rows.length} furthest behind, of ${count(total)}` : "furthest behind first";
+  return total > 0 && card("Lag by partition", note, grid(columns, rows));
+}
+
+function eventCard(events) {
+  const details = ({ code, message, hint }) => [
+    code && html("strong", {}, `${code}: `),
+    message,
+    hint && html("div", { class: "muted" }, `Hint: ${hint}`),
+  ];
+  const columns = [
+    ["Time (UTC)", (event) => timestamp(event.time_ms)],
+    ["Event", (event) => badge(event.kind)],
+    ["Table", (event) => event.table],
+    ["Details", details, "prose"],
+    ["By", (event) => event.by ?? (event.node && code(event.node))],
+  ];
+  const rows = events.length ? grid(columns, events.toReversed()) : empty("No events yet.");
+  return card("Events", `${plural(events.length, "event")}, latest first`, rows);
+}
+
+export function pipelinePage(page, name) {
+  // The file is drawn apart from the rest, so that a refresh does not fold it.
+  const [overview, file] = [html("div"), html("pre")];
+  const details = html("details", { class: "card", hidden: true }, html("summary", {}, "Pipeline file"), file);
+  fill(page, overview, details);
+
+  return async (context) => {
+    const { pipeline, lag, partitions, events, definition, now_ms } = await get("pipeline", { pipeline: name });
+    const problems = problemsOf(pipeline);
+    const pause = pipeline.state !== "paused" && pauseButton(name, false, context.session);
+    fill(
+      overview,
+      heading([name, badge(pipeline.state), pause], origin(pipeline)),
+      problemList(problems, context),
+      lagCharts(lag, now_ms, pipeline.tables.length > 1 ? "furthest table" : `pipeline ${name}`),
+      card("Tables", `largest lag ${largestLag(pipeline.tables)}`, targetGrid(pipeline)),
+      partitionCard(partitions),
+      eventCard(events),
+    );
+    details.hidden = false;
+    fill(file, definition);
+    return problems;
+  };
+}

@@ -1,0 +1,97 @@
+// Problems of tables and pipelines, with the actions that an operator can take on them.
+
+import { post } from "./api.js";
+import { badge, failure, fill, html, link, muted, toneOf } from "./elements.js";
+import { ago, count, timestamp } from "./format.js";
+
+const ORDER = ["quarantined", "unreadable", "failing", "paused", "starting", "lagging", "warned", "unknown", "dropping"];
+const NAMES_MAX = 4;
+const BRIEF_MAX = 3;
+
+export const rank = (state) => (ORDER.includes(state) ? ORDER.indexOf(state) : ORDER.length);
+
+/** A button that posts a change, and then reloads the page's data. */
+function action(label, path, parameters, body = {}) {
+  const notice = document.querySelector("#notice");
+  async function click() {
+    button.disabled = true;
+    fill(notice);
+    await post(path, body, parameters).catch((error) => fill(notice, failure(error)));
+    button.disabled = false;
+    dispatchEvent(new Event("changed"));
+  }
+  const button = html("button", { class: "action", click }, label);
+  return button;
+}
+
+export function pauseButton(pipeline, isPaused, session) {
+  const [label, path] = isPaused ? ["Resume", "pipeline/resume"] : ["Pause", "pipeline/pause"];
+  return session.can_operate && action(label, path, { pipeline });
+}
+
+export const tableLink = ({ name, has_page }) => (has_page ? link(name, "tables", name) : html("span", {}, name));
+export const pipelineLink = (name, session) => (session.can_monitor ? link(name, "pipelines", name) : name);
+
+/** Merges the problems that tables share with each other or with their pipeline. The worst come first. */
+export function grouped(tables, ofPipelines = []) {
+  const groups = new Map();
+  function add(problem, table) {
+    // Each table's warnings are acknowledged separately.
+    const key = JSON.stringify([problem.state, problem.pipeline, problem.message, problem.code && table?.name]);
+    if (!groups.has(key)) groups.set(key, { ...problem, tables: [] });
+    if (table) groups.get(key).tables.push(table);
+  }
+  for (const problem of ofPipelines) add(problem);
+  for (const table of tables) for (const problem of table.problems) add(problem, table);
+  return [...groups.values()].sort((a, b) => rank(a.state) - rank(b.state));
+}
+
+/** The problems that concern a table or a pipeline that `shown` does not. */
+export function without(groups, shown) {
+  const subjects = ({ state, pipeline, tables }) =>
+    (tables.length ? tables : [{}]).map(({ name }) => JSON.stringify([state, pipeline, name]));
+  const known = new Set(shown.flatMap(subjects));
+  return groups.filter((problem) => !subjects(problem).some((key) => known.has(key)));
+}
+
+function subject({ state, tables, pipeline }, session) {
+  const more = tables.length - NAMES_MAX;
+  return [
+    badge(state),
+    tables.slice(0, NAMES_MAX).map(tableLink),
+    more > 0 && muted(`and ${count(more)} more`),
+    pipeline && muted("pipeline ", pipelineLink(pipeline, session)),
+  ];
+}
+
+function remedy({ state, code, pipeline, tables }, session) {
+  if (state === "paused") return pauseButton(pipeline, true, session);
+  if (!code || !session.can_operate) return null;
+  return pipeline
+    ? action("Acknowledge", "pipeline/acknowledge", { pipeline }, { codes: [code] })
+    : action("Acknowledge", "table/acknowledge", { table: tables[0].name }, { codes: [code] });
+}
+
+/** Each problem with its cause, hint, start time and remedy. */
+export function problemList(groups, { session, now }) {
+  return groups.map((problem) => {
+    const { since_ms, message, hint } = problem;
+    const since = since_ms !== null && muted(`since ${timestamp(since_ms)} UTC (${ago(since_ms, now)})`);
+    return html(
+      "div",
+      { class: `problem ${toneOf(problem.state)}` },
+      html("div", { class: "subject" }, subject(problem, session), since, remedy(problem, session)),
+      html("p", {}, message),
+      hint && html("p", { class: "muted" }, `Hint: ${hint}`),
+    );
+  });
+}
+
+/** One line for each of the worst problems, for pages that are about something else. */
+export function problemSummary(groups, { session }) {
+  const line = (problem) =>
+    html("li", {}, subject(problem, session), html("span", { class: "cause", title: problem.message }, problem.message));
+  const rest = groups.length > BRIEF_MAX && html("li", {}, link(`Show all ${count(groups.length)} problems`, "tables"));
+  const attributes = { class: "card summary", "aria-label": "Needs attention" };
+  return groups.length > 0 && html("ul", attributes, groups.slice(0, BRIEF_MAX).map(line), rest);
+}

@@ -1,0 +1,196 @@
+//! Decides what is wrong with a table or a pipeline. Every console page shows the result.
+
+use serde::Serialize;
+use tidegate_change::{Error, LastingWarning};
+
+use crate::extension::{PipelineTableView, PipelineView};
+
+/// A table is lagging if its oldest uncommitted input is older than this.
+const LAGGING_SECONDS: f64 = 60.0;
+const HIDDEN_CAUSE: &str = "The pipeline is failing. Seeing the cause requires the role monitor.";
+
+/// The state of a table, worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Condition {
+    Quarantined,
+    Unreadable,
+    Failing,
+    Paused,
+    Starting,
+    Lagging,
+    Warned,
+    Unknown,
+    Dropping,
+    Active,
+}
+
+/// One reason why a table or a pipeline needs attention.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Problem {
+    pub(super) state: Condition,
+    pub(super) pipeline: Option<String>,
+    pub(super) message: String,
+    pub(super) hint: Option<String>,
+    pub(super) since_ms: Option<i64>,
+    /// The code by which a warning is acknowledged.
+    pub(super) code: Option<String>,
+}
+
+impl Problem {
+    pub(super) fn new(state: Condition, message: impl Into<String>) -> Self {
+        Self {
+            state,
+            pipeline: None,
+            message: message.into(),
+            hint: None,
+            since_ms: None,
+            code: None,
+        }
+    }
+
+    pub(super) fn of_error(state: Condition, error: &Error) -> Self {
+        Self {
+            hint: error.hint().map(str::to_owned),
+            ..Self::new(state, format!("error[{}]: {error}", error.code()))
+        }
+    }
+
+    pub(super) fn of_warning(lasting: &LastingWarning) -> Self {
+        Self {
+            since_ms: Some(lasting.first_seen_ms),
+            code: Some(lasting.warning.code.clone()),
+            ..Self::new(Condition::Warned, lasting.warning.to_string())
+        }
+    }
+
+    fn within(self, pipeline: &PipelineView) -> Self {
+        Self {
+            pipeline: Some(pipeline.name.clone()),
+            ..self
+        }
+    }
+}
+
+pub(super) fn worst(problems: &[Problem]) -> Condition {
+    let states = problems.iter().map(|problem| problem.state);
+    states.min().unwrap_or(Condition::Active)
+}
+
+/// The problems of a pipeline as a whole.
+pub(super) fn of_pipeline(pipeline: &PipelineView) -> Vec<Problem> {
+    let warnings = pipeline.warnings.iter().map(Problem::of_warning);
+    let problems = stops(pipeline, true).into_iter().chain(warnings);
+    problems.map(|problem| problem.within(pipeline)).collect()
+}
+
+/// The problems that a table has because of one pipeline. The pipeline's own error can name other tables and its
+/// source, so it is shown only to a caller who `can_monitor`.
+pub(super) fn of_target(
+    pipeline: &PipelineView,
+    table: &PipelineTableView,
+    can_monitor: bool,
+) -> Vec<Problem> {
+    let mut problems = stops(pipeline, can_monitor);
+    problems.extend(table.error.as_ref().map(|error| Problem {
+        hint: table.hint.clone(),
+        since_ms: table.error_since_ms,
+        ..Problem::new(Condition::Failing, error)
+    }));
+    // A stopped table lags too, but the stop is the cause.
+    if problems.is_empty() && table.lag_seconds.is_some_and(|lag| lag > LAGGING_SECONDS) {
+        let message = "The oldest uncommitted input is more than a minute old.";
+        let hint = "if the lag keeps growing, see which batch phase is slow, and whether batches wait for memory";
+        problems.push(Problem {
+            hint: Some(hint.to_owned()),
+            ..Problem::new(Condition::Lagging, message)
+        });
+    }
+    let problems = problems.into_iter();
+    problems.map(|problem| problem.within(pipeline)).collect()
+}
+
+/// What stops all tables of a pipeline.
+fn stops(pipeline: &PipelineView, can_monitor: bool) -> Vec<Problem> {
+    let error = pipeline.error.as_deref().map(|error| Problem {
+        hint: pipeline.hint.clone().filter(|_| can_monitor),
+        since_ms: pipeline.error_since_ms,
+        ..Problem::new(
+            Condition::Failing,
+            if can_monitor { error } else { HIDDEN_CAUSE },
+        )
+    });
+    let idle = match pipeline.state.as_str() {
+        "paused" => {
+            let message = match pipeline.paused_by.as_ref().filter(|_| can_monitor) {
+                Some(by) => format!("The pipeline was paused by {by}."),
+                None => "The pipeline is paused.".to_owned(),
+            };
+            Some(Problem {
+                since_ms: pipeline.paused_ms,
+                ..Problem::new(Condition::Paused, message)
+            })
+        }
+        "starting" => Some(Problem::new(
+            Condition::Starting,
+            "The pipeline has no owner, or has not finished its first trigger.",
+        )),
+        _ => None,
+    };
+    error.into_iter().chain(idle).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pipeline(state: &str, error: Option<&str>) -> PipelineView {
+        PipelineView {
+            name: "shop".to_owned(),
+            state: state.to_owned(),
+            error: error.map(str::to_owned),
+            hint: error.map(str::to_owned),
+            ..PipelineView::default()
+        }
+    }
+
+    #[test]
+    fn a_table_takes_the_worst_state_that_applies_to_it() {
+        for (state, own_error, table_error, lag, expected) in [
+            ("running", None, None, Some(5.0), Condition::Active),
+            ("running", None, None, None, Condition::Active),
+            ("running", None, None, Some(61.0), Condition::Lagging),
+            ("degraded", None, None, Some(0.0), Condition::Active),
+            (
+                "degraded",
+                None,
+                Some("bad"),
+                Some(61.0),
+                Condition::Failing,
+            ),
+            ("failed", Some("down"), None, None, Condition::Failing),
+            ("paused", None, None, Some(0.0), Condition::Paused),
+            ("paused", None, Some("bad"), None, Condition::Failing),
+            ("starting", None, None, None, Condition::Starting),
+        ] {
+            let table = PipelineTableView {
+                error: table_error.map(str::to_owned),
+                lag_seconds: lag,
+                ..PipelineTableView::default()
+            };
+            let problems = of_target(&pipeline(state, own_error), &table, true);
+            assert_eq!(worst(&problems), expected, "{state} {table:?}");
+        }
+    }
+
+    #[test]
+    fn a_pipelines_own_error_is_shown_only_to_monitors() {
+        let (failed, table) = (
+            pipeline("failed", Some("hr.salaries")),
+            PipelineTableView::default(),
+        );
+        let shown = |can_monitor| format!("{:?}", of_target(&failed, &table, can_monitor));
+        assert!(shown(true).contains("hr.salaries"));
+        assert!(shown(false).contains("Failing") && !shown(false).contains("hr.salaries"));
+    }
+}

@@ -1,0 +1,221 @@
+//! Gathers the problems of tables from the metadata, the pipelines, this node's batches and the tables' warnings.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::{Extension, Json};
+use futures::StreamExt;
+use serde_json::json;
+use tidegate_change::{Code, Error, LastingWarning, LastingWarnings, Result};
+use tidegate_cluster::metadata::{Refusal, TableId, TableState, TableStatus};
+
+use super::Site;
+use super::failure::Reply;
+use super::problems::{self, Condition, Problem};
+use crate::access::{Caller, Permission};
+use crate::batches::BatchStatus;
+use crate::extension::{PipelineTableView, PipelineView};
+use crate::group::pause;
+use crate::node::Serving;
+
+const CONCURRENT_TABLES: usize = 8;
+/// Errors of pipelines must show also when the lake does not respond.
+const WARNINGS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Every problem that the caller may see. Each page shows them.
+pub(super) async fn attention(
+    State(site): State<Arc<Site>>,
+    Extension(caller): Extension<Caller>,
+) -> Reply {
+    let survey = Survey::take(&site, &caller).await?;
+    let can_monitor = caller.allows(Permission::Monitor);
+    let names = survey.tables.keys().chain(survey.targets.keys());
+    let visible = names.map(String::as_str).filter(|name| {
+        caller.allows(Permission::Inspect(name))
+            || can_monitor && survey.targets.contains_key(*name)
+    });
+    let visible: BTreeSet<_> = visible.collect();
+    let tables = survey.read_problems(visible).await.into_iter();
+    let tables = tables
+        .filter(|(_, problems)| !problems.is_empty())
+        .map(|(name, problems)| json!({"name": name, "has_page": survey.has_page(name), "problems": problems}));
+    let pipelines = survey.pipelines.iter().filter(|_| can_monitor);
+    let pipelines = pipelines.flat_map(problems::of_pipeline);
+    Ok(Json(json!({
+        "now_ms": survey.now_ms(),
+        "tables": tables.collect::<Vec<_>>(),
+        "pipelines": pipelines.collect::<Vec<_>>(),
+    })))
+}
+
+/// The state of all tables and pipelines, as one request sees it.
+pub(super) struct Survey<'a> {
+    serving: &'a Serving,
+    caller: &'a Caller,
+    tables: BTreeMap<String, (TableId, Arc<TableState>)>,
+    pub(super) pipelines: Vec<PipelineView>,
+    /// Why `pipelines` is empty, if their status could not be read.
+    pub(super) pipelines_error: Option<Error>,
+    /// By table name: the positions of its pipelines, and of the table in each.
+    targets: BTreeMap<String, Vec<(usize, usize)>>,
+    /// The latest batch of each table that failed on this node, with its time.
+    failed_batches: BTreeMap<TableId, (i64, Arc<Error>)>,
+}
+
+impl<'a> Survey<'a> {
+    pub(super) async fn take(site: &'a Site, caller: &'a Caller) -> Result<Self> {
+        let serving = site.serving()?;
+        let (pipelines, pipelines_error) = match &site.pipelines {
+            Some(monitor) => match monitor.pipelines().await {
+                Ok(pipelines) => (pipelines, None),
+                Err(error) => (Vec::new(), Some(error)),
+            },
+            None => (Vec::new(), None),
+        };
+        let mut targets = BTreeMap::<_, Vec<_>>::new();
+        for (outer, pipeline) in pipelines.iter().enumerate() {
+            for (inner, table) in pipeline.tables.iter().enumerate() {
+                targets
+                    .entry(table.table.clone())
+                    .or_default()
+                    .push((outer, inner));
+            }
+        }
+        let mut failures = Vec::new();
+        for record in serving.batches.all() {
+            if let BatchStatus::Failed(error, time_ms) = record.status() {
+                failures.push((record.table_id.clone(), (time_ms, error)));
+            }
+        }
+        failures.sort_by_key(|(_, (time_ms, _))| *time_ms);
+        let state = serving.embedded.member().state();
+        let tables = state
+            .tables
+            .iter()
+            .filter(|(_, table)| table.head.is_some());
+        Ok(Self {
+            serving,
+            caller,
+            tables: tables
+                .map(|(id, table)| (table.name.clone(), (id.clone(), Arc::clone(table))))
+                .collect(),
+            pipelines,
+            pipelines_error,
+            targets,
+            failed_batches: failures.into_iter().collect(),
+        })
+    }
+
+    pub(super) fn now_ms(&self) -> i64 {
+        self.serving.embedded.options.clock.now_ms()
+    }
+
+    /// Whether the table exists and the caller may open its page.
+    pub(super) fn has_page(&self, table: &str) -> bool {
+        self.tables.contains_key(table) && self.caller.allows(Permission::Inspect(table))
+    }
+
+    /// The pipelines that write a table, each with the table's status in it.
+    pub(super) fn feeds(&self, table: &str) -> Vec<(&PipelineView, &PipelineTableView)> {
+        let positions = self.targets.get(table).into_iter().flatten();
+        let feeds = positions.filter_map(|&(outer, inner)| {
+            let pipeline = self.pipelines.get(outer)?;
+            Some((pipeline, pipeline.tables.get(inner)?))
+        });
+        feeds.collect()
+    }
+
+    /// A table's problems, worst first. `stored` are those that reading the table revealed.
+    pub(super) fn problems(&self, table: &str, stored: Vec<Problem>) -> Vec<Problem> {
+        let (feeds, can_monitor) = (self.feeds(table), self.caller.allows(Permission::Monitor));
+        let mut found = Vec::new();
+        for (pipeline, target) in &feeds {
+            found.extend(problems::of_target(pipeline, target, can_monitor));
+        }
+        if self.pipelines_error.is_some() {
+            let message = "The status of the pipelines cannot be read.";
+            found.push(Problem::new(Condition::Unknown, message));
+        }
+        if let Some((id, state)) = self.tables.get(table) {
+            match &state.status {
+                TableStatus::Dropping { .. } => {
+                    return vec![Problem::new(
+                        Condition::Dropping,
+                        "The table is being dropped.",
+                    )];
+                }
+                TableStatus::Quarantined { reason } => {
+                    let error = Refusal::Quarantined {
+                        reason: reason.clone(),
+                    }
+                    .into_error(table);
+                    found.push(Problem::of_error(Condition::Quarantined, &error));
+                }
+                // A pipeline reports its own failed batches.
+                TableStatus::Active if feeds.is_empty() => {
+                    found.extend(self.failed_batch(id, state))
+                }
+                TableStatus::Active => {}
+            }
+        }
+        found.extend(stored);
+        found.sort_by_key(|problem| problem.state);
+        found
+    }
+
+    /// The problems of several tables, including their warnings.
+    pub(super) async fn read_problems<'n>(
+        &self,
+        tables: BTreeSet<&'n str>,
+    ) -> BTreeMap<&'n str, Vec<Problem>> {
+        let reads: Vec<_> = tables
+            .iter()
+            .map(|table| self.read_warnings(table))
+            .collect();
+        let reads = futures::stream::iter(reads).buffer_unordered(CONCURRENT_TABLES);
+        let mut reads = pin!(reads.take_until(pause(WARNINGS_TIMEOUT)));
+        let mut stored = BTreeMap::new();
+        while let Some((table, problems)) = reads.next().await {
+            stored.insert(table, problems);
+        }
+        let message = "The table's warnings could not be read in time.";
+        let late = || vec![Problem::new(Condition::Unknown, message)];
+        let all = |table| {
+            (
+                table,
+                self.problems(table, stored.remove(table).unwrap_or_else(late)),
+            )
+        };
+        tables.iter().copied().map(all).collect()
+    }
+
+    async fn read_warnings(&self, table: &str) -> (String, Vec<Problem>) {
+        let snapshot = Box::pin(self.serving.embedded.coordinator.known_snapshot(table)).await;
+        let warnings = snapshot.and_then(|snapshot| snapshot.domain(LastingWarnings::DOMAIN));
+        let problems = match warnings.map(LastingWarnings::into_vec) {
+            Ok(warnings) => of_warnings(&warnings),
+            // A pipeline can fail on a table before it has created it.
+            Err(error) if error.code() == Code::TableNotFound => Vec::new(),
+            Err(error) => vec![Problem::of_error(Condition::Unreadable, &error)],
+        };
+        (table.to_owned(), problems)
+    }
+
+    fn failed_batch(&self, id: &TableId, state: &TableState) -> Option<Problem> {
+        let (time_ms, error) = self.failed_batches.get(id)?;
+        let problem = Problem::of_error(Condition::Failing, error);
+        let is_latest = state.marks.iter().all(|mark| mark.time_ms < *time_ms);
+        is_latest.then(|| Problem {
+            message: format!("The last batch failed: {}", problem.message),
+            since_ms: Some(*time_ms),
+            ..problem
+        })
+    }
+}
+
+pub(super) fn of_warnings(warnings: &[LastingWarning]) -> Vec<Problem> {
+    warnings.iter().map(Problem::of_warning).collect()
+}
