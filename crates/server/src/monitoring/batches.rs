@@ -24,6 +24,7 @@ impl CommitObserver for CommitLog {
                 let counters = result.counters;
                 metrics().count_batch(table, "committed");
                 metrics().count_events(table, &counters);
+                metrics().count_expectations(table, &result.expectations);
                 tracing::info!(
                     target: "tidegate::commit",
                     table, version, operation,

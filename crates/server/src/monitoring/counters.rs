@@ -8,7 +8,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
-use tidegate_change::Counters;
+use tidegate_change::{Counters, ExpectationReport};
 
 type Labels<const N: usize> = [(&'static str, String); N];
 type FixedLabel = [(&'static str, &'static str); 1];
@@ -23,6 +23,7 @@ pub(crate) fn metrics() -> &'static Metrics {
 pub(crate) struct Metrics {
     batches: Family<Labels<2>, Counter>,
     events: Family<Labels<2>, Counter>,
+    expectation_rows: Family<Labels<3>, Counter>,
     events_read: Family<Labels<1>, Counter>,
     written_bytes: Family<Labels<1>, Counter>,
     phases: Family<FixedLabel, Histogram>,
@@ -37,6 +38,7 @@ impl Metrics {
         Self {
             batches: Family::default(),
             events: Family::default(),
+            expectation_rows: Family::default(),
             events_read: Family::default(),
             written_bytes: Family::default(),
             phases: Family::new_with_constructor(|| {
@@ -52,6 +54,11 @@ impl Metrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         registry.register("batches", "Batches by outcome", self.batches.clone());
         registry.register("events", "Events by outcome", self.events.clone());
+        registry.register(
+            "expectation_rows",
+            "Rows that passed or failed an expectation",
+            self.expectation_rows.clone(),
+        );
         registry.register(
             "events_read",
             "Events in committed batches",
@@ -120,6 +127,17 @@ impl Metrics {
             self.events
                 .get_or_create(&by_outcome(table, outcome))
                 .inc_by(count);
+        }
+    }
+
+    pub(super) fn count_expectations(&self, table: &str, report: &ExpectationReport) {
+        for (rule, counts) in report {
+            for (outcome, count) in [("passed", counts.passed), ("failed", counts.failed)] {
+                let labels = [("table", table), ("rule", rule), ("outcome", outcome)];
+                self.expectation_rows
+                    .get_or_create(&labels.map(|(name, value)| (name, value.to_owned())))
+                    .inc_by(count);
+            }
         }
     }
 

@@ -11,12 +11,13 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use tidegate_apply::compaction::{CompactionBounds, CompactionScope, plan};
 use tidegate_change::{Error, LastingWarning, Result};
-use tidegate_cluster::metadata::{State, TableStatus};
+use tidegate_cluster::metadata::{State, TableState, TableStatus};
 
 use super::{Readiness, metrics};
-use crate::description::TableDescription;
+use crate::embedded::description::TableDescription;
 use crate::extension::{PipelineMonitor, PipelineView};
 use crate::group::within;
+use crate::memory::MemoryUsage;
 use crate::node::Serving;
 use crate::services::ClusterApi;
 
@@ -41,6 +42,7 @@ pub(crate) async fn scrape(
     if let Some(serving) = serving {
         let member = serving.embedded.member();
         scrape.node(serving, readiness);
+        scrape.memory(&serving.embedded.memory().usage());
         scrape.tables(&member.state());
         if member.status().leads() && readiness.has_quorum {
             scrape.cluster(serving, pipelines).await;
@@ -154,6 +156,43 @@ impl Scrape {
         );
     }
 
+    fn memory(&mut self, usage: &MemoryUsage) {
+        self.single(
+            "memory_limit_bytes",
+            "Memory limit of the node",
+            usage.limit_bytes as f64,
+        );
+        for part in &usage.parts {
+            let labels = &[("part", part.name)];
+            let help = "Share of the memory limit";
+            self.gauge(
+                "memory_budget_bytes",
+                help,
+                labels,
+                part.budget_bytes as f64,
+            );
+            if let Some(bytes) = part.reserved_bytes {
+                let help = "Reserved part of the share";
+                self.gauge("memory_reserved_bytes", help, labels, bytes as f64);
+            }
+        }
+        for (name, help, count) in [
+            ("batches_running", "Running batches", usage.batches_running),
+            (
+                "batches_running_peak",
+                "Most batches that have run at once",
+                usage.batches_running_peak,
+            ),
+            (
+                "batches_waiting",
+                "Batches that wait for their turn or for memory",
+                usage.batches_waiting,
+            ),
+        ] {
+            self.single(name, help, count as f64);
+        }
+    }
+
     fn tables(&mut self, state: &State) {
         for table in state.tables.values() {
             let Some(version) = table.head else { continue };
@@ -167,8 +206,7 @@ impl Scrape {
                 labels,
                 quarantined,
             );
-            if let Some(time_ms) = table.marks.iter().map(|mark| mark.time_ms).max() {
-                let seconds = time_ms as f64 / 1_000.0;
+            if let Some(seconds) = last_batch_seconds(table) {
                 self.gauge(
                     "table_last_batch_timestamp_seconds",
                     "Commit time of the last batch",
@@ -196,7 +234,17 @@ impl Scrape {
             within(COLLECT_TIMEOUT, self.table_sizes(serving)).await == Some(true);
         if let Some(monitor) = pipelines {
             match within(COLLECT_TIMEOUT, monitor.pipelines()).await {
-                Some(Ok(views)) => views.iter().for_each(|view| self.pipeline(view)),
+                Some(Ok(views)) => {
+                    let state = serving.embedded.member().state();
+                    let tables = state.tables.values();
+                    let last_batches = tables
+                        .filter_map(|table| Some((table.name.as_str(), last_batch_seconds(table)?)))
+                        .collect();
+                    for view in &views {
+                        self.pipeline(view, &last_batches);
+                        self.pipeline_lag(view);
+                    }
+                }
                 Some(Err(_)) | None => is_complete = false,
             }
         }
@@ -242,7 +290,7 @@ impl Scrape {
         is_complete
     }
 
-    fn pipeline(&mut self, view: &PipelineView) {
+    fn pipeline(&mut self, view: &PipelineView, last_batches: &BTreeMap<&str, f64>) {
         let name = ("pipeline", view.name.as_str());
         self.gauge(
             "pipeline_state",
@@ -264,8 +312,27 @@ impl Scrape {
             &[name],
             errors as f64,
         );
+        if let Some(owner) = view.owner {
+            let labels = &[name, ("node", &owner.to_string())];
+            self.gauge("pipeline_owner", "Always 1", labels, 1);
+        }
+        let times = view
+            .tables
+            .iter()
+            .filter_map(|table| last_batches.get(table.table.as_str()));
+        self.gauge(
+            "pipeline_last_batch_timestamp_seconds",
+            "Commit time of the last batch in any of its tables, or 0",
+            &[name],
+            times.copied().fold(0.0, f64::max),
+        );
+    }
+
+    fn pipeline_lag(&mut self, view: &PipelineView) {
         for table in &view.tables {
-            let labels = &[name, ("table", &table.table)];
+            let labels = &[("pipeline", view.name.as_str()), ("table", &table.table)];
+            let help = "Offsets, files or versions not yet committed";
+            self.gauge("pipeline_pending", help, labels, table.pending as f64);
             if let Some(events) = table.lag_events {
                 self.gauge(
                     "pipeline_lag_events",
@@ -286,9 +353,14 @@ impl Scrape {
     }
 }
 
+fn last_batch_seconds(table: &TableState) -> Option<f64> {
+    let time_ms = table.marks.iter().map(|mark| mark.time_ms).max()?;
+    Some(time_ms as f64 / 1_000.0)
+}
+
 async fn size_and_backlog(serving: &Serving, name: &str) -> Result<(TableDescription, usize)> {
     let snapshot = serving.embedded.coordinator.known_snapshot(name).await?;
-    let bounds = CompactionBounds::of_memory(serving.embedded.options.memory_bytes);
+    let bounds = CompactionBounds::of_memory(serving.embedded.memory().plan().compaction);
     // One job is bounded, so plan jobs until none is due.
     let mut due = BTreeSet::new();
     loop {
