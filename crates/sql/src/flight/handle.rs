@@ -1,7 +1,9 @@
 //! The content of Flight SQL's tickets and prepared statement handles.
 
-use arrow::array::RecordBatch;
-use arrow::datatypes::{DataType, SchemaRef};
+use std::sync::Arc;
+
+use arrow::array::{RecordBatch, new_null_array};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow_flight::decode::FlightRecordBatchStream;
 use arrow_flight::error::FlightError;
 use arrow_flight::sql::{Any, Command};
@@ -118,8 +120,38 @@ impl Handle {
         RecordBatch::try_from_iter_with_nullable(columns).map_err(malformed)
     }
 
-    pub(super) fn has_parameters(&self) -> Result<bool> {
-        Ok(Fragment::of(self.sql.as_deref().unwrap_or_default())?.has_parameters())
+    /// The types of the parameters, if there are any, and the columns of the result unless the script writes.
+    pub(super) async fn prepare(
+        &self,
+        context: Context,
+    ) -> Result<(Option<SchemaRef>, Option<SchemaRef>)> {
+        let sql = self.sql.as_deref().unwrap_or_default();
+        if !Fragment::of(sql)?.has_parameters() {
+            return Ok((None, self.describe(context).await?));
+        }
+        let parameters = Arc::new(super::parameters::schema(&context, sql).await?);
+        let fields = parameters.fields().iter();
+        let nulls = fields.map(|field| new_null_array(field.data_type(), 1));
+        let nulls =
+            RecordBatch::try_new(Arc::clone(&parameters), nulls.collect()).map_err(from_arrow)?;
+        let trial = Self {
+            sql: self.sql.clone(),
+            ..Self::finished(&nulls)?
+        };
+        // A plan may need the real values, and reports its errors once it has them. Until then, any column tells JDBC
+        // that the statement returns rows.
+        let unknown = || {
+            Arc::new(Schema::new(vec![Field::new(
+                "result",
+                DataType::Null,
+                true,
+            )]))
+        };
+        let result = trial
+            .describe(context)
+            .await
+            .unwrap_or_else(|_| Some(unknown()));
+        Ok((Some(parameters), result))
     }
 
     /// One handle for each row of parameters, or this one if the client sends none.

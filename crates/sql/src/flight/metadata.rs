@@ -5,17 +5,14 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int32Array, RecordBatch, StringArray};
 use arrow::compute::kernels::comparison::like;
-use arrow::datatypes::Schema;
+use arrow::datatypes::{DataType, Field, Schema};
 use arrow_flight::error::FlightError;
-use arrow_flight::sql::metadata::SqlInfoDataBuilder;
-use arrow_flight::sql::{
-    Command, CommandGetPrimaryKeys, CommandGetTables, SqlInfo, SqlSupportedTransaction,
-};
+use arrow_flight::sql::{Command, CommandGetPrimaryKeys, CommandGetTables};
 use tidegate_change::{Error, Result};
 use tidegate_server::Reader;
 use tidegate_server::access::Permission;
 
-use super::not_offered;
+use super::{not_offered, server_info};
 use crate::engine::Context;
 use crate::error::from_arrow;
 use crate::session::{DEFAULT_CATALOG, DEFAULT_SCHEMA, Namespace};
@@ -39,7 +36,13 @@ pub(super) async fn rows(context: &Context, command: Command) -> Result<RecordBa
         .collect();
     schemas.insert((DEFAULT_CATALOG.to_owned(), DEFAULT_SCHEMA.to_owned()));
     match command {
-        Command::CommandGetSqlInfo(request) => server_info(request.info).map_err(failed),
+        Command::CommandGetSqlInfo(request) => server_info::sql_info(request.info).map_err(failed),
+        Command::CommandGetXdbcTypeInfo(request) => {
+            server_info::type_info(request.data_type).map_err(failed)
+        }
+        Command::CommandGetImportedKeys(_)
+        | Command::CommandGetExportedKeys(_)
+        | Command::CommandGetCrossReference(_) => Ok(foreign_keys()),
         Command::CommandGetTables(request) => tables(&reader, &visible, request).await,
         Command::CommandGetPrimaryKeys(request) => primary_keys(&reader, &visible, request).await,
         Command::CommandGetCatalogs(request) => {
@@ -66,20 +69,31 @@ pub(super) async fn rows(context: &Context, command: Command) -> Result<RecordBa
     }
 }
 
-fn server_info(wanted: Vec<u32>) -> Result<RecordBatch, FlightError> {
-    let mut info = SqlInfoDataBuilder::new();
-    info.append(SqlInfo::FlightSqlServerName, "Tidegate");
-    info.append(SqlInfo::FlightSqlServerVersion, env!("CARGO_PKG_VERSION"));
-    info.append(SqlInfo::FlightSqlServerArrowVersion, arrow::ARROW_VERSION);
-    info.append(SqlInfo::FlightSqlServerReadOnly, false);
-    info.append(SqlInfo::FlightSqlServerSql, true);
-    info.append(SqlInfo::FlightSqlServerSubstrait, false);
-    info.append(
-        SqlInfo::FlightSqlServerTransaction,
-        SqlSupportedTransaction::None as i32,
-    );
-    info.append(SqlInfo::SqlIdentifierQuoteChar, "`");
-    info.build()?.record_batch(wanted)
+/// Tables have no foreign keys.
+fn foreign_keys() -> RecordBatch {
+    let text = |name: String, nullable| Field::new(name, DataType::Utf8, nullable);
+    let column = |side: &str| {
+        [
+            ("catalog", true),
+            ("db_schema", true),
+            ("table", false),
+            ("column", false),
+        ]
+        .map(|(part, nullable)| text(format!("{side}_{part}_name"), nullable))
+    };
+    let rest = [
+        Field::new("key_sequence", DataType::Int32, false),
+        text("fk_key_name".to_owned(), true),
+        text("pk_key_name".to_owned(), true),
+        Field::new("update_rule", DataType::UInt8, false),
+        Field::new("delete_rule", DataType::UInt8, false),
+    ];
+    let fields: Vec<_> = column("pk")
+        .into_iter()
+        .chain(column("fk"))
+        .chain(rest)
+        .collect();
+    RecordBatch::new_empty(Arc::new(Schema::new(fields)))
 }
 
 async fn tables(

@@ -6,6 +6,8 @@
 mod console;
 mod handle;
 mod metadata;
+mod parameters;
+mod server_info;
 
 use std::sync::Arc;
 
@@ -47,7 +49,7 @@ use handle::{Handle, command_of};
 /// If the directory for temporary files cannot be created.
 pub fn install(node: &NodeHandle, extensions: &mut Extensions) -> Result<()> {
     let state = session_state(
-        node.config().limits.query_memory.0,
+        node.embedded().memory().plan().queries,
         Some(node.embedded().scratch_directory()?.keep()),
     )?;
     let service = Arc::new(Service {
@@ -224,21 +226,15 @@ impl FlightSql for Service {
                 return Err(refused());
             }
             let handle = Handle::of(&command_of(&action.body)?)?.ok_or_else(refused)?;
-            // The result's types can depend on the parameters, which are not bound yet.
-            let schema = if handle.has_parameters()? {
-                None
-            } else {
-                handle.describe(self.context(call)).await?
+            let (parameters, result) = handle.prepare(self.context(call)).await?;
+            let bytes = |schema: Option<SchemaRef>| {
+                let schema = schema.as_deref().map(encoded).transpose();
+                schema.map(|schema| schema.unwrap_or_default().schema)
             };
             let result = ActionCreatePreparedStatementResult {
                 prepared_statement_handle: handle.encode_to_vec().into(),
-                dataset_schema: schema
-                    .as_deref()
-                    .map(encoded)
-                    .transpose()?
-                    .unwrap_or_default()
-                    .schema,
-                ..Default::default()
+                dataset_schema: bytes(result)?,
+                parameter_schema: bytes(parameters)?,
             };
             Ok(Some(arrow_flight::Result::new(
                 result.as_any().encode_to_vec(),
