@@ -22,6 +22,7 @@ use object_store::{
 use tidegate_change::store::FileWanted;
 
 use super::disk::{Disk, TEMPORARY_PREFIX, Temporary};
+use super::listing::Walk;
 use super::step::StepHook;
 
 const STORE: &str = "LocalStore";
@@ -159,80 +160,9 @@ impl LocalStore {
         })
     }
 
-    fn object(&self, path: &FsPath, metadata: &fs::Metadata) -> Option<ObjectMeta> {
-        let relative = path.strip_prefix(self.root.as_ref()).ok()?;
-        Some(ObjectMeta {
-            location: Path::parse(relative.to_str()?).ok()?,
-            last_modified: modified(metadata),
-            size: metadata.len(),
-            e_tag: Some(e_tag(metadata)),
-            version: None,
-        })
-    }
-
-    /// The objects below a directory in name order; `keep` spares those that nobody asked for a stat.
-    fn walk(
-        &self,
-        prefix: Option<&Path>,
-        deep: bool,
-        keep: &dyn Fn(&Path) -> bool,
-    ) -> Result<ListResult> {
-        let mut found = ListResult {
-            common_prefixes: Vec::new(),
-            objects: Vec::new(),
-        };
-        let mut directories =
-            vec![prefix.map_or_else(|| self.root.to_path_buf(), |p| self.file_path(p))];
-        while let Some(directory) = directories.pop() {
-            let entries = match fs::read_dir(&directory) {
-                Err(e)
-                    if matches!(
-                        e.kind(),
-                        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                    ) =>
-                {
-                    continue;
-                }
-                other => other.map_err(|e| failed(&directory, e))?,
-            };
-            for entry in entries {
-                let entry = entry.map_err(|e| failed(&directory, e))?;
-                let path = entry.path();
-                let kind = entry.file_type().map_err(|e| failed(&path, e))?;
-                let Some(location) = self.location(&path) else {
-                    continue;
-                };
-                if kind.is_dir() && deep {
-                    directories.push(path);
-                } else if kind.is_dir() {
-                    found.common_prefixes.push(location);
-                } else if !is_temporary(&entry.file_name().to_string_lossy()) && keep(&location) {
-                    match fs::metadata(&path) {
-                        Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-                        Err(e) => return Err(failed(&path, e)),
-                        Ok(metadata) => found.objects.extend(self.object(&path, &metadata)),
-                    }
-                }
-            }
-        }
-        found.common_prefixes.sort();
-        found.objects.sort_by(|a, b| a.location.cmp(&b.location));
-        Ok(found)
-    }
-
-    fn location(&self, path: &FsPath) -> Option<Path> {
-        Path::parse(path.strip_prefix(self.root.as_ref()).ok()?.to_str()?).ok()
-    }
-
-    fn list_kept(
-        &self,
-        prefix: Option<&Path>,
-        keep: &dyn Fn(&Path) -> bool,
-    ) -> Vec<Result<ObjectMeta>> {
-        match self.walk(prefix, true, keep) {
-            Ok(found) => found.objects.into_iter().map(Ok).collect(),
-            Err(e) => vec![Err(e)],
-        }
+    fn walk(&self, prefix: Option<&Path>) -> Walk {
+        let directory = prefix.map_or_else(|| self.root.to_path_buf(), |p| self.file_path(p));
+        Walk::new(directory, prefix.map_or("", AsRef::as_ref))
     }
 
     fn open(&self, location: &Path) -> Result<(fs::File, ObjectMeta)> {
@@ -364,7 +294,7 @@ impl ObjectStore for LocalStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        stream::iter(self.list_kept(prefix, &|_| true)).boxed()
+        self.walk(prefix).into_stream()
     }
 
     fn list_with_offset(
@@ -372,11 +302,11 @@ impl ObjectStore for LocalStore {
         prefix: Option<&Path>,
         offset: &Path,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        stream::iter(self.list_kept(prefix, &|location| location > offset)).boxed()
+        self.walk(prefix).after(offset).into_stream()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        self.walk(prefix, false, &|_| true)
+        self.walk(prefix).into_children()
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
@@ -446,17 +376,17 @@ impl MultipartUpload for LocalUpload {
     }
 }
 
-fn is_temporary(name: &str) -> bool {
+pub(super) fn is_temporary(name: &str) -> bool {
     name.starts_with(TEMPORARY_PREFIX)
 }
 
-fn modified(metadata: &fs::Metadata) -> DateTime<Utc> {
+pub(super) fn modified(metadata: &fs::Metadata) -> DateTime<Utc> {
     metadata
         .modified()
         .map_or(DateTime::UNIX_EPOCH, DateTime::from)
 }
 
-fn e_tag(metadata: &fs::Metadata) -> String {
+pub(super) fn e_tag(metadata: &fs::Metadata) -> String {
     let since = metadata
         .modified()
         .ok()
@@ -490,7 +420,7 @@ fn chunks(file: fs::File, path: PathBuf, range: Range<u64>) -> BoxStream<'static
 }
 
 /// The store's error for a failed step; the I/O error stays in its chain.
-fn failed(path: &FsPath, error: io::Error) -> Error {
+pub(super) fn failed(path: &FsPath, error: io::Error) -> Error {
     let source = Box::new(error);
     let path = path.display().to_string();
     match source.kind() {

@@ -7,6 +7,7 @@
 
 mod checked;
 mod disk;
+mod listing;
 mod local;
 mod probe;
 mod step;
