@@ -304,6 +304,9 @@ impl Index {
             level: level.unwrap_or(0),
             entries_max: merged.iter().map(|run| run.entries).sum::<u64>() + added,
             is_oldest: range.start == 0,
+            inline_bytes_max: changes
+                .as_ref()
+                .map_or(0, |_| self.manifest.inline_bytes_max(range.start)),
         };
         let mut sources = self.sources(range).await?;
         if let Some(changes) = changes {

@@ -10,6 +10,9 @@ use crate::tiers;
 const FORMAT: u32 = 2;
 /// Where runs lie below the table's root.
 const DIRECTORY: &str = "_tidegate/index";
+/// Most bytes of one inline run, and of all of them: every commit stores them again.
+const INLINE_RUN_BYTES_MAX: u64 = 1_536;
+const INLINE_BYTES_MAX: u64 = 3_072;
 
 /// The index of one table version, as the commit stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +51,9 @@ pub struct RunDescriptor {
     /// Greatest stored hash.
     #[serde(with = "hex_hash")]
     pub last: u128,
+    /// The bytes of a tiny run, as base64. No object exists then, and `path` only identifies the run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inline: Option<String>,
 }
 
 impl IndexManifest {
@@ -107,6 +113,24 @@ impl IndexManifest {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.runs.iter().map(|run| run.bytes).sum()
+    }
+
+    /// The size up to which a commit's run, following the first `kept` ones, is stored inline to save an object.
+    ///
+    /// That pays only with frequent commits, which an index shows by having merged runs.
+    pub(crate) fn inline_bytes_max(&self, kept: usize) -> u64 {
+        if kept == 0 || self.runs.iter().all(|run| run.level == 0) {
+            return 0;
+        }
+        let inline = self
+            .runs
+            .iter()
+            .take(kept)
+            .filter(|run| run.inline.is_some());
+        let used: u64 = inline.map(|run| run.bytes).sum();
+        INLINE_BYTES_MAX
+            .saturating_sub(used)
+            .min(INLINE_RUN_BYTES_MAX)
     }
 
     /// Entries of each run.
@@ -179,6 +203,7 @@ impl RunDescriptor {
             level,
             first: footer.first.bits(),
             last: footer.last.bits(),
+            inline: None,
         }
     }
 

@@ -13,7 +13,23 @@ fn run(name: &str) -> RunDescriptor {
         level: 0,
         first: 0,
         last: 0,
+        inline: None,
     }
+}
+
+#[test]
+fn only_an_index_with_merged_runs_takes_inline_ones_and_their_total_is_bounded() {
+    let mut manifest = IndexManifest::with_seed(0);
+    manifest.runs.push(run("a"));
+    assert_eq!(manifest.inline_bytes_max(1), 0);
+    manifest.runs.push(RunDescriptor {
+        level: 1,
+        bytes: INLINE_BYTES_MAX - 10,
+        inline: Some(String::new()),
+        ..run("b")
+    });
+    let limits = [0, 1, 2].map(|kept| manifest.inline_bytes_max(kept));
+    assert_eq!(limits, [0, INLINE_RUN_BYTES_MAX, 10]);
 }
 
 #[test]
@@ -28,6 +44,7 @@ fn manifests_survive_json() {
         level: 1,
         first: 5,
         last: u128::MAX >> 32,
+        inline: None,
     });
     let text = manifest.to_json().unwrap();
     assert_eq!(IndexManifest::from_json(&text).unwrap(), manifest);

@@ -109,6 +109,7 @@ impl Index {
             level: 0,
             entries_max: entries_of(&changes),
             is_oldest: false,
+            inline_bytes_max: 0,
         };
         let merger = Merger::new(vec![changes.into_source().await?]);
         write_merged(merger, self.target(), order, None).await

@@ -42,6 +42,7 @@ pub async fn rebuild(
         level: 0,
         entries_max: entries,
         is_oldest: true,
+        inline_bytes_max: 0,
     };
     let run = write_merged(merger, old.target(), order, None).await?;
     let mut manifest = old.manifest().cleared();

@@ -12,6 +12,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
 use object_store::{GetOptions, GetResultPayload, ObjectStore, ObjectStoreExt};
 use tidegate_change::store::FileWanted;
+use tidegate_change::text::binary::parse_base64;
 use tidegate_change::{Error, Result};
 
 use crate::entry::{FileRef, RawEntry, StoredHash};
@@ -107,9 +108,18 @@ impl Run {
         let path = path_below(root, &descriptor.path)?;
         let bytes = descriptor.bytes;
         let mut start = bytes.saturating_sub(TAIL_BYTES);
-        let (mut tail, local) = match start {
-            0 => (read(store.as_ref(), &path, 0..bytes).await?, None),
-            _ => read_or_map(store.as_ref(), &path, start..bytes).await?,
+        let (mut tail, local) = match (&descriptor.inline, start) {
+            (Some(text), _) => {
+                let run = parse_base64(text)
+                    .ok()
+                    .filter(|run| start == 0 && wide(run.len()) == bytes);
+                (
+                    Bytes::from(run.ok_or_else(|| error::corrupt(&path, "invalid inline run"))?),
+                    None,
+                )
+            }
+            (None, 0) => (read(store.as_ref(), &path, 0..bytes).await?, None),
+            (None, _) => read_or_map(store.as_ref(), &path, start..bytes).await?,
         };
         let (mapped, file) = local.unzip();
         let footer = tail
@@ -480,6 +490,7 @@ mod tests {
             level: 0,
             entries_max: wide(hashes.len()),
             is_oldest: true,
+            inline_bytes_max: 0,
         };
         let merger = Merger::new(vec![changes.into_source().await.unwrap()]);
         let written = write_merged(merger, &target, order, None)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use tidegate_change::key::IndexHash;
+use tidegate_change::text::binary::write_base64;
 use tidegate_change::{Error, Result};
 
 use crate::entry::{
@@ -170,6 +171,8 @@ pub(crate) struct Order {
     pub(crate) entries_max: u64,
     /// Whether no older run exists, so that gone keys need no entry.
     pub(crate) is_oldest: bool,
+    /// The size up to which it is stored in its descriptor.
+    pub(crate) inline_bytes_max: u64,
 }
 
 /// Writes what sources merge to as one run; None when nothing is left. `presence` tells which files the
@@ -219,8 +222,14 @@ pub(crate) async fn write_merged(
     let Some((last, footer, bytes)) = coding.encoder.finish() else {
         return Ok(None);
     };
-    upload.finish(last).await?;
-    let run = RunDescriptor::new(order.path, &footer, bytes, order.level);
+    let mut run = RunDescriptor::new(order.path, &footer, bytes, order.level);
+    if bytes <= order.inline_bytes_max {
+        let mut text = Vec::new();
+        write_base64(&last, &mut text);
+        run.inline = Some(text.into_iter().map(char::from).collect());
+    } else {
+        upload.finish(last).await?;
+    }
     Ok(Some(run))
 }
 

@@ -212,6 +212,7 @@ fn runs_of_the_index_are_merged_in_a_job_of_their_own() {
         level: 0,
         first: 0,
         last: 1,
+        inline: None,
     };
     let mut index = IndexManifest::with_seed(0);
     index.runs = (0..9).map(run).collect();

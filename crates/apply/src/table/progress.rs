@@ -192,7 +192,8 @@ pub(crate) fn rejects_actions(
 /// `CORRUPT` when a domain is not what it should be.
 pub fn hidden_files(snapshot: &TableSnapshot) -> Result<Vec<(String, Option<u64>)>> {
     let states: StateManifest = snapshot.domain(STATE)?;
-    let runs = index_of(snapshot).runs;
+    let mut runs = index_of(snapshot).runs;
+    runs.retain(|run| run.inline.is_none());
     let rejects = rejects_files(snapshot)?;
     let journal = Journal::of(snapshot)?.files.into_iter();
     let states = states.files.into_iter();

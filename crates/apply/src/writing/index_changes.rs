@@ -57,7 +57,10 @@ impl IndexChanges {
         runs.sort_by(|a, b| a.path.cmp(&b.path));
         manifest.runs.append(&mut runs);
         let is_new = |path: &str| before.is_none_or(|known| !known.contains(path));
-        let new = manifest.runs.iter().filter(|run| is_new(&run.path));
+        let new = manifest
+            .runs
+            .iter()
+            .filter(|run| run.inline.is_none() && is_new(&run.path));
         Ok(WrittenIndex {
             paths: new.clone().map(|run| run.path.clone()).collect(),
             bytes: new.map(|run| run.bytes).sum(),
