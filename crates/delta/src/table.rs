@@ -98,6 +98,19 @@ impl TableRoot {
         }
     }
 
+    /// Whether a file exists.
+    ///
+    /// # Errors
+    /// A storage error.
+    pub async fn exists(&self, relative: &str) -> Result<bool> {
+        let location = self.location(relative)?;
+        match self.store.head(&location).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            Err(e) => Err(storage(&location, e)),
+        }
+    }
+
     /// Writes a file in place of what has the name.
     ///
     /// # Errors

@@ -27,14 +27,15 @@ def test_files_have_an_offset_index_and_key_statistics_but_no_column_index(cli):
 
 def test_a_deletion_vector_on_a_file_of_an_earlier_release_warns_until_the_file_is_rewritten(cli, repo):
     def warnings_after(sequence):
-        cli.apply("latest", [{"id": 1, "seq": sequence, "v": "x"}])
-        return {warning["code"]: warning["message"] for warning in cli.json("table", "describe", "latest")["warnings"]}
+        cli.apply("history", [{"id": 1, "seq": sequence, "v": "x"}])
+        warnings = cli.json("table", "describe", "history")["warnings"]
+        return {warning["code"]: warning["message"] for warning in warnings}
 
     with tarfile.open(repo / "tests/e2e/released/c6d4f27/data.tar.xz") as archive:
         archive.extractall(cli.cwd)
     assert "optimize TABLE --full" in warnings_after(100)["COLUMN_INDEX"]
-    cli.run("table", "acknowledge", "latest")
+    cli.run("table", "acknowledge", "history")
     assert "COLUMN_INDEX" in warnings_after(101)
-    cli.run("optimize", "latest", "--full")
-    cli.run("table", "acknowledge", "latest")
+    cli.run("optimize", "history", "--full")
+    cli.run("table", "acknowledge", "history")
     assert not warnings_after(102)

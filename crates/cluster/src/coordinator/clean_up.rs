@@ -10,19 +10,37 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::{DeltaLog, names};
 
 use super::Coordinator;
-use crate::metadata::{Collected, Entry, TableId};
+use crate::metadata::{Collected, Entry, TableId, TableState};
+
+/// Retained versions up to which the files of an aborted attempt are deleted at once.
+const LISTED_VERSIONS_MAX: u64 = 10_000;
+
+/// Whether a table has so many files that batches must not wait for a listing of them.
+pub(super) fn is_left_to_vacuum(table: &TableState) -> bool {
+    table
+        .head
+        .is_some_and(|head| head.0.saturating_sub(table.oldest_kept.0) > LISTED_VERSIONS_MAX)
+}
 
 impl Coordinator {
+    /// Deletes the files of aborted attempts, unless that is left to vacuum; returns how many.
+    ///
+    /// # Errors
+    /// A storage error; what is left is tried again.
+    pub async fn clean_up(&self, id: &TableId) -> Result<u64> {
+        let table = self.table(id).await?;
+        match is_left_to_vacuum(&table) {
+            true => Ok(0),
+            false => self.collect_aborted(id, &table).await,
+        }
+    }
+
     /// Deletes the files of attempts that the log has closed without a version; returns how many.
     ///
     /// Closed comes first: a closed attempt can never be prepared, so no version will ever name its files.
     /// Files of open and prepared attempts, whose outcome is unknown, and of finished ones are not touched.
     /// Neither is a quarantined table, or anything that the Delta log references: the metadata may be stale.
-    ///
-    /// # Errors
-    /// What the store says; what is left is tried again.
-    pub async fn clean_up(&self, id: &TableId) -> Result<u64> {
-        let table = self.table(id).await?;
+    pub(super) async fn collect_aborted(&self, id: &TableId, table: &TableState) -> Result<u64> {
         let mut closed = table.uncollected.clone();
         if is_on(Mutant::CollectsOpenAttempts) {
             closed.extend(table.attempts.keys());
@@ -31,13 +49,12 @@ impl Coordinator {
         if closed.is_empty() || table.is_quarantined() {
             return Ok(0);
         }
-        let log = self.log(&table)?;
+        let log = self.log(table)?;
         let collected = Entry::Collected(Collected {
             table: id.clone(),
             attempts: closed.iter().copied().collect(),
         });
-        let referenced = Box::pin(self.referenced_attempts(id, &table, &log)).await?;
-        closed.retain(|attempt| !referenced.contains(&self.attempt_id(*attempt)));
+        Box::pin(self.retain_unreferenced(id, table, &log, &mut closed)).await?;
         if is_on(Mutant::NotedBeforeDeleted) {
             self.propose(collected).await?;
             return self.delete_files(&log, &closed).await;

@@ -74,7 +74,7 @@ pub use compaction::{Compacted, CompactionJob};
 pub use integration::ConflictCounts;
 pub use observer::CommitObserver;
 pub use replay::CommittedBatch;
-pub use restore::{Restored, is_undone};
+pub use restore::{Restored, is_undone, restore_versions};
 pub(crate) use snapshots::SnapshotCache;
 pub use submit::BatchRequest;
 pub use take_over::Watch;

@@ -103,7 +103,9 @@ impl Coordinator {
 pub(super) fn is_settled(table: &TableState) -> bool {
     table.pending.is_none()
         && table.attempts.is_empty()
-        && (table.uncollected.is_empty() || table.is_quarantined())
+        && (table.uncollected.is_empty()
+            || table.is_quarantined()
+            || super::clean_up::is_left_to_vacuum(table))
         && table.head.is_some()
         && !matches!(table.status, TableStatus::Dropping { .. })
 }

@@ -16,13 +16,14 @@ use crate::metadata::{TableId, TableState};
 pub(super) const OWN_DOMAINS: &str = "tidegate.";
 
 impl Coordinator {
-    /// Attempts whose files the Delta log needs, including commits that `table` does not know.
-    pub(super) async fn referenced_attempts(
+    /// Takes out of `attempts` those whose files the Delta log needs, including commits that `table` does not know.
+    pub(super) async fn retain_unreferenced(
         &self,
         id: &TableId,
         table: &TableState,
         log: &DeltaLog,
-    ) -> Result<BTreeSet<AttemptId>> {
+        attempts: &mut BTreeSet<u64>,
+    ) -> Result<()> {
         let (snapshot, mut next) = if has_head(table, log).await? {
             (self.head_snapshot(id, table).await?, table.next_version())
         } else if log.latest_version().await?.is_some() {
@@ -32,19 +33,25 @@ impl Coordinator {
                 .map_or(TableVersion(0), |(first, _)| first);
             (log.snapshot(None).await?.into(), first)
         } else {
-            return Ok(BTreeSet::new());
+            return Ok(());
         };
-        let removed = snapshot
-            .tombstones
-            .values()
-            .flat_map(|remove| remove.to_add().named_files());
-        let paths = files_of_version(&snapshot)?.into_iter().chain(removed);
-        let mut attempts: BTreeSet<_> = paths.filter_map(|path| names::attempt_of(&path)).collect();
+        let writer = self.parts.consensus.writer();
+        let mut spare = |attempt: Option<AttemptId>| {
+            if let Some(attempt) = attempt.filter(|attempt| attempt.writer == writer) {
+                attempts.remove(&attempt.index);
+            }
+        };
+        for path in files_of_version(&snapshot)? {
+            spare(names::attempt_of(&path));
+        }
+        let mut spare_removed = |path: &str| spare(names::attempt_of(path));
+        log.visit_removed_files(Some(snapshot.version), None, &mut spare_removed)
+            .await?;
         while let Some(commit) = log.read_commit_if_there(next).await? {
-            attempts.extend(attempt_of_commit(&commit));
+            spare(attempt_of_commit(&commit));
             next = next.next();
         }
-        Ok(attempts)
+        Ok(())
     }
 }
 
@@ -92,10 +99,10 @@ fn note_domain(name: &str, configuration: &str, paths: &mut BTreeSet<String>) ->
     Ok(())
 }
 
-/// Every manifest of hidden files lists them in members named `path`.
+/// Every manifest of hidden files lists them in members named `path`. An inline index run has no file.
 fn note_paths(value: &Value, paths: &mut BTreeSet<String>) {
     match value {
-        Value::Object(members) => {
+        Value::Object(members) if !members.contains_key("inline") => {
             let path = members.get("path").and_then(Value::as_str);
             paths.extend(
                 path.filter(|path| path.starts_with(names::PRIVATE_DIRECTORY))

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
+use object_store::ObjectStore;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{DeltaLog, names, path};
@@ -13,6 +13,12 @@ use super::hold::Hold;
 
 /// Digits of a version in the names of the log's files.
 const VERSION_DIGITS: usize = 20;
+/// A table with more objects than this is deleted in bulk, in about this many rounds.
+const ROUNDS: usize = 1_000;
+/// Objects of one bulk request to S3.
+pub(super) const FILES_AT_ONCE_MAX: usize = 1_000;
+/// Commits that are read concurrently.
+pub(super) const CONCURRENT_READS: usize = 32;
 
 /// When an object goes. Files that only the log tells of go before it, so that a removal that was
 /// interrupted still finds them; then the log, after which the rest is no table to anybody.
@@ -59,17 +65,36 @@ pub(super) async fn delete_table(log: &DeltaLog, mut hold: Hold<'_>) -> Result<(
         .collect();
     // The newest commits first: what is left of a log is never taken for a whole one.
     staged.sort_by(|(a, left), (b, right)| (a, right).cmp(&(b, left)));
-    for (_, key) in staged {
-        hold.check().await?;
-        match root.store().delete(&key).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
-            Err(e) => return Err(failed(e)),
+    let at_once = (staged.len() / ROUNDS).clamp(1, FILES_AT_ONCE_MAX);
+    for stage in staged.chunk_by(|(a, _), (b, _)| a == b) {
+        for some in stage.chunks(at_once) {
+            hold.check().await?;
+            delete_all(log, some.iter().map(|(_, key)| key.clone()).collect()).await?;
         }
     }
     Ok(())
 }
 
-fn below<'a>(root: &Path, key: &'a Path) -> Option<&'a str> {
+/// Deletes objects in bulk; one that is already gone is no failure.
+pub(super) async fn delete_all(log: &DeltaLog, locations: Vec<Path>) -> Result<()> {
+    let mut deleted = log
+        .root()
+        .store()
+        .delete_stream(stream::iter(locations).map(Ok).boxed());
+    while let Some(result) = deleted.next().await {
+        match result {
+            Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+            Err(e) => {
+                let message = format!("failed to delete a file in {}", log.root().path());
+                return Err(Error::new(Code::Io, message).with_source(e));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The path of an object below the table's root.
+pub(super) fn below<'a>(root: &Path, key: &'a Path) -> Option<&'a str> {
     let rest = key.as_ref().strip_prefix(root.as_ref())?;
     Some(rest.trim_start_matches('/'))
 }
@@ -98,18 +123,24 @@ fn is_of_log(name: &str) -> bool {
     is_version || name.starts_with("_last_checkpoint")
 }
 
-/// Files that the log names, as far as it can be read: a damaged log must not keep its table from going.
+/// Files of other engines that the log names, as far as it can be read: a damaged log must not prevent a drop.
 async fn named_files(log: &DeltaLog) -> BTreeSet<String> {
     let mut named = BTreeSet::new();
-    match log.snapshot(None).await {
-        Ok(snapshot) => {
-            named.extend(snapshot.files.iter().flat_map(|add| add.named_files()));
-            let removed = snapshot.tombstones.values();
-            named.extend(removed.flat_map(|remove| remove.to_add().named_files()));
+    let mut note = |path: &str| {
+        if names::attempt_of(path).is_none() {
+            named.insert(path.to_owned());
         }
-        Err(error) => {
-            tracing::warn!(%error, "failed to read the latest version of a dropped table");
+    };
+    let latest = async {
+        let snapshot = log.snapshot(None).await?;
+        for path in snapshot.files.iter().flat_map(|add| add.named_files()) {
+            note(&path);
         }
+        log.visit_removed_files(Some(snapshot.version), None, &mut note)
+            .await
+    };
+    if let Err(error) = Box::pin(latest).await {
+        tracing::warn!(%error, "failed to read the latest version of a dropped table");
     }
     let range = log.commit_range().await.unwrap_or_else(|error| {
         tracing::warn!(%error, "failed to list the log of a dropped table");
@@ -118,10 +149,15 @@ async fn named_files(log: &DeltaLog) -> BTreeSet<String> {
     let Some((first, last)) = range else {
         return named;
     };
-    for version in (first.0..=last.0).map(TableVersion) {
-        match log.read_commit_if_there(version).await {
+    let reads = stream::iter(first.0..=last.0)
+        .map(|version| log.read_commit_if_there(TableVersion(version)));
+    let mut reads = reads.buffered(CONCURRENT_READS).boxed();
+    while let Some(read) = reads.next().await {
+        match read {
             Ok(None) => {}
-            Ok(Some(commit)) => named.append(&mut files_named_by(&commit.actions)),
+            Ok(Some(commit)) => files_named_by(&commit.actions)
+                .iter()
+                .for_each(|path| note(path)),
             Err(error) => tracing::warn!(%error, "failed to read a commit of a dropped table"),
         }
     }

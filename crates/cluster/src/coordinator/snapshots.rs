@@ -133,20 +133,6 @@ impl SnapshotCache {
         (*known == version && draft.digest == digest).then(|| Arc::clone(draft))
     }
 
-    /// Drops what the newest snapshot remembers of files whose retention ended.
-    fn forget_expired(&self, id: &TableId, now_ms: i64) {
-        let Some((known, _)) = self.get(id) else {
-            return;
-        };
-        let less = Arc::new(known.without_expired(now_ms));
-        let mut kept = self.kept();
-        let newest = kept.snapshots.get_mut(id);
-        // Another commit may have brought a newer one meanwhile.
-        if let Some(newest) = newest.filter(|kept| Arc::ptr_eq(&kept.snapshot, &known)) {
-            newest.snapshot = less;
-        }
-    }
-
     /// The cached snapshot, if it is of exactly that commit.
     pub(super) fn cached(
         &self,
@@ -245,16 +231,6 @@ fn require(version: TableVersion, found: Option<Digest>, known: Option<Digest>) 
 }
 
 impl Coordinator {
-    /// Drops what this process remembers of removed files whose retention ended.
-    ///
-    /// # Errors
-    /// `TABLE_NOT_FOUND`.
-    pub async fn forget_expired(&self, name: &str, now_ms: i64) -> Result<()> {
-        let (id, _) = self.known_table_named(name).await?;
-        self.snapshots.forget_expired(&id, now_ms);
-        Ok(())
-    }
-
     /// The newest decided version of a table.
     ///
     /// # Errors

@@ -1,15 +1,16 @@
 //! Snapshots over gaps, checkpoints, time.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
+use arrow::array::{Array, AsArray};
+use arrow::datatypes::{Int32Type, Int64Type};
+use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
 use serde_json::json;
 use tidegate_change::spec::ResolvedSpec;
 
 use super::*;
 use crate::TableDefinition;
-use crate::actions::{
-    Action, AddFile, DeletionVectorDescriptor, DomainMetadata, RemoveFile, Txn, to_bytes,
-};
+use crate::actions::{Action, AddFile, DeletionVectorDescriptor, DomainMetadata, Txn, to_bytes};
 
 struct Fixture {
     directory: tempfile::TempDir,
@@ -84,6 +85,48 @@ impl Fixture {
 
     fn remove(&self, name: &str) {
         std::fs::remove_file(self.directory.path().join("_delta_log").join(name)).unwrap();
+    }
+
+    async fn checkpoint(&self, now_ms: i64) -> TableSnapshot {
+        let snapshot = self.log.snapshot(None).await.unwrap();
+        self.log.write_checkpoint(&snapshot, now_ms).await.unwrap();
+        snapshot
+    }
+
+    /// Removed files, with the name of a deletion vector cut to its prefix.
+    async fn removed(&self, after_ms: Option<i64>) -> Vec<String> {
+        let mut paths = BTreeSet::new();
+        let mut note = |path: &str| drop(paths.insert(path.chars().take(15).collect()));
+        self.log
+            .visit_removed_files(None, after_ms, &mut note)
+            .await
+            .unwrap();
+        paths.into_iter().collect()
+    }
+
+    /// Path, vector offset and time of each `remove` in a checkpoint file.
+    fn checkpointed_removes(&self, version: u64) -> Vec<(String, Option<i32>, i64)> {
+        let path = self
+            .directory
+            .path()
+            .join(names::checkpoint(TableVersion(version)));
+        let mut reader =
+            ParquetRecordBatchReader::try_new(std::fs::File::open(path).unwrap(), 100).unwrap();
+        let batch = reader.next().unwrap().unwrap();
+        let removes = batch["remove"].as_struct();
+        let offsets = removes["deletionVector"].as_struct()["offset"].as_primitive::<Int32Type>();
+        let rows = (0..removes.len()).filter(|row| removes.is_valid(*row));
+        rows.map(|row| {
+            assert_eq!(removes["partitionValues"].as_map().value(row).len(), 2);
+            (
+                removes["path"].as_string::<i32>().value(row).to_owned(),
+                offsets.is_valid(row).then(|| offsets.value(row)),
+                removes["deletionTimestamp"]
+                    .as_primitive::<Int64Type>()
+                    .value(row),
+            )
+        })
+        .collect()
     }
 
     async fn code(&self, version: Option<u64>) -> Code {
@@ -216,7 +259,8 @@ async fn a_checkpoint_holds_all_state() {
     ];
     fixture.commit(5, &more).await;
     let before = fixture.log.snapshot(None).await.unwrap();
-    assert_eq!(before.tombstones.len(), 3);
+    assert_eq!(fixture.removed(None).await, ["deletion_vector", "f1", "f2"]);
+    assert_eq!(fixture.removed(Some(5000)).await, ["deletion_vector", "f1"]);
     let week = 7 * 86_400_000;
     fixture
         .log
@@ -243,15 +287,72 @@ async fn a_checkpoint_holds_all_state() {
     assert_eq!(after.transactions, before.transactions);
     assert_eq!(after.in_commit_timestamp_ms, Some(6000));
     // The file that left before the retention's end is forgotten.
-    let mut removed: Vec<&Arc<RemoveFile>> = after.tombstones.values().collect();
-    removed.sort_by_key(|remove| remove.deletion_vector.is_some());
-    let left: Vec<&str> = removed.iter().map(|remove| remove.path.as_str()).collect();
-    assert_eq!(left, ["f1", "f1"]);
-    assert_eq!(removed[1].deletion_vector, Some(vector(1)));
-    assert_eq!(
-        removed[1].partition_values,
-        Some(add("f1").partition_values)
-    );
+    let expected = [("f1".into(), None, 5000), ("f1".into(), Some(1), 6000)];
+    assert_eq!(fixture.checkpointed_removes(5), expected);
+    assert_eq!(fixture.removed(None).await, ["deletion_vector", "f1"]);
+}
+
+#[tokio::test]
+async fn a_checkpoint_reconciles_the_removes_of_the_previous_one_even_if_that_is_damaged() {
+    let fixture = Fixture::new(5).await;
+    let remove = |path, time| Action::Remove(add(path).to_remove(time, true));
+    let first = [
+        info(6000),
+        remove("f1", 1),
+        remove("f2", 6000),
+        remove("f3", 6000),
+        remove("f4", 6000),
+    ];
+    fixture.commit(5, &first).await;
+    fixture.checkpoint(0).await;
+    fixture
+        .commit(
+            6,
+            &[info(7000), Action::Add(add("f2")), Action::Add(add("f3"))],
+        )
+        .await;
+    fixture
+        .commit(7, &[info(8000), remove("f2", 8000), remove("f3", 8000)])
+        .await;
+    fixture
+        .commit(8, &[info(9000), Action::Add(add("f3"))])
+        .await;
+    let expected = [("f4".into(), None, 6000), ("f2".into(), None, 8000)];
+    let now_ms = 7 * 86_400_000 + 1;
+    let snapshot = fixture.checkpoint(now_ms).await;
+    assert_eq!(fixture.checkpointed_removes(8), expected);
+    std::fs::write(
+        fixture
+            .directory
+            .path()
+            .join(names::checkpoint(TableVersion(8))),
+        "damaged",
+    )
+    .unwrap();
+    fixture
+        .log
+        .write_checkpoint(&snapshot, now_ms)
+        .await
+        .unwrap();
+    assert_eq!(fixture.checkpointed_removes(8), expected);
+}
+
+#[tokio::test]
+async fn the_ends_of_a_long_log_are_found() {
+    let fixture = Fixture::new(1).await;
+    fixture.remove("00000000000000000000.json");
+    for version in 19_990..20_003 {
+        fixture.commit(version, &[info(1)]).await;
+    }
+    let hint = r#"{"version":20000,"size":1}"#;
+    fixture
+        .log
+        .root()
+        .write(names::LAST_CHECKPOINT, hint)
+        .await
+        .unwrap();
+    let range = fixture.log.commit_range().await.unwrap();
+    assert_eq!(range, Some((TableVersion(19_990), TableVersion(20_002))));
 }
 
 #[tokio::test]
@@ -268,7 +369,6 @@ async fn snapshots_advance_in_memory_as_the_log_does() {
     let read = fixture.log.snapshot(None).await.unwrap();
     let list = |snapshot: &TableSnapshot| snapshot.files.iter().cloned().collect::<Vec<_>>();
     assert_eq!(list(&advanced), list(&read));
-    assert_eq!(advanced.tombstones, read.tombstones);
     assert_eq!(advanced.in_commit_timestamp_ms, Some(9000));
     assert_eq!(two.files.len(), 2);
     assert!(two.advance(TableVersion(4), &changes).is_err());

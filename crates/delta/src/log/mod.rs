@@ -13,22 +13,26 @@ mod file_map;
 mod log_test;
 mod origin;
 mod persistent_map;
+mod removals;
 mod segment;
 mod size;
 mod snapshot;
 mod time;
 
 use bytes::Bytes;
+use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{ObjectStore, PutMode, PutPayload};
 use tidegate_change::{Code, Error, Result, TableVersion};
 
 pub use checkpoint::StagedCheckpoint;
 pub use commit::TableCommit;
+pub use expiry::LogCleanup;
 pub use file_map::FileMap;
 pub use origin::{CommitOrigin, classify};
 pub use persistent_map::PersistentMap;
-pub use snapshot::{TableSnapshot, Tombstones};
+pub use size::LastCheckpoint;
+pub use snapshot::TableSnapshot;
 pub use time::HistoryEntry;
 
 use crate::actions::{CommitInfo, parse_commit};
@@ -82,19 +86,6 @@ impl DeltaLog {
             listing = segment::list(&self.root, None).await?;
         }
         Ok(listing.latest())
-    }
-
-    /// The oldest version whose commit is there, and the newest; None when there is no commit.
-    ///
-    /// # Errors
-    /// What the store says.
-    pub async fn commit_range(&self) -> Result<Option<(TableVersion, TableVersion)>> {
-        let listing = segment::list(&self.root, None).await?;
-        Ok(listing
-            .commits
-            .first()
-            .copied()
-            .zip(listing.commits.last().copied()))
     }
 
     /// Reads a commit.
@@ -165,16 +156,24 @@ impl DeltaLog {
     /// for one whose checkpoint and commits are gone, `CORRUPT` for a log with a gap,
     /// `UNSUPPORTED` for reader features that Tidegate does not have.
     pub async fn snapshot(&self, version: Option<TableVersion>) -> Result<TableSnapshot> {
+        match Box::pin(self.replay(version)).await {
+            // A vacuum deleted the chosen checkpoint; an earlier one remains if the version is retained.
+            Err(error) if error.code() == Code::NotFound => Box::pin(self.replay(version)).await,
+            replayed => replayed,
+        }
+    }
+
+    async fn replay(&self, version: Option<TableVersion>) -> Result<TableSnapshot> {
         let segment = segment::Segment::find(&self.root, version).await?;
-        let (mut builder, parts) = match &segment.checkpoint {
-            Some((version, parts)) => (snapshot::Builder::at(*version), parts.as_slice()),
-            None => (snapshot::Builder::default(), &[][..]),
-        };
-        let reads = stream::iter(segment.commits.clone()).map(|version| self.read_commit(version));
-        let mut commits = reads.buffered(CONCURRENT_READS).boxed();
+        let checkpointed = segment
+            .checkpoint
+            .as_ref()
+            .map(|checkpoint| checkpoint.version);
+        let mut builder = checkpointed.map(snapshot::Builder::at).unwrap_or_default();
+        let mut commits = self.read_commits(&segment.commits);
         let checkpoint = Box::pin(async {
-            for part in parts {
-                checkpoint::read_part(&self.root, part, &mut |action| builder.apply(action))
+            for part in segment.parts() {
+                checkpoint::read_state(&self.root, part, &mut |action| builder.apply(action))
                     .await?;
             }
             Ok::<_, Error>(())
@@ -183,7 +182,7 @@ impl DeltaLog {
         let (checkpoint, first) = futures::join!(checkpoint, commits.next());
         checkpoint?;
         if first.is_none()
-            && let Some((version, _)) = segment.checkpoint
+            && let Some(version) = checkpointed
         {
             builder.in_commit_timestamp(self.commit_info(version).await?);
         }
@@ -213,12 +212,22 @@ impl DeltaLog {
     /// What the store says; a checkpoint that was not written harms nothing.
     pub async fn write_checkpoint(&self, snapshot: &TableSnapshot, now_ms: i64) -> Result<()> {
         checkpoint::write(
-            &self.root,
+            self,
             snapshot,
             now_ms,
             checkpoint::published_paths(snapshot.version),
         )
         .await
+    }
+
+    /// Reads commits concurrently and yields them in the given order.
+    fn read_commits<'a>(
+        &'a self,
+        versions: &'a [TableVersion],
+    ) -> BoxStream<'a, Result<TableCommit>> {
+        let reads =
+            stream::iter(versions.iter().copied()).map(move |version| self.read_commit(version));
+        reads.buffered(CONCURRENT_READS).boxed()
     }
 
     /// What a commit was for; None when its file is gone.

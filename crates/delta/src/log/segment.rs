@@ -1,5 +1,7 @@
 //! Which files of the log make up a version.
 
+use std::collections::BTreeMap;
+
 use futures::TryStreamExt;
 use object_store::ObjectStore;
 use object_store::path::Path;
@@ -14,14 +16,25 @@ use crate::table::TableRoot;
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     pub(super) commits: Vec<TableVersion>,
-    /// Checkpoints whose parts are all there, with the parts' paths.
-    pub(super) checkpoints: Vec<(TableVersion, Vec<String>)>,
+    /// Checkpoints whose parts are all there.
+    pub(super) checkpoints: Vec<Checkpoint>,
+    /// Paths of all files of a version other than its commit: checkpoint parts, checksums and compacted commits.
+    pub(super) others: Vec<(TableVersion, String)>,
+}
+
+/// A complete checkpoint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Checkpoint {
+    pub(super) version: TableVersion,
+    /// Paths below the table's root.
+    pub(super) parts: Vec<String>,
+    pub(super) bytes: u64,
 }
 
 impl Listing {
     /// The newest version that the files make up.
     pub(super) fn latest(&self) -> Option<TableVersion> {
-        let checkpoint = self.checkpoints.last().map(|(version, _)| *version);
+        let checkpoint = self.checkpoints.last().map(|last| last.version);
         self.commits.last().copied().max(checkpoint)
     }
 }
@@ -29,7 +42,7 @@ impl Listing {
 /// The checkpoint and the commits behind it that make up a version.
 #[derive(Debug)]
 pub(super) struct Segment {
-    pub(super) checkpoint: Option<(TableVersion, Vec<String>)>,
+    pub(super) checkpoint: Option<Checkpoint>,
     pub(super) commits: Vec<TableVersion>,
 }
 
@@ -43,63 +56,72 @@ enum LogFile {
     },
 }
 
-/// Lists the log from a version on.
+/// Lists the log from a version on. A commit costs eight bytes of memory.
 pub(super) async fn list(root: &TableRoot, from: Option<TableVersion>) -> Result<Listing> {
     let prefix = root.location(names::LOG_DIRECTORY)?;
-    // Everything about the version sorts behind its bare number, which names no file.
-    let offset = root.location(&format!(
-        "{}/{:020}",
-        names::LOG_DIRECTORY,
-        from.unwrap_or_default().0
-    ))?;
-    let objects = root.store().list_with_offset(Some(&prefix), &offset);
-    let mut names: Vec<String> = objects
-        .try_filter_map(|object| {
-            let name = direct_child(&prefix, &object.location);
-            async move { Ok(name) }
-        })
-        .try_collect()
-        .await
-        .map_err(|e| storage(&prefix, e))?;
-    names.sort();
+    let mut objects = match from {
+        None => root.store().list(Some(&prefix)),
+        Some(from) => {
+            // Everything about the version sorts behind its bare number, which names no file.
+            let offset = root.location(&format!("{}/{:020}", names::LOG_DIRECTORY, from.0))?;
+            root.store().list_with_offset(Some(&prefix), &offset)
+        }
+    };
     let mut listing = Listing::default();
-    let mut parts_seen: Vec<(TableVersion, usize, Vec<String>)> = Vec::new();
-    for name in names {
-        match parse(&name) {
-            None => {}
-            Some(LogFile::Commit(version)) => listing.commits.push(version),
-            Some(LogFile::Checkpoint {
+    let mut by_part_count = BTreeMap::new();
+    while let Some(object) = objects.try_next().await.map_err(|e| storage(&prefix, e))? {
+        let Some(name) = direct_child(&prefix, &object.location) else {
+            continue;
+        };
+        let file = parse(name);
+        if let Some(LogFile::Commit(version)) = file {
+            listing.commits.push(version);
+            continue;
+        }
+        let path = format!("{}/{name}", names::LOG_DIRECTORY);
+        if let Some(LogFile::Checkpoint {
+            version,
+            part,
+            parts,
+        }) = file
+            && (1..=parts).contains(&part)
+        {
+            let checkpoint = by_part_count.entry((version, parts)).or_insert(Checkpoint {
                 version,
-                part,
-                parts,
-            }) => {
-                let path = format!("{}/{name}", names::LOG_DIRECTORY);
-                match parts_seen
-                    .last_mut()
-                    .filter(|(v, count, _)| (*v, *count) == (version, parts))
-                {
-                    Some((_, _, paths)) => paths.push(path),
-                    None if part == 1 => parts_seen.push((version, parts, vec![path])),
-                    None => {}
-                }
-            }
+                parts: Vec::new(),
+                bytes: 0,
+            });
+            checkpoint.parts.push(path.clone());
+            checkpoint.bytes += object.size;
+        }
+        listing
+            .others
+            .extend(version_of(name).map(|version| (version, path)));
+    }
+    listing.commits.sort_unstable();
+    listing.others.sort_unstable();
+    for ((_, count), mut checkpoint) in by_part_count {
+        if checkpoint.parts.len() == count {
+            checkpoint.parts.sort_unstable();
+            listing.checkpoints.push(checkpoint);
         }
     }
-    let complete = parts_seen
-        .into_iter()
-        .filter(|(_, parts, paths)| paths.len() == *parts);
-    listing.checkpoints = complete
-        .map(|(version, _, paths)| (version, paths))
-        .collect();
     Ok(listing)
 }
 
-fn direct_child(prefix: &Path, location: &Path) -> Option<String> {
+fn direct_child<'a>(prefix: &Path, location: &'a Path) -> Option<&'a str> {
     let rest = location
         .as_ref()
         .strip_prefix(prefix.as_ref())?
         .strip_prefix('/')?;
-    (!rest.contains('/')).then(|| rest.to_owned())
+    (!rest.contains('/')).then_some(rest)
+}
+
+/// The version that a file belongs to. The name of a checksum may begin with a dot.
+fn version_of(name: &str) -> Option<TableVersion> {
+    let (version, _) = name.strip_prefix('.').unwrap_or(name).split_once('.')?;
+    let is_version = version.len() == 20 && version.bytes().all(|b| b.is_ascii_digit());
+    is_version.then_some(TableVersion(version.parse().ok()?))
 }
 
 fn parse(name: &str) -> Option<LogFile> {
@@ -145,6 +167,26 @@ impl Segment {
         Self::choose(root, list(root, None).await?, version)
     }
 
+    /// The paths of the checkpoint's parts.
+    pub(super) fn parts(&self) -> &[String] {
+        self.checkpoint
+            .as_ref()
+            .map_or(&[], |checkpoint| &checkpoint.parts)
+    }
+
+    /// The same version, starting from an earlier checkpoint or from version 0; None if it has no checkpoint to replace.
+    pub(super) async fn without_checkpoint(self, root: &TableRoot) -> Result<Option<Self>> {
+        let Some(skipped) = self.checkpoint else {
+            return Ok(None);
+        };
+        let wanted = self.commits.last().copied().unwrap_or(skipped.version);
+        let mut listing = list(root, None).await?;
+        listing
+            .checkpoints
+            .retain(|checkpoint| checkpoint.version < skipped.version);
+        Self::choose(root, listing, Some(wanted)).map(Some)
+    }
+
     fn choose(root: &TableRoot, listing: Listing, version: Option<TableVersion>) -> Result<Self> {
         let Some(latest) = listing.latest() else {
             let message = format!("location {}: no table", root.path());
@@ -158,10 +200,10 @@ impl Segment {
         let checkpoint = listing
             .checkpoints
             .into_iter()
-            .rfind(|(version, _)| *version <= wanted);
+            .rfind(|checkpoint| checkpoint.version <= wanted);
         let first = checkpoint
             .as_ref()
-            .map_or(TableVersion(0), |(version, _)| version.next());
+            .map_or(TableVersion(0), |checkpoint| checkpoint.version.next());
         let commits: Vec<_> = listing
             .commits
             .iter()
@@ -197,6 +239,21 @@ impl Segment {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_files_of_a_version_have_one() {
+        for name in [
+            "00000000000000000012.checkpoint.parquet",
+            "00000000000000000012.checkpoint.0000000002.0000000003.parquet",
+            "00000000000000000012.00000000000000000014.compacted.json",
+            ".00000000000000000012.json.crc",
+        ] {
+            assert_eq!(version_of(name), Some(TableVersion(12)), "{name}");
+        }
+        for name in ["_last_checkpoint", "notes.txt", "12.json"] {
+            assert_eq!(version_of(name), None, "{name}");
+        }
+    }
 
     #[test]
     fn names_of_the_log_are_told_apart() {

@@ -8,14 +8,37 @@ use super::{DeltaLog, checkpoint};
 use crate::error::storage;
 use crate::names;
 
+/// The checkpoint that readers begin with.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LastCheckpoint {
+    /// Its version.
+    pub version: TableVersion,
+    /// Its size; 0 if its writer did not record it.
+    pub bytes: u64,
+}
+
 impl DeltaLog {
     /// The checkpoint that readers begin with; None before the first.
     ///
     /// # Errors
     /// What the store says.
     pub async fn last_checkpoint(&self) -> Result<Option<TableVersion>> {
+        Ok(self
+            .describe_last_checkpoint()
+            .await?
+            .map(|last| last.version))
+    }
+
+    /// The same with its size.
+    ///
+    /// # Errors
+    /// A storage error.
+    pub async fn describe_last_checkpoint(&self) -> Result<Option<LastCheckpoint>> {
         let hint = checkpoint::read_hint(&self.root).await?;
-        Ok(hint.map(|hint| TableVersion(hint.version)))
+        Ok(hint.map(|hint| LastCheckpoint {
+            version: TableVersion(hint.version),
+            bytes: hint.size_in_bytes.unwrap_or(0),
+        }))
     }
 
     /// Bytes of all commits behind a checkpoint, by a listing.

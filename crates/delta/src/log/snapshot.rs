@@ -6,8 +6,8 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use tidegate_change::{Code, Error, Result, TableVersion};
 
-use super::{FileMap, PersistentMap, checkpoint};
-use crate::actions::{Action, CommitInfo, Metadata, Protocol, RemoveFile, Txn, domain_value};
+use super::FileMap;
+use crate::actions::{Action, CommitInfo, Metadata, Protocol, Txn, domain_value};
 use crate::schema::TableSchema;
 
 /// Reader features that Tidegate has.
@@ -20,10 +20,7 @@ const READER_FEATURES: [&str; 6] = [
     "typeWidening-preview",
 ];
 
-/// Removed files by path and deletion vector.
-pub type Tombstones = PersistentMap<(Arc<str>, Option<String>), Arc<RemoveFile>>;
-
-/// A version of a table: what is live, and what the log remembers besides.
+/// A version of a table. Removed files stay in the log, because a busy table has millions of them.
 #[derive(Clone, Debug)]
 pub struct TableSnapshot {
     /// The version.
@@ -38,8 +35,6 @@ pub struct TableSnapshot {
     pub domains: BTreeMap<String, String>,
     /// Progress by application.
     pub transactions: BTreeMap<String, Txn>,
-    /// Removed files that older versions may need.
-    pub tombstones: Tombstones,
     /// The commit's time, ms since the epoch; None where the log does not say.
     pub in_commit_timestamp_ms: Option<i64>,
     schema: TableSchema,
@@ -121,27 +116,11 @@ impl TableSnapshot {
             files: self.files.clone(),
             domains: self.domains.clone(),
             transactions: self.transactions.clone(),
-            tombstones: self.tombstones.clone(),
             in_commit_timestamp_ms: None,
             schema: Some(self.schema.clone()),
         };
         builder.apply_commit(version, actions);
         builder.finish()
-    }
-
-    /// The same version without the removed files whose retention ended at `now_ms`, as a checkpoint has it:
-    /// a process that stays must not remember more than one that starts.
-    #[must_use]
-    pub fn without_expired(&self, now_ms: i64) -> Self {
-        let is_remembered = checkpoint::is_remembered(self, now_ms);
-        let tombstones = self.tombstones.iter();
-        let kept = tombstones.filter(|(_, remove)| is_remembered(remove));
-        Self {
-            tombstones: kept
-                .map(|(id, remove)| (id.clone(), Arc::clone(remove)))
-                .collect(),
-            ..self.clone()
-        }
     }
 
     /// Version 0, from the actions of its commit.
@@ -164,7 +143,6 @@ pub(super) struct Builder {
     files: FileMap,
     domains: BTreeMap<String, String>,
     transactions: BTreeMap<String, Txn>,
-    tombstones: Tombstones,
     in_commit_timestamp_ms: Option<i64>,
     schema: Option<TableSchema>,
 }
@@ -208,15 +186,7 @@ impl Builder {
             Action::Domain(domain) => {
                 self.domains.insert(domain.domain, domain.configuration);
             }
-            Action::Add(add) => {
-                let vector = add
-                    .deletion_vector
-                    .as_ref()
-                    .map(|vector| vector.unique_id());
-                let id = (Arc::from(add.path.as_str()), vector);
-                self.tombstones.remove(&id);
-                self.files.insert(Arc::new(add));
-            }
+            Action::Add(add) => self.files.insert(Arc::new(add)),
             Action::Remove(remove) => {
                 let vector = remove
                     .deletion_vector
@@ -231,8 +201,6 @@ impl Builder {
                 if live.is_some_and(|live| live == vector) {
                     self.files.remove(&remove.path);
                 }
-                let id = (Arc::from(remove.path.as_str()), vector);
-                self.tombstones.insert(id, Arc::new(remove));
             }
             Action::Cdc(_) | Action::Unknown(_) => {}
         }
@@ -257,7 +225,6 @@ impl Builder {
             files: self.files,
             domains: self.domains,
             transactions: self.transactions,
-            tombstones: self.tombstones,
             in_commit_timestamp_ms: self.in_commit_timestamp_ms,
             schema,
         })

@@ -1,14 +1,17 @@
-//! When the log is checkpointed: by bytes of log, or at the latest by commits.
+//! When the log is checkpointed: after enough commits or bytes of log, and less often the larger a checkpoint is.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use tidegate_change::spec::CheckpointSpec;
 use tidegate_change::{Result, TableVersion};
+use tidegate_delta::log::LastCheckpoint;
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
 /// Commits up to which a known size is brought up to date instead of measured anew.
 const FOLLOWED_MAX: u64 = 16;
+/// Checkpoint bytes for each of the spec's intervals: a checkpoint of twice this size waits for two of them.
+const BYTES_PER_INTERVAL: u64 = 2 << 20;
 /// Tables whose size is known; others are measured anew.
 const TABLES_MAX: usize = 10_000;
 
@@ -16,7 +19,7 @@ const TABLES_MAX: usize = 10_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Backlog {
     /// The checkpoint; version 0 counts for one.
-    checkpoint: TableVersion,
+    checkpoint: LastCheckpoint,
     /// The newest commit that is counted.
     until: TableVersion,
     /// Bytes of the commits between the two.
@@ -25,8 +28,11 @@ pub(super) struct Backlog {
 
 impl Backlog {
     fn is_due(&self, spec: &CheckpointSpec) -> bool {
-        let commits = self.until.0.saturating_sub(self.checkpoint.0);
-        commits > 0 && (commits >= spec.commits.max(1) || self.bytes >= spec.log_bytes)
+        let intervals = (self.checkpoint.bytes / BYTES_PER_INTERVAL).max(1);
+        let commits = self.until.0.saturating_sub(self.checkpoint.version.0);
+        commits > 0
+            && (commits / intervals >= spec.commits.max(1)
+                || self.bytes / intervals >= spec.log_bytes)
     }
 }
 
@@ -48,14 +54,9 @@ impl Backlogs {
         Ok(backlog.is_due(spec))
     }
 
-    /// Counts from a checkpoint of the snapshot on.
+    /// Counts from a checkpoint of the snapshot on, whose size the next call reads.
     pub(super) fn begin_again(&self, snapshot: &TableSnapshot) {
-        let backlog = Backlog {
-            checkpoint: snapshot.version,
-            until: snapshot.version,
-            bytes: 0,
-        };
-        self.set(snapshot, backlog);
+        self.lock().remove(&snapshot.metadata.id);
     }
 
     fn set(&self, snapshot: &TableSnapshot, backlog: Backlog) {
@@ -89,11 +90,13 @@ async fn measured(
         }
         return Ok(backlog);
     }
-    let checkpoint = log.last_checkpoint().await?;
+    let checkpoint = log.describe_last_checkpoint().await?;
     Ok(Backlog {
         checkpoint: checkpoint.unwrap_or_default(),
         until: version,
-        bytes: log.bytes_behind(checkpoint).await?,
+        bytes: log
+            .bytes_behind(checkpoint.map(|last| last.version))
+            .await?,
     })
 }
 
@@ -109,15 +112,21 @@ mod tests {
         };
         let due = |checkpoint, until, bytes| {
             let backlog = Backlog {
-                checkpoint: TableVersion(checkpoint),
+                checkpoint: LastCheckpoint {
+                    version: TableVersion(5),
+                    bytes: checkpoint,
+                },
                 until: TableVersion(until),
                 bytes,
             };
             backlog.is_due(&spec)
         };
-        assert!(!due(5, 5, 1_000));
-        assert!(!due(5, 14, 99));
-        assert!(due(5, 6, 100));
-        assert!(due(5, 15, 0));
+        assert!(!due(0, 5, 1_000));
+        assert!(!due(0, 14, 99));
+        assert!(due(0, 6, 100));
+        assert!(due(BYTES_PER_INTERVAL, 15, 0));
+        let large = 8 * BYTES_PER_INTERVAL;
+        assert!(!due(large, 84, 799));
+        assert!(due(large, 85, 0) && due(large, 6, 800));
     }
 }

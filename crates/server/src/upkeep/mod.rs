@@ -19,6 +19,7 @@ use tidegate_change::spec::{MaintenanceMode, TableSpec};
 use tidegate_change::{Code, Result};
 use tidegate_cluster::{Stores, VacuumReport};
 use tidegate_delta::{DeltaLog, TableSnapshot};
+use tokio::sync::Semaphore;
 
 use crate::embedded::Embedded;
 use crate::embedded::description::resolved_spec;
@@ -28,13 +29,33 @@ use checkpoint::Backlogs;
 
 /// Looks at a table that is written meanwhile before what is found is believed.
 const LOOKS_MAX: u32 = 3;
+/// Checkpoints, and vacuums, that run at a time.
+const CONCURRENT_JOBS: usize = 2;
 
 /// What upkeep remembers of the tables of a process.
 #[derive(Debug, Default)]
 pub(crate) struct Upkeep {
     backlogs: Backlogs,
-    /// Tables that are being kept up.
+    /// Separate, because a vacuum of an old table takes minutes and checkpoints must not wait for it.
+    checkpoints: Jobs,
+    vacuums: Jobs,
+}
+
+/// The jobs of one kind: one for each table, and few at a time.
+#[derive(Debug)]
+struct Jobs {
+    /// Tables whose job is running or waiting.
     busy: Mutex<BTreeSet<String>>,
+    running: Semaphore,
+}
+
+impl Default for Jobs {
+    fn default() -> Self {
+        Self {
+            busy: Mutex::default(),
+            running: Semaphore::new(CONCURRENT_JOBS),
+        }
+    }
 }
 
 /// How to verify a table.
@@ -61,9 +82,6 @@ impl Embedded {
 
     /// Does what is due on a table after a batch: a failure is logged, since the batch is in.
     pub(crate) async fn keep_up(&self, table: &str) {
-        let Some(_turn) = Turn::take(&self.upkeep.busy, table) else {
-            return;
-        };
         let (checkpoint, vacuum) = (
             self.checkpoint_if_due(table).await,
             self.vacuum_if_due(table).await,
@@ -79,6 +97,10 @@ impl Embedded {
     }
 
     async fn checkpoint_if_due(&self, table: &str) -> Result<()> {
+        let jobs = &self.upkeep.checkpoints;
+        let Some(_turn) = Turn::take(&jobs.busy, table) else {
+            return Ok(());
+        };
         let snapshot = self.coordinator.known_snapshot(table).await?;
         let spec = spec_of(table, &snapshot)?.checkpoint;
         let (_, state) = self.coordinator.known_table_named(table).await?;
@@ -87,13 +109,17 @@ impl Embedded {
         if !backlogs.is_due(&log, &snapshot, &spec).await? {
             return Ok(());
         }
-        let now_ms = self.options.clock.now_ms();
+        let _running = jobs.running.acquire().await;
         let snapshot = Box::pin(self.coordinator.checkpoint(table)).await?;
         backlogs.begin_again(&snapshot);
-        self.coordinator.forget_expired(table, now_ms).await
+        Ok(())
     }
 
     async fn vacuum_if_due(&self, table: &str) -> Result<()> {
+        let jobs = &self.upkeep.vacuums;
+        let Some(_turn) = Turn::take(&jobs.busy, table) else {
+            return Ok(());
+        };
         let (_, state) = self.coordinator.known_table_named(table).await?;
         let Some(head) = state.head else {
             return Ok(());
@@ -103,6 +129,7 @@ impl Embedded {
         let now_ms = self.options.clock.now_ms();
         let is_due = schedule::is_vacuum_due(state.vacuumed, head, retention_ms, now_ms);
         if spec.maintenance == MaintenanceMode::Auto && is_due {
+            let _running = jobs.running.acquire().await;
             self.vacuum(table, false).await?;
         }
         Ok(())

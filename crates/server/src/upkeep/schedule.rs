@@ -5,7 +5,9 @@ use tidegate_cluster::metadata::Vacuumed;
 
 /// Versions that are worth the listing of a whole table.
 const VERSIONS_MIN: u64 = 64;
-/// Time between two vacuums of a busy table, milliseconds.
+/// Vacuums of a busy table in one retention period. Each lists the whole table, and expired files wait for the next.
+const VACUUMS_PER_RETENTION: i64 = 28;
+/// Least time between two vacuums of a busy table, unless the retention is shorter, milliseconds.
 const BUSY_PAUSE_MS: i64 = 3_600_000;
 /// Time after which few versions are worth it too, milliseconds.
 const QUIET_PAUSE_MS: i64 = 24 * BUSY_PAUSE_MS;
@@ -17,17 +19,16 @@ pub(super) fn is_vacuum_due(
     retention_ms: Option<i64>,
     now_ms: i64,
 ) -> bool {
-    // Files that stay for ever need no vacuum.
-    let Some(retention_ms) = retention_ms else {
-        return false;
-    };
+    // Even without a retention, redundant checkpoints and the files of aborted attempts are deleted.
+    let retention_ms = retention_ms.unwrap_or(i64::MAX);
     let Some(last) = last else {
         return head.0 >= VERSIONS_MIN;
     };
     let versions = head.0.saturating_sub(last.version.unwrap_or_default().0);
     let waited_ms = now_ms.saturating_sub(last.time_ms);
     // Where files stay for less than the pause, the table would hold more old files than it is asked to.
-    let busy_pause_ms = BUSY_PAUSE_MS.min(retention_ms);
+    let busy_pause_ms = (retention_ms / VACUUMS_PER_RETENTION)
+        .clamp(BUSY_PAUSE_MS.min(retention_ms), QUIET_PAUSE_MS);
     (versions >= VERSIONS_MIN && waited_ms >= busy_pause_ms)
         || (versions > 0 && waited_ms >= QUIET_PAUSE_MS)
 }
@@ -48,9 +49,9 @@ mod tests {
             let head = TableVersion(100 + versions);
             is_vacuum_due(Some(last), head, Some(WEEK_MS), 5 + waited_ms)
         };
-        assert!(!due(63, BUSY_PAUSE_MS));
-        assert!(!due(1_000, BUSY_PAUSE_MS - 1));
-        assert!(due(64, BUSY_PAUSE_MS));
+        assert!(!due(63, 6 * BUSY_PAUSE_MS));
+        assert!(!due(1_000, 6 * BUSY_PAUSE_MS - 1));
+        assert!(due(64, 6 * BUSY_PAUSE_MS));
         assert!(due(1, QUIET_PAUSE_MS));
         assert!(!due(0, WEEK_MS));
         // A clock that was set back makes nothing due.
@@ -62,11 +63,12 @@ mod tests {
         let head = TableVersion(64);
         assert!(is_vacuum_due(None, head, Some(WEEK_MS), 0));
         assert!(!is_vacuum_due(None, TableVersion(63), Some(WEEK_MS), 0));
-        assert!(!is_vacuum_due(None, head, None, 0));
         let last = Vacuumed {
             version: Some(TableVersion(0)),
             time_ms: 0,
         };
         assert!(is_vacuum_due(Some(last), head, Some(1_000), 1_000));
+        assert!(!is_vacuum_due(Some(last), head, None, QUIET_PAUSE_MS - 1));
+        assert!(is_vacuum_due(Some(last), head, None, QUIET_PAUSE_MS));
     }
 }

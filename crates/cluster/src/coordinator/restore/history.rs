@@ -61,6 +61,14 @@ pub fn is_undone(snapshot: &TableSnapshot, version: TableVersion) -> Result<bool
     Ok(Restores::of(snapshot)?.has_undone(version))
 }
 
+/// The versions up to `snapshot` that are restores, oldest first.
+///
+/// # Errors
+/// `CORRUPT` if the list of restores cannot be parsed.
+pub fn restore_versions(snapshot: &TableSnapshot) -> Result<Vec<TableVersion>> {
+    Ok(Restores::of(snapshot)?.after(TableVersion(0)).collect())
+}
+
 /// The version that a commit restores, if it is a restore.
 pub(crate) fn target_of(actions: &[Action]) -> Result<Option<TableVersion>> {
     let all = domain(actions, DOMAIN)

@@ -16,8 +16,8 @@ use tidegate_delta::feed::record_changes;
 use super::Coordinator;
 use super::submit::{OpenTry, Progress, TRIES_MAX, contended, resolved_spec};
 use crate::metadata::{CommitKind, TableId, TableState};
-pub use history::is_undone;
 pub(super) use history::{Restores, target_of};
+pub use history::{is_undone, restore_versions};
 
 /// The operation in the table's history; other engines use the same name.
 const OPERATION: &str = "RESTORE";

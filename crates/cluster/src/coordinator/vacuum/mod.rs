@@ -7,34 +7,33 @@
 //! 2. `GcFloor` says that all attempts below it are closed: none of them will ever name a file again.
 //! 3. The head is read after that. Whatever is committed later names files of the head, or of attempts from
 //!    the floor on, which are not touched. So batches go on meanwhile.
-//! 4. Files go by an explicit list, then the old end of the log, since only the log tells which files of other
-//!    engines were the table's.
+//! 4. Files go while the table is listed, then the old end of the log, since only the log tells which files of
+//!    other engines were the table's.
 //!
 //! Whatever is left by a crash is found by the next vacuum.
 
 mod rules;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures::{StreamExt, TryStreamExt, stream};
-use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore};
+use futures::TryStreamExt;
+use object_store::ObjectStore;
 use serde::Serialize;
 use tidegate_change::{Code, Error, Result, TableVersion};
-use tidegate_delta::log::{CommitOrigin, classify};
+use tidegate_delta::log::{CommitOrigin, LogCleanup, classify};
 use tidegate_delta::{DeltaLog, TableSnapshot, names, properties};
 
 use super::Coordinator;
 use super::foreign::{self, Tail};
 use super::hold::Hold;
+use super::removal::{FILES_AT_ONCE_MAX, below, delete_all};
 use super::restore::Restores;
 use super::submit::resolved_spec;
 use crate::metadata::{Entry, Expire, GcFloor, TableId, TableState};
 
 use rules::Rules;
 
-/// Files that one vacuum deletes at most.
+/// Files that a dry run lists at most.
 const FILES_MAX: usize = 100_000;
 
 /// Files of the log that are deleted between two looks at whose place it is.
@@ -53,20 +52,11 @@ pub struct VacuumReport {
     pub bytes: u64,
     /// Commits and checkpoints that went.
     pub log_files: u64,
-    /// Whether there is more than one vacuum deletes.
+    /// Whether a dry run found more files than it lists.
     pub has_more: bool,
     /// Their paths below the table's root, where nothing was deleted yet.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
-}
-
-/// What is old of a table.
-#[derive(Debug, Default)]
-struct Expired {
-    oldest: TableVersion,
-    files: Vec<ObjectMeta>,
-    has_more: bool,
-    log_files: Vec<ObjectMeta>,
 }
 
 impl Coordinator {
@@ -81,6 +71,7 @@ impl Coordinator {
             .map_err(|refusal| refusal.into_error(name))?;
         if !dry_run {
             self.close_old_attempts(&id, name).await?;
+            self.collect_aborted(&id, &*self.table(&id).await?).await?;
         } else if let Err(error) = Box::pin(self.catch_up(&id, &table)).await
             && error.code() != Code::CommitConflict
         {
@@ -90,24 +81,26 @@ impl Coordinator {
         // ORDER: the head is read after the floor and the base were set.
         let table = self.table(&id).await?;
         let log = self.log(&table)?;
-        let expired = self.expired(&id, &table, &log, base, dry_run).await?;
-        let mut report = report_of(name, &expired);
-        if dry_run {
-            let root = log.root().path();
-            let all = expired.files.iter().chain(&expired.log_files);
-            let paths = all.filter_map(|object| below(root, &object.location));
-            report.paths = paths.map(str::to_owned).collect();
+        let newest = self.head_snapshot(&id, &table).await?;
+        let mut report = VacuumReport {
+            table: name.to_owned(),
+            oldest_version: base,
+            ..VacuumReport::default()
+        };
+        let rules = Box::pin(self.rules(&table, &log, (base, &newest), dry_run)).await?;
+        let hold = (!dry_run).then(|| Hold::new(self, &id, None));
+        Box::pin(sweep(&log, rules, hold, &mut report)).await?;
+        if report.has_more {
             return Ok(report);
         }
-        Hold::new(self, &id, None).check().await?;
-        delete(&log, expired.files).await?;
-        let _place = self.keep_place(name).await?;
-        // Another table may come to the place, and its commits have the same names.
-        let mut hold = Hold::new(self, &id, None);
-        for some in expired.log_files.chunks(LOG_FILES_AT_ONCE) {
-            hold.check().await?;
-            delete(&log, some.to_vec()).await?;
+        let cleanup = Box::pin(self.plan_log_cleanup(name, &log, base, &newest)).await?;
+        report.log_files = cleanup.len() as u64;
+        if dry_run {
+            report.has_more = cleanup.len() > FILES_MAX;
+            report.paths.extend(cleanup.into_paths().take(FILES_MAX));
+            return Ok(report);
         }
+        self.clean_log(&id, name, &log, cleanup).await?;
         self.parts
             .stores
             .remove_empty_directories(&table.location)?;
@@ -118,8 +111,32 @@ impl Coordinator {
             log_files = report.log_files,
             "old files were deleted"
         );
-        report.paths = Vec::new();
         Ok(report)
+    }
+
+    async fn clean_log(
+        &self,
+        id: &TableId,
+        name: &str,
+        log: &DeltaLog,
+        cleanup: LogCleanup,
+    ) -> Result<()> {
+        // Another table may come to the place, and its commits have the same names.
+        let mut hold = Hold::new(self, id, None);
+        let mut paths = cleanup.into_paths();
+        loop {
+            let mut some = Vec::new();
+            for path in paths.by_ref().take(LOG_FILES_AT_ONCE) {
+                some.push(log.root().location(&path)?);
+            }
+            if some.is_empty() {
+                return Ok(());
+            }
+            // Taken for each chunk, because checkpoints wait for it too.
+            let _place = self.keep_place(name).await?;
+            hold.check().await?;
+            delete_all(log, some).await?;
+        }
     }
 
     /// Takes in what others committed, and closes all attempts that nobody works on.
@@ -129,7 +146,6 @@ impl Coordinator {
         self.resolve(id).await?;
         self.close_leftovers(id, &*self.table(id).await?).await?;
         self.follow_log(id).await?;
-        self.clean_up(id).await?;
         let floor = self
             .state()
             .await
@@ -169,20 +185,17 @@ impl Coordinator {
         Ok(base)
     }
 
-    async fn expired(
+    /// The rules that keep the versions from `base` to `newest`.
+    async fn rules(
         &self,
-        id: &TableId,
         table: &TableState,
         log: &DeltaLog,
-        base: TableVersion,
+        (base, newest): (TableVersion, &Arc<TableSnapshot>),
         dry_run: bool,
-    ) -> Result<Expired> {
-        let newest = self.head_snapshot(id, table).await?;
+    ) -> Result<Rules> {
         let head = newest.version;
-        let (files_ms, log_ms) = retentions_ms(&table.name, &newest)?;
-        let now_ms = self.parts.clock.now_ms();
         let oldest = match base == head {
-            true => Arc::clone(&newest),
+            true => Arc::clone(newest),
             false => Arc::new(log.snapshot(Some(base)).await?),
         };
         let floor = match dry_run {
@@ -192,32 +205,39 @@ impl Coordinator {
         };
         let first = self.first_attempt(log, (base, head)).await?;
         let below = first.map_or(floor, |first| first.min(floor));
-        let mut rules = Rules::new(self.parts.consensus.writer(), below, &oldest, &newest)?;
+        let mut rules =
+            Rules::read(log, (self.parts.consensus.writer(), below), &oldest, newest).await?;
         // A restore references files of attempts that may be older than the base.
-        let restores: Vec<_> = Restores::of(&newest)?.after(base).collect();
+        let restores: Vec<_> = Restores::of(newest)?.after(base).collect();
         for version in restores {
             rules.keep(&log.snapshot(Some(version)).await?)?;
         }
-        let mut expired = list(log, rules, &oldest).await?;
-        expired.oldest = base;
-        if expired.has_more {
-            return Ok(expired);
-        }
+        Ok(rules)
+    }
+
+    async fn plan_log_cleanup(
+        &self,
+        name: &str,
+        log: &DeltaLog,
+        base: TableVersion,
+        newest: &TableSnapshot,
+    ) -> Result<LogCleanup> {
+        let (files_ms, log_ms) = retentions_ms(name, newest)?;
+        let now_ms = self.parts.clock.now_ms();
         // Who keeps the log for longer than the files sees what was done, but not the rows; who keeps it for
         // less keeps what the versions need.
-
         let kept_ms = files_ms.zip(log_ms).map(|(files, log)| files.max(log));
         let mut kept = version_kept(log, kept_ms, now_ms).await?.min(base);
         // What others append to a table without keys is told by the newest own commit below it.
-        if let Tail::Foreign(own, _) = foreign::tail(log, head).await? {
+        if let Tail::Foreign(own, _) = foreign::tail(log, newest.version).await? {
             kept = kept.min(own);
         }
-        expired.log_files = log.expired_files(kept).await?;
-        if !expired.log_files.is_empty() {
+        let cleanup = log.plan_cleanup(kept, now_ms).await?;
+        if let Some(covering) = cleanup.covered_by {
             // A checkpoint that cannot be read covers nothing.
-            log.snapshot(Some(kept)).await?;
+            log.snapshot(Some(covering)).await?;
         }
-        Ok(expired)
+        Ok(cleanup)
     }
 
     /// The attempt of the first own commit of a range: later versions are of later attempts, and so are their
@@ -273,83 +293,44 @@ async fn version_kept(
     Ok(version.map_or(oldest, |version| version.max(oldest)))
 }
 
-/// The files below the table's root that go.
-async fn list(log: &DeltaLog, mut rules: Rules, oldest: &TableSnapshot) -> Result<Expired> {
+/// Lists the table and deletes the files that go, or without a hold reports their paths.
+async fn sweep(
+    log: &DeltaLog,
+    mut rules: Rules,
+    mut hold: Option<Hold<'_>>,
+    report: &mut VacuumReport,
+) -> Result<()> {
     let root = log.root();
     let failed = |e| Error::new(Code::Io, format!("failed to list {}", root.path())).with_source(e);
-    let mut expired = Expired::default();
-    let mut strangers = Vec::new();
     let mut objects = root.store().list(Some(root.path()));
+    let mut chosen = Vec::new();
     while let Some(object) = objects.try_next().await.map_err(failed)? {
         let Some(path) = below(root.path(), &object.location) else {
             continue;
         };
-        if rules.go(path) {
-            expired.files.push(object);
-        } else if rules.may_be_of_others(path) {
-            strangers.push(object);
+        if !rules.go(log, path).await? {
+            continue;
         }
-        if expired.files.len() >= FILES_MAX {
-            expired.has_more = true;
-            return Ok(expired);
-        }
-    }
-    if !strangers.is_empty() {
-        rules.learn(removed_until(log, oldest.version).await?);
-        strangers.retain(|object| {
-            below(root.path(), &object.location).is_some_and(|path| rules.go(path))
-        });
-        expired.files.append(&mut strangers);
-    }
-    Ok(expired)
-}
-
-/// What commits up to a version took out of the table, or wrote for a feed that is no longer read.
-async fn removed_until(log: &DeltaLog, last: TableVersion) -> Result<BTreeSet<String>> {
-    let mut removed = BTreeSet::new();
-    let Some((first, _)) = log.commit_range().await? else {
-        return Ok(removed);
-    };
-    for version in (first.0..=last.0).map(TableVersion) {
-        if let Some(commit) = log.read_commit_if_there(version).await? {
-            rules::note_removed(&commit.actions, &mut removed);
-        }
-    }
-    Ok(removed)
-}
-
-/// Deletes an explicit list; what is gone already is no failure.
-async fn delete(log: &DeltaLog, objects: Vec<ObjectMeta>) -> Result<()> {
-    let store = log.root().store();
-    let locations = objects.into_iter().map(|object| Ok(object.location));
-    let locations: Vec<object_store::Result<Path>> = locations.collect();
-    let mut deleted = store.delete_stream(stream::iter(locations).boxed());
-    while let Some(result) = deleted.next().await {
-        match result {
-            Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-            Err(e) => {
-                let message = format!("failed to delete a file in {}", log.root().path());
-                return Err(Error::new(Code::Io, message).with_source(e));
+        match &mut hold {
+            None if report.paths.len() == FILES_MAX => {
+                report.has_more = true;
+                break;
+            }
+            None => report.paths.push(path.to_owned()),
+            Some(hold) => {
+                chosen.push(object.location);
+                if chosen.len() == FILES_AT_ONCE_MAX {
+                    hold.check().await?;
+                    delete_all(log, std::mem::take(&mut chosen)).await?;
+                }
             }
         }
+        report.files += 1;
+        report.bytes += object.size;
+    }
+    if let Some(hold) = &mut hold {
+        hold.check().await?;
+        delete_all(log, chosen).await?;
     }
     Ok(())
-}
-
-fn report_of(name: &str, expired: &Expired) -> VacuumReport {
-    VacuumReport {
-        table: name.to_owned(),
-        oldest_version: expired.oldest,
-        files: expired.files.len() as u64,
-        bytes: expired.files.iter().map(|object| object.size).sum(),
-        log_files: expired.log_files.len() as u64,
-        has_more: expired.has_more,
-        paths: Vec::new(),
-    }
-}
-
-/// The path of an object below the table's root.
-fn below<'a>(root: &Path, location: &'a Path) -> Option<&'a str> {
-    let rest = location.as_ref().strip_prefix(root.as_ref())?;
-    Some(rest.trim_start_matches('/'))
 }

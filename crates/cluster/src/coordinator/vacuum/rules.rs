@@ -10,107 +10,156 @@
 //! - Files of other engines, and of other metadata directories, go when the log says that they were removed
 //!   before the oldest kept version, as their own vacuum would do. What the log does not know is nobody's.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 
+use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_apply::progress::hidden_files;
-use tidegate_change::{Result, WriterId};
-use tidegate_delta::actions::{Action, RemoveFile};
-use tidegate_delta::{TableSnapshot, names, path};
+use tidegate_change::{Digest, Result, TableVersion, WriterId};
+use tidegate_delta::actions::Action;
+use tidegate_delta::{DeltaLog, TableSnapshot, names, path};
 
 use crate::coordinator::references::files_of_version;
+use crate::coordinator::removal::CONCURRENT_READS;
 
-/// What is known of a table's files.
+/// Decides for each file of a table. Its memory does not grow with the files that Tidegate removed.
 #[derive(Debug)]
 pub(super) struct Rules {
+    own: Closed,
+    oldest: TableVersion,
+    named: Paths,
+    /// Files of others that were removed up to the oldest version; read when the first such file is found.
+    removed: Option<Paths>,
+}
+
+/// Own attempts that are closed, and committed no version that is kept but the oldest.
+#[derive(Clone, Copy, Debug)]
+struct Closed {
     writer: WriterId,
-    /// Own attempts below are closed, and committed no version that is kept but the oldest.
     below: u64,
-    named: HashSet<String>,
-    removed: HashSet<String>,
+}
+
+impl Closed {
+    /// Whether such an attempt wrote the file; None for a file of another writer.
+    fn wrote(self, path: &str) -> Option<bool> {
+        let attempt = names::attempt_of(path).filter(|attempt| attempt.writer == self.writer)?;
+        Some(attempt.index < self.below)
+    }
+}
+
+/// A set of paths, as 128-bit digests: after `table adopt`, all earlier files count as those of others.
+#[derive(Debug, Default)]
+struct Paths(HashSet<[u8; 16]>);
+
+impl Paths {
+    fn digest(path: &str) -> [u8; 16] {
+        Digest::of(path.as_bytes())
+            .0
+            .first_chunk()
+            .copied()
+            .unwrap_or_default()
+    }
+
+    fn insert(&mut self, path: &str) {
+        self.0.insert(Self::digest(path));
+    }
+
+    fn contains(&self, path: &str) -> bool {
+        self.0.contains(&Self::digest(path))
+    }
 }
 
 impl Rules {
     /// The rules for a table whose versions from `oldest` to `newest` are kept.
-    pub(super) fn new(
-        writer: WriterId,
-        below: u64,
+    pub(super) async fn read(
+        log: &DeltaLog,
+        (writer, below): (WriterId, u64),
         oldest: &TableSnapshot,
         newest: &TableSnapshot,
     ) -> Result<Self> {
-        let mut named = HashSet::new();
-        for snapshot in [oldest, newest] {
-            named.extend(files_of_version(snapshot)?);
-            let hidden = hidden_files(snapshot)?.into_iter();
-            named.extend(hidden.map(|(path, _)| path));
-        }
-        let mut removed = HashSet::new();
-        for remove in oldest.tombstones.values() {
-            removed.extend(remove.to_add().named_files());
-        }
+        let own = Closed { writer, below };
+        let mut rules = Self {
+            own,
+            oldest: oldest.version,
+            named: Paths::default(),
+            removed: None,
+        };
+        rules.keep(oldest)?;
+        rules.keep(newest)?;
         // Files that came behind the oldest version and went again: by an attempt that is older than that, or by
         // another engine's restore.
-        let begin_ms = oldest.in_commit_timestamp_ms;
-        let is_kept = |remove: &RemoveFile| match (remove.deletion_timestamp, begin_ms) {
-            (Some(removed_ms), Some(begin_ms)) => removed_ms > begin_ms,
-            (None, _) | (_, None) => true,
+        let mut keep = |path: &str| {
+            if own.wrote(path) != Some(false) {
+                rules.named.insert(path);
+            }
         };
-        for remove in newest.tombstones.values().filter(|remove| is_kept(remove)) {
-            named.extend(remove.to_add().named_files());
-        }
-        Ok(Self {
-            writer,
-            below,
-            named,
-            removed,
-        })
+        log.visit_removed_files(
+            Some(newest.version),
+            oldest.in_commit_timestamp_ms,
+            &mut keep,
+        )
+        .await?;
+        Ok(rules)
     }
 
     /// Keeps the files of one more version.
     pub(super) fn keep(&mut self, snapshot: &TableSnapshot) -> Result<()> {
-        self.named.extend(files_of_version(snapshot)?);
+        let hidden = hidden_files(snapshot)?.into_iter().map(|(path, _)| path);
+        for path in files_of_version(snapshot)?.into_iter().chain(hidden) {
+            self.named.insert(&path);
+        }
         Ok(())
     }
 
-    /// Adds what was removed before the oldest version.
-    pub(super) fn learn(&mut self, removed: BTreeSet<String>) {
-        self.removed.extend(removed);
-    }
-
     /// Whether the file of that path goes.
-    pub(super) fn go(&self, path: &str) -> bool {
-        if is_of_log(path) || self.named.contains(path) {
-            return false;
+    pub(super) async fn go(&mut self, log: &DeltaLog, path: &str) -> Result<bool> {
+        if is_within(names::LOG_DIRECTORY, path) {
+            return Ok(false);
         }
-        match names::attempt_of(path) {
-            Some(attempt) if attempt.writer == self.writer => attempt.index < self.below,
-            Some(_) | None => self.removed.contains(path),
+        if let Some(is_closed) = self.own.wrote(path) {
+            return Ok(is_closed && !self.named.contains(path));
         }
-    }
-
-    /// Whether the file may be one that others wrote into the table and removed.
-    pub(super) fn may_be_of_others(&self, path: &str) -> bool {
-        let is_own = names::attempt_of(path).is_some_and(|attempt| attempt.writer == self.writer);
-        let is_data = [".parquet", ".bin"].iter().any(|end| path.ends_with(end));
-        is_data
-            && !is_own
-            && !is_of_log(path)
-            && !path.starts_with(names::PRIVATE_DIRECTORY)
-            && !self.named.contains(path)
+        let is_checksum = path.strip_suffix(".crc").is_some();
+        if is_checksum || is_within(names::PRIVATE_DIRECTORY, path) || self.named.contains(path) {
+            return Ok(false);
+        }
+        if self.removed.is_none() {
+            self.removed = Some(Box::pin(removed_by_others(log, self.own, self.oldest)).await?);
+        }
+        Ok(self
+            .removed
+            .as_ref()
+            .is_some_and(|removed| removed.contains(path)))
     }
 }
 
-fn is_of_log(path: &str) -> bool {
-    path.strip_prefix(names::LOG_DIRECTORY)
+fn is_within(directory: &str, path: &str) -> bool {
+    path.strip_prefix(directory)
         .is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// Notes the files that a commit took out, and its change files.
-pub(super) fn note_removed(actions: &[Action], removed: &mut BTreeSet<String>) {
-    for action in actions {
-        match action {
-            Action::Remove(remove) => removed.extend(remove.to_add().named_files()),
-            Action::Cdc(cdc) => removed.extend(path::decode(&cdc.path).ok()),
-            _ => {}
+/// Files of others that commits up to a version took out of the table, or wrote for a feed that is no longer read.
+async fn removed_by_others(log: &DeltaLog, own: Closed, last: TableVersion) -> Result<Paths> {
+    let mut removed = Paths::default();
+    let mut note = |path: &str| {
+        if own.wrote(path).is_none() {
+            removed.insert(path);
+        }
+    };
+    log.visit_removed_files(Some(last), None, &mut note).await?;
+    let first = log.commit_range().await?.map_or(last, |(first, _)| first);
+    let reads = stream::iter(first.0..=last.0)
+        .map(|version| log.read_commit_if_there(TableVersion(version)));
+    let mut reads = reads.buffered(CONCURRENT_READS).boxed();
+    while let Some(commit) = reads.try_next().await? {
+        for action in commit.iter().flat_map(|commit| &commit.actions) {
+            match action {
+                Action::Remove(remove) => {
+                    remove.to_add().named_files().for_each(|path| note(&path))
+                }
+                Action::Cdc(cdc) => path::decode(&cdc.path).iter().for_each(|path| note(path)),
+                _ => {}
+            }
         }
     }
+    Ok(removed)
 }

@@ -6,6 +6,7 @@
 //! Source: Delta protocol, "Checkpoints".
 
 mod read;
+mod removes;
 mod schema;
 mod staged;
 
@@ -14,18 +15,22 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use arrow::json::ReaderBuilder;
+use futures::TryStreamExt;
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
 use serde::{Deserialize, Serialize};
-use tidegate_change::{Error, Result, TableVersion};
+use tidegate_change::{Code, Error, Result, TableVersion};
 
-pub(in crate::log) use read::read_part;
+pub(in crate::log) use read::read_state;
+use removes::RecentChanges;
+pub(in crate::log) use removes::RemoveRows;
 use schema::checkpoint_schema;
 pub use staged::StagedCheckpoint;
 
-use super::TableSnapshot;
+use super::segment::Segment;
+use super::{DeltaLog, TableSnapshot};
 use crate::actions::{ActionLine, DomainMetadata, RemoveFile};
 use crate::definition::properties;
 use crate::error;
@@ -47,7 +52,7 @@ pub(in crate::log) struct Hint {
     pub(in crate::log) version: u64,
     size: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    size_in_bytes: Option<u64>,
+    pub(in crate::log) size_in_bytes: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     num_of_add_files: Option<u64>,
 }
@@ -68,48 +73,125 @@ pub(in crate::log) fn published_paths(version: TableVersion) -> [String; 2] {
 
 /// Writes the checkpoint of a snapshot and the hint that points to it.
 pub(in crate::log) async fn write(
-    root: &TableRoot,
+    log: &DeltaLog,
     snapshot: &TableSnapshot,
     now_ms: i64,
     [path, hint_path]: [String; 2],
 ) -> Result<()> {
-    let failed = |e| error::parquet(&path, e);
-    let schema = checkpoint_schema();
-    let properties = WriterProperties::builder()
-        .set_compression(Compression::ZSTD(ZstdLevel::try_new(3).map_err(failed)?))
-        .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
-        .build();
-    let options = ArrowWriterOptions::new()
-        .with_properties(properties)
-        .with_skip_arrow_metadata(true);
-    let mut writer = ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(&schema), options)
-        .map_err(failed)?;
-    let mut upload = Upload::new(root, &path)?;
-    let mut rows = rows(snapshot, now_ms);
-    let mut count = 0u64;
-    loop {
-        let chunk: Vec<ActionLine> = rows.by_ref().take(BATCH_ROWS).collect();
-        if chunk.is_empty() {
-            break;
+    let root = log.root();
+    let keep_after_ms = now_ms.saturating_sub(retention_ms(snapshot));
+    let segment = Segment::find(root, Some(snapshot.version)).await?;
+    let hint = match Box::pin(write_rows(log, &path, snapshot, &segment, keep_after_ms)).await {
+        // The new checkpoint replaces a damaged one, if the log before that is still there.
+        Err(error) if error.code() == Code::Corrupt => {
+            let earlier = segment.without_checkpoint(root).await?.ok_or(error)?;
+            Box::pin(write_rows(log, &path, snapshot, &earlier, keep_after_ms)).await?
         }
-        count += u64::try_from(chunk.len()).unwrap_or_default();
-        writer
-            .write(&encode(&path, &schema, &chunk)?)
-            .map_err(failed)?;
-        upload.take(writer.inner_mut()).await?;
-    }
-    writer.finish().map_err(failed)?;
-    upload.take(writer.inner_mut()).await?;
-    let bytes = upload.finish().await?;
-    let hint = Hint {
-        version: snapshot.version.0,
-        size: count,
-        size_in_bytes: Some(bytes),
-        num_of_add_files: u64::try_from(snapshot.files.len()).ok(),
+        written => written?,
     };
     let hint = serde_json::to_vec(&hint)
         .map_err(|e| Error::internal("_last_checkpoint has no JSON form").with_source(e))?;
     root.write(&hint_path, hint).await
+}
+
+/// Writes the removed files last, so that their row groups can be skipped.
+async fn write_rows(
+    log: &DeltaLog,
+    path: &str,
+    snapshot: &TableSnapshot,
+    segment: &Segment,
+    keep_after_ms: i64,
+) -> Result<Hint> {
+    let is_retained = |removed_ms: Option<i64>| removed_ms.is_none_or(|time| time > keep_after_ms);
+    let mut recent = RecentChanges::read(log, &segment.commits).await?;
+    let mut writer = Writer::new(log.root(), path)?;
+    writer.write_lines(state_rows(snapshot)).await?;
+    for part in segment.parts() {
+        let mut batches = RemoveRows::read(log.root(), part).await?;
+        while let Some(rows) = batches.try_next().await? {
+            let kept = rows.select(&writer.schema, |row| {
+                is_retained(row.removed_ms) && !recent.replaces(row)
+            })?;
+            writer.write(&kept).await?;
+        }
+    }
+    let mut removes: Vec<_> = recent.into_removes().collect();
+    removes.retain(|remove| is_retained(remove.deletion_timestamp));
+    writer
+        .write_lines(removes.into_iter().map(remove_line))
+        .await?;
+    Ok(Hint {
+        version: snapshot.version.0,
+        size: writer.rows,
+        size_in_bytes: Some(writer.finish().await?),
+        num_of_add_files: u64::try_from(snapshot.files.len()).ok(),
+    })
+}
+
+fn remove_line(remove: RemoveFile) -> ActionLine {
+    ActionLine {
+        remove: Some(remove),
+        ..ActionLine::default()
+    }
+}
+
+/// A checkpoint file. Memory holds one row group and one part of the upload.
+struct Writer<'a> {
+    path: &'a str,
+    schema: SchemaRef,
+    parquet: ArrowWriter<Vec<u8>>,
+    upload: Upload,
+    rows: u64,
+}
+
+impl<'a> Writer<'a> {
+    fn new(root: &TableRoot, path: &'a str) -> Result<Self> {
+        let failed = |e| error::parquet(path, e);
+        let schema = checkpoint_schema();
+        let properties = WriterProperties::builder()
+            .set_compression(Compression::ZSTD(ZstdLevel::try_new(3).map_err(failed)?))
+            .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
+            .build();
+        let options = ArrowWriterOptions::new()
+            .with_properties(properties)
+            .with_skip_arrow_metadata(true);
+        Ok(Self {
+            path,
+            parquet: ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(&schema), options)
+                .map_err(failed)?,
+            schema,
+            upload: Upload::new(root, path)?,
+            rows: 0,
+        })
+    }
+
+    async fn write_lines(&mut self, mut lines: impl Iterator<Item = ActionLine>) -> Result<()> {
+        loop {
+            let chunk: Vec<ActionLine> = lines.by_ref().take(BATCH_ROWS).collect();
+            if chunk.is_empty() {
+                return Ok(());
+            }
+            let batch = encode(self.path, &self.schema, &chunk)?;
+            self.write(&batch).await?;
+        }
+    }
+
+    async fn write(&mut self, batch: &RecordBatch) -> Result<()> {
+        self.rows += u64::try_from(batch.num_rows()).unwrap_or_default();
+        self.parquet
+            .write(batch)
+            .map_err(|e| error::parquet(self.path, e))?;
+        self.upload.take(self.parquet.inner_mut()).await
+    }
+
+    /// Returns the size of the file.
+    async fn finish(mut self) -> Result<u64> {
+        self.parquet
+            .finish()
+            .map_err(|e| error::parquet(self.path, e))?;
+        self.upload.take(self.parquet.inner_mut()).await?;
+        self.upload.finish().await
+    }
 }
 
 fn encode(path: &str, schema: &SchemaRef, rows: &[ActionLine]) -> Result<RecordBatch> {
@@ -123,8 +205,8 @@ fn encode(path: &str, schema: &SchemaRef, rows: &[ActionLine]) -> Result<RecordB
     batch.ok_or_else(|| Error::internal(format!("{path}: no rows were encoded")))
 }
 
-/// The rows of a checkpoint: everything in them is state, so nothing changes data.
-fn rows(snapshot: &TableSnapshot, now_ms: i64) -> impl Iterator<Item = ActionLine> {
+/// The rows of a checkpoint except `remove`: everything in them is state, so nothing changes data.
+fn state_rows(snapshot: &TableSnapshot) -> impl Iterator<Item = ActionLine> {
     let line = ActionLine::default;
     let head = [
         ActionLine {
@@ -147,19 +229,6 @@ fn rows(snapshot: &TableSnapshot, now_ms: i64) -> impl Iterator<Item = ActionLin
             domain_metadata: Some(DomainMetadata::set(name.clone(), configuration.clone())),
             ..line()
         });
-    let is_remembered = is_remembered(snapshot, now_ms);
-    let removes = snapshot
-        .tombstones
-        .values()
-        .filter(move |remove| is_remembered(remove))
-        .map(move |remove| {
-            let mut remove = remove.as_ref().clone();
-            remove.data_change = false;
-            ActionLine {
-                remove: Some(remove),
-                ..line()
-            }
-        });
     let adds = snapshot.files.iter().map(move |add| {
         let mut add = add.as_ref().clone();
         add.data_change = false;
@@ -171,20 +240,7 @@ fn rows(snapshot: &TableSnapshot, now_ms: i64) -> impl Iterator<Item = ActionLin
     head.into_iter()
         .chain(transactions)
         .chain(domains)
-        .chain(removes)
         .chain(adds)
-}
-
-/// Tells removed files that older versions may need from those whose retention ended at `now_ms`.
-pub(in crate::log) fn is_remembered(
-    snapshot: &TableSnapshot,
-    now_ms: i64,
-) -> impl Fn(&RemoveFile) -> bool + use<> {
-    let keep_from = now_ms.saturating_sub(retention_ms(snapshot));
-    move |remove| {
-        let removed = remove.deletion_timestamp;
-        removed.is_none_or(|time| time > keep_from)
-    }
 }
 
 /// How long removed files stay, from the table's property.

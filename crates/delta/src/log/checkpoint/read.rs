@@ -6,25 +6,43 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, MapArray, RecordBatch, StructArray};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::{Int32Type, Int64Type};
-use futures::TryStreamExt;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use object_store::GetOptions;
 use parquet::arrow::ProjectionMask;
 use parquet::arrow::async_reader::{AsyncFileReader, ParquetRecordBatchStreamBuilder};
+use parquet::file::metadata::RowGroupMetaData;
 use tidegate_change::{Error, Result};
 
 use super::BATCH_ROWS;
 use super::schema::checkpoint_schema;
-use crate::actions::{Action, ActionLine, AddFile, DeletionVectorDescriptor, RemoveFile};
+use crate::actions::{Action, ActionLine, AddFile, DeletionVectorDescriptor};
 use crate::data::ObjectReader;
 use crate::error;
 use crate::schema::conform;
 use crate::table::TableRoot;
 
-/// The columns of files, which are decoded one by one.
-const FILE_COLUMNS: [&str; 2] = ["add", "remove"];
+/// Which actions are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Columns {
+    /// All but `remove`.
+    State,
+    Removes,
+}
+
+impl Columns {
+    fn names(self) -> &'static [&'static str] {
+        match self {
+            Self::State => &["txn", "add", "metaData", "protocol", "domainMetadata"],
+            Self::Removes => &["remove"],
+        }
+    }
+}
 
 /// A part up to this size is read with one request.
 const WHOLE_BYTES_MAX: u64 = 8 << 20;
+/// The length and the magic number that end every Parquet file.
+const FOOTER_BYTES: u64 = 8;
 
 async fn open(root: &TableRoot, path: &str) -> Result<Box<dyn AsyncFileReader>> {
     let location = root.location(path)?;
@@ -35,6 +53,11 @@ async fn open(root: &TableRoot, path: &str) -> Result<Box<dyn AsyncFileReader>> 
         .await
         .map_err(failed)?;
     let size = answer.meta.size;
+    if size < FOOTER_BYTES {
+        return Err(Error::corrupt(format!(
+            "{path}: too short for a Parquet file"
+        )));
+    }
     Ok(match size <= WHOLE_BYTES_MAX {
         true => Box::new(std::io::Cursor::new(answer.bytes().await.map_err(failed)?)),
         false => Box::new(ObjectReader::new(
@@ -45,27 +68,14 @@ async fn open(root: &TableRoot, path: &str) -> Result<Box<dyn AsyncFileReader>> 
     })
 }
 
-/// Reads a part of a checkpoint and hands over its actions.
-pub(in crate::log) async fn read_part(
+/// Reads a part of a checkpoint and hands over its actions, except `remove`.
+pub(in crate::log) async fn read_state(
     root: &TableRoot,
     path: &str,
     apply: &mut (dyn FnMut(Action) + Send),
 ) -> Result<()> {
-    let reader = open(root, path).await?;
-    let builder = ParquetRecordBatchStreamBuilder::new(reader)
-        .await
-        .map_err(|e| error::parquet(path, e))?;
-    let mask = projection(builder.parquet_schema());
-    let mut stream = builder
-        .with_projection(mask)
-        .with_batch_size(BATCH_ROWS)
-        .build()
-        .map_err(|e| error::parquet(path, e))?;
-    while let Some(batch) = stream
-        .try_next()
-        .await
-        .map_err(|e| error::parquet(path, e))?
-    {
+    let mut batches = batches(root, path, Columns::State).await?;
+    while let Some(batch) = batches.try_next().await? {
         for action in actions_of(path, &batch)? {
             apply(action);
         }
@@ -73,64 +83,89 @@ pub(in crate::log) async fn read_part(
     Ok(())
 }
 
+/// Some columns of a part of a checkpoint. Memory holds one row group.
+pub(super) async fn batches<'a>(
+    root: &TableRoot,
+    path: &'a str,
+    columns: Columns,
+) -> Result<BoxStream<'a, Result<RecordBatch>>> {
+    let failed = move |e| error::parquet(path, e);
+    let reader = open(root, path).await?;
+    let builder = ParquetRecordBatchStreamBuilder::new(reader)
+        .await
+        .map_err(failed)?;
+    let mask = projection(builder.parquet_schema(), columns);
+    let groups = builder.metadata().row_groups().iter().enumerate();
+    let groups =
+        groups.filter(|(_, group)| columns == Columns::Removes || !has_only_removes(group));
+    let groups = groups.map(|(position, _)| position).collect();
+    let builder = builder.with_projection(mask).with_row_groups(groups);
+    let stream = builder
+        .with_batch_size(BATCH_ROWS)
+        .build()
+        .map_err(failed)?;
+    let cooperative = stream.map_err(failed).and_then(|batch| async move {
+        // A local store never suspends, and a large checkpoint takes seconds.
+        if batch.num_rows() == BATCH_ROWS {
+            tokio::task::yield_now().await;
+        }
+        Ok(batch)
+    });
+    Ok(cooperative.boxed())
+}
+
+fn has_only_removes(group: &RowGroupMetaData) -> bool {
+    let mut columns = group.columns().iter();
+    let paths = columns.find(|column| column.column_path().parts() == ["remove", "path"]);
+    paths.and_then(|paths| paths.statistics()?.null_count_opt()) == Some(0)
+}
+
 /// Leaves out what other engines add for themselves: parsed statistics are large and follow the table's schema.
-fn projection(schema: &parquet::schema::types::SchemaDescriptor) -> ProjectionMask {
+fn projection(
+    schema: &parquet::schema::types::SchemaDescriptor,
+    columns: Columns,
+) -> ProjectionMask {
     let leaves = schema.columns().iter().enumerate().filter(|(_, column)| {
         let parts = column.path().parts();
         let parsed = parts.get(1).is_some_and(|part| part.ends_with("_parsed"));
-        let known = parts.first().is_some_and(|part| {
-            [
-                "txn",
-                "add",
-                "remove",
-                "metaData",
-                "protocol",
-                "domainMetadata",
-            ]
-            .contains(&part.as_str())
-        });
-        known && !parsed
+        let wanted = parts
+            .first()
+            .is_some_and(|part| columns.names().contains(&part.as_str()));
+        wanted && !parsed
     });
     ProjectionMask::leaves(schema, leaves.map(|(position, _)| position))
 }
 
 /// The actions of a batch: rows name one each.
 fn actions_of(path: &str, batch: &RecordBatch) -> Result<Vec<Action>> {
-    let mut actions = Vec::with_capacity(batch.num_rows());
-    let mut is_other = vec![true; batch.num_rows()];
-    for name in FILE_COLUMNS {
-        let Some(column) = column(batch, name)? else {
-            continue;
-        };
+    let mut actions = Vec::new();
+    if let Some(column) = column(batch, "add")? {
         let rows = column.as_struct();
         let fields = Members { path, rows };
-        for (row, other) in is_other
-            .iter_mut()
-            .enumerate()
-            .filter(|(row, _)| rows.is_valid(*row))
-        {
-            *other = false;
-            actions.push(match name {
-                "add" => Action::Add(fields.add(row)?),
-                _ => Action::Remove(fields.remove(row)?),
-            });
+        for row in (0..rows.len()).filter(|row| rows.is_valid(*row)) {
+            actions.push(Action::Add(fields.add(row)?));
         }
     }
-    if is_other.contains(&true) {
-        let failed = |e| error::arrow_read(path, e);
-        let schema = batch.schema();
-        let places: Vec<usize> = (0..batch.num_columns())
-            .filter(|place| !FILE_COLUMNS.contains(&schema.field(*place).name().as_str()))
-            .collect();
+    let failed = |e| error::arrow_read(path, e);
+    let schema = batch.schema();
+    let places: Vec<usize> = (0..batch.num_columns())
+        .filter(|place| {
+            schema.field(*place).name() != "add"
+                && batch.column(*place).null_count() < batch.num_rows()
+        })
+        .collect();
+    if !places.is_empty() {
         let rest = batch.project(&places).map_err(failed)?;
-        let rest = filter_record_batch(&rest, &BooleanArray::from(is_other)).map_err(failed)?;
+        let is_other = |row| rest.columns().iter().any(|column| column.is_valid(row));
+        let others: Vec<bool> = (0..rest.num_rows()).map(is_other).collect();
+        let rest = filter_record_batch(&rest, &BooleanArray::from(others)).map_err(failed)?;
         actions.extend(actions_of_json(path, &rest)?);
     }
     Ok(actions)
 }
 
 /// A column in the form that this crate writes.
-fn column(batch: &RecordBatch, name: &str) -> Result<Option<ArrayRef>> {
+pub(super) fn column(batch: &RecordBatch, name: &str) -> Result<Option<ArrayRef>> {
     let Some(column) = batch.column_by_name(name) else {
         return Ok(None);
     };
@@ -161,21 +196,6 @@ impl Members<'_> {
             base_row_id: self.long("baseRowId", row),
             default_row_commit_version: self.long("defaultRowCommitVersion", row),
             clustering_provider: self.text("clusteringProvider", row),
-        })
-    }
-
-    fn remove(&self, row: usize) -> Result<RemoveFile> {
-        Ok(RemoveFile {
-            path: self.required(self.text("path", row), "path")?,
-            deletion_timestamp: self.long("deletionTimestamp", row),
-            data_change: self.flag("dataChange", row).unwrap_or_default(),
-            extended_file_metadata: self.flag("extendedFileMetadata", row),
-            partition_values: self.map("partitionValues", row),
-            size: self.long("size", row),
-            deletion_vector: self.vector(row)?,
-            base_row_id: self.long("baseRowId", row),
-            default_row_commit_version: self.long("defaultRowCommitVersion", row),
-            ..RemoveFile::default()
         })
     }
 

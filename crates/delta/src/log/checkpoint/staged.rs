@@ -32,7 +32,8 @@ impl StagedCheckpoint {
     /// # Errors
     /// A storage error.
     pub async fn write(&self, snapshot: &TableSnapshot, now_ms: i64) -> Result<()> {
-        super::write(&self.root, snapshot, now_ms, self.paths.clone()).await
+        let log = DeltaLog::new(self.root.clone());
+        super::write(&log, snapshot, now_ms, self.paths.clone()).await
     }
 
     /// Moves the staged files into the log.
