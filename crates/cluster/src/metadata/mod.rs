@@ -23,8 +23,10 @@ pub mod limits;
 mod log_progress;
 mod open_attempt;
 mod pipeline;
+mod pipeline_history;
 mod place;
 mod prepare;
+mod presence;
 mod quarantine;
 mod rebase;
 mod refusal;
@@ -54,8 +56,10 @@ pub use grant::Grant;
 pub use log_progress::LogProgress;
 pub use open_attempt::OpenAttempt;
 pub use pipeline::{ChangePipeline, PIPELINE_PREFIX, PipelineChange, PipelineRecord};
+pub use pipeline_history::{PipelineEvent, PipelineEventKind, PipelineHistory};
 pub use place::{Drain, Place};
 pub use prepare::{OffsetRange, Prepare, PreparePart};
+pub use presence::{Absence, Presence, SetPresence};
 pub use quarantine::{Quarantine, Release};
 pub use rebase::Rebase;
 pub(crate) use refusal::REMEDY_SEPARATOR;
@@ -112,6 +116,8 @@ pub enum Entry {
     Place(Place),
     /// A worker gets no more work.
     Drain(Drain),
+    /// A coordinator stops or resumes taking pipelines.
+    SetPresence(SetPresence),
 }
 
 impl fmt::Display for Entry {
@@ -140,6 +146,7 @@ impl fmt::Display for Entry {
             Self::Adopt(command) => ("adopt", Some(&command.table)),
             Self::Place(_) => ("place", None),
             Self::Drain(_) => ("drain", None),
+            Self::SetPresence(_) => ("set_presence", None),
         };
         match table {
             Some(table) => write!(f, "{name} {table}"),
@@ -193,6 +200,7 @@ pub fn apply(state: &mut State, index: u64, entry: &Entry) -> Outcome {
         Entry::Adopt(command) => command.apply(state, index),
         Entry::Place(command) => command.apply(state),
         Entry::Drain(command) => command.apply(state),
+        Entry::SetPresence(command) => command.apply(state),
     };
     state.last_applied = index;
     outcome.unwrap_or_else(Outcome::Refused)

@@ -1,10 +1,11 @@
-//! Pipelines in the replicated state: definition, fenced owner and checkpoint.
+//! Pipelines in the replicated state: definition, placement, fenced owner, checkpoint and history.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::Digest;
 
+use super::pipeline_history::{PipelineEvent, PipelineEventKind, PipelineHistory};
 use super::{Attempt, Epoch, NodeId, Outcome, PreparePart, Refusal, Role, State};
 
 /// Prefix of the producer names and offset names that pipelines use.
@@ -25,9 +26,27 @@ pub struct PipelineRecord {
     pub epoch: u64,
     /// The owner's progress and status, opaque to the state machine.
     pub checkpoint: String,
+    /// The node that should run it. It differs from the owner during a move.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub assigned: Option<NodeId>,
+    /// The time that its batches take, as a percentage of elapsed time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load: Option<u32>,
+    /// The event that began the current pause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause: Option<Arc<PipelineEvent>>,
+    /// Whether the checkpoint's lag is kept current during the pause.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_measured: bool,
+    /// An error that the checkpoint cannot report, until the next checkpoint is saved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Arc<PipelineEvent>>,
+    /// Recent events.
+    #[serde(default, skip_serializing_if = "PipelineHistory::is_empty")]
+    pub history: Arc<PipelineHistory>,
 }
 
-/// A change to a pipeline. Every change except `Save` fences the current owner.
+/// A change to a pipeline. The variants up to `Release` fence the current owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PipelineChange {
@@ -51,6 +70,33 @@ pub enum PipelineChange {
         /// Digest of the stored definition that it will run; none for a foreground run.
         definition: Option<Digest>,
     },
+    /// Removes this node as the owner.
+    Release(NodeId),
+    /// Chooses the node that should run it. The owner continues until it is released.
+    Assign(NodeId),
+    /// Reports the measured load.
+    SetLoad(u32),
+    /// Reports that it cannot start, cannot save its checkpoint, or is stuck.
+    Fail {
+        /// The epoch that failed.
+        epoch: u64,
+        /// The error.
+        event: Box<PipelineEvent>,
+    },
+    /// Updates the lag of a paused pipeline.
+    Measure {
+        /// Digest of the checkpoint that was measured, which must be unchanged.
+        basis: Digest,
+        /// That checkpoint with the new lag; none if the source is unreachable.
+        checkpoint: Option<String>,
+    },
+    /// Makes a change, and records events if it is accepted.
+    WithEvents {
+        /// The change.
+        change: Box<PipelineChange>,
+        /// The events.
+        events: Vec<PipelineEvent>,
+    },
     /// Replaces the checkpoint.
     Save {
         /// The owner's epoch.
@@ -58,6 +104,35 @@ pub enum PipelineChange {
         /// The new checkpoint.
         checkpoint: String,
     },
+}
+
+impl PipelineChange {
+    /// This change together with events, if there are any.
+    #[must_use]
+    pub fn with(self, events: Vec<PipelineEvent>) -> Self {
+        if events.is_empty() {
+            return self;
+        }
+        let change = Box::new(self);
+        Self::WithEvents { change, events }
+    }
+
+    fn fences(&self) -> bool {
+        match self {
+            Self::Define { .. }
+            | Self::SetPaused(_)
+            | Self::Undefine
+            | Self::Drop
+            | Self::Claim { .. }
+            | Self::Release(_) => true,
+            Self::Assign(_)
+            | Self::SetLoad(_)
+            | Self::Fail { .. }
+            | Self::Measure { .. }
+            | Self::Save { .. } => false,
+            Self::WithEvents { change, .. } => change.fences(),
+        }
+    }
 }
 
 /// Changes the record of a pipeline.
@@ -80,61 +155,121 @@ impl PipelineRecord {
     fn bytes(&self, name: &str) -> usize {
         name.len() + self.definition.as_ref().map_or(0, String::len) + self.checkpoint.len()
     }
-}
 
-impl ChangePipeline {
-    pub(super) fn apply(&self, state: &mut State, index: u64) -> Result<Outcome, Refusal> {
-        let known = state.pipelines.get(&self.name).map(Arc::as_ref);
-        let mut record = known.cloned().unwrap_or_default();
-        let mut outcome = Outcome::Done;
-        if !matches!(self.change, PipelineChange::Save { .. }) {
-            record.owner = None;
-            record.epoch = index.max(record.epoch.max(self.table_epoch(state)).saturating_add(1));
-        }
-        match &self.change {
+    /// Checks and makes a change, apart from fencing.
+    fn change(&mut self, change: &PipelineChange) -> Result<(), Refusal> {
+        let require = |holds: bool| holds.then_some(()).ok_or(Refusal::ProducerDead);
+        let stored = self.definition.as_ref().ok_or(Refusal::PipelineUnknown);
+        match change {
             PipelineChange::Define {
                 definition,
                 replace,
             } => {
-                if !replace
-                    && record
-                        .definition
-                        .as_ref()
-                        .is_some_and(|old| old != definition)
-                {
+                if !replace && stored.is_ok_and(|old| old != definition) {
                     return Err(Refusal::PipelineExists);
                 }
-                record.definition = Some(definition.clone());
+                (self.definition, self.failure) = (Some(definition.clone()), None);
             }
             PipelineChange::SetPaused(is_paused) => {
-                record.definition.as_ref().ok_or(Refusal::PipelineUnknown)?;
-                record.is_paused = *is_paused;
+                stored?;
+                self.is_paused = *is_paused;
             }
-            PipelineChange::Undefine => (record.definition, record.is_paused) = (None, false),
-            PipelineChange::Drop => {
-                let removed = state.pipelines.remove(&self.name);
-                return removed.map(|_| outcome).ok_or(Refusal::PipelineUnknown);
+            PipelineChange::Undefine | PipelineChange::Drop => {
+                (self.definition, self.is_paused, self.failure) = (None, false, None);
             }
             PipelineChange::Claim { node, definition } => {
-                if definition.is_none() && record.definition.is_some() {
+                if definition.is_none() && stored.is_ok() {
                     return Err(Refusal::PipelineExists);
                 }
-                if record.is_paused || *definition != record.digest() {
-                    return Err(Refusal::ProducerDead);
+                require(!self.is_paused && *definition == self.digest())?;
+                require(definition.is_none() || self.assigned.is_none_or(|own| own == *node))?;
+            }
+            PipelineChange::Release(node) => require(stored.is_ok() && self.owner == Some(*node))?,
+            PipelineChange::Assign(node) => {
+                stored?;
+                self.assigned = Some(*node);
+            }
+            PipelineChange::SetLoad(load) => self.load = Some(*load),
+            PipelineChange::Fail { epoch, event } => {
+                require(*epoch == self.epoch)?;
+                Arc::make_mut(&mut self.history).push(event);
+                let since = self
+                    .failure
+                    .as_ref()
+                    .map_or(event.time_ms, |old| old.time_ms);
+                self.failure = Some(Arc::new(PipelineEvent {
+                    time_ms: since,
+                    ..(**event).clone()
+                }));
+            }
+            PipelineChange::Measure { basis, checkpoint } => {
+                require(self.is_paused && *basis == Digest::of(self.checkpoint.as_bytes()))?;
+                self.is_measured = checkpoint.is_some();
+                if let Some(checkpoint) = checkpoint {
+                    self.checkpoint.clone_from(checkpoint);
                 }
-                record.owner = Some(*node);
-                outcome = Outcome::Granted(Epoch {
-                    node: *node,
-                    role: Role::Coordinator,
-                    number: record.epoch,
-                });
+            }
+            PipelineChange::WithEvents { change, events } => {
+                self.change(change)?;
+                events.iter().for_each(|event| self.record(event));
             }
             PipelineChange::Save { epoch, checkpoint } => {
-                if known.is_none() || *epoch != record.epoch {
-                    return Err(Refusal::ProducerDead);
-                }
-                record.checkpoint.clone_from(checkpoint);
+                require(*epoch == self.epoch)?;
+                self.checkpoint.clone_from(checkpoint);
+                self.failure = None;
             }
+        }
+        if !self.is_paused {
+            self.pause = None;
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, event: &PipelineEvent) {
+        if event.kind == PipelineEventKind::Paused {
+            if self.pause.is_some() {
+                return;
+            }
+            self.pause = Some(Arc::new(event.clone()));
+        }
+        Arc::make_mut(&mut self.history).record(event);
+    }
+}
+
+impl ChangePipeline {
+    pub(super) fn apply(&self, state: &mut State, index: u64) -> Result<Outcome, Refusal> {
+        let change = match &self.change {
+            PipelineChange::WithEvents { change, .. } => change.as_ref(),
+            change => change,
+        };
+        let mut record = match (state.pipelines.get(&self.name), change) {
+            (Some(_), PipelineChange::Drop) => {
+                state.pipelines.remove(&self.name);
+                return Ok(Outcome::Done);
+            }
+            (Some(known), _) => (**known).clone(),
+            (
+                None,
+                PipelineChange::Define { .. }
+                | PipelineChange::Undefine
+                | PipelineChange::Claim { .. },
+            ) => PipelineRecord::default(),
+            (None, PipelineChange::Save { .. }) => return Err(Refusal::ProducerDead),
+            (None, _) => return Err(Refusal::PipelineUnknown),
+        };
+        record.change(&self.change)?;
+        if change.fences() {
+            (record.owner, record.is_measured) = (None, false);
+            record.epoch = index.max(record.epoch.max(self.table_epoch(state)).saturating_add(1));
+        }
+        let mut outcome = Outcome::Done;
+        if let PipelineChange::Claim { node, .. } = change {
+            record.owner = Some(*node);
+            outcome = Outcome::Granted(Epoch {
+                node: *node,
+                role: Role::Coordinator,
+                number: record.epoch,
+            });
         }
         let others = state
             .pipelines
@@ -146,6 +281,12 @@ impl ChangePipeline {
             return Err(Refusal::Limit { what });
         }
         state.pipelines.insert(self.name.clone(), Arc::new(record));
+        let count = state.pipelines.len();
+        for record in state.pipelines.values_mut() {
+            if record.history.exceeds_share(count) {
+                Arc::make_mut(&mut Arc::make_mut(record).history).trim(count);
+            }
+        }
         Ok(outcome)
     }
 

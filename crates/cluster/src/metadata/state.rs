@@ -11,6 +11,7 @@ use tidegate_change::{AttemptId, BatchId, Code, Digest, Error, TableVersion, Wri
 use super::gc_floor::Vacuumed;
 use super::log_progress::LogProgress;
 use super::pipeline::PipelineRecord;
+use super::presence::Absence;
 use super::refusal::Refusal;
 use crate::placement::Placement;
 
@@ -394,6 +395,9 @@ pub struct State {
     /// The workers.
     #[serde(default)]
     pub placement: Placement,
+    /// Coordinators that take no pipelines.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub absent: BTreeMap<NodeId, Absence>,
     /// Pipelines by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pipelines: BTreeMap<String, Arc<PipelineRecord>>,
@@ -416,6 +420,7 @@ impl State {
             removed: BTreeSet::new(),
             epochs: BTreeMap::new(),
             placement: Placement::default(),
+            absent: BTreeMap::new(),
             pipelines: BTreeMap::new(),
             tables: BTreeMap::new(),
             names: BTreeMap::new(),
@@ -438,6 +443,7 @@ impl State {
             self.removed.insert(*gone);
             // Its work is that of a dead epoch from here on, and it takes no room among the living.
             self.epochs.remove(gone);
+            self.absent.remove(gone);
         }
         self.members = members;
     }

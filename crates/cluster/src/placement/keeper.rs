@@ -9,7 +9,9 @@ use tidegate_change::{Code, Error, Result};
 
 use super::{Beat, PlacedWorker, Placement, Registry};
 use crate::consensus::Consensus;
-use crate::metadata::{ClusterId, Drain, Entry, NodeId, Outcome, Place};
+use crate::metadata::{
+    Absence, ClusterId, Drain, Entry, NodeId, Outcome, Place, Presence, SetPresence,
+};
 
 /// Who leads the metadata group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,10 +112,10 @@ impl PlacementKeeper {
         }
     }
 
-    /// Gives a worker no more work; what it does may end.
+    /// Gives a node no more work and moves its pipelines; running batches may finish.
     ///
     /// # Errors
-    /// `NOT_FOUND` for a node that is no worker, or what keeps the entry from being decided.
+    /// `NOT_FOUND` for an unknown node, or what keeps the entry from being decided.
     pub async fn drain(&self, node: NodeId) -> Result<()> {
         drain(self.consensus.as_ref(), node).await
     }
@@ -125,20 +127,21 @@ impl PlacementKeeper {
     }
 }
 
-/// Gives a worker no more work.
+/// Drains a node as a coordinator and as a worker. It may have only one of these roles.
 async fn drain(consensus: &dyn Consensus, node: NodeId) -> Result<()> {
-    match consensus
-        .propose(Entry::Drain(Drain { node }))
-        .await?
-        .outcome
-    {
-        Outcome::Done => Ok(()),
-        Outcome::Refused(_) => Err(Error::new(
-            Code::NotFound,
-            format!("node {node}: is not a worker of the cluster"),
-        )),
-        _ => Err(Error::internal("a drain was not decided")),
+    let presence = Presence::Absent(Absence::Drained);
+    let mut is_known = false;
+    for entry in [
+        Entry::SetPresence(SetPresence { node, presence }),
+        Entry::Drain(Drain { node }),
+    ] {
+        is_known |= consensus.propose(entry).await?.outcome == Outcome::Done;
     }
+    if !is_known {
+        let message = format!("node {node}: is not in the cluster");
+        return Err(Error::new(Code::NotFound, message));
+    }
+    Ok(())
 }
 
 fn not_leader() -> Error {

@@ -5,6 +5,7 @@
 //!   ranges of the key hash; every slot goes to the worker that ranks highest for it (rendezvous hashing) and
 //!   is not full. So slots of one table are spread evenly, those of all tables nearly so, and a worker that
 //!   comes or goes moves few of them; nothing but the workers has to be remembered.
+//! - [`pipeline_moves`]: which coordinator runs which pipeline.
 //! - `registry`: what the leader hears from workers, and what the placement should be by it.
 //!
 //! Whatever changes the workers raises the epoch; work that names an older epoch than a worker knows is
@@ -13,6 +14,7 @@
 mod dead;
 mod keeper;
 mod member;
+mod pipelines;
 mod registry;
 #[cfg(test)]
 mod tests;
@@ -29,6 +31,7 @@ use tidegate_change::{Digest, Result};
 use crate::metadata::{NodeId, TableId};
 
 pub use keeper::{LeaderAt, MetadataView, PlacementKeeper};
+pub use pipelines::{Availability, PipelineDemand, pipeline_moves};
 pub use registry::{Beat, Registry};
 
 /// Slots of a table at most.

@@ -94,3 +94,87 @@ fn a_batch_cannot_build_on_a_position_that_the_table_lost() {
         Outcome::Prepared(vec![TableVersion(1)])
     );
 }
+
+fn event(time_ms: i64, kind: PipelineEventKind) -> PipelineEvent {
+    PipelineEvent::new(time_ms, kind, &"x".repeat(900))
+}
+
+fn save(epoch: u64) -> PipelineChange {
+    let checkpoint = "{}".into();
+    PipelineChange::Save { epoch, checkpoint }
+}
+
+const FENCED: Outcome = Outcome::Refused(Refusal::ProducerDead);
+
+#[test]
+fn a_reassigned_owner_works_until_it_is_released_and_cannot_claim_again() {
+    let mut machine = Machine::new();
+    let (epoch, part) = machine.begin_pipeline();
+    machine.change(PipelineChange::Assign(NodeId(2)));
+    assert_eq!(machine.change(PipelineChange::Release(NodeId(2))), FENCED);
+    assert_eq!(machine.change(save(epoch)), Outcome::Done);
+    machine.change(PipelineChange::Release(NodeId(1)));
+    assert_eq!(machine.prepare_from(part, 0), FENCED);
+    assert_eq!(machine.change(claim()), FENCED);
+}
+
+#[test]
+fn a_lag_measurement_overwrites_no_other_progress() {
+    let mut machine = Machine::new();
+    machine.begin_pipeline();
+    let measure = |basis: &str| PipelineChange::Measure {
+        basis: Digest::of(basis.as_bytes()),
+        checkpoint: Some("measured".into()),
+    };
+    assert_eq!(machine.change(measure("")), FENCED);
+    machine.change(PipelineChange::SetPaused(true));
+    machine.change(save(machine.state.pipelines["p"].epoch));
+    assert_eq!(machine.change(measure("")), FENCED);
+    assert_eq!(machine.change(measure("{}")), Outcome::Done);
+}
+
+#[test]
+fn a_recurring_error_keeps_its_start_time_and_displaces_no_other_event() {
+    let mut machine = Machine::new();
+    let (epoch, _) = machine.begin_pipeline();
+    let seek = event(1, PipelineEventKind::Seek);
+    machine.change(save(epoch).with(vec![seek.clone(), seek.clone()]));
+    let errors = (2..200).map(|time| event(time, PipelineEventKind::Error));
+    machine.change(save(epoch).with(errors.collect()));
+    let recovered = vec![event(200, PipelineEventKind::Recovered)];
+    machine.change(save(epoch + 1).with(recovered.clone()));
+    let history = &machine.state.pipelines["p"].history;
+    let times: Vec<_> = history.events().iter().map(|own| own.time_ms).collect();
+    assert!(times.len() < 80 && times[1] > 100, "{times:?}");
+    assert_eq!((times[0], times[times.len() - 1]), (1, 199));
+    assert_eq!(history.failing_since_ms(None), Some(2));
+    machine.change(save(epoch).with(recovered));
+    let history = &machine.state.pipelines["p"].history;
+    assert_eq!(history.failing_since_ms(None), None);
+}
+
+#[test]
+fn all_histories_share_one_limit_that_definitions_do_not_count_towards() {
+    let mut machine = Machine::new();
+    for n in 0..50 {
+        let define = PipelineChange::Define {
+            definition: "d".repeat(40_000),
+            replace: false,
+        };
+        let events = (0..70).map(|time| event(time, PipelineEventKind::Schema));
+        let (name, change) = (format!("p{n}"), define.with(events.collect()));
+        let entry = Entry::Pipeline(ChangePipeline { name, change });
+        assert_eq!(machine.run(entry), Outcome::Done);
+    }
+    for record in machine.state.pipelines.values() {
+        let bytes = serde_json::to_vec(record.history.events()).unwrap().len();
+        assert!((40_000..(2 << 20) / 50 + 100).contains(&bytes), "{bytes}");
+    }
+}
+
+#[test]
+fn a_record_of_an_earlier_release_keeps_its_stored_form() {
+    let json = r#"{"definition":"d","is_paused":true,"owner":7,"epoch":3,"checkpoint":""}"#;
+    let record: PipelineRecord = serde_json::from_str(json).unwrap();
+    assert_eq!(serde_json::to_string(&record).unwrap(), json);
+}

@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{Error, Result, WriterId};
 
 use super::super::types::{LogId, StoredMembership, Vote};
-use crate::metadata::{ClusterId, NodeId, PipelineRecord, Role, State, TableId, TableState};
+use crate::metadata::{
+    Absence, ClusterId, NodeId, PipelineRecord, Role, State, TableId, TableState,
+};
 use crate::placement::Placement;
 
 /// Positions of the log, written with every transaction.
@@ -97,6 +99,8 @@ pub(crate) struct StateHead {
     #[serde(default)]
     placement: Placement,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    absent: BTreeMap<NodeId, Absence>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pipelines: BTreeMap<String, Arc<PipelineRecord>>,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
@@ -119,6 +123,7 @@ impl StateHead {
             removed: state.removed.clone(),
             epochs: state.epochs.clone(),
             placement: state.placement.clone(),
+            absent: state.absent.clone(),
             pipelines: state.pipelines.clone(),
             applied: from.applied,
             membership: from.membership.clone(),
@@ -156,6 +161,7 @@ impl StateHead {
             removed: self.removed,
             epochs: self.epochs,
             placement: self.placement,
+            absent: self.absent,
             pipelines: self.pipelines,
             tables,
             names,
