@@ -52,6 +52,36 @@ impl Client {
         Ok(response.await?.into_inner())
     }
 
+    /// Returns the recent events of a pipeline, oldest first.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`.
+    pub async fn list_pipeline_events(&self, name: &str) -> Result<Vec<v1::PipelineEvent>> {
+        let response = self.call(Repeat::Always, |channel| async move {
+            let message = v1::ListPipelineEventsRequest {
+                name: name.to_owned(),
+            };
+            let mut service = PipelineServiceClient::new(channel);
+            service.list_pipeline_events(self.request(message)).await
+        });
+        Ok(response.await?.into_inner().events)
+    }
+
+    /// Returns the stored pipeline file as JSON, without secrets.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`.
+    pub async fn get_pipeline_definition(&self, name: &str) -> Result<String> {
+        let response = self.call(Repeat::Always, |channel| async move {
+            let message = v1::GetPipelineDefinitionRequest {
+                name: name.to_owned(),
+            };
+            let mut service = PipelineServiceClient::new(channel);
+            service.get_pipeline_definition(self.request(message)).await
+        });
+        Ok(response.await?.into_inner().spec)
+    }
+
     /// Pauses a pipeline.
     ///
     /// # Errors

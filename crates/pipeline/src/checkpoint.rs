@@ -22,6 +22,9 @@ pub(crate) struct Checkpoint {
     pub(crate) topics: BTreeMap<String, TopicProgress>,
     /// The ledger of mixed files that all their tables have committed.
     pub(crate) ledger: Option<i64>,
+    /// Files: the source tables of each Kafka topic in the dumps, for records that name none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) dumped_topics: BTreeMap<String, BTreeSet<String>>,
     /// Unacknowledged warnings that belong to no single table.
     #[serde(skip_serializing_if = "LastingWarnings::is_empty")]
     pub(crate) warnings: LastingWarnings,
@@ -91,6 +94,9 @@ pub(crate) struct TopicProgress {
     /// Whether it was reported as deleted, or no longer selected.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_gone: bool,
+    /// Whether it has been unavailable since the pipeline started, so that it has no start yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unopened: bool,
 }
 
 /// By source table and partition: its first offset, and an offset after its last.
@@ -103,6 +109,9 @@ pub(crate) struct PartitionProgress {
     pub(crate) start: i64,
     /// Earlier records are committed in every table that is not behind.
     pub(crate) next: i64,
+    /// The end of the partition, if it was beyond `next` at the last probe.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) end: Option<i64>,
     /// The last record that was read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) anchor: Option<Anchor>,
@@ -119,6 +128,13 @@ pub(crate) struct PartitionProgress {
 pub(crate) struct Anchor {
     pub(crate) offset: i64,
     pub(crate) epoch: i32,
+}
+
+impl PartitionProgress {
+    /// The end of the partition, as far as it is known.
+    pub(crate) fn known_end(&self) -> i64 {
+        self.end.map_or(self.next, |end| end.max(self.next))
+    }
 }
 
 impl Checkpoint {

@@ -4,15 +4,20 @@
 //! - `kafka`, `files` and `delta` are the sources. Each cuts batches and hands them to a `session`, which creates
 //!   tables and commits rows together with source positions, under a fenced epoch.
 //! - `log` drives sources that are ordered logs, such as `kafka`, and `seek` moves positions in them.
-//! - `checkpoint` is the pipeline's own progress; `status` and `report` present it.
-//! - `node` runs stored pipelines on a cluster.
+//! - `checkpoint` is the pipeline's own progress, and `history` its events. `status`, `report` and `local` present
+//!   them.
+//! - `node` places and runs stored pipelines on a cluster, and `watch` measures their lag while they are paused.
 
+mod activity;
 mod checkpoint;
+mod definition;
 mod delta;
 mod discover;
 mod files;
+mod history;
 mod host;
 mod kafka;
+mod local;
 mod log;
 mod manage;
 mod node;
@@ -25,14 +30,16 @@ mod spec;
 mod staging;
 mod status;
 mod warnings;
+mod watch;
 
+pub use activity::Activity;
 pub use discover::discover;
 pub use host::{Host, TransformInput, Transformer};
+pub use local::{local_definition, local_events, local_pipelines};
 pub use manage::{create, create_caught_up, names, remove};
 pub use node::install;
 pub use report::{Failure, Report, TableReport};
 pub use run::{Event, Observer, RunOptions, run, run_once};
 pub use seek::seek;
 pub use spec::PipelineSpec;
-pub use status::local_pipelines;
 pub use warnings::{acknowledge, add_table_warnings};

@@ -1,40 +1,71 @@
 //! Creates and drops stored pipelines.
 
-use tidegate_change::{Code, Result};
-use tidegate_cluster::metadata::PipelineChange;
+use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::metadata::{PipelineChange, PipelineEventKind as Kind};
 use tidegate_server::stores::Address;
 
 use crate::delta::is_location;
 use crate::files::local_path;
 use crate::host::Host;
-use crate::report::Report;
+use crate::report::{Failure, Report};
 use crate::run::run_once;
 use crate::spec::{PipelineSpec, Source};
-use crate::status;
+use crate::{history, local};
 
-/// Stores a pipeline, which the cluster's leader then runs continuously.
+/// Stores a pipeline, which the cluster then runs continuously. `by` names the client.
 ///
 /// # Errors
 /// `INVALID_SPEC`, `PERMISSION_DENIED` for a source that the node may not read, or `INVALID_ARGUMENT` if a
 /// different pipeline has the name and `replace` is false.
-pub async fn create(host: &Host, text: &str, replace: bool) -> Result<()> {
+pub async fn create(host: &Host, text: &str, replace: bool, by: Option<&str>) -> Result<()> {
     let spec = PipelineSpec::from_yaml(text)?;
     check_source(host, &spec)?;
-    // Stored as JSON, without the comments, which might contain secrets.
-    let document: serde_json::Value =
-        tidegate_change::yaml::read("the pipeline file", Code::InvalidSpec, text)?;
-    let definition = document.to_string();
-    PipelineSpec::from_yaml(&definition)?;
-    host.sink
-        .change(
-            spec.name(),
-            PipelineChange::Define {
-                definition,
-                replace,
-            },
-        )
-        .await
-        .map(drop)
+    PipelineSpec::from_yaml(&spec.json)?;
+    let state = host.sink.state().await?;
+    let record = state.pipelines.get(spec.name());
+    let event = match record.and_then(|record| record.definition.as_ref()) {
+        None => Some((Kind::Created, "the pipeline file was stored")),
+        Some(old) if *old != spec.json => Some((Kind::Replaced, "the pipeline file was replaced")),
+        Some(_) => None,
+    };
+    let event = event.map(|(kind, text)| history::requested(host.now_ms(), kind, text, by));
+    let define = PipelineChange::Define {
+        definition: spec.json.clone(),
+        replace,
+    };
+    let change = define.with(event.into_iter().collect());
+    host.sink.change(spec.name(), change).await.map(drop)
+}
+
+/// Pauses or resumes a stored pipeline.
+pub(crate) async fn set_paused(
+    host: &Host,
+    name: &str,
+    is_paused: bool,
+    by: Option<&str>,
+) -> Result<()> {
+    let (kind, text) = match is_paused {
+        true => (Kind::Paused, "the pipeline was paused"),
+        false => (Kind::Resumed, "the pipeline was resumed"),
+    };
+    let event = history::requested(host.now_ms(), kind, text, by);
+    let change = PipelineChange::SetPaused(is_paused).with(vec![event]);
+    host.sink.change(name, change).await.map(drop)
+}
+
+/// Shows a stored pipeline as failed, for an error that cannot be saved in its checkpoint.
+pub(crate) async fn report_failure(host: &Host, name: &str, epoch: u64, error: &Error) {
+    let failure = Failure::from(error);
+    let record = host.sink.local_state().pipelines.get(name).cloned();
+    let known = record.and_then(|record| record.failure.as_deref().map(Failure::from));
+    if known.is_some_and(|known| history::is_repeat(&known, &failure)) {
+        return;
+    }
+    let event = Box::new(history::error(host.now_ms(), None, &failure));
+    let change = PipelineChange::Fail { epoch, event };
+    if let Err(error) = host.sink.change(name, change).await {
+        tracing::warn!(pipeline = name, %error, "failed to save the pipeline's status");
+    }
 }
 
 /// Processes the input that is new, then stores the pipeline in place of any of the same name.
@@ -56,7 +87,7 @@ pub async fn create_caught_up(host: &Host, text: &str) -> Result<Report> {
         .await
         .and_then(|report| report.check().map(|()| report));
     if report.is_ok() {
-        create(host, text, true).await?;
+        create(host, text, true, None).await?;
     } else if let Some(definition) = earlier.definition.clone() {
         sink.change(
             name,
@@ -66,8 +97,9 @@ pub async fn create_caught_up(host: &Host, text: &str) -> Result<Report> {
             },
         )
         .await?;
-        sink.change(name, PipelineChange::SetPaused(earlier.is_paused))
-            .await?;
+        let pause = earlier.pause.iter().map(|event| (**event).clone());
+        let restore = PipelineChange::SetPaused(earlier.is_paused).with(pause.collect());
+        sink.change(name, restore).await?;
     }
     report
 }
@@ -86,7 +118,7 @@ pub async fn names(host: &Host) -> Result<Vec<String>> {
 /// `NOT_FOUND`.
 pub async fn remove(host: &Host, name: &str) -> Result<()> {
     host.sink.change(name, PipelineChange::Drop).await?;
-    status::withdraw(host.sink.tables().directory(), name)
+    local::withdraw(host.sink.tables().directory(), name)
 }
 
 /// Rejects a source that may not be read, before anything about it is stored. It need not exist yet.

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_change::{BatchResult, Error, Result, Warnings};
-use tidegate_cluster::metadata::{PIPELINE_PREFIX, TableState};
+use tidegate_cluster::metadata::{PIPELINE_PREFIX, PipelineEvent, TableState};
 use tidegate_rpc::status::{causes_of, error_from};
 
 /// Longest stored error message, in characters.
@@ -31,6 +31,16 @@ impl From<&Error> for Failure {
             code: error.code().to_string(),
             message: message.chars().take(MESSAGE_CHARS_MAX).collect(),
             hint: error.hint().unwrap_or_default().to_owned(),
+        }
+    }
+}
+
+impl From<&PipelineEvent> for Failure {
+    fn from(event: &PipelineEvent) -> Self {
+        Self {
+            code: event.code.clone().unwrap_or_default(),
+            message: event.message.clone(),
+            hint: event.hint.clone().unwrap_or_default(),
         }
     }
 }

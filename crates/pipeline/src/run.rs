@@ -8,11 +8,12 @@ use futures::future::BoxFuture;
 use tidegate_change::{BatchResult, Code, Digest, Kind, Result};
 use tidegate_cluster::Cancellation;
 
+use crate::activity::Activity;
 use crate::host::{Host, backoff};
 use crate::report::{Failure, Report};
 use crate::session::Session;
 use crate::spec::{PipelineSpec, Source};
-use crate::{delta, files, kafka, status};
+use crate::{delta, files, kafka, local};
 
 /// Progress of a run.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +42,8 @@ pub struct RunOptions {
     pub observer: Option<Observer>,
     /// Digest of the stored definition, for a pipeline that the cluster runs. It retries after any error.
     pub definition: Option<Digest>,
+    /// Counts the triggers and the time of the batches.
+    pub activity: Activity,
 }
 
 impl fmt::Debug for RunOptions {
@@ -87,11 +90,7 @@ async fn own(mut host: Host, spec: PipelineSpec, options: RunOptions) -> Result<
     if !options.once {
         host.sink.maintain_in_background()?;
     }
-    let directory = host.sink.tables().directory();
-    let _running = host
-        .is_embedded
-        .then(|| status::mark_running(directory, spec.name()))
-        .transpose()?;
+    let _running = local::mark_running(&host, &spec)?;
     let source = spec.source.clone();
     let mut session = Session::claim(host, spec, options.clone()).await?;
     let mut failures = 0;
@@ -123,6 +122,9 @@ async fn own(mut host: Host, spec: PipelineSpec, options: RunOptions) -> Result<
         if session.wait(backoff(failures)).await.is_err() {
             break;
         }
+    }
+    if let Err(error) = Box::pin(session.save_events()).await {
+        tracing::debug!(pipeline = session.spec.name(), %error, "failed to save the last events");
     }
     session.report()
 }

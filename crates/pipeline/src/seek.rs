@@ -9,14 +9,18 @@ use crate::kafka::Kafka;
 use crate::run::RunOptions;
 use crate::session::Session;
 use crate::spec::{PipelineSpec, Source};
-use crate::{log, status};
+use crate::{history, local, log};
 
-/// Moves the positions of a pipeline's tables in its source, and returns the moves.
+/// Moves the positions of a pipeline's tables in its source, and returns the moves. `by` names the client.
 ///
 /// # Errors
 /// `NOT_FOUND` if the request selects nothing, `INVALID_ARGUMENT` for an invalid target, `UNSUPPORTED` for a source
 /// without offsets, or an error of the source or a table.
-pub async fn seek(host: &Host, request: &v1::SeekPipelineRequest) -> Result<Vec<v1::PipelineMove>> {
+pub async fn seek(
+    host: &Host,
+    request: &v1::SeekPipelineRequest,
+    by: Option<&str>,
+) -> Result<Vec<v1::PipelineMove>> {
     let name = &request.name;
     let known = record(host, name).await?;
     let spec = spec_of(request, &known)?;
@@ -37,13 +41,9 @@ pub async fn seek(host: &Host, request: &v1::SeekPipelineRequest) -> Result<Vec<
         return Ok(moves);
     }
     if known.definition.is_none() {
-        let directory = host.sink.tables().directory();
-        let _running = host
-            .is_embedded
-            .then(|| status::mark_running(directory, name))
-            .transpose()?;
+        let _running = local::mark_running(host, &spec)?;
         let mut session = Session::claim(host.clone(), spec, RunOptions::default()).await?;
-        return Box::pin(log::seek(&mut session, &kafka, request)).await;
+        return Box::pin(execute(&mut session, &kafka, request, by)).await;
     }
     // Pausing fences the owner, and leaves an epoch that nobody else holds.
     host.sink
@@ -56,12 +56,27 @@ pub async fn seek(host: &Host, request: &v1::SeekPipelineRequest) -> Result<Vec<
             return Err(Error::new(Code::Fenced, message));
         }
         let mut session = Session::of(host.clone(), spec, RunOptions::default(), &paused)?;
-        log::seek(&mut session, &kafka, request).await
+        execute(&mut session, &kafka, request, by).await
     };
     let moved = Box::pin(moved).await;
-    let resume = PipelineChange::SetPaused(known.is_paused);
+    // An operator may have paused it meanwhile.
+    let current = host.sink.local_state().pipelines.get(name).cloned();
+    let is_paused = known.is_paused || current.is_some_and(|record| record.pause.is_some());
+    let resume = PipelineChange::SetPaused(is_paused);
     let resumed = host.sink.change(name, resume).await;
     moved.and_then(|moves| resumed.map(|_| moves))
+}
+
+async fn execute(
+    session: &mut Session,
+    kafka: &Kafka,
+    request: &v1::SeekPipelineRequest,
+    by: Option<&str>,
+) -> Result<Vec<v1::PipelineMove>> {
+    let moves = Box::pin(log::seek(session, kafka, request)).await?;
+    session.note(history::seek(session.host.now_ms(), request, &moves, by));
+    session.save_events().await?;
+    Ok(moves)
 }
 
 async fn record(host: &Host, name: &str) -> Result<PipelineRecord> {

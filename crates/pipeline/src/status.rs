@@ -1,146 +1,182 @@
-//! The status of pipelines: from the Raft state on a node, and from files in a local directory, which a running
-//! pipeline keeps locked.
+//! The status of a pipeline, derived from its checkpoint and its history.
 
-use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
-
-use tidegate_change::{Error, Result};
-use tidegate_cluster::metadata::PipelineRecord;
+use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::metadata::{PipelineHistory, PipelineRecord, State};
+use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
 use tidegate_rpc::warning::convert_warnings;
+use tidegate_server::extension::PartitionLagView;
 
 use crate::checkpoint::{Checkpoint, TableProgress};
+use crate::report::Failure;
 use crate::spec::PipelineSpec;
 
-const DIRECTORY: &str = "pipelines";
-
-/// `idle` is the state of a pipeline that nothing is running.
-fn describe(name: &str, checkpoint: Checkpoint, idle: Option<&str>, now_ms: i64) -> v1::Pipeline {
-    let active = match (
-        &checkpoint.error,
-        checkpoint
-            .tables
-            .values()
-            .any(|table| table.error.is_some()),
-    ) {
-        (Some(_), _) => "failed",
-        (None, true) => "degraded",
-        (None, false) => "running",
-    };
-    // A source that is not being watched may have grown.
-    let is_measured = checkpoint.error.is_none() && matches!(idle, None | Some("stopped"));
-    let table = |(table, TableProgress { lag, error, .. })| v1::PipelineTable {
-        table,
-        lag_events: lag.events.filter(|_| is_measured),
-        lag_seconds: match lag.pending {
-            0 => is_measured.then_some(0.0),
-            _ => lag
-                .since_ms
-                .map(|since| now_ms.saturating_sub(since).max(0) as f64 / 1000.0),
-        },
-        pending_count: lag.pending,
-        error: error.map(Into::into),
-        warnings: Vec::new(),
-    };
-    v1::Pipeline {
-        name: name.to_owned(),
-        source: checkpoint.source,
-        state: idle.unwrap_or(active).to_owned(),
-        owner_node_id: None,
-        warnings: convert_warnings(checkpoint.warnings.into_vec()),
-        error: checkpoint.error.map(Into::into),
-        tables: checkpoint.tables.into_iter().map(table).collect(),
-    }
+pub(crate) fn not_found(name: &str) -> Error {
+    Error::new(Code::NotFound, format!("pipeline {name}: does not exist"))
 }
 
-pub(crate) fn of_record(name: &str, record: &PipelineRecord, now_ms: i64) -> Result<v1::Pipeline> {
-    let mut checkpoint = Checkpoint::parse(&record.checkpoint)?;
-    let idle = match &record.definition {
-        None => Some("stopped"),
-        Some(_) if record.is_paused => Some("paused"),
-        Some(_) if record.owner.is_none() || record.checkpoint.is_empty() => Some("starting"),
-        Some(_) => None,
-    };
-    if let Some(definition) = record.definition.as_ref().filter(|_| idle.is_some()) {
-        match PipelineSpec::from_yaml(definition) {
-            Ok(spec) => checkpoint.source = spec.source.describe(),
-            Err(error) => checkpoint.error = Some((&error).into()),
+/// The pipelines that the cluster runs, by name.
+pub(crate) fn stored(state: &State) -> impl Iterator<Item = (&String, &PipelineRecord)> {
+    let records = state.pipelines.iter();
+    records.filter_map(|(name, own)| own.definition.is_some().then_some((name, own.as_ref())))
+}
+
+pub(crate) struct Status<'a> {
+    name: &'a str,
+    checkpoint: Checkpoint,
+    history: &'a PipelineHistory,
+    /// The state of a pipeline that nothing is running.
+    idle: Option<&'static str>,
+    /// Whether the lag is current. A source that is not being watched may have grown.
+    is_measured: bool,
+    /// None in embedded mode.
+    record: Option<&'a PipelineRecord>,
+}
+
+impl<'a> Status<'a> {
+    pub(crate) fn new(
+        name: &'a str,
+        checkpoint: Checkpoint,
+        history: &'a PipelineHistory,
+        idle: Option<&'static str>,
+    ) -> Self {
+        Self {
+            name,
+            is_measured: checkpoint.error.is_none() && matches!(idle, None | Some("stopped")),
+            checkpoint,
+            history,
+            idle,
+            record: None,
         }
     }
-    let owner_node_id = record
-        .owner
-        .filter(|_| record.definition.is_some())
-        .map(|node| node.0);
-    Ok(v1::Pipeline {
-        owner_node_id,
-        ..describe(name, checkpoint, idle, now_ms)
-    })
-}
 
-fn path(data: &Path, name: &str, extension: &str) -> PathBuf {
-    data.join(DIRECTORY).join(format!("{name}.{extension}"))
-}
-
-fn if_exists<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        other => other.map(Some).map_err(|e| Error::io(path.display(), e)),
+    pub(crate) fn of_record(name: &'a str, record: &'a PipelineRecord) -> Result<Self> {
+        let mut checkpoint = Checkpoint::parse(&record.checkpoint)?;
+        if let Some(event) = &record.failure {
+            checkpoint.error = Some(Failure::from(event.as_ref()));
+        }
+        let idle = match &record.definition {
+            None => Some("stopped"),
+            Some(_) if record.is_paused => Some("paused"),
+            Some(_) if record.failure.is_some() => Some("failed"),
+            Some(_) if record.owner.is_none() || record.checkpoint.is_empty() => Some("starting"),
+            Some(_) => None,
+        };
+        if let Some(definition) = record.definition.as_ref().filter(|_| idle.is_some()) {
+            match PipelineSpec::from_yaml(definition) {
+                Ok(spec) => checkpoint.source = spec.source.describe(),
+                Err(error) => checkpoint.error = Some((&error).into()),
+            }
+        }
+        let status = Self::new(name, checkpoint, &record.history, idle);
+        Ok(Self {
+            is_measured: status.is_measured || record.is_measured,
+            record: Some(record),
+            ..status
+        })
     }
-}
 
-/// Shows the pipeline as running for as long as the file is open.
-pub(crate) fn mark_running(data: &Path, name: &str) -> Result<File> {
-    let path = path(data, name, "lock");
-    let file = fs::create_dir_all(data.join(DIRECTORY)).and_then(|()| File::create(&path));
-    file.and_then(|file| file.lock_shared().map(|()| file))
-        .map_err(|e| Error::io(path.display(), e))
-}
+    /// The status without partitions.
+    pub(crate) fn summary(&self, now_ms: i64) -> v1::Pipeline {
+        let checkpoint = &self.checkpoint;
+        let active = match &checkpoint.error {
+            Some(_) => "failed",
+            None if checkpoint.tables.values().any(|own| own.error.is_some()) => "degraded",
+            None => "running",
+        };
+        let stored = self.record.filter(|record| record.definition.is_some());
+        let pause = stored.and_then(|record| record.pause.as_ref());
+        let failure = stored.and_then(|record| record.failure.as_ref());
+        let since_ms = self.history.failing_since_ms(None);
+        let since_ms = since_ms.or_else(|| failure.map(|event| event.time_ms));
+        let tables = checkpoint.tables.iter();
+        v1::Pipeline {
+            name: self.name.to_owned(),
+            source: checkpoint.source.clone(),
+            state: self.idle.unwrap_or(active).to_owned(),
+            owner_node_id: stored.and_then(|record| record.owner).map(|node| node.0),
+            warnings: convert_warnings(checkpoint.warnings.clone().into_vec()),
+            error: checkpoint.error.clone().map(Into::into),
+            error_since: since_ms.map(timestamp),
+            paused_by: pause.and_then(|event| event.by.clone()),
+            paused_at: pause.map(|event| timestamp(event.time_ms)),
+            tables: tables
+                .map(|(name, own)| self.table(name, own, now_ms))
+                .collect(),
+            partitions: Vec::new(),
+        }
+    }
 
-pub(crate) fn publish(data: &Path, name: &str, checkpoint: &str) -> Result<()> {
-    let (new, path) = (path(data, name, "new"), path(data, name, "json"));
-    fs::write(&new, checkpoint)
-        .and_then(|()| fs::rename(&new, &path))
-        .map_err(|e| Error::io(path.display(), e))
-}
+    /// The status with partitions.
+    pub(crate) fn detailed(&self, now_ms: i64) -> v1::Pipeline {
+        let mut pipeline = self.summary(now_ms);
+        let tables = self.checkpoint.tables.iter();
+        let behind: Vec<_> = tables.filter(|(_, own)| !own.behind.is_empty()).collect();
+        for (name, topic) in &self.checkpoint.topics {
+            for (number, progress) in &topic.partitions {
+                let key = format!("{name}/{number}");
+                let mut partition = v1::PipelinePartition {
+                    topic: name.clone(),
+                    partition: *number,
+                    next_offset: progress.next,
+                    end_offset: self.is_measured.then(|| progress.known_end()),
+                    tables_behind: Vec::new(),
+                };
+                for (table, own) in &behind {
+                    if let Some(next) = own.behind.get(&key) {
+                        partition.next_offset = partition.next_offset.min(*next);
+                        partition.tables_behind.push((*table).clone());
+                    }
+                }
+                pipeline.partitions.push(partition);
+            }
+        }
+        pipeline
+    }
 
-pub(crate) fn withdraw(data: &Path, name: &str) -> Result<()> {
-    let paths = ["json", "lock"].map(|extension| path(data, name, extension));
-    paths
-        .iter()
-        .try_for_each(|path| if_exists(path, fs::remove_file(path)).map(drop))
-}
+    fn table(&self, name: &str, progress: &TableProgress, now_ms: i64) -> v1::PipelineTable {
+        let lag = progress.lag;
+        v1::PipelineTable {
+            table: name.to_owned(),
+            lag_events: lag.events.filter(|_| self.is_measured),
+            lag_seconds: match lag.pending {
+                0 => self.is_measured.then_some(0.0),
+                _ => lag
+                    .since_ms
+                    .map(|since| now_ms.saturating_sub(since).max(0) as f64 / 1000.0),
+            },
+            pending_count: lag.pending,
+            error: progress.error.clone().map(Into::into),
+            error_since: self.history.failing_since_ms(Some(name)).map(timestamp),
+            warnings: Vec::new(),
+        }
+    }
 
-/// The pipelines that run or have run in a local data directory, by name. Takes no lock on the directory.
-///
-/// # Errors
-/// `IO` or `CORRUPT` if a status file cannot be read.
-pub fn local_pipelines(data: &Path, now_ms: i64) -> Result<Vec<v1::Pipeline>> {
-    let directory = data.join(DIRECTORY);
-    let mut pipelines = Vec::new();
-    for entry in if_exists(&directory, fs::read_dir(&directory))?
-        .into_iter()
-        .flatten()
-    {
-        let lock = entry.map_err(|e| Error::io(directory.display(), e))?.path();
-        let Some(name) = lock
-            .file_name()
-            .and_then(|name| name.to_str()?.strip_suffix(".lock"))
+    /// One table's lag in each partition that feeds it, if it is known.
+    pub(crate) fn partitions_of(&self, table: &str) -> Vec<PartitionLagView> {
+        let mut partitions = Vec::new();
+        let Some(table) = self
+            .checkpoint
+            .tables
+            .get(table)
+            .filter(|_| self.is_measured)
         else {
-            continue;
+            return partitions;
         };
-        let file = if_exists(&lock, File::open(&lock))?;
-        let is_running =
-            file.is_some_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)));
-        let status = path(data, name, "json");
-        let json = if_exists(&status, fs::read_to_string(&status))?.unwrap_or_default();
-        let idle = if is_running {
-            json.is_empty().then_some("starting")
-        } else {
-            Some("stopped")
-        };
-        pipelines.push(describe(name, Checkpoint::parse(&json)?, idle, now_ms));
+        let topics = self.checkpoint.topics.iter();
+        for (name, topic) in topics.filter(|(_, own)| !own.sources.is_disjoint(&table.sources)) {
+            for (number, progress) in &topic.partitions {
+                let behind = table.behind.get(&format!("{name}/{number}"));
+                let (next, end) = (*behind.unwrap_or(&progress.next), progress.known_end());
+                partitions.push(PartitionLagView {
+                    topic: name.clone(),
+                    partition: *number,
+                    next_offset: next,
+                    end_offset: end,
+                    lag: end.max(next).abs_diff(next),
+                });
+            }
+        }
+        partitions
     }
-    pipelines.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(pipelines)
 }

@@ -7,7 +7,7 @@ use tidegate_rpc::warning::convert_warnings;
 
 use crate::checkpoint::Checkpoint;
 use crate::host::Host;
-use crate::status;
+use crate::{local, status};
 
 /// A new owner can claim the pipeline between the fence and the save.
 const TRIES_MAX: usize = 8;
@@ -46,20 +46,17 @@ async fn try_acknowledge(host: &Host, name: &str, codes: &[String]) -> Result<Ve
     }
     let mut checkpoint = Checkpoint::parse(&fenced.checkpoint)?;
     let acknowledged = checkpoint.warnings.acknowledge(codes);
-    let (epoch, json) = (fenced.epoch, checkpoint.to_json()?);
-    let checkpoint = json.clone();
+    let (epoch, checkpoint) = (fenced.epoch, checkpoint.to_json()?);
     let save = PipelineChange::Save { epoch, checkpoint };
     host.sink.change(name, save).await?;
-    if host.is_embedded {
-        status::publish(host.sink.tables().directory(), name, &json)?;
-    }
+    local::publish(host, name, false)?;
     Ok(acknowledged)
 }
 
 async fn record(host: &Host, name: &str) -> Result<PipelineRecord> {
     let state = host.sink.state().await?;
     let record = state.pipelines.get(name).map(|record| (**record).clone());
-    record.ok_or_else(|| Error::new(Code::NotFound, format!("pipeline {name}: does not exist")))
+    record.ok_or_else(|| status::not_found(name))
 }
 
 /// Adds a table's warnings to its status. A table that cannot be read gets that error, unless it has another.

@@ -2,8 +2,9 @@
 
 import json
 import signal
+from collections import Counter
 
-from pipeline_events import events_applied, pipeline, rows, status
+from pipeline_events import events_applied, pipeline, rows
 
 
 def test_create_pause_resume_replace_and_drop_keep_secrets_out(cli, serve, kafka, db, eventually):
@@ -36,37 +37,66 @@ def test_create_pause_resume_replace_and_drop_keep_secrets_out(cli, serve, kafka
         assert path.is_dir() or b"sesame" not in path.read_bytes(), path
 
 
-def test_the_owner_is_killed_and_a_suspended_owner_is_fenced(cli, serve, free_port, kafka, db, eventually):
-    ports = [free_port() for _ in range(3)]
+def test_six_pipelines_spread_over_three_nodes_and_stay_exact(cli, serve, free_port, kafka, db, eventually):
+    ports, tables = [free_port() for _ in range(3)], "abcdef"
     peers = ",".join(f"http://127.0.0.1:{port}" for port in ports)
+    sent = Counter()
 
-    def start(port):
-        return serve("--peers", peers, "--lake", cli.cwd / "lake", data=f"node-{port}", port=port)
+    def start(port, *args):
+        return serve("--peers", peers, "--lake", cli.cwd / "lake", *args, data=f"node-{port}", port=port)
 
-    def members(node):
-        done = node.run("cluster", "status", "-o", "json", code=None)
-        return json.loads(done.stdout)["nodes"] if done.returncode == 0 else []
+    def ask(node, *command):
+        done = node.run(*command, "-o", "json", code=None)
+        return json.loads(done.stdout) if done.returncode == 0 else {}
 
-    def send_and_wait(node):
-        kafka.send("shop.all", db.workload(["a", "b"], 18))
-        eventually(lambda: all(rows(node, table) == db.rows(table) for table in "ab"))
+    def send():
+        records = db.workload(tables, 24)
+        sent.update(value["source"]["table"] for _, value in records)
+        kafka.send("shop.all", records)
 
-    nodes = {node.endpoint: node for node in map(start, ports)}
-    other = next(iter(nodes.values()))
-    eventually(lambda: sum("voter" in member["roles"] for member in members(other)) == 3)
-    endpoints = {member["node_id"]: member["endpoint"] for member in members(other)}
-    other.run("pipeline", "create", "-f", pipeline(cli, kafka.source()))
-    send_and_wait(other)
-    for fault in [signal.SIGSTOP, signal.SIGKILL]:
-        owner = nodes[endpoints[status(other)["owner"]]]
-        other = next(node for node in nodes.values() if node is not owner)
-        kafka.send("shop.all", db.workload(["a", "b"], 18))
-        owner.process.send_signal(fault)
-        send_and_wait(other)
-        assert endpoints[status(other)["owner"]] != owner.endpoint
-        owner.process.send_signal(signal.SIGCONT)
-        send_and_wait(other)
-    assert events_applied(other, "a") + events_applied(other, "b") == 140
+    def settle(*running):
+        """Waits until these nodes run equal shares of the pipelines."""
+        shares = {ids[node.endpoint]: len(tables) // len(running) for node in running}
+        eventually(lambda: Counter(line["owner"] for line in ask(running[0], "pipeline", "list")) == shares)
+        send()
+
+    def check(node):
+        for table in tables:
+            eventually(lambda table=table: rows(node, table) == db.rows(table))
+        assert {table: events_applied(node, table) for table in tables} == sent
+
+    a, b, c = start(ports[0]), start(ports[1]), start(ports[2], "--roles", "meta,coordinator")
+    eventually(lambda: sum("voter" in own["roles"] for own in ask(a, "cluster", "status").get("nodes", [])) == 3)
+    ids = {member["endpoint"]: member["node_id"] for member in eventually(lambda: ask(a, "cluster", "status"))["nodes"]}
+    send()
+    for table in tables:
+        file = pipeline(cli, kafka.source(), [{"match": table}], name=table, trigger={"interval": "500ms"})
+        a.run("pipeline", "create", "-f", file)
+    settle(a, b, c)
+    # A suspended owner still believes that it owns its pipelines when it continues.
+    a.process.send_signal(signal.SIGSTOP)
+    settle(b, c)
+    a.process.send_signal(signal.SIGCONT)
+    settle(a, b, c)
+    b.process.kill()
+    b.process.wait()
+    settle(a, c)
+    check(a)
+    b = start(b.port)
+    settle(a, b, c)
+    a.run("cluster", "drain", ids[c.endpoint])
+    settle(a, b)
+    c.process.kill()
+    c.process.wait()
+    c = start(c.port, "--roles", "meta,coordinator")
+    settle(a, b, c)
+    a.process.terminate()
+    assert a.process.wait() == 0
+    settle(b, c)
+    check(b)
+    history = [event for table in tables for event in b.json("pipeline", "events", table)]
+    assert {event["node"] for event in history} == {None, *ids.values()}
+    assert f"node {ids[b.endpoint]} stopped responding" in [event["message"] for event in history]
 
 
 def test_a_bronze_silver_gold_chain_survives_kill_9(cli, serve, kafka, db, eventually):

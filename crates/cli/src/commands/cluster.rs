@@ -20,7 +20,7 @@ pub(crate) enum Noun {
     Add(AddArguments),
     /// Permanently remove a metadata node, or forget a dead worker.
     Remove(NodeArguments),
-    /// Stop assigning work to a worker, so that it can be shut down.
+    /// Stop assigning work and pipelines to a node, so that it can be shut down.
     Drain(NodeArguments),
 }
 

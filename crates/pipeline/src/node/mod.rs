@@ -1,28 +1,52 @@
-//! Pipelines on a cluster: the gRPC service, and the task that runs stored pipelines on the leader.
+//! Pipelines on a cluster.
+//!
+//! The leader's `placer` assigns each stored pipeline to a coordinator, whose `supervisor` starts a `job` for it.
+//! `presence` tells the leader when a node should get none. `service` is the gRPC API, and `monitor` serves metrics
+//! and the console, with the `samples` of past lag.
 
+mod job;
 mod messages;
+mod monitor;
+mod placer;
+mod presence;
+mod samples;
 mod service;
 mod supervisor;
 
 use std::sync::Arc;
 
+use tidegate_change::Result;
 use tidegate_rpc::v1::pipeline_service_server::PipelineServiceServer;
 use tidegate_server::extension::{Extensions, NodeHandle};
 
 use crate::host::Host;
+use monitor::Monitor;
 use service::PipelineApi;
 
 /// Adds pipelines to a node.
 pub fn install(node: &NodeHandle, host: Host, extensions: &mut Extensions) {
-    let api = Arc::new(PipelineApi {
+    let api = PipelineApi {
         node: node.clone(),
         host: host.clone(),
-    });
+    };
     extensions
         .services
-        .add_service(PipelineServiceServer::from_arc(Arc::clone(&api)));
-    extensions.pipelines = Some(api);
-    extensions
-        .tasks
-        .push(Box::pin(supervisor::supervise(node.clone(), host)));
+        .add_service(PipelineServiceServer::new(api));
+    let monitor = Arc::new(Monitor::new(host.clone()));
+    let sampling = Arc::clone(&monitor).sample();
+    extensions.pipelines = Some(monitor);
+    let placing = placer::place(node.clone(), host.clone());
+    let announcing = presence::announce(node.clone(), host.clone());
+    let tasks = &mut extensions.tasks;
+    tasks.push(Box::pin(until_stopped(node.clone(), sampling)));
+    tasks.push(Box::pin(until_stopped(node.clone(), placing)));
+    tasks.push(Box::pin(until_stopped(node.clone(), announcing)));
+    tasks.push(Box::pin(supervisor::supervise(node.clone(), host)));
+}
+
+async fn until_stopped(node: NodeHandle, task: impl Future<Output = ()>) -> Result<()> {
+    tokio::select! {
+        () = node.stopped() => Ok(()),
+        () = task => Ok(()),
+    }
 }

@@ -1,20 +1,22 @@
-//! `PipelineService`, and the same status for metrics and the console.
+//! `PipelineService`
+
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use tidegate_change::{Code, Error, LastingWarnings, Result};
-use tidegate_cluster::metadata::{PipelineChange, State};
+use tidegate_cluster::metadata::{PipelineRecord, State};
 use tidegate_rpc::status::status_of;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::pipeline_service_server::PipelineService;
 use tidegate_rpc::warning::convert_warnings;
-use tidegate_server::extension::{NodeHandle, PipelineMonitor, PipelineTableView, PipelineView};
+use tidegate_server::access::Caller;
+use tidegate_server::extension::NodeHandle;
 use tonic::{Request, Response, Status};
 
 use crate::host::Host;
-use crate::report::Failure;
 use crate::run::{RunOptions, run};
 use crate::spec::PipelineSpec;
-use crate::{discover, manage, status, warnings};
+use crate::{definition, discover, history, manage, status, warnings};
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -33,32 +35,37 @@ fn parse(text: &str, sources: &[String]) -> Result<PipelineSpec, Status> {
         .map_err(|error| status_of(&error))
 }
 
+/// The client's name, for the pipeline's history.
+fn client<T>(request: &Request<T>) -> Option<String> {
+    let caller = request.extensions().get::<Caller>();
+    caller.map(|caller| caller.name().to_owned())
+}
+
 impl PipelineApi {
     fn stored(&self, state: &State) -> Result<Vec<v1::Pipeline>> {
-        let stored = state
-            .pipelines
-            .iter()
-            .filter(|(_, record)| record.definition.is_some());
-        stored
-            .map(|(name, record)| status::of_record(name, record, self.host.now_ms()))
+        let now_ms = self.host.now_ms();
+        status::stored(state)
+            .map(|(name, record)| Ok(status::Status::of_record(name, record)?.summary(now_ms)))
             .collect()
     }
 
-    async fn status(&self, name: &str) -> Result<v1::Pipeline> {
-        match self.host.sink.state().await?.pipelines.get(name) {
-            Some(record) => status::of_record(name, record, self.host.now_ms()),
-            None => Err(Error::new(
-                Code::NotFound,
-                format!("pipeline {name}: does not exist"),
-            )),
-        }
+    async fn record(&self, name: &str) -> Result<Arc<PipelineRecord>> {
+        let record = self.host.sink.state().await?.pipelines.get(name).cloned();
+        record.ok_or_else(|| status::not_found(name))
     }
 
-    async fn set_paused(&self, name: &str, is_paused: bool) -> Result<v1::Pipeline> {
-        self.host
-            .sink
-            .change(name, PipelineChange::SetPaused(is_paused))
-            .await?;
+    async fn status(&self, name: &str) -> Result<v1::Pipeline> {
+        let record = self.record(name).await?;
+        Ok(status::Status::of_record(name, &record)?.detailed(self.host.now_ms()))
+    }
+
+    async fn set_paused(
+        &self,
+        name: &str,
+        is_paused: bool,
+        by: Option<String>,
+    ) -> Result<v1::Pipeline> {
+        manage::set_paused(&self.host, name, is_paused, by.as_deref()).await?;
         self.status(name).await
     }
 }
@@ -69,9 +76,9 @@ impl PipelineService for PipelineApi {
         &self,
         request: Request<v1::CreatePipelineRequest>,
     ) -> Reply<v1::Pipeline> {
-        let request = request.into_inner();
+        let (by, request) = (client(&request), request.into_inner());
         let spec = parse(&request.spec, &[])?;
-        reply(manage::create(&self.host, &request.spec, request.replace).await)?;
+        reply(manage::create(&self.host, &request.spec, request.replace, by.as_deref()).await)?;
         reply(self.status(spec.name()).await)
     }
 
@@ -98,6 +105,28 @@ impl PipelineService for PipelineApi {
         Ok(pipeline)
     }
 
+    async fn list_pipeline_events(
+        &self,
+        request: Request<v1::ListPipelineEventsRequest>,
+    ) -> Reply<v1::ListPipelineEventsResponse> {
+        let record = self.record(&request.get_ref().name).await;
+        reply(record.map(|record| v1::ListPipelineEventsResponse {
+            events: history::messages(&record.history),
+        }))
+    }
+
+    async fn get_pipeline_definition(
+        &self,
+        request: Request<v1::GetPipelineDefinitionRequest>,
+    ) -> Reply<v1::GetPipelineDefinitionResponse> {
+        let name = &request.get_ref().name;
+        let record = self.record(name).await;
+        let file = record.and_then(|record| definition::of_record(name, &record));
+        reply(file.map(|file| v1::GetPipelineDefinitionResponse {
+            spec: file.to_string(),
+        }))
+    }
+
     async fn acknowledge_pipeline_warnings(
         &self,
         request: Request<v1::AcknowledgePipelineWarningsRequest>,
@@ -115,22 +144,29 @@ impl PipelineService for PipelineApi {
         &self,
         request: Request<v1::PausePipelineRequest>,
     ) -> Reply<v1::Pipeline> {
-        reply(self.set_paused(&request.get_ref().name, true).await)
+        reply(
+            self.set_paused(&request.get_ref().name, true, client(&request))
+                .await,
+        )
     }
 
     async fn resume_pipeline(
         &self,
         request: Request<v1::ResumePipelineRequest>,
     ) -> Reply<v1::Pipeline> {
-        reply(self.set_paused(&request.get_ref().name, false).await)
+        reply(
+            self.set_paused(&request.get_ref().name, false, client(&request))
+                .await,
+        )
     }
 
     async fn seek_pipeline(
         &self,
         request: Request<v1::SeekPipelineRequest>,
     ) -> Reply<v1::SeekPipelineResponse> {
+        let by = client(&request);
         let (node, host, request) = (self.node.clone(), self.host.clone(), request.into_inner());
-        let work = async move { Box::pin(crate::seek(&host, &request)).await };
+        let work = async move { Box::pin(crate::seek(&host, &request, by.as_deref())).await };
         // In its own task, so that a caller who disconnects does not leave the pipeline paused.
         let moves = tokio::spawn(async move { node.run(work).await }).await;
         let moves =
@@ -178,32 +214,5 @@ impl PipelineService for PipelineApi {
                 .await
                 .map(|routes| v1::DiscoverPipelineResponse { routes }),
         )
-    }
-}
-
-#[async_trait]
-impl PipelineMonitor for PipelineApi {
-    async fn pipelines(&self) -> Result<Vec<PipelineView>> {
-        let text = |error: v1::BatchError| Failure::from(error).to_string();
-        let table = |table: v1::PipelineTable| PipelineTableView {
-            table: table.table,
-            lag_events: table.lag_events,
-            lag_seconds: table.lag_seconds,
-            error: table.error.map(text),
-        };
-        let view = |pipeline: v1::Pipeline| PipelineView {
-            name: pipeline.name,
-            source: pipeline.source,
-            state: pipeline.state,
-            owner: pipeline.owner_node_id,
-            error: pipeline.error.map(text),
-            warnings: convert_warnings(pipeline.warnings),
-            tables: pipeline.tables.into_iter().map(table).collect(),
-        };
-        Ok(self
-            .stored(&self.host.sink.local_state())?
-            .into_iter()
-            .map(view)
-            .collect())
     }
 }

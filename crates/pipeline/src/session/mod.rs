@@ -3,6 +3,7 @@
 //! A source repeats four steps: [`Session::refresh`], read, [`Session::commit`], [`Session::save`].
 
 mod commit;
+mod history;
 mod targets;
 mod warnings;
 
@@ -17,12 +18,14 @@ use tidegate_cluster::metadata::{
 
 pub(crate) use commit::Delivery;
 
+use self::history::{Journal, claim_event};
 use crate::checkpoint::{Checkpoint, TableProgress};
+use crate::history::{error_changes, failures, recovery};
 use crate::host::{Host, backoff, sleep};
 use crate::report::{Failure, Report, TableReport};
 use crate::run::{Event, RunOptions};
 use crate::spec::{PipelineSpec, Target};
-use crate::status;
+use crate::{local, manage};
 
 /// The position that every commit compares and advances.
 const BATCH: &str = "batch";
@@ -48,18 +51,27 @@ pub(crate) struct Session {
     reports: BTreeMap<String, TableReport>,
     /// The number of source tables when the `match` patterns were last checked.
     matched_sources: Option<usize>,
+    journal: Journal,
+    /// Whether the record shows a failure, which the next checkpoint clears.
+    has_failed: bool,
+    /// Whether the source has saved since it was started. Its first save precedes any batch.
+    has_saved: bool,
 }
 
 impl Session {
     /// Takes ownership, fencing any previous owner.
     pub(crate) async fn claim(host: Host, spec: PipelineSpec, options: RunOptions) -> Result<Self> {
-        let claim = PipelineChange::Claim {
-            node: host.sink.node_id(),
-            definition: options.definition,
-        };
+        let (node, definition) = (host.sink.node_id(), options.definition);
+        let known = host.sink.local_state().pipelines.get(spec.name()).cloned();
+        let events = Vec::from_iter(claim_event(host.now_ms(), known.as_deref(), node));
+        let has_events = !events.is_empty();
+        let claim = PipelineChange::Claim { node, definition }.with(events);
         let Outcome::Granted(epoch) = host.sink.change(spec.name(), claim).await? else {
             return Err(Error::internal("a pipeline claim returned no epoch"));
         };
+        if has_events {
+            local::publish(&host, spec.name(), true)?;
+        }
         let state = host.sink.state().await?;
         let record = state.pipelines.get(spec.name());
         let record = PipelineRecord {
@@ -76,13 +88,17 @@ impl Session {
         options: RunOptions,
         record: &PipelineRecord,
     ) -> Result<Self> {
+        let saved = Checkpoint::parse(&record.checkpoint)?;
         let mut session = Self {
             host,
             spec,
             options,
             checkpoint: Checkpoint::default(),
             is_read_only: false,
-            saved: Checkpoint::parse(&record.checkpoint)?,
+            journal: Journal::of(record, &saved),
+            has_failed: false,
+            has_saved: false,
+            saved,
             epoch: record.epoch,
             stored: BTreeMap::new(),
             routes: BTreeMap::new(),
@@ -113,13 +129,9 @@ impl Session {
     pub(crate) async fn refresh(&mut self) -> Result<Vec<String>> {
         self.options.stop.check()?;
         let state = self.host.sink.state().await?;
-        if state
-            .pipelines
-            .get(self.spec.name())
-            .map(|record| record.epoch)
-            != Some(self.epoch)
-            && !self.is_read_only
-        {
+        let record = state.pipelines.get(self.spec.name());
+        self.has_failed = record.is_some_and(|record| record.failure.is_some());
+        if record.map(|record| record.epoch) != Some(self.epoch) && !self.is_read_only {
             let message = format!(
                 "pipeline {}: it was changed, or has a new owner",
                 self.spec.name()
@@ -147,40 +159,56 @@ impl Session {
         Ok(rewound)
     }
 
-    /// Saves the checkpoint if it changed.
+    /// Saves the checkpoint if it changed, or there are new events.
     pub(crate) async fn save(&mut self) -> Result<()> {
+        if self.is_read_only {
+            return Ok(());
+        }
+        self.options.activity.note_trigger();
         self.check_matches();
-        if self.checkpoint == self.saved {
+        self.note_schema_changes().await;
+        let has_recovered = std::mem::replace(&mut self.has_saved, true) && self.has_failed;
+        let has_news = has_recovered
+            || !self.journal.unsaved.is_empty()
+            || self.journal.failures != failures(&self.checkpoint);
+        if self.checkpoint == self.saved && !has_news {
             return Ok(());
         }
         self.store(self.checkpoint.clone()).await
     }
 
     async fn store(&mut self, saved: Checkpoint) -> Result<()> {
-        let checkpoint = saved.to_json()?;
-        let change = PipelineChange::Save {
-            epoch: self.epoch,
-            checkpoint: checkpoint.clone(),
-        };
-        self.host.sink.change(self.spec.name(), change).await?;
-        self.saved = saved;
-        if self.host.is_embedded {
-            status::publish(
-                self.host.sink.tables().directory(),
-                self.spec.name(),
-                &checkpoint,
-            )?;
+        if self.is_read_only {
+            return Ok(());
         }
-        Ok(())
+        let (now_ms, failures) = (self.host.now_ms(), failures(&saved));
+        let mut events = self.journal.unsaved.clone();
+        events.extend(error_changes(now_ms, &self.journal.failures, &failures));
+        if self.has_failed && saved.error.is_none() {
+            events.push(recovery(now_ms, None));
+        }
+        let has_events = !events.is_empty();
+        let (epoch, checkpoint) = (self.epoch, saved.to_json()?);
+        let change = PipelineChange::Save { epoch, checkpoint }.with(events);
+        self.host.sink.change(self.spec.name(), change).await?;
+        self.journal.unsaved.clear();
+        (self.saved, self.journal.failures, self.has_failed) = (saved, failures, false);
+        local::publish(&self.host, self.spec.name(), has_events)
     }
 
     /// Records an error that interrupted the source, and returns to the saved checkpoint.
     pub(crate) async fn interrupt(&mut self, error: &Error) {
         self.roll_back();
         self.checkpoint.error = Some(error.into());
-        if let Err(error) = self.save().await {
-            tracing::warn!(pipeline = self.spec.name(), %error, "failed to save the pipeline's status");
+        if let Err(unsaved) = self.save().await {
+            let name = self.spec.name();
+            tracing::warn!(pipeline = name, error = %unsaved, "failed to save the pipeline's status");
+            // The checkpoint is too large, but the error alone may not be.
+            if unsaved.code() == Code::ResourceExhausted && self.options.definition.is_some() {
+                manage::report_failure(&self.host, name, self.epoch, error).await;
+            }
         }
+        self.has_saved = false;
         self.roll_back();
     }
 
@@ -294,6 +322,9 @@ impl Session {
     }
 
     pub(crate) fn notify(&self, event: Event<'_>) {
+        if let Event::Committed(results) = event {
+            self.options.activity.note_batch(results);
+        }
         match (&self.options.observer, event) {
             (Some(observer), _) => observer(event),
             (None, Event::Failed(error)) => {

@@ -1,5 +1,6 @@
 //! Registers source tables as they appear, and creates or alters their targets.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidegate_change::{Error, Result};
@@ -12,7 +13,14 @@ impl Session {
     /// The target tables of a source table.
     pub(crate) fn route(&mut self, source: &str) -> Vec<String> {
         if let Some(altered) = altered_table(source) {
-            return self.routes.get(altered).cloned().unwrap_or_default();
+            // `database.*` stands for all tables of a database.
+            let Some(database) = altered.strip_suffix('*') else {
+                return self.routes.get(altered).cloned().unwrap_or_default();
+            };
+            let routes = self.routes.iter();
+            let routes = routes.filter(|(name, _)| name.starts_with(database));
+            let tables: BTreeSet<_> = routes.flat_map(|(_, own)| own).collect();
+            return tables.into_iter().cloned().collect();
         }
         if let Some(tables) = self.routes.get(source) {
             return tables.clone();
@@ -72,6 +80,7 @@ impl Session {
         if let Some(source) = self.collisions.get(table) {
             return Err(Target::collision(table, source));
         }
+        self.watch_schema(table).await?;
         let applied = self.progress(table).settings;
         let target = self
             .targets
@@ -85,9 +94,9 @@ impl Session {
                     .insert(table.to_owned(), (id.clone(), Arc::clone(state)));
             }
         } else if applied != Some(digest) {
-            let (_, existing) = sink.latest(table).await?;
-            let spec = target.spec(Some(&existing), source_keys)?;
-            if spec != existing {
+            let existing = sink.resolved(table).await?;
+            let spec = target.altering(&existing, source_keys)?;
+            if spec != existing.spec {
                 Box::pin(sink.tables().alter_table(table, spec)).await?;
             }
         }

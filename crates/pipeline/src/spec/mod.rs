@@ -27,6 +27,8 @@ const NAME_BYTES_MAX: usize = 200;
 #[derive(Clone, Debug)]
 pub struct PipelineSpec {
     name: String,
+    /// The file as JSON, without the comments, which might contain secrets.
+    pub(crate) json: String,
     pub(crate) source: Source,
     /// The file's own `source.path`, even if the command line names other sources.
     pub(crate) base: Option<String>,
@@ -123,6 +125,7 @@ impl PipelineSpec {
             return Err(invalid("the pipeline file is larger than 256 KiB"));
         }
         let document: Document = yaml::read("the pipeline file", Code::InvalidSpec, text)?;
+        let json: serde_json::Value = yaml::read("the pipeline file", Code::InvalidSpec, text)?;
         let section = document.source;
         let base = section.path.clone();
         let (source, format) = match (section.kafka, section.path, section.delta) {
@@ -138,6 +141,7 @@ impl PipelineSpec {
         };
         let spec = Self {
             name: document.name,
+            json: json.to_string(),
             base,
             source,
             format: section.format.unwrap_or(format),

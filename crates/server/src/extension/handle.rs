@@ -3,6 +3,9 @@
 use std::sync::Arc;
 
 use tidegate_change::Result;
+use tidegate_cluster::Consensus;
+use tidegate_cluster::metadata::replicated::GroupStatus;
+use tidegate_cluster::metadata::{Entry, Outcome, Presence, SetPresence};
 
 use crate::config::Config;
 use crate::embedded::Embedded;
@@ -40,10 +43,26 @@ impl NodeHandle {
         self.embedded().member().node().0
     }
 
-    /// Whether the node believes that it is the leader. This can be stale, so it is no substitute for fencing.
+    /// The metadata group as this node sees it. This can be stale, so it is no substitute for fencing.
     #[must_use]
-    pub fn is_leader(&self) -> bool {
-        self.embedded().member().status().leads()
+    pub fn group(&self) -> GroupStatus {
+        self.embedded().member().status()
+    }
+
+    /// Whether the last check of the lake succeeded.
+    pub async fn reaches_lake(&self) -> bool {
+        self.serving.health.readiness().await.reaches_lake
+    }
+
+    /// Tells the cluster whether this node takes pipelines. Returns false if it is not a member yet.
+    ///
+    /// # Errors
+    /// `NOT_LEADER` without a quorum.
+    pub async fn announce(&self, presence: Presence) -> Result<bool> {
+        let member = self.embedded().member();
+        let node = member.node();
+        let entry = Entry::SetPresence(SetPresence { node, presence });
+        Ok(member.propose(entry).await?.outcome == Outcome::Done)
     }
 
     /// A reader that sees every commit acknowledged by any node before this call.

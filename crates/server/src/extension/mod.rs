@@ -12,7 +12,10 @@ use tonic::service::RoutesBuilder;
 
 pub use crate::flight::sql::{FlightMessages, FlightSql, SqlCall, is_sql_command};
 pub use handle::NodeHandle;
-pub use views::{PipelineMonitor, PipelineTableView, PipelineView, ReadOnlySql};
+pub use views::{
+    LagSample, PartitionLagView, PipelineEventView, PipelineMonitor, PipelineTableView,
+    PipelineView, ReadOnlySql,
+};
 
 /// Installs an extension. Runs once on each metadata node, before it serves and before a leader is known.
 pub type Install = fn(&NodeHandle, &mut Extensions) -> Result<()>;

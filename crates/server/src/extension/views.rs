@@ -1,5 +1,7 @@
 //! The data that extensions provide to metrics and the console.
 
+use std::collections::BTreeMap;
+
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use serde::Serialize;
@@ -7,15 +9,30 @@ use tidegate_change::{LastingWarning, Result};
 
 use crate::access::Caller;
 
-/// Reports the status of pipelines.
+/// Reports on pipelines, and controls them. Reads use this node's state, so they need no quorum.
 #[async_trait]
 pub trait PipelineMonitor: Send + Sync {
     /// All pipelines of the cluster.
     async fn pipelines(&self) -> Result<Vec<PipelineView>>;
+
+    /// A pipeline's recent events, oldest first.
+    async fn events(&self, name: &str) -> Result<Vec<PipelineEventView>>;
+
+    /// The stored pipeline file, without secrets.
+    async fn definition(&self, name: &str) -> Result<serde_json::Value>;
+
+    /// The lag of each of a pipeline's tables since this node started, for at most a day, oldest first.
+    fn lag_history(&self, name: &str) -> BTreeMap<String, Vec<LagSample>>;
+
+    /// Pauses or resumes a pipeline for the client named `by`, which must already be authorized.
+    async fn set_paused(&self, name: &str, is_paused: bool, by: &str) -> Result<()>;
+
+    /// Removes and returns the pipeline's own warnings with one of the codes, or all if no code is given.
+    async fn acknowledge(&self, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>>;
 }
 
 /// The status of a pipeline.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct PipelineView {
     /// The pipeline's name.
     pub name: String,
@@ -27,6 +44,14 @@ pub struct PipelineView {
     pub owner: Option<u64>,
     /// The current error of the pipeline as a whole.
     pub error: Option<String>,
+    /// How to fix it.
+    pub hint: Option<String>,
+    /// When it began.
+    pub error_since_ms: Option<i64>,
+    /// The client that paused the pipeline.
+    pub paused_by: Option<String>,
+    /// When it was paused.
+    pub paused_ms: Option<i64>,
     /// Unacknowledged warnings that belong to no single table.
     pub warnings: Vec<LastingWarning>,
     /// Its target tables.
@@ -42,8 +67,63 @@ pub struct PipelineTableView {
     pub lag_events: Option<u64>,
     /// How far the table is behind its source, if known.
     pub lag_seconds: Option<f64>,
+    /// Offsets, files or source versions that are not committed yet.
+    pub pending: u64,
     /// The table's current error.
     pub error: Option<String>,
+    /// How to fix it.
+    pub hint: Option<String>,
+    /// When it began.
+    pub error_since_ms: Option<i64>,
+    /// Its lag in each Kafka partition, if known.
+    pub partitions: Vec<PartitionLagView>,
+}
+
+/// A table's lag in one partition.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct PartitionLagView {
+    /// The topic.
+    pub topic: String,
+    /// The partition's number.
+    pub partition: i32,
+    /// The first offset that is not committed.
+    pub next_offset: i64,
+    /// The end of the partition.
+    pub end_offset: i64,
+    /// The offsets between them.
+    pub lag: u64,
+}
+
+/// Something that happened to a pipeline.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct PipelineEventView {
+    /// When.
+    pub time_ms: i64,
+    /// For example `error`, `paused` or `owner`.
+    pub kind: String,
+    /// The table, if it concerns only one.
+    pub table: Option<String>,
+    /// A description.
+    pub message: String,
+    /// An error's code.
+    pub code: Option<String>,
+    /// How to fix an error.
+    pub hint: Option<String>,
+    /// The client that requested it.
+    pub by: Option<String>,
+    /// The id of the new owner.
+    pub node: Option<String>,
+}
+
+/// A table's lag at one time, or its highest lag in a period that begins then.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct LagSample {
+    /// When.
+    pub time_ms: i64,
+    /// How far the table was behind its source, if known.
+    pub lag_seconds: Option<f64>,
+    /// Source events that were not committed, if known.
+    pub lag_events: Option<u64>,
 }
 
 /// Runs SQL queries for the console.

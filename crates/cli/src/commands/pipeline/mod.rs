@@ -1,5 +1,6 @@
 //! `tidegate pipeline`
 
+mod history;
 mod output;
 mod running;
 mod seek;
@@ -48,7 +49,17 @@ pub(crate) enum Noun {
     /// List the pipelines.
     List,
     /// Show the lag, the last error and the warnings of each table.
-    Status(Name),
+    Status {
+        #[command(flatten)]
+        name: Name,
+        /// Show the lag in each Kafka partition instead.
+        #[arg(long)]
+        partitions: bool,
+    },
+    /// List recent errors, pauses, seeks, schema changes and owners, oldest first.
+    Events(Name),
+    /// Print the stored pipeline file, without secrets.
+    Show(Name),
     /// Pause a pipeline of the cluster.
     Pause(Name),
     /// Resume a pipeline of the cluster, and retry its failed tables now.
@@ -110,7 +121,7 @@ impl File {
 
 /// Adds pipelines to a node.
 pub(crate) fn install(node: &NodeHandle, extensions: &mut Extensions) -> Result<()> {
-    let host = with_sql(Host::node(node), node.config().limits.query_memory.0)?;
+    let host = with_sql(Host::node(node), node.embedded().memory().plan().transforms)?;
     tidegate_pipeline::install(node, host, extensions);
     Ok(())
 }
@@ -121,7 +132,7 @@ fn with_sql(host: Host, memory_bytes: u64) -> Result<Host> {
 
 async fn local_host(context: &Context) -> Result<Host> {
     let host = Host::embedded(Arc::new(context.writer().await?));
-    with_sql(host, context.open_options().memory_bytes)
+    with_sql(host, context.open_options().memory().queries)
 }
 
 pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
@@ -159,7 +170,12 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
                 .resume_pipeline(&name)
                 .await
         }
-        Noun::Status(Name { name }) => status(context, &name).await,
+        Noun::Status { name, partitions } if partitions => {
+            return output::partitions(context, status(context, &name.name).await?);
+        }
+        Noun::Status { name, .. } => status(context, &name.name).await,
+        Noun::Events(Name { name }) => return history::events(context, &name).await,
+        Noun::Show(Name { name }) => return history::show(context, &name).await,
     };
     output::status(context, status?)
 }

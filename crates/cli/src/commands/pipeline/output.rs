@@ -3,8 +3,9 @@
 use std::io::Write;
 
 use serde::Serialize;
+use tidegate_change::text::time::write_timestamp;
 use tidegate_change::{BatchResult, Counters, LastingWarning, Result, TableVersion};
-use tidegate_client::{convert_warnings, v1};
+use tidegate_client::{convert_warnings, timestamp_ms, v1};
 use tidegate_pipeline::{Event, Failure, Report, TableReport};
 use tidegate_query::output::OutputFormat;
 
@@ -21,6 +22,14 @@ struct PipelineLine<Tables> {
     tables: Tables,
     error: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    error_since: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    paused_by: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    paused_at: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    partitions: Vec<PartitionLine>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     warnings: Option<Vec<LastingWarning>>,
 }
 
@@ -32,7 +41,33 @@ struct TableLine {
     pending: u64,
     error: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    error_since: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     warnings: Option<Vec<LastingWarning>>,
+}
+
+#[derive(Serialize)]
+struct PartitionLine {
+    topic: String,
+    partition: i32,
+    next: i64,
+    end: Option<i64>,
+    lag: Option<i64>,
+    behind: Vec<String>,
+}
+
+impl From<v1::PipelinePartition> for PartitionLine {
+    fn from(partition: v1::PipelinePartition) -> Self {
+        let (next, end) = (partition.next_offset, partition.end_offset);
+        Self {
+            topic: partition.topic,
+            partition: partition.partition,
+            next,
+            end,
+            lag: end.map(|end| end - next),
+            behind: partition.tables_behind,
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -65,6 +100,12 @@ fn error_text(error: impl Into<Failure>) -> String {
     }
 }
 
+pub(super) fn time_text(ms: i64) -> String {
+    let mut text = Vec::new();
+    write_timestamp(ms.saturating_mul(1000), true, &mut text);
+    String::from_utf8_lossy(&text).into_owned()
+}
+
 fn line<Tables>(pipeline: v1::Pipeline, tables: Tables) -> PipelineLine<Tables> {
     PipelineLine {
         name: pipeline.name,
@@ -73,6 +114,14 @@ fn line<Tables>(pipeline: v1::Pipeline, tables: Tables) -> PipelineLine<Tables> 
         owner: pipeline.owner_node_id,
         tables,
         error: pipeline.error.map(error_text),
+        error_since: pipeline
+            .error_since
+            .as_ref()
+            .map(timestamp_ms)
+            .map(time_text),
+        paused_by: pipeline.paused_by,
+        paused_at: pipeline.paused_at.as_ref().map(timestamp_ms).map(time_text),
+        partitions: Vec::new(),
         warnings: None,
     }
 }
@@ -80,7 +129,13 @@ fn line<Tables>(pipeline: v1::Pipeline, tables: Tables) -> PipelineLine<Tables> 
 pub(super) fn list(context: &Context, pipelines: Vec<v1::Pipeline>) -> Result<()> {
     let counted = |pipeline: v1::Pipeline| {
         let count = pipeline.tables.len();
-        line(pipeline, count)
+        // A list has the same columns whatever the states.
+        PipelineLine {
+            error_since: None,
+            paused_by: None,
+            paused_at: None,
+            ..line(pipeline, count)
+        }
     };
     let lines: Vec<_> = pipelines.into_iter().map(counted).collect();
     render::objects(
@@ -97,12 +152,15 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
         lag_seconds: table.lag_seconds,
         pending: table.pending_count,
         error: table.error.map(error_text),
+        error_since: table.error_since.as_ref().map(timestamp_ms).map(time_text),
         warnings: Some(convert_warnings(table.warnings)),
     };
     let mut tables: Vec<_> = pipeline.tables.drain(..).map(table).collect();
     let own = convert_warnings(std::mem::take(&mut pipeline.warnings));
     if matches!(context.format, OutputFormat::Json | OutputFormat::JsonLines) {
+        let partitions = pipeline.partitions.drain(..).map(Into::into).collect();
         let mut line = line(pipeline, tables);
+        line.partitions = partitions;
         line.warnings = Some(own);
         return render::object(context, &line);
     }
@@ -113,6 +171,9 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
     }
     let columns = ["table", "lag_events", "lag_seconds", "pending", "error"];
     if context.format != OutputFormat::Table {
+        for table in &mut tables {
+            table.error_since = None;
+        }
         return render::objects(context, &tables, &columns);
     }
     render::object(context, &line(pipeline, tables.len()))?;
@@ -122,6 +183,12 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
     warned
         .iter()
         .try_for_each(|(prefix, warnings)| print(context, prefix, warnings))
+}
+
+pub(super) fn partitions(context: &Context, pipeline: v1::Pipeline) -> Result<()> {
+    let lines: Vec<PartitionLine> = pipeline.partitions.into_iter().map(Into::into).collect();
+    let columns = ["topic", "partition", "next", "end", "lag", "behind"];
+    render::objects(context, &lines, &columns)
 }
 
 pub(super) fn routes(context: &Context, routes: Vec<v1::PipelineRoute>) -> Result<()> {

@@ -7,6 +7,7 @@ use serde::Serialize;
 use tidegate_change::Result;
 use tidegate_client::v1;
 use tidegate_pipeline::PipelineSpec;
+use tidegate_server::access::Caller;
 
 use super::{File, local_host};
 use crate::context::Context;
@@ -69,6 +70,7 @@ pub(super) async fn run(context: &Context, seek: Seek) -> Result<()> {
             Box::pin(tidegate_pipeline::seek(
                 &local_host(context).await?,
                 &request,
+                Some(Caller::unrestricted().name()),
             ))
             .await?
         }

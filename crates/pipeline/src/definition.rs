@@ -1,0 +1,86 @@
+//! A pipeline file as it is shown to clients.
+
+use serde_json::Value;
+use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::metadata::PipelineRecord;
+use tidegate_server::config::SecretPlace;
+use url::Url;
+
+use crate::spec::is_secret;
+
+const MASK: &str = "REDACTED";
+
+pub(crate) fn of_record(name: &str, record: &PipelineRecord) -> Result<Value> {
+    without_secrets(record.definition.as_ref().ok_or_else(|| not_stored(name))?)
+}
+
+pub(crate) fn not_stored(name: &str) -> Error {
+    Error::new(
+        Code::NotFound,
+        format!("pipeline {name}: its file is not stored"),
+    )
+    .with_hint("`pipeline create` stores it in a cluster, and `pipeline run` in a local directory")
+}
+
+/// Parses a stored file, and masks anything in its source that may be a secret. References are kept.
+///
+/// Validation already rejects the known forms, but a file may have been stored under earlier rules.
+pub(crate) fn without_secrets(json: &str) -> Result<Value> {
+    let mut file: Value = serde_json::from_str(json)
+        .map_err(|e| Error::corrupt("invalid stored pipeline file").with_source(e))?;
+    if let Some(source) = file.get_mut("source") {
+        mask("source", source);
+    }
+    Ok(file)
+}
+
+fn mask(name: &str, value: &mut Value) {
+    match value {
+        Value::Object(fields) => fields.iter_mut().for_each(|(name, own)| mask(name, own)),
+        Value::Array(items) => items.iter_mut().for_each(|item| mask(name, item)),
+        Value::Null => {}
+        Value::String(text) if SecretPlace::parse(text).is_ok() => {}
+        _ if is_secret(name) || name == "token" => *value = MASK.into(),
+        Value::String(text) => {
+            if let Some(masked) = masked_url(text) {
+                *text = masked;
+            }
+        }
+        Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+/// A URL with its password and query masked, if it has either.
+fn masked_url(text: &str) -> Option<String> {
+    let mut url = Url::parse(text).ok().filter(Url::has_host)?;
+    let (has_password, has_query) = (url.password().is_some(), url.query().is_some());
+    if has_password {
+        url.set_password(Some(MASK)).ok()?;
+    }
+    url.set_query(has_query.then_some(MASK));
+    (has_password || has_query).then(|| url.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn literal_secrets_are_masked_and_references_are_kept() {
+        let file = |password: &str, endpoint: &str| {
+            let properties = json!({
+                "sasl.password": password,
+                "ssl.key.password": "env:KEY",
+                "sasl.oauthbearer.token.endpoint.url": endpoint,
+            });
+            json!({"source": {"kafka": {"brokers": ["kafka:9092"], "properties": properties}}})
+        };
+        let stored = file("sesame", "https://me:sesame@example.com/token?key=sesame");
+        assert_eq!(
+            without_secrets(&stored.to_string()).unwrap(),
+            file("REDACTED", "https://me:REDACTED@example.com/token?REDACTED")
+        );
+    }
+}

@@ -1,0 +1,160 @@
+//! Copies of pipeline state in a local data directory, for commands that cannot open it while a pipeline runs.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+use tidegate_change::{Error, Result};
+use tidegate_cluster::metadata::PipelineHistory;
+use tidegate_rpc::v1;
+
+use crate::checkpoint::Checkpoint;
+use crate::host::Host;
+use crate::spec::PipelineSpec;
+use crate::status::{Status, not_found};
+use crate::{definition, history};
+
+const DIRECTORY: &str = "pipelines";
+const CHECKPOINT: &str = "json";
+const HISTORY: &str = "history";
+const DEFINITION: &str = "spec";
+/// A running pipeline holds a shared lock on this file.
+const LOCK: &str = "lock";
+
+fn path(data: &Path, name: &str, extension: &str) -> PathBuf {
+    data.join(DIRECTORY).join(format!("{name}.{extension}"))
+}
+
+fn if_exists<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        other => other.map(Some).map_err(|e| Error::io(path.display(), e)),
+    }
+}
+
+/// The content of a file; empty if it does not exist.
+fn read(data: &Path, name: &str, extension: &str) -> Result<String> {
+    let path = path(data, name, extension);
+    Ok(if_exists(&path, fs::read_to_string(&path))?.unwrap_or_default())
+}
+
+fn write(host: &Host, name: &str, extension: &str, text: &str) -> Result<()> {
+    let data = host.sink.tables().directory();
+    let (new, path) = (path(data, name, "new"), path(data, name, extension));
+    fs::create_dir_all(data.join(DIRECTORY))
+        .and_then(|()| fs::write(&new, text))
+        .and_then(|()| fs::rename(&new, &path))
+        .map_err(|e| Error::io(path.display(), e))
+}
+
+/// In embedded mode, publishes the pipeline's file, and shows it as running for as long as the result is kept.
+pub(crate) fn mark_running(host: &Host, spec: &PipelineSpec) -> Result<Option<File>> {
+    if !host.is_embedded {
+        return Ok(None);
+    }
+    let file = definition::without_secrets(&spec.json)?;
+    write(host, spec.name(), DEFINITION, &file.to_string())?;
+    let path = path(host.sink.tables().directory(), spec.name(), LOCK);
+    File::create(&path)
+        .and_then(|file| file.lock_shared().map(|()| Some(file)))
+        .map_err(|e| Error::io(path.display(), e))
+}
+
+/// In embedded mode, publishes the saved checkpoint and, if it has new events, the history.
+pub(crate) fn publish(host: &Host, name: &str, has_events: bool) -> Result<()> {
+    let record = host.sink.local_state().pipelines.get(name).cloned();
+    let Some(record) = record.filter(|_| host.is_embedded) else {
+        return Ok(());
+    };
+    if has_events {
+        let json = serde_json::to_string(&record.history)
+            .map_err(|e| Error::internal("failed to serialize pipeline events").with_source(e))?;
+        write(host, name, HISTORY, &json)?;
+    }
+    write(host, name, CHECKPOINT, &record.checkpoint)
+}
+
+pub(crate) fn withdraw(data: &Path, name: &str) -> Result<()> {
+    let paths = [CHECKPOINT, HISTORY, DEFINITION, LOCK].map(|own| path(data, name, own));
+    paths
+        .iter()
+        .try_for_each(|path| if_exists(path, fs::remove_file(path)).map(drop))
+}
+
+fn names(data: &Path) -> Result<Vec<String>> {
+    let directory = data.join(DIRECTORY);
+    let mut names = Vec::new();
+    for entry in if_exists(&directory, fs::read_dir(&directory))?
+        .into_iter()
+        .flatten()
+    {
+        let file = entry
+            .map_err(|e| Error::io(directory.display(), e))?
+            .file_name();
+        let name = file.to_str().and_then(|file| file.rsplit_once('.'));
+        names.extend(
+            name.filter(|(_, end)| *end == LOCK)
+                .map(|(name, _)| name.to_owned()),
+        );
+    }
+    names.sort();
+    Ok(names)
+}
+
+fn require_known(data: &Path, name: &str) -> Result<()> {
+    let is_known = names(data)?.iter().any(|known| known == name);
+    is_known.then_some(()).ok_or_else(|| not_found(name))
+}
+
+fn read_history(data: &Path, name: &str) -> Result<PipelineHistory> {
+    match read(data, name, HISTORY)?.as_str() {
+        "" => Ok(PipelineHistory::default()),
+        json => serde_json::from_str(json)
+            .map_err(|e| Error::corrupt(format!("pipeline {name}: invalid events")).with_source(e)),
+    }
+}
+
+/// The pipelines that run or have run in a local data directory, by name. Takes no lock on the directory.
+///
+/// # Errors
+/// `IO` or `CORRUPT` if a status file cannot be read.
+pub fn local_pipelines(data: &Path, now_ms: i64) -> Result<Vec<v1::Pipeline>> {
+    let mut pipelines = Vec::new();
+    for name in names(data)? {
+        let lock = path(data, &name, LOCK);
+        let file = if_exists(&lock, File::open(&lock))?;
+        let is_running =
+            file.is_some_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)));
+        let json = read(data, &name, CHECKPOINT)?;
+        let idle = match is_running {
+            true => json.is_empty().then_some("starting"),
+            false => Some("stopped"),
+        };
+        let history = read_history(data, &name)?;
+        let status = Status::new(&name, Checkpoint::parse(&json)?, &history, idle);
+        pipelines.push(status.detailed(now_ms));
+    }
+    Ok(pipelines)
+}
+
+/// The recent events of a pipeline in a local data directory, oldest first.
+///
+/// # Errors
+/// `NOT_FOUND`, `IO` or `CORRUPT`.
+pub fn local_events(data: &Path, name: &str) -> Result<Vec<v1::PipelineEvent>> {
+    require_known(data, name)?;
+    Ok(history::messages(&read_history(data, name)?))
+}
+
+/// The file of a pipeline's last run in a local data directory, without secrets.
+///
+/// # Errors
+/// `NOT_FOUND`, `IO` or `CORRUPT`.
+pub fn local_definition(data: &Path, name: &str) -> Result<Value> {
+    require_known(data, name)?;
+    match read(data, name, DEFINITION)?.as_str() {
+        "" => Err(definition::not_stored(name)),
+        json => definition::without_secrets(json),
+    }
+}

@@ -1,0 +1,154 @@
+//! Pipelines as metrics and the console see them, from this node's copy of the replicated state.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tidegate_change::{LastingWarning, Result};
+use tidegate_cluster::metadata::{PipelineEvent, PipelineRecord};
+use tidegate_rpc::time::timestamp_ms;
+use tidegate_rpc::v1;
+use tidegate_rpc::warning::convert_warnings;
+use tidegate_server::extension::{
+    LagSample, PipelineEventView, PipelineMonitor, PipelineTableView, PipelineView,
+};
+
+use super::samples::Samples;
+use crate::host::{Host, sleep};
+use crate::report::Failure;
+use crate::status::{Status, not_found, stored};
+use crate::{definition, manage, warnings};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(super) struct Monitor {
+    host: Host,
+    /// By pipeline and table.
+    samples: Mutex<BTreeMap<String, BTreeMap<String, Samples>>>,
+}
+
+impl Monitor {
+    pub(super) fn new(host: Host) -> Self {
+        Self {
+            host,
+            samples: Mutex::default(),
+        }
+    }
+
+    /// Samples the lag of all pipelines, wherever they run, until the future is dropped.
+    pub(super) async fn sample(self: Arc<Self>) {
+        loop {
+            sleep(SAMPLE_INTERVAL).await;
+            self.sample_once();
+        }
+    }
+
+    fn sample_once(&self) {
+        let (state, time_ms) = (self.host.sink.local_state(), self.host.now_ms());
+        let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut earlier = std::mem::take(&mut *samples);
+        for (name, record) in stored(&state) {
+            // `pipelines` reports a record that cannot be parsed.
+            let Ok(status) = Status::of_record(name, record) else {
+                continue;
+            };
+            let mut earlier = earlier.remove(name).unwrap_or_default();
+            let sample = |table: v1::PipelineTable| {
+                let mut series = earlier.remove(&table.table).unwrap_or_default();
+                series.push(LagSample {
+                    time_ms,
+                    lag_seconds: table.lag_seconds,
+                    lag_events: table.lag_events,
+                });
+                (table.table, series)
+            };
+            let tables = status.summary(time_ms).tables.into_iter();
+            samples.insert(name.clone(), tables.map(sample).collect());
+        }
+    }
+
+    fn record(&self, name: &str) -> Result<Arc<PipelineRecord>> {
+        let record = self.host.sink.local_state().pipelines.get(name).cloned();
+        record.ok_or_else(|| not_found(name))
+    }
+}
+
+fn hint(error: Option<&v1::BatchError>) -> Option<String> {
+    error
+        .map(|error| error.hint.clone())
+        .filter(|hint| !hint.is_empty())
+}
+
+fn view(status: &Status<'_>, now_ms: i64) -> PipelineView {
+    let text = |error: v1::BatchError| Failure::from(error).to_string();
+    let table = |table: v1::PipelineTable| PipelineTableView {
+        partitions: status.partitions_of(&table.table),
+        table: table.table,
+        lag_events: table.lag_events,
+        lag_seconds: table.lag_seconds,
+        pending: table.pending_count,
+        hint: hint(table.error.as_ref()),
+        error: table.error.map(text),
+        error_since_ms: table.error_since.as_ref().map(timestamp_ms),
+    };
+    let pipeline = status.summary(now_ms);
+    PipelineView {
+        name: pipeline.name,
+        source: pipeline.source,
+        state: pipeline.state,
+        owner: pipeline.owner_node_id,
+        hint: hint(pipeline.error.as_ref()),
+        error: pipeline.error.map(text),
+        error_since_ms: pipeline.error_since.as_ref().map(timestamp_ms),
+        paused_by: pipeline.paused_by,
+        paused_ms: pipeline.paused_at.as_ref().map(timestamp_ms),
+        warnings: convert_warnings(pipeline.warnings),
+        tables: pipeline.tables.into_iter().map(table).collect(),
+    }
+}
+
+#[async_trait]
+impl PipelineMonitor for Monitor {
+    async fn pipelines(&self) -> Result<Vec<PipelineView>> {
+        let (state, now_ms) = (self.host.sink.local_state(), self.host.now_ms());
+        stored(&state)
+            .map(|(name, record)| Ok(view(&Status::of_record(name, record)?, now_ms)))
+            .collect()
+    }
+
+    async fn events(&self, name: &str) -> Result<Vec<PipelineEventView>> {
+        let view = |event: PipelineEvent| PipelineEventView {
+            time_ms: event.time_ms,
+            kind: event.kind.name().to_owned(),
+            table: event.table,
+            message: event.message,
+            code: event.code,
+            hint: event.hint,
+            by: event.by,
+            node: event.node.map(|node| node.to_string()),
+        };
+        let record = self.record(name)?;
+        Ok(record.history.events().iter().cloned().map(view).collect())
+    }
+
+    async fn definition(&self, name: &str) -> Result<serde_json::Value> {
+        definition::of_record(name, &*self.record(name)?)
+    }
+
+    fn lag_history(&self, name: &str) -> BTreeMap<String, Vec<LagSample>> {
+        let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+        let tables = samples.get(name).into_iter().flatten();
+        tables
+            .map(|(table, series)| (table.clone(), series.to_vec()))
+            .collect()
+    }
+
+    async fn set_paused(&self, name: &str, is_paused: bool, by: &str) -> Result<()> {
+        manage::set_paused(&self.host, name, is_paused, Some(by)).await
+    }
+
+    async fn acknowledge(&self, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
+        warnings::acknowledge(&self.host, name, codes).await
+    }
+}
