@@ -1,8 +1,11 @@
 //! Runs the statements of a script, one after another.
 
+use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use arrow::datatypes::SchemaRef;
+use datafusion::catalog::TableProvider;
 use datafusion::common::ScalarValue;
 use datafusion::execution::SessionState;
 use futures::FutureExt;
@@ -17,12 +20,14 @@ use tokio::sync::OnceCell;
 use crate::error::{at, invalid, unsupported};
 use crate::execution::{Deadline, session_state, spawn};
 use crate::host::{Directory, Host};
-use crate::outcome::Outcome;
-use crate::plan::Planner;
-use crate::session::{Namespace, Session, View};
+use crate::outcome::{Outcome, expectation_notes};
+use crate::plan::{Planner, ViewCounts, assign};
+use crate::script::check::{CheckReport, check};
+use crate::script::{Script, ScriptFile, ScriptPart, settings};
+use crate::session::Session;
 use crate::syntax::statement::Statement;
-use crate::syntax::{self, Fragment, Located, ScriptPart};
-use crate::{ddl, dml, flows, inspect};
+use crate::syntax::{Fragment, Located};
+use crate::{ddl, dml, flows, inspect, views};
 
 /// Runs SQL on the tables of a directory or a node.
 #[derive(Clone, Debug)]
@@ -43,21 +48,78 @@ pub(crate) struct Context {
     pub(crate) plans_only: bool,
     /// The batch id and content by which a retried statement commits once.
     pub(crate) retry_key: Option<(String, Digest)>,
+    /// What `current_user()` returns. A flow keeps the name of its creator.
+    pub(crate) user: String,
+    /// Table functions without arguments that the statement provides.
+    pub(crate) provided: HashMap<&'static str, Arc<dyn TableProvider>>,
+    /// While a script is checked, the columns of the tables that it would create, by lowercase name.
+    pub(crate) assumed: BTreeMap<String, SchemaRef>,
+    /// Whether `STREAM(table)` means all rows of the table.
+    pub(crate) reads_streams_whole: bool,
+    pub(crate) view_counts: ViewCounts,
 }
 
-/// Checks the syntax of a script and splits it into statements.
+/// The statements of a valid script, in the order in which they run.
+#[derive(Debug)]
+pub struct ParsedScript {
+    /// The statements.
+    pub parts: Vec<ScriptPart>,
+    /// What was left out.
+    pub warnings: Vec<String>,
+}
+
+/// A new session with these parameters.
+///
+/// # Errors
+/// `UNSUPPORTED` for a Spark setting that would change results.
+pub fn configure(parameters: &[(String, String)]) -> Result<String> {
+    let mut session = Session::default();
+    for (key, value) in parameters {
+        settings::check(key, value)?;
+        session.set(key, value);
+    }
+    session.encode()
+}
+
+/// Checks the syntax of a script, substitutes its parameters and splits it into statements.
 ///
 /// # Errors
 /// `INVALID_EXPRESSION` or `UNSUPPORTED`, with the position.
-pub async fn split(script: &str) -> Result<Vec<ScriptPart>> {
-    let script = script.to_owned();
-    spawn(Box::pin(async move { syntax::split(&script) })).await
+pub async fn split(files: Vec<ScriptFile>, session: Option<&str>) -> Result<ParsedScript> {
+    let script = compile(files, 0, Session::decode(session)?).await?;
+    Ok(ParsedScript {
+        parts: script.steps.into_iter().map(|step| step.part).collect(),
+        warnings: script.warnings,
+    })
 }
 
-/// Parses a script on the SQL threads, whose stacks are large enough.
+/// Parses a script in a new session.
 pub(crate) async fn parse(script: &str, line_offset: u64) -> Result<Vec<Located>> {
-    let script = script.to_owned();
-    spawn(Box::pin(async move { syntax::parse(&script, line_offset) })).await
+    let script = parse_in(script, line_offset, Session::default()).await?;
+    Ok(script.steps.into_iter().map(|step| step.located).collect())
+}
+
+fn parse_in(
+    script: &str,
+    line_offset: u64,
+    session: Session,
+) -> BoxFuture<'static, Result<Script>> {
+    let file = ScriptFile {
+        name: None,
+        text: script.to_owned(),
+    };
+    compile(vec![file], line_offset, session)
+}
+
+/// Parses on the SQL threads, whose stacks are large enough.
+fn compile(
+    files: Vec<ScriptFile>,
+    line_offset: u64,
+    session: Session,
+) -> BoxFuture<'static, Result<Script>> {
+    spawn(Box::pin(async move {
+        Script::compile(&files, line_offset, &session).valid()
+    }))
 }
 
 impl Engine {
@@ -67,7 +129,7 @@ impl Engine {
     /// If the memory pool cannot be set up.
     pub fn local(path: PathBuf, options: OpenOptions) -> Result<Self> {
         Ok(Self {
-            state: Arc::new(session_state(options.memory_bytes, None)?),
+            state: Arc::new(session_state(options.memory().queries, None)?),
             host: Arc::new(Directory {
                 path,
                 options,
@@ -86,15 +148,38 @@ impl Engine {
             .await
     }
 
+    /// Lists what a script cannot run. Writes nothing, and takes no lock.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` for an invalid session.
+    pub async fn check(
+        &self,
+        files: Vec<ScriptFile>,
+        session: Option<&str>,
+    ) -> Result<CheckReport> {
+        let mut context = self.context(Caller::unrestricted());
+        context.session = Session::decode(session)?;
+        spawn(Box::pin(async move {
+            let script = Script::compile(&files, 0, &context.session);
+            Ok(check(context, script).boxed().await)
+        }))
+        .await
+    }
+
     pub(crate) fn context(&self, caller: Caller) -> Context {
         Context {
             engine: self.clone(),
+            user: caller.name().to_owned(),
             caller,
             session: Session::default(),
             parameters: Vec::new(),
             deadline: Deadline::default(),
             retry_key: None,
             plans_only: false,
+            provided: HashMap::new(),
+            assumed: BTreeMap::new(),
+            reads_streams_whole: false,
+            view_counts: ViewCounts::default(),
         }
     }
 }
@@ -106,8 +191,10 @@ impl Context {
             .id
             .clone()
             .map(|id| (id, Digest::of(ticket.sql.as_bytes())));
-        self.run(parse(&ticket.sql, ticket.line_offset).await?)
-            .await
+        let script = parse_in(&ticket.sql, ticket.line_offset, self.session.clone()).await?;
+        let statements = script.steps.into_iter().map(|step| step.located);
+        let outcome = self.run(statements.collect()).await?;
+        Ok(outcome.with_notes(script.warnings))
     }
 
     /// A query stops when its caller leaves. A script that writes runs on, so that no commit is left half done.
@@ -137,12 +224,12 @@ impl Context {
             } else {
                 deadline
             };
-            last = Some(
-                bound
-                    .bound(self.execute(statement))
-                    .await
-                    .map_err(|error| at(start, error))?,
-            );
+            self.caller = self.caller.for_statement(statement.kind());
+            self.view_counts = ViewCounts::default();
+            let outcome = bound.bound(self.execute(statement)).await;
+            self.caller.conclude(outcome.as_ref().err());
+            let outcome = outcome.map_err(|error| at(start, error))?;
+            last = Some(outcome.with_notes(expectation_notes(&self.view_counts.take())));
         }
         let last = last.ok_or_else(|| invalid("expected a SQL statement, found none"))?;
         Ok(Outcome {
@@ -152,7 +239,7 @@ impl Context {
         })
     }
 
-    fn execute(&mut self, statement: Statement) -> BoxFuture<'_, Result<Outcome>> {
+    pub(crate) fn execute(&mut self, statement: Statement) -> BoxFuture<'_, Result<Outcome>> {
         match statement {
             Statement::Query(query) => self.query(query, false).boxed(),
             Statement::Explain(query) => self.query(query, true).boxed(),
@@ -166,10 +253,21 @@ impl Context {
                 definition,
                 flow,
             } => flows::declare(self, name, definition, flow).boxed(),
+            Statement::CreatePermanentView { name, view } => {
+                views::create(self, name, *view).boxed()
+            }
+            Statement::CreateMaterializedView { name, view } => {
+                views::materialize(self, name, *view, false).boxed()
+            }
+            Statement::Refresh(name) => views::refresh(self, name).boxed(),
+            Statement::DropView { name, if_exists } => views::remove(self, name, if_exists).boxed(),
+            Statement::Variable(assignment) => assign(self, *assignment).boxed(),
             other => Box::pin(async move {
                 let message = self.session.apply(&other)?;
-                if let Statement::CreateView { name, query, .. } = &other {
-                    Planner::open(self).await?.check_view(name, query).await?;
+                if let Statement::CreateView { name, view } = &other {
+                    let (defined, mut planner) =
+                        (self.session.define(view), Planner::open(self).await?);
+                    planner.check_view(name, &defined, &view.query).await?;
                 }
                 Outcome::status(message)
             }),
@@ -194,48 +292,28 @@ impl Session {
     /// Applies a statement that changes only the session, and returns what it did.
     pub(crate) fn apply(&mut self, statement: &Statement) -> Result<String> {
         match statement {
-            Statement::UseCatalog(catalog) => {
-                self.namespace = Namespace {
-                    catalog: catalog.clone(),
-                    ..Namespace::default()
-                }
+            Statement::UseCatalog(_) | Statement::UseSchema(_) => {
+                self.namespace = self.namespace.after(statement);
             }
-            Statement::UseSchema(name) => self.namespace = self.namespace.enter(name),
+            Statement::Set { key, value } => return Ok(self.set(key, value)),
             Statement::CreateNamespace(name) => {
                 return Ok(format!(
                     "namespace {} is created with its first table",
                     name.join(".")
                 ));
             }
-            Statement::CreateView {
-                name,
-                replace,
-                query,
-            } => {
+            Statement::CreateView { name, view } => {
                 let key = name.to_ascii_lowercase();
-                if !replace && self.views.contains_key(&key) {
-                    let error =
-                        Error::new(Code::TableExists, format!("view {name} already exists"));
-                    return Err(error.with_hint("use CREATE OR REPLACE TEMPORARY VIEW"));
+                if !view.replace && self.views.contains_key(&key) {
+                    let message = format!("view {name} already exists");
+                    let error = Error::new(Code::TableExists, message.clone());
+                    return match view.if_not_exists {
+                        true => Ok(message),
+                        false => Err(error.with_hint("use CREATE OR REPLACE TEMPORARY VIEW")),
+                    };
                 }
-                self.views.insert(
-                    key,
-                    View {
-                        sql: query.to_sql(),
-                        namespace: self.namespace.clone(),
-                    },
-                );
+                self.views.insert(key, self.define(view));
                 return Ok(format!("created view {name}"));
-            }
-            Statement::DropView { name, if_exists } => {
-                return match self.views.remove(&name.to_ascii_lowercase()) {
-                    Some(_) => Ok(format!("dropped view {name}")),
-                    None if *if_exists => Ok(format!("view {name} does not exist")),
-                    None => Err(Error::new(
-                        Code::TableNotFound,
-                        format!("view {name} does not exist"),
-                    )),
-                };
             }
             _ => {
                 return Err(unsupported(

@@ -8,6 +8,8 @@ use datafusion::sql::sqlparser::tokenizer::Location;
 use tidegate_change::{Code, Error, HIDDEN_PREFIX};
 use tidegate_rpc::status::{causes_of, error_from};
 
+use crate::sources::RESCUED_DATA;
+
 pub(crate) fn invalid(message: impl Into<String>) -> Error {
     Error::new(Code::InvalidExpression, message)
 }
@@ -59,7 +61,7 @@ pub(crate) fn from_datafusion(error: DataFusionError) -> Error {
             Code::ResourceExhausted,
             "the statement exceeded its memory limit",
         )
-        .with_hint("raise --memory, or limits.query_memory on a node")
+        .with_hint("raise --memory, or limits.query_memory on a node; memory_limit caps both")
         .with_source(sentence(text)),
         DataFusionError::IoError(cause) => Error::io(
             "temporary files of the statement",
@@ -99,7 +101,11 @@ pub(crate) fn unknown_column(name: &str, known: &[String]) -> Error {
         .map(String::as_str)
         .filter(|name| !name.contains(HIDDEN_PREFIX))
         .collect();
-    if known.is_empty() {
+    if name.ends_with(RESCUED_DATA) {
+        error.with_hint(
+            "file sources have it if their own script names it, or with rescuedDataColumn",
+        )
+    } else if known.is_empty() {
         error
     } else {
         error.with_hint(format!("available columns: {}", known.join(", ")))

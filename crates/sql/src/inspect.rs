@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use arrow::datatypes::DataType::{Boolean, Int64, Utf8};
+use arrow::datatypes::Schema;
 use arrow::temporal_conversions::timestamp_ms_to_datetime;
+use futures::{FutureExt, StreamExt, stream};
 use globset::GlobBuilder;
 use serde_json::json;
 use tidegate_change::Result;
@@ -18,16 +20,31 @@ use crate::error::invalid;
 use crate::outcome::{Outcome, rows_of};
 use crate::plan::Planner;
 use crate::session::{DEFAULT_CATALOG, Namespace};
-use crate::syntax::statement::{Inspection, Name};
+use crate::syntax::statement::{Inspection, Name, PRIVATE};
 use crate::syntax::types::sql_name;
+use crate::syntax::{Fragment, quote_name};
+use crate::views::{VIEW_PREFIX, table_of};
+
+/// Tables whose properties `SHOW TABLES` reads at once.
+const CONCURRENT_READS: usize = 16;
 
 pub(crate) async fn run(context: &Context, what: Inspection) -> Result<Outcome> {
     let reader = context.engine.host.reader().await?;
     let rows = match what {
         Inspection::Tables { namespace, pattern } => {
-            tables(context, &reader, namespace, pattern.as_deref())
+            tables(context, &reader, namespace, pattern.as_deref()).await
         }
         Inspection::Columns(name) => columns(context, &reader, &name).await,
+        Inspection::Query(query) => {
+            let mut planner = Planner::open(context).await?;
+            let plan = planner.describe(&query).await?;
+            column_rows(&*planner.result_schema(&plan)?, &BTreeMap::new())
+        }
+        Inspection::Setting(key) => {
+            let value = context.session.settings.get(&key);
+            let row = json!([key, value.map_or("<undefined>", String::as_str)]);
+            rows_of(&[("key", Utf8), ("value", Utf8)], &[row])
+        }
         Inspection::Detail(name) => detail(&reader, &inspected(context, &reader, &name)?).await,
         Inspection::History { table, limit } => {
             history(&reader, &inspected(context, &reader, &table)?, limit).await
@@ -57,7 +74,7 @@ fn inspected(context: &Context, reader: &Reader, name: &Name) -> Result<String> 
 }
 
 /// Lists one namespace, or all of them until the session selects one.
-fn tables(
+async fn tables(
     context: &Context,
     reader: &Reader,
     namespace: Option<Name>,
@@ -75,12 +92,12 @@ fn tables(
         .map_err(|e| invalid("invalid LIKE pattern").with_source(e))?
         .compile_matcher();
     let mut rows = Vec::new();
-    for table in reader
-        .names_after(None)
-        .filter(|table| context.caller.allows(Permission::Inspect(table)))
-    {
-        let (namespace, name) = Namespace::of_table(table);
-        if (lists_all || namespace.to_sql().eq_ignore_ascii_case(&wanted)) && pattern.is_match(name)
+    for table in reader.names_after(None) {
+        let shown = table.strip_prefix(VIEW_PREFIX).unwrap_or(table);
+        let (namespace, name) = Namespace::of_table(shown);
+        if (lists_all || namespace.to_sql().eq_ignore_ascii_case(&wanted))
+            && pattern.is_match(name)
+            && context.caller.allows(Permission::Inspect(shown))
         {
             let Namespace { catalog, schema } = namespace;
             let database = if catalog == DEFAULT_CATALOG {
@@ -88,9 +105,15 @@ fn tables(
             } else {
                 format!("{catalog}.{schema}")
             };
-            rows.push(json!([database, name, false]));
+            let row = json!([database, name, false]);
+            rows.push(async move { (!is_private(reader, table).await).then_some(row) }.boxed());
         }
     }
+    let rows: Vec<_> = stream::iter(rows)
+        .buffered(CONCURRENT_READS)
+        .collect()
+        .await;
+    let mut rows: Vec<_> = rows.into_iter().flatten().collect();
     let views = context
         .session
         .views
@@ -107,10 +130,20 @@ fn tables(
     )
 }
 
+/// A table that cannot be read is listed, so that its error can be found.
+async fn is_private(reader: &Reader, table: &str) -> bool {
+    let resolved = reader.resolved(table).boxed().await;
+    resolved.is_ok_and(|own| own.spec.properties.contains_key(PRIVATE))
+}
+
 async fn columns(context: &Context, reader: &Reader, name: &Name) -> Result<Rows> {
-    let (schema, properties) = if let Some((name, view)) = context.session.view(name) {
+    let is_view = context.session.view(name).is_some()
+        || table_of(reader, &context.session.namespace.table(name, reader)).is_some();
+    let (schema, properties) = if is_view {
         let mut planner = Planner::open(context).await?;
-        let plan = planner.view(name, view).await?;
+        let parts: Vec<_> = name.iter().map(|part| quote_name(part)).collect();
+        let query = Fragment::of(&format!("SELECT * FROM {}", parts.join(".")))?;
+        let plan = planner.describe(&query).await?;
         (planner.result_schema(&plan)?, BTreeMap::new())
     } else {
         let table = inspected(context, reader, name)?;
@@ -120,6 +153,10 @@ async fn columns(context: &Context, reader: &Reader, name: &Name) -> Result<Rows
             reader.resolved(&table).await?.spec.properties,
         )
     };
+    column_rows(&schema, &properties)
+}
+
+fn column_rows(schema: &Schema, properties: &BTreeMap<String, String>) -> Result<Rows> {
     let mut rows = Vec::new();
     for field in schema.fields() {
         rows.push(json!([

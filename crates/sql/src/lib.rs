@@ -1,8 +1,9 @@
 //! Databricks SQL on Tidegate's tables: queries, DML, DDL and AUTO CDC flows.
 //!
-//! - `syntax` parses scripts; `engine` runs their statements in a `session` on a `host`.
+//! - `script` splits and orders statements, `syntax` parses them, and `engine` runs them in a `session` on a `host`.
 //! - `plan` turns queries into DataFusion plans over `sources`, with Spark's semantics for `functions`.
-//! - `dml` computes row edits, `ddl` manages tables, `inspect` describes them, `flows` become pipelines.
+//! - `dml` computes row edits, `ddl` manages tables, `inspect` describes them, `flows` become pipelines,
+//!   and `views` are stored in tables.
 //! - `flight` serves all of this as Flight SQL.
 //!
 //! DataFusion only ever plans queries, and only sees relations that `plan` has resolved and authorized, so none of
@@ -23,12 +24,15 @@ mod host;
 mod inspect;
 mod outcome;
 mod plan;
+mod script;
 mod session;
 mod sources;
 mod syntax;
+mod views;
 
-pub use engine::{Engine, split};
+pub use engine::{Engine, ParsedScript, configure, split};
 pub use flight::install;
 pub use flows::transformer;
 pub use outcome::Outcome;
-pub use syntax::{ScriptPart, is_complete};
+pub use script::check::CheckReport;
+pub use script::{ScriptFile, ScriptPart, is_complete};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema};
 use serde_json::Value;
-use tidegate_change::{Error, Result, json};
+use tidegate_change::{Error, ExpectationReport, Result, json};
 use tidegate_query::Rows;
 
 use crate::error::from_arrow;
@@ -38,6 +38,14 @@ impl Outcome {
         }
     }
 
+    /// Adds lines to the message of a statement that is not a query.
+    pub(crate) fn with_notes(mut self, notes: Vec<String>) -> Self {
+        if let Some(message) = &mut self.message {
+            message.extend(notes.iter().flat_map(|note| ["\n", note]));
+        }
+        self
+    }
+
     pub(crate) fn status(message: String) -> Result<Self> {
         let rows = rows_of(
             &[("result", DataType::Utf8)],
@@ -45,6 +53,18 @@ impl Outcome {
         )?;
         Ok(Self::summary(rows, message))
     }
+}
+
+/// One line for each expectation.
+pub(crate) fn expectation_notes(report: &ExpectationReport) -> Vec<String> {
+    let rules = report.iter();
+    let notes = rules.map(|(rule, own)| {
+        format!(
+            "expectation {rule}: {} passed, {} failed",
+            own.passed, own.failed
+        )
+    });
+    notes.collect()
 }
 
 /// A small result; each row is a JSON array.

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tidegate_change::spec::{Expectation, OnViolation};
 use tidegate_change::{Code, Error, Result};
 use tidegate_server::Reader;
 
-use crate::syntax::quote_name;
-use crate::syntax::statement::TableDefinition;
+use crate::syntax::statement::{Statement, TableDefinition, ViewDefinition};
+use crate::syntax::{quote_name, quote_text};
 
 /// The catalog of tables whose names have one or two parts.
 pub(crate) const DEFAULT_CATALOG: &str = "tidegate";
@@ -21,12 +22,65 @@ pub(crate) struct Session {
     pub(crate) views: BTreeMap<String, View>,
     /// Streaming tables that wait for their first flow, by lowercase name.
     pub(crate) declared: BTreeMap<String, TableDefinition>,
+    /// What `SET` and `--conf` assigned.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) settings: BTreeMap<String, String>,
+    /// By lowercase name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) variables: BTreeMap<String, Variable>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Variable {
+    pub(crate) type_name: String,
+    /// The value, cast to a string.
+    pub(crate) text: Option<String>,
+}
+
+impl Variable {
+    pub(crate) fn to_sql(&self) -> String {
+        let text = self
+            .text
+            .as_deref()
+            .map_or_else(|| "NULL".to_owned(), quote_text);
+        format!("CAST({text} AS {})", self.type_name)
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct View {
     pub(crate) sql: String,
     pub(crate) namespace: Namespace,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) expectations: Vec<Expectation>,
+}
+
+impl View {
+    /// The statements that define it as a temporary view.
+    pub(crate) fn to_sql(&self, name: &str) -> String {
+        let rule = |own: &Expectation| {
+            let action = match own.on_violation {
+                OnViolation::Warn => "",
+                OnViolation::Drop | OnViolation::Quarantine => " ON VIOLATION DROP ROW",
+                OnViolation::Fail => " ON VIOLATION FAIL UPDATE",
+            };
+            format!(
+                "CONSTRAINT {} EXPECT ({}){action}",
+                quote_name(&own.name),
+                own.expect
+            )
+        };
+        let rules: Vec<_> = self.expectations.iter().map(rule).collect();
+        let rules = match rules.is_empty() {
+            true => String::new(),
+            false => format!(" ({})", rules.join(", ")),
+        };
+        let (namespace, name) = (self.namespace.to_sql(), quote_name(name));
+        format!(
+            "USE {namespace}; CREATE TEMPORARY VIEW {name}{rules} AS {};",
+            self.sql
+        )
+    }
 }
 
 /// The current catalog and schema.
@@ -61,11 +115,27 @@ impl Session {
 
     /// The temporary view that a name refers to.
     pub(crate) fn view(&self, name: &[String]) -> Option<(&String, &View)> {
-        let [name] = without_live(name) else {
-            return None;
-        };
-        self.views.get_key_value(&name.to_ascii_lowercase())
+        find_view(&self.views, name)
     }
+
+    /// A view of the current namespace.
+    pub(crate) fn define(&self, statement: &ViewDefinition) -> View {
+        View {
+            sql: statement.query.to_sql(),
+            namespace: self.namespace.clone(),
+            expectations: statement.definition.expectations.clone(),
+        }
+    }
+}
+
+pub(crate) fn find_view<'a>(
+    views: &'a BTreeMap<String, View>,
+    name: &[String],
+) -> Option<(&'a String, &'a View)> {
+    let [name] = without_live(name) else {
+        return None;
+    };
+    views.get_key_value(&name.to_ascii_lowercase())
 }
 
 impl Namespace {
@@ -96,6 +166,23 @@ impl Namespace {
                 schema: schema.clone(),
             },
         }
+    }
+
+    /// The namespace after a statement.
+    pub(crate) fn after(&self, statement: &Statement) -> Self {
+        match statement {
+            Statement::UseCatalog(catalog) => Self {
+                catalog: catalog.clone(),
+                ..Self::default()
+            },
+            Statement::UseSchema(name) => self.enter(name),
+            _ => self.clone(),
+        }
+    }
+
+    /// Identifies a table that need not exist yet.
+    pub(crate) fn key(&self, name: &[String]) -> String {
+        self.qualify(without_live(name)).to_ascii_lowercase()
     }
 
     pub(crate) fn to_sql(&self) -> String {

@@ -21,7 +21,7 @@ def test_script(any_cli, script):
         any_cli.run("verify", table["name"], "--index")
 
 
-@pytest.mark.parametrize("page", ["sql.md", "migrating-from-databricks.md"])
+@pytest.mark.parametrize("page", ["sql.md", "sql-pipelines.md", "migrating-from-databricks.md"])
 def test_the_manual(repo, page):
     subprocess.run([sys.executable, repo / "tests/e2e/docs/transcript.py", repo / "docs" / page], check=True)
 
@@ -62,21 +62,18 @@ UNSUPPORTED = [
     "SELECT * FROM ^t WITH (NOLOCK)",
     "SELECT ^v COLLATE UTF8_LCASE FROM t",
     "WITH c AS (SELECT 1) SELECT * FROM ^c VERSION AS OF 1",
-    "SELECT * FROM ^read_files('x', multiLine => true)",
+    "SELECT * FROM ^read_files('x', rowTag => 'a')",
     "^SELECT * FROM STREAM t",
-    "^WITH c AS (SELECT 1) DELETE FROM t",
     "^COPY t TO 'out.csv'",
     "CREATE ^EXTERNAL TABLE u STORED AS CSV LOCATION 'x'",
-    "CREATE ^MATERIALIZED VIEW u AS SELECT 1",
     "CREATE TABLE u (n INT ^GENERATED ALWAYS AS IDENTITY)",
     "CREATE TABLE u (n INT) USING ^PARQUET",
-    "^ALTER TABLE t SET TBLPROPERTIES (delta.appendOnly = true)",
-    "^CREATE OR REPLACE TABLE t (other INT)",
+    "^ALTER TABLE t SET TBLPROPERTIES (delta.enableIcebergCompatV2 = true)",
+    "^CREATE OR REPLACE TABLE t (other INT PRIMARY KEY) AS SELECT 1",
     "DELETE FROM t WHERE id = 1 ^LIMIT 1",
     "INSERT OVERWRITE t ^PARTITION (id = 1) VALUES ('x')",
-    "MERGE ^WITH SCHEMA EVOLUTION INTO t USING t s ON true WHEN MATCHED THEN DELETE",
     "OPTIMIZE t ^ZORDER BY (id)",
-    "CREATE OR REFRESH STREAMING TABLE u (CONSTRAINT c ^EXPECT (id > 0))",
+    "CREATE OR REFRESH STREAMING TABLE u (CONSTRAINT c ^CHECK (id > 0))",
     "APPLY CHANGES INTO u FROM STREAM t KEYS (id) SEQUENCE BY v ^STORED AS BITEMPORAL",
 ]
 

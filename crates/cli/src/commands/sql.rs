@@ -1,7 +1,7 @@
 //! `tidegate sql`
 
 use std::io::IsTerminal;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use rustyline::DefaultEditor;
@@ -11,7 +11,7 @@ use tidegate_change::{Code, Error, Random, Result};
 use tidegate_client::{Client, SqlResult, SqlTicket};
 use tidegate_query::Rows;
 use tidegate_query::output::OutputFormat;
-use tidegate_sql::{Engine, Outcome, is_complete, split};
+use tidegate_sql::{Engine, Outcome, ParsedScript, ScriptFile, configure, is_complete, split};
 
 use crate::arguments::Role;
 use crate::context::Context;
@@ -23,13 +23,26 @@ pub(crate) struct Arguments {
     /// Statements, separated by semicolons. Without them, reads stdin or opens a prompt.
     #[arg(value_name = "SQL", allow_hyphen_values = true)]
     statements: Option<String>,
-    /// Run the script in this file; `-` is stdin.
+    /// Run the script in this file, or in the .sql files below this directory; `-` is stdin. Can be repeated.
     #[arg(short, long, value_name = "FILE", conflicts_with = "statements")]
-    file: Option<PathBuf>,
+    file: Vec<PathBuf>,
+    /// Give the parameter `${KEY}` a value. Can be repeated.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parameter)]
+    conf: Vec<(String, String)>,
+    /// List what the script uses that is not supported, and write nothing.
+    #[arg(long)]
+    check: bool,
+}
+
+fn parameter(text: &str) -> Result<(String, String), &'static str> {
+    let pair = text.split_once('=').filter(|(key, _)| !key.is_empty());
+    let (key, value) = pair.ok_or("expected KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
 }
 
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
-    let script = match (arguments.statements, arguments.file) {
+    let mut session = Some(configure(&arguments.conf)?);
+    let files = match (arguments.statements, arguments.file) {
         // A script may start with a `--` comment, but a single such line is a mistyped option.
         (Some(text), _) if text.starts_with('-') && !text.contains('\n') => {
             return Err(Error::new(
@@ -37,16 +50,85 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
                 format!("unknown option {text}"),
             ));
         }
-        (Some(text), _) => text,
-        (None, Some(path)) if path.as_os_str() != "-" => {
-            std::fs::read_to_string(&path).map_err(|e| Error::io(path.display(), e))?
+        (Some(text), _) => vec![ScriptFile { name: None, text }],
+        (None, paths) if !paths.is_empty() => read_files(&paths)?,
+        _ if std::io::stdin().is_terminal() && !arguments.check => {
+            return prompt(context, session).await;
         }
-        (None, None) if std::io::stdin().is_terminal() => return prompt(context).await,
-        _ => {
-            std::io::read_to_string(std::io::stdin()).map_err(|e| Error::io("standard input", e))?
-        }
+        _ => read_files(&["-".into()])?,
     };
-    run_script(context, script.trim_start_matches('\u{feff}'), &mut None).await
+    match arguments.check {
+        true => check(context, files, session.as_deref()).await,
+        false => run_script(context, files, &mut session).await,
+    }
+}
+
+fn read_files(arguments: &[PathBuf]) -> Result<Vec<ScriptFile>> {
+    let mut paths = Vec::new();
+    for path in arguments {
+        let before = paths.len();
+        add_scripts(path, &mut paths).map_err(|e| Error::io(path.display(), e))?;
+        if paths.len() == before {
+            let message = format!("{}: the directory contains no .sql files", path.display());
+            return Err(Error::new(Code::NotFound, message));
+        }
+    }
+    let read = |path: &PathBuf| {
+        let text = match path.as_os_str() == "-" {
+            true => std::io::read_to_string(std::io::stdin())
+                .map_err(|e| Error::io("standard input", e)),
+            false => std::fs::read_to_string(path).map_err(|e| Error::io(path.display(), e)),
+        };
+        Ok(ScriptFile {
+            name: (paths.len() > 1).then(|| path.display().to_string()),
+            text: text?.trim_start_matches('\u{feff}').to_owned(),
+        })
+    };
+    paths.iter().map(read).collect()
+}
+
+/// Adds a file, or the scripts below a directory in name order.
+fn add_scripts(path: &Path, scripts: &mut Vec<PathBuf>) -> std::io::Result<()> {
+    if !path.is_dir() {
+        scripts.push(path.to_owned());
+        return Ok(());
+    }
+    let mut entries = std::fs::read_dir(path)?.collect::<Result<Vec<_>, _>>()?;
+    entries.sort_by_key(std::fs::DirEntry::file_name);
+    for entry in entries {
+        let (path, is_hidden) = (
+            entry.path(),
+            entry.file_name().as_encoded_bytes().starts_with(b"."),
+        );
+        let is_script = path
+            .extension()
+            .is_some_and(|own| own.eq_ignore_ascii_case("sql"));
+        if !is_hidden && (is_script || entry.file_type()?.is_dir()) {
+            add_scripts(&path, scripts)?;
+        }
+    }
+    Ok(())
+}
+
+/// Plans against the local directory, so a node's tables are not seen.
+async fn check(context: &Context, files: Vec<ScriptFile>, session: Option<&str>) -> Result<()> {
+    let engine = Engine::local(context.local.clone(), context.open_options())?;
+    let report = Box::pin(engine.check(files, session)).await?;
+    report
+        .warnings
+        .iter()
+        .for_each(|warning| context.say(warning));
+    for problem in &report.problems {
+        failure::report(problem, Role::Query);
+    }
+    let (problems, statements) = (report.problems.len(), report.statements);
+    if problems > 0 {
+        let message =
+            format!("the script cannot run (problems: {problems}, statements: {statements})");
+        return Err(Error::new(Code::Unsupported, message));
+    }
+    context.say(&format!("no problems found (statements: {statements})"));
+    Ok(())
 }
 
 enum Runner<'a> {
@@ -74,8 +156,13 @@ impl Runner<'_> {
     }
 }
 
-async fn run_script(context: &Context, script: &str, session: &mut Option<String>) -> Result<()> {
-    let parts = split(script).await?;
+async fn run_script(
+    context: &Context,
+    files: Vec<ScriptFile>,
+    session: &mut Option<String>,
+) -> Result<()> {
+    let ParsedScript { parts, warnings } = split(files, session.as_deref()).await?;
+    warnings.iter().for_each(|warning| context.say(warning));
     let queries = parts.iter().filter(|part| part.is_query).count();
     if context.format == OutputFormat::Parquet && queries > 1 {
         let message = format!("--output parquet holds the result of one query, found {queries}");
@@ -90,16 +177,18 @@ async fn run_script(context: &Context, script: &str, session: &mut Option<String
     };
     for part in parts {
         let ticket = SqlTicket {
-            sql: part.sql,
+            sql: part.sql.clone(),
             line_offset: part.line_offset,
             session: session.clone(),
             id: part
                 .is_retryable
                 .then(|| format!("{:016x}", SystemRandom.next_u64())),
         };
-        let outcome = Box::pin(runner.run(&ticket)).await?;
+        let outcome = Box::pin(runner.run(&ticket)).await;
+        let outcome = outcome.map_err(|error| part.locate(error))?;
         *session = outcome.session;
         match outcome.message {
+            Some(_) if part.is_implicit => {}
             Some(message) => context.say(&message),
             None => commands::print(context, outcome.rows).await?,
         }
@@ -108,12 +197,12 @@ async fn run_script(context: &Context, script: &str, session: &mut Option<String
 }
 
 /// Reads statements until the end of input. The local directory is locked only while one runs.
-async fn prompt(context: &Context) -> Result<()> {
+async fn prompt(context: &Context, mut session: Option<String>) -> Result<()> {
     let failed =
         |error| Error::new(Code::Io, "failed to read from the terminal").with_source(error);
     let mut editor = DefaultEditor::new().map_err(failed)?;
     context.say("End each statement with a semicolon. Ctrl-D or `exit` leaves.");
-    let (mut input, mut session) = (String::new(), None);
+    let mut input = String::new();
     loop {
         match editor.readline(if input.is_empty() {
             "tidegate> "
@@ -133,8 +222,9 @@ async fn prompt(context: &Context) -> Result<()> {
         }
         if is_complete(&input) {
             editor.add_history_entry(input.trim_end()).map_err(failed)?;
-            if let Err(error) = run_script(context, &std::mem::take(&mut input), &mut session).await
-            {
+            let text = std::mem::take(&mut input);
+            let files = vec![ScriptFile { name: None, text }];
+            if let Err(error) = run_script(context, files, &mut session).await {
                 failure::report(&error, Role::Query);
             }
         }

@@ -1,9 +1,11 @@
 //! Statements that create, alter, maintain and drop tables.
 
+mod replace;
 mod spec;
 
 use arrow::datatypes::DataType::Utf8;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use serde_json::json;
 use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result, TableSpec, TableVersion};
@@ -11,15 +13,19 @@ use tidegate_server::access::Permission;
 use tidegate_server::{Embedded, Reader};
 
 use crate::engine::Context;
-use crate::error::{invalid, unsupported};
+use crate::error::invalid;
 use crate::outcome::{Outcome, rows_of};
 use crate::plan::Planner;
 use crate::session::exists;
+use crate::syntax::Fragment;
 use crate::syntax::statement::{
-    Action, CreateTable, Dml, DmlKind, InsertColumns, Name, TableCommand, TableDefinition,
+    CreateTable, Dml, DmlKind, InsertColumns, Name, TableCommand, TableDefinition,
 };
+use crate::views::{DEFINITION, check_no_view};
 use crate::{dml, flows};
-pub(crate) use spec::{column_comment, columns_of, find_column, is_not_null, parse_spec};
+pub(crate) use spec::{
+    APPEND_ONLY, column_comment, columns_of, find_column, is_not_null, parse_spec, without_effect,
+};
 
 const HOUR_MS: i128 = 3_600_000;
 
@@ -36,55 +42,80 @@ pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<
     if exists(&reader, &table) && statement.if_not_exists {
         return Outcome::status(format!("table {table} already exists"));
     }
-    let spec = context
+    check_no_view(&reader, &table)?;
+    let mut spec = context
         .deadline
         .bound(new_spec(context, &table, &statement).boxed())
         .await?;
-    let overwrite = statement.replace && exists(&reader, &table);
-    let fill = statement.query.map(|query| DmlKind::Insert {
-        overwrite,
-        columns: InsertColumns::ByPosition,
-        query,
-    });
-    let write = |kind| {
-        dml::run(
-            context,
-            Dml {
-                table: statement.name.clone(),
-                alias: None,
-                kind,
-            },
-        )
-        .boxed()
-    };
-    if overwrite {
+    let notes = without_effect(&statement.definition);
+    if statement.replace && exists(&reader, &table) {
         let stored = reader.resolved(&table).boxed().await?;
-        if !alter(&stored, spec.clone())
-            .is_ok_and(|new| new.columns == stored.columns && new.spec.schema == stored.spec.schema)
-        {
-            return Err(
-                unsupported("replacing a table with other columns, keys or partitions")
-                    .with_hint("use DROP TABLE, then CREATE TABLE"),
-            );
+        spec.dialect = stored.spec.dialect;
+        let is_same = alter(&stored, spec.clone()).is_ok_and(|new| {
+            new.columns == stored.columns && new.spec.schema == stored.spec.schema
+        });
+        if !is_same || stored.spec.properties.contains_key(DEFINITION) {
+            let outcome = replace::replace(context, &stored, spec, statement)
+                .boxed()
+                .await?;
+            return Ok(outcome.with_notes(notes));
         }
-        let outcome = write(fill.unwrap_or(DmlKind::Modify {
-            action: Action::Delete,
-            filter: None,
-        }))
-        .await?;
+        if spec.expectations != stored.spec.expectations {
+            writer.alter_table(&table, spec.clone()).boxed().await?;
+        }
+        let outcome = overwrite(context, &table, statement.query).boxed().await?;
         writer.alter_table(&table, spec).boxed().await?;
-        return Ok(outcome);
+        return Ok(outcome.with_notes(notes));
     }
-    writer.create_table(spec).boxed().await?;
-    let Some(fill) = fill else {
+    let Some(query) = statement.query else {
+        writer.create_table(spec).boxed().await?;
         let note = if statement.definition.cluster_by.is_empty() {
             ""
         } else {
             " (CLUSTER BY is recorded, but does not order files)"
         };
-        return Outcome::status(format!("created table {table}{note}"));
+        return Ok(Outcome::status(format!("created table {table}{note}"))?.with_notes(notes));
     };
-    let filled = write(fill).await;
+    let fill = write(context, &table, insert(query, false)).boxed();
+    Ok(fill_new_table(&writer, spec, fill).await?.with_notes(notes))
+}
+
+fn insert(query: Fragment, overwrite: bool) -> DmlKind {
+    DmlKind::Insert {
+        overwrite,
+        columns: InsertColumns::ByPosition,
+        query,
+    }
+}
+
+async fn write(context: &Context, table: &str, kind: DmlKind) -> Result<Outcome> {
+    let statement = Dml {
+        table: vec![table.to_owned()],
+        alias: None,
+        kind,
+    };
+    dml::edit(context, table, statement).await
+}
+
+/// Replaces the rows by those of a query, or by none.
+async fn overwrite(context: &Context, table: &str, query: Option<Fragment>) -> Result<Outcome> {
+    write(
+        context,
+        table,
+        query.map_or(DmlKind::Truncate, |query| insert(query, true)),
+    )
+    .await
+}
+
+/// Creates a table, and drops it again if its first write fails.
+pub(crate) async fn fill_new_table(
+    writer: &Embedded,
+    spec: TableSpec,
+    fill: BoxFuture<'_, Result<Outcome>>,
+) -> Result<Outcome> {
+    let table = spec.name.clone();
+    writer.create_table(spec).boxed().await?;
+    let filled = fill.await;
     if filled.is_err() && writer.newest_version(&table).await? == Some(TableVersion(0)) {
         writer.drop_table(&table, false).boxed().await?;
     }
@@ -92,7 +123,11 @@ pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<
 }
 
 /// A table without a sequence: unique by its primary key, or without any key.
-async fn new_spec(context: &Context, table: &str, statement: &CreateTable) -> Result<TableSpec> {
+pub(crate) async fn new_spec(
+    context: &Context,
+    table: &str,
+    statement: &CreateTable,
+) -> Result<TableSpec> {
     let mut definition = statement.definition.clone();
     if definition.columns.is_empty() {
         let query = statement
@@ -111,7 +146,9 @@ async fn new_spec(context: &Context, table: &str, statement: &CreateTable) -> Re
         (false, false) => "insert_only",
         (false, true) => "cdc",
     };
-    definition.apply_to(parse_spec(&json!({"name": table, "mode": mode}))?)
+    definition.apply_to(parse_spec(
+        &json!({"name": table, "mode": mode, "dialect": "spark"}),
+    )?)
 }
 
 pub(crate) async fn manage(
@@ -137,8 +174,12 @@ pub(crate) async fn manage(
         | TableCommand::RestoreTimestamp(_) => Permission::Admin,
     };
     context.caller.require_on(permission, &table)?;
+    check_no_view(&reader, &table)?;
     match command {
-        TableCommand::Alter(changes) => alter_table(&writer, &reader, &table, &changes).await,
+        TableCommand::Alter(changes) => {
+            let outcome = alter_table(&writer, &reader, &table, &changes).await?;
+            Ok(outcome.with_notes(without_effect(&changes)))
+        }
         TableCommand::RenameColumn { from, to } => {
             let stored = reader.resolved(&table).boxed().await?;
             replace_spec(&writer, &table, stored.changing(&from, Some(&to))?).await
@@ -156,13 +197,7 @@ pub(crate) async fn manage(
             Outcome::status(format!("table {table} does not exist"))
         }
         TableCommand::Drop { .. } => drop_table(context, &writer, &reader, &table).await,
-        TableCommand::Optimize { full } => {
-            let done = writer.optimize(&table, full).boxed().await?;
-            Outcome::status(format!(
-                "optimized table {table}: {} files removed, {} added",
-                done.files_removed, done.files_added
-            ))
-        }
+        TableCommand::Optimize { full } => optimize(&writer, &table, full).await,
         TableCommand::Vacuum {
             retain_hours,
             dry_run,
@@ -231,6 +266,14 @@ async fn drop_table(
         ""
     };
     Outcome::status(format!("dropped table {table}{note}"))
+}
+
+async fn optimize(writer: &Embedded, table: &str, full: bool) -> Result<Outcome> {
+    let done = writer.optimize(table, full).boxed().await?;
+    Outcome::status(format!(
+        "optimized table {table}: {} files removed, {} added",
+        done.files_removed, done.files_added
+    ))
 }
 
 async fn vacuum(

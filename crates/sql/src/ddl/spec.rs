@@ -2,7 +2,7 @@
 
 use arrow::datatypes::Schema;
 use serde_json::{Value, json};
-use tidegate_change::spec::ColumnSpec;
+use tidegate_change::spec::{ColumnSpec, TableMode};
 use tidegate_change::{Code, Error, Result, TableSpec, types, yaml};
 
 use crate::error::{unknown_column, unsupported};
@@ -14,6 +14,56 @@ const ALWAYS_ON: [&str; 3] = [
     "delta.autooptimize.optimizewrite",
     "delta.autooptimize.autocompact",
 ];
+
+/// Delta properties for file sizes, statistics and table features, which Tidegate chooses by itself.
+const TUNING: [&str; 15] = [
+    "delta.autooptimize",
+    "delta.checkpoint",
+    "delta.columnmapping.mode",
+    "delta.dataskipping",
+    "delta.enableincommittimestamps",
+    "delta.enablerowtracking",
+    "delta.enabletypewidening",
+    "delta.feature.",
+    "delta.isolationlevel",
+    "delta.minreaderversion",
+    "delta.minwriterversion",
+    "delta.parquet.compression.codec",
+    "delta.randomizefileprefixes",
+    "delta.targetfilesize",
+    "delta.tunefilesizesforrewrites",
+];
+
+const CHANGE_FEED: &str = "delta.enablechangedatafeed";
+const TOMBSTONE_RETENTION: &str = "pipelines.cdc.tombstonegcthresholdinseconds";
+/// Makes statements that update or delete rows fail.
+pub(crate) const APPEND_ONLY: &str = "delta.appendOnly";
+
+fn is_always_on(name: &str, value: &str) -> bool {
+    ALWAYS_ON.contains(&name) && value.eq_ignore_ascii_case("true")
+}
+
+/// Whether a lowercase property is stored, and nothing more.
+fn is_inert(name: &str) -> bool {
+    (name.starts_with("pipelines.") && name != TOMBSTONE_RETENTION)
+        || TUNING.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// A warning if some properties have no effect.
+pub(crate) fn without_effect(definition: &TableDefinition) -> Vec<String> {
+    let properties = definition.properties.iter().filter(|(key, value)| {
+        let name = key.to_ascii_lowercase();
+        is_inert(&name) && !is_always_on(&name, value)
+    });
+    let keys: Vec<_> = properties.map(|(key, _)| key.as_str()).collect();
+    match keys.is_empty() {
+        true => Vec::new(),
+        false => vec![format!(
+            "warning: stored without effect: {}",
+            keys.join(", ")
+        )],
+    }
+}
 
 pub(crate) fn column_comment(column: &str) -> String {
     format!("column.{column}.comment")
@@ -69,6 +119,15 @@ pub(crate) fn columns_of(schema: &Schema) -> Result<Vec<ColumnDefinition>> {
 }
 
 impl TableDefinition {
+    /// Databricks can stream from a table whose feed is off, so a pipeline's tables keep the inferred one.
+    pub(crate) fn for_dataset(mut self) -> Self {
+        let is_off = |key: &str, value: &str| {
+            key.eq_ignore_ascii_case(CHANGE_FEED) && value.eq_ignore_ascii_case("false")
+        };
+        self.properties.retain(|key, value| !is_off(key, value));
+        self
+    }
+
     /// Adds the definition to a spec.
     pub(crate) fn apply_to(&self, mut spec: TableSpec) -> Result<TableSpec> {
         for column in &self.columns {
@@ -114,6 +173,7 @@ impl TableDefinition {
                 find(&self.cluster_by)?.join(","),
             );
         }
+        spec.expectations.extend(self.expectations.iter().cloned());
         spec.location = self.location.clone().or(spec.location);
         self.properties
             .iter()
@@ -125,16 +185,27 @@ fn with_property(mut spec: TableSpec, key: &str, value: &str) -> Result<TableSpe
     let (name, word) = (key.to_ascii_lowercase(), value.to_ascii_lowercase());
     let interval = || json!(word.trim_start_matches("interval").trim());
     let (field, value) = match name.as_str() {
-        "delta.enablechangedatafeed" => ("change_data_feed", json!(word)),
+        CHANGE_FEED => ("change_data_feed", json!(word)),
         "delta.deletedfileretentionduration" => ("deleted_file_retention", interval()),
         "delta.logretentionduration" => ("log_retention", interval()),
-        "pipelines.cdc.tombstonegcthresholdinseconds" => {
-            ("tombstone_retention", json!(format!("{value}s")))
+        TOMBSTONE_RETENTION => ("tombstone_retention", json!(format!("{value}s"))),
+        name if is_always_on(name, value) => return Ok(spec),
+        "delta.appendonly"
+            if word == "false"
+                || matches!(spec.mode, TableMode::Append | TableMode::InsertOnly) =>
+        {
+            spec.properties.insert(APPEND_ONLY.to_owned(), word);
+            return Ok(spec);
         }
-        name if ALWAYS_ON.contains(&name) && word == "true" => return Ok(spec),
+        name if is_inert(name) => {
+            spec.properties.insert(key.to_owned(), value.to_owned());
+            return Ok(spec);
+        }
         name => match name.split_once('.') {
-            Some(("delta" | "pipelines", _) | ("tidegate", "name" | "location")) => {
-                return Err(unsupported(&format!("table property {key} = {value}")));
+            Some(("delta", _) | ("tidegate", "name" | "location")) => {
+                return Err(
+                    unsupported(&format!("table property {key} = {value}")).with_hint("remove it")
+                );
             }
             Some(("tidegate", field)) => (
                 field,

@@ -133,7 +133,8 @@ impl Converter {
             .iter_mut()
             .zip(batch.column(1).as_primitive::<UInt64Type>())
         {
-            if id.is_some_and(|id| !self.seen.insert(id)) {
+            // As in Databricks Runtime 16, a match counts only if a clause applies to it.
+            if clause.is_some() && id.is_some_and(|id| !self.seen.insert(id)) {
                 if self.matches == Matches::Unique {
                     return Err(multiple_matches());
                 }

@@ -26,7 +26,6 @@ use crate::error::{from_arrow, from_datafusion};
 use crate::functions::{Function, table_type};
 use crate::plan::Planner;
 use crate::sources::{ROW_ID, scan_of};
-use crate::syntax::Fragment;
 use crate::syntax::statement::{Action, Merge, MergeClause, When};
 
 /// Never NULL in a source row, whose other columns may all be.
@@ -37,7 +36,7 @@ pub(super) async fn edits(
     target: &Arc<Target>,
     merge: &Merge,
 ) -> Result<RowEdits> {
-    let (source, memory) = materialize(planner, &merge.source).await?;
+    let (source, memory) = materialize(planner, merge).await?;
     let (source_columns, target_columns) = (
         Arc::clone(source.schema()),
         Arc::clone(target.rows(None)?.schema()),
@@ -136,10 +135,10 @@ fn matches(clauses: &[MergeClause]) -> Matches {
 
 async fn materialize(
     planner: &mut Planner<'_>,
-    source: &Fragment,
+    merge: &Merge,
 ) -> Result<(LogicalPlanBuilder, MemoryReservation)> {
     let plan = planner
-        .query(&source.between(&format!("SELECT *, true AS {IN_SOURCE} FROM "), "")?)
+        .query(&merge.source_query(&format!("*, true AS {IN_SOURCE}"))?)
         .await?;
     let name = plan
         .schema()

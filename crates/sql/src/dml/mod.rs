@@ -3,7 +3,9 @@
 //! `target` knows the columns and builds assignments, `merge` builds the join, and `edits` converts result rows.
 
 mod edits;
+mod evolution;
 mod merge;
+mod refresh;
 mod target;
 
 use std::sync::Arc;
@@ -17,28 +19,29 @@ use tidegate_apply::edit::{RowEdit, RowEditor, RowEdits};
 use tidegate_change::Result;
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_query::Scan;
-use tidegate_server::Sink;
 use tidegate_server::access::Permission;
 
 use crate::engine::Context;
 use crate::error::{from_datafusion, invalid};
 use crate::execution::spawn;
-use crate::outcome::{Outcome, rows_of};
+use crate::outcome::{Outcome, expectation_notes, rows_of};
 use crate::plan::Planner;
+use crate::script::settings::EVOLVES_SCHEMA;
 use crate::syntax::Fragment;
 use crate::syntax::statement::{Action, Dml, DmlKind, InsertColumns};
+use crate::views::check_no_view;
 use edits::{EditQuery, Matches};
 use target::Target;
 
 /// The column of a DML result that counts all changed rows.
 pub(crate) const AFFECTED_ROWS: &str = "num_affected_rows";
 
-pub(crate) async fn run(context: &Context, statement: Dml) -> Result<Outcome> {
-    let (host, operation) = (&context.engine.host, operation(&statement.kind));
-    let table = context
-        .session
-        .namespace
-        .table(&statement.table, &host.reader().await?);
+pub(crate) async fn run(context: &Context, mut statement: Dml) -> Result<Outcome> {
+    let (reader, operation) = (
+        context.engine.host.reader().await?,
+        operation(&statement.kind),
+    );
+    let table = context.session.namespace.table(&statement.table, &reader);
     if let Some((view, _)) = context.session.view(&statement.table) {
         return Err(invalid(format!(
             "{operation} expects a table, but {view} is a view"
@@ -48,20 +51,28 @@ pub(crate) async fn run(context: &Context, statement: Dml) -> Result<Outcome> {
     if !matches!(statement.kind, DmlKind::Insert { .. }) {
         context.caller.require(Permission::Read(&table))?;
     }
+    check_no_view(&reader, &table)?;
+    if let DmlKind::Merge(merge) = &mut statement.kind {
+        merge.evolves_schema |= context.session.flag(EVOLVES_SCHEMA) == Some(true);
+        if merge.evolves_schema {
+            evolution::evolve(context, &table, merge).boxed().await?;
+        }
+    }
+    edit(context, &table, statement).await
+}
+
+/// Runs a statement on a table that the caller may write.
+pub(crate) async fn edit(context: &Context, table: &str, statement: Dml) -> Result<Outcome> {
     let editor = Arc::new(Editor {
         context: context.clone(),
-        table: table.clone(),
+        table: table.to_owned(),
         statement,
     });
-    let writer = host.writer().await?;
+    let writer = context.engine.host.writer().await?;
     let result = writer
-        .edit(&table, editor, context.retry_key.clone())
+        .edit(table, editor, context.retry_key.clone())
         .boxed()
         .await?;
-    let sink = host
-        .node()
-        .map_or_else(|| Sink::embedded(writer), Sink::node);
-    sink.maintain(&table).boxed().await;
     let (counts, version) = (result.counters, result.version);
     let (inserted, updated, deleted) = (
         counts.inserted,
@@ -85,13 +96,15 @@ pub(crate) async fn run(context: &Context, statement: Dml) -> Result<Outcome> {
         format!(
             "{table} version {version}: {inserted} inserted, {updated} updated, {deleted} deleted"
         ),
-    ))
+    )
+    .with_notes(expectation_notes(&result.expectations)))
 }
 
 /// The name in Delta's history.
 fn operation(kind: &DmlKind) -> &'static str {
     match kind {
-        DmlKind::Insert { .. } => "WRITE",
+        DmlKind::Insert { .. } | DmlKind::Refresh { .. } => "WRITE",
+        DmlKind::Truncate => "DELETE",
         DmlKind::Modify {
             action: Action::Delete,
             ..
@@ -151,27 +164,50 @@ impl Editor {
                     .boxed()
                     .await
             }
+            DmlKind::Truncate => {
+                modify(&mut planner, &target, &Action::Delete, None)
+                    .boxed()
+                    .await
+            }
             DmlKind::Insert {
-                overwrite,
+                overwrite: false,
                 columns,
                 query,
-            } => {
-                let inserts = insert(&mut planner, &target, columns, query)
+            } => insert(&mut planner, &target, columns, query).boxed().await,
+            DmlKind::Insert { columns, query, .. } => {
+                overwrite(&mut planner, &target, columns, query)
                     .boxed()
-                    .await?;
-                if !overwrite {
-                    return Ok(inserts);
-                }
-                Ok(inserts
-                    .chain(
-                        modify(&mut planner, &target, &Action::Delete, None)
+                    .await
+            }
+            DmlKind::Refresh {
+                query,
+                keeps_equal_rows,
+            } => {
+                let edits = overwrite(&mut planner, &target, &InsertColumns::ByPosition, query);
+                match (edits.boxed().await?, keeps_equal_rows) {
+                    (edits, true) => {
+                        refresh::differences(&mut planner, &target, edits)
                             .boxed()
-                            .await?,
-                    )
-                    .boxed())
+                            .await
+                    }
+                    (edits, false) => Ok(edits),
+                }
             }
         }
     }
+}
+
+async fn overwrite(
+    planner: &mut Planner<'_>,
+    target: &Arc<Target>,
+    columns: &InsertColumns,
+    query: &Fragment,
+) -> Result<RowEdits> {
+    let inserts = insert(planner, target, columns, query).boxed().await?;
+    let deletes = modify(planner, target, &Action::Delete, None)
+        .boxed()
+        .await?;
+    Ok(inserts.chain(deletes).boxed())
 }
 
 async fn modify(

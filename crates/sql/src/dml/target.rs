@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
-use arrow::datatypes::{Field, SchemaRef};
+use arrow::datatypes::{DataType, Field, SchemaRef};
 use datafusion::common::{Column, DFSchema, ScalarValue, TableReference};
+use datafusion::functions::core::expr_fn::{get_field, named_struct};
 use datafusion::logical_expr::{Expr, LogicalPlanBuilder, lit};
 use tidegate_apply::edit::needs_stored_values;
 use tidegate_change::spec::ResolvedSpec;
@@ -12,18 +13,21 @@ use tidegate_change::{Code, Error, Result, TableSpec, json};
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_query::{Scan, ScanPlan};
 
-use crate::ddl::{find_column, is_not_null};
-use crate::error::{from_arrow, from_datafusion, invalid, unsupported};
+use crate::ddl::{APPEND_ONLY, find_column, is_not_null};
+use crate::error::{from_arrow, from_datafusion, invalid, unknown_column};
 use crate::execution::Deadline;
 use crate::functions::Function;
 use crate::plan::Planner;
 use crate::sources::{TableRows, scan_of};
-use crate::syntax::statement::{Action, Dml, Values};
+use crate::syntax::statement::{Action, Dml, DmlKind, Values};
+use crate::views::DEFINITION;
 
 pub(super) struct Target {
     name: String,
     qualifier: TableReference,
     spec: TableSpec,
+    /// Whether `*` skips the columns that the source lacks.
+    evolves_schema: bool,
     pub(super) scan: Scan,
     pub(super) visible: SchemaRef,
     /// The visible columns, then the hidden ones.
@@ -36,6 +40,7 @@ impl Target {
         let resolved: Option<ResolvedSpec> = scan.snapshot.domain(SPEC_DOMAIN)?;
         let resolved =
             resolved.ok_or_else(|| Error::corrupt(format!("table {name} has no spec")))?;
+        check_allowed(&resolved.spec, &statement.kind)?;
         let layout = resolved.layout()?;
         let qualifier = match &statement.alias {
             Some(alias) => TableReference::bare(alias.to_ascii_lowercase()),
@@ -45,6 +50,7 @@ impl Target {
             name: name.to_owned(),
             qualifier,
             spec: resolved.spec,
+            evolves_schema: matches!(&statement.kind, DmlKind::Merge(own) if own.evolves_schema),
             scan,
             visible: layout.table_schema(),
             stored: layout.file_schema(),
@@ -89,12 +95,14 @@ impl Target {
                 assigned = self.star(except, source)?;
             }
             Action::Insert(Values::Assigned(values)) | Action::Update(Values::Assigned(values)) => {
+                let mut paths = Vec::new();
                 for (name, value) in values {
-                    assigned.push((
-                        self.assigned_name(name)?,
+                    paths.push((
+                        self.assigned_path(name),
                         planner.expression(value, scope).await?,
                     ));
                 }
+                assigned = self.whole_columns(&paths, matches!(action, Action::Update(_)))?;
             }
         }
         self.assign(assigned, !matches!(action, Action::Insert(_)))
@@ -104,6 +112,7 @@ impl Target {
         let except = except
             .iter()
             .map(|name| find_column(&self.visible, name))
+            .filter(|found| found.is_ok() || !self.evolves_schema)
             .collect::<Result<Vec<_>>>()?;
         let names = self.visible.fields().iter().map(|field| field.name());
         let value = |name: &String| {
@@ -115,6 +124,10 @@ impl Target {
         };
         names
             .filter(|name| !except.contains(name) && !self.is_delete_flag(name))
+            .filter(|name| {
+                !self.evolves_schema
+                    || source.has_column_with_unqualified_name(&name.to_ascii_lowercase())
+            })
             .map(value)
             .collect()
     }
@@ -123,15 +136,38 @@ impl Target {
         self.spec.is_soft_delete() && matches!(column, "is_deleted" | "deleted_at")
     }
 
-    fn assigned_name(&self, name: &[String]) -> Result<String> {
-        match name {
-            [column] => Ok(column.clone()),
-            [.., table, column] if table.eq_ignore_ascii_case(self.qualifier.table()) => {
-                Ok(column.clone())
+    /// A column and its struct fields, without the name of the table.
+    fn assigned_path<'a>(&self, name: &'a [String]) -> &'a [String] {
+        let qualifiers = name.split_last().map_or(name, |(_, qualifiers)| qualifiers);
+        let is_table = |own: &String| own.eq_ignore_ascii_case(self.qualifier.table());
+        let table = qualifiers.iter().position(is_table);
+        let is_column = |name: &String| find_column(&self.visible, name).is_ok();
+        let path = table.map(|position| &name[position + 1..]);
+        path.filter(|path| is_column(&path[0]) || !is_column(&name[0]))
+            .unwrap_or(name)
+    }
+
+    /// Combines the assignments to the fields of a struct into one to its column.
+    fn whole_columns(
+        &self,
+        paths: &[Assigned<'_>],
+        is_update: bool,
+    ) -> Result<Vec<(String, Expr)>> {
+        for (path, _) in paths {
+            find_column(&self.visible, &path[0])?;
+            if path.len() > 1 && !is_update {
+                return Err(invalid(format!(
+                    "INSERT expects a column, found the field {}",
+                    path.join(".")
+                )));
             }
-            _ => Err(unsupported(&format!("an assignment to {}", name.join(".")))
-                .with_hint("assign a whole column of the target table")),
         }
+        let mut columns = Vec::new();
+        for field in self.visible.fields() {
+            let value = assigned_value(field, self.column(field.name()), paths)?;
+            columns.extend(value.map(|value| (field.name().clone(), value)));
+        }
+        Ok(columns)
     }
 
     /// A value for each visible column: the assigned one, or else the stored one or the default.
@@ -205,4 +241,78 @@ impl Target {
         }
         RecordBatch::try_new(Arc::clone(&self.visible), columns.to_vec()).map_err(from_arrow)
     }
+}
+
+/// The path of a column or field, and its new value.
+type Assigned<'a> = (&'a [String], Expr);
+
+/// The new value of a column or field, if one of the paths starts with its name.
+fn assigned_value(field: &Field, old: Expr, paths: &[Assigned<'_>]) -> Result<Option<Expr>> {
+    let name = field.name();
+    let below = paths
+        .iter()
+        .filter(|(path, _)| path[0].eq_ignore_ascii_case(name));
+    let below: Vec<_> = below
+        .map(|(path, value)| (&path[1..], value.clone()))
+        .collect();
+    match (below.as_slice(), field.data_type()) {
+        ([], _) => Ok(None),
+        ([([], value)], _) => Ok(Some(value.clone())),
+        _ if below.iter().any(|(path, _)| path.is_empty()) => {
+            Err(invalid(format!("column {name} is assigned twice")))
+        }
+        (_, DataType::Struct(members)) => {
+            let names: Vec<_> = members.iter().map(|own| own.name().clone()).collect();
+            let is_known = |name: &String| names.iter().any(|own| own.eq_ignore_ascii_case(name));
+            if let Some((path, _)) = below.iter().find(|(path, _)| !is_known(&path[0])) {
+                return Err(unknown_column(&format!("{name}.{}", path[0]), &names));
+            }
+            let mut arguments = Vec::new();
+            for member in members {
+                let old = get_field(old.clone(), member.name().as_str());
+                let convert = Function::Assign(member.name().clone(), member.data_type().clone());
+                let new = assigned_value(member, old.clone(), &below)?;
+                arguments.extend([
+                    lit(member.name()),
+                    new.map_or(old, |new| convert.call(vec![new])),
+                ]);
+            }
+            Ok(Some(named_struct(arguments)))
+        }
+        _ => Err(invalid(format!(
+            "cannot assign a field of {name}, which is not a struct"
+        ))),
+    }
+}
+
+fn check_allowed(spec: &TableSpec, kind: &DmlKind) -> Result<()> {
+    let table = &spec.name;
+    let only_inserts = match kind {
+        DmlKind::Refresh { .. } => return Ok(()),
+        DmlKind::Insert { overwrite, .. } => !overwrite,
+        DmlKind::Merge(merge) => merge
+            .clauses
+            .iter()
+            .all(|own| matches!(own.action, Action::Insert(_))),
+        DmlKind::Modify { .. } | DmlKind::Truncate => false,
+    };
+    if spec.properties.contains_key(DEFINITION) {
+        return Err(invalid(format!(
+            "expected a table, but {table} is a materialized view"
+        ))
+        .with_hint("change its inputs, and refresh it"));
+    }
+    if !only_inserts
+        && spec
+            .properties
+            .get(APPEND_ONLY)
+            .is_some_and(|value| value == "true")
+    {
+        return Err(Error::new(
+            Code::AppendOnly,
+            format!("table {table} only accepts inserts"),
+        )
+        .with_hint(format!("set its property {APPEND_ONLY} to false")));
+    }
+    Ok(())
 }

@@ -9,13 +9,14 @@ use datafusion::catalog::TableProvider;
 use datafusion::datasource::MemTable;
 use futures::FutureExt;
 use serde_json::Value;
-use tidegate_change::{BatchResult, Error, Result, Snapshot, json, types};
+use tidegate_change::{BatchResult, Error, Result, Snapshot, TableSpec, json, types};
 use tidegate_query::output::{OutputFormat, row_writer};
 use tidegate_server::{ApplyOptions, ProducerSequence, SourceArgument};
 
-use super::target::Events;
+use super::target::{Events, Target};
 use crate::engine::Context;
 use crate::error::{from_arrow, from_datafusion, invalid, unsupported};
+use crate::functions::convert;
 use crate::plan::{Planner, first_column};
 use crate::session::exists;
 use crate::syntax::Fragment;
@@ -44,7 +45,12 @@ impl Version {
     }
 }
 
-pub(super) async fn run(context: &Context, table: &str, flow: &Flow) -> Result<Vec<BatchResult>> {
+pub(super) async fn run(
+    context: &Context,
+    target: &Target,
+    flow: &Flow,
+) -> Result<Vec<BatchResult>> {
+    let table = target.name.as_str();
     let (writer, reader) = (
         context.engine.host.writer().await?,
         context.engine.host.reader().await?,
@@ -68,7 +74,7 @@ pub(super) async fn run(context: &Context, table: &str, flow: &Flow) -> Result<V
     };
     let version = match &flow.kind {
         FlowKind::Append | FlowKind::Changes => None,
-        FlowKind::Snapshots { version: None } => Some(next_number(context, table).await?),
+        FlowKind::Snapshots { version: None } => Some(implicit_version(context, target).await?),
         FlowKind::Snapshots { version: Some(_) } if flow.once => {
             return Err(unsupported("ONCE together with WITH VERSION"));
         }
@@ -78,11 +84,11 @@ pub(super) async fn run(context: &Context, table: &str, flow: &Flow) -> Result<V
             let mut results = Vec::new();
             while let Some(version) = context
                 .deadline
-                .bound(next_version(context, table, query).boxed())
+                .bound(next_version(context, target, query).boxed())
                 .await?
             {
                 results.push(
-                    apply(context, table, flow, Some(version), options.clone())
+                    apply(context, target, flow, Some(version), options.clone())
                         .boxed()
                         .await?,
                 );
@@ -95,28 +101,43 @@ pub(super) async fn run(context: &Context, table: &str, flow: &Flow) -> Result<V
         }
     };
     Ok(vec![
-        apply(context, table, flow, version, options)
+        apply(context, target, flow, version, options)
             .boxed()
             .await?,
     ])
 }
 
-/// Without `WITH VERSION`, snapshots are numbered from 1.
-async fn next_number(context: &Context, table: &str) -> Result<Version> {
-    let last = last_version(context, table).await?;
-    let number = if last.is_empty() {
-        Some(0)
+/// Without `WITH VERSION`, a snapshot has the time of its run if the table's bounds are timestamps, and else the next
+/// number from 1.
+async fn implicit_version(context: &Context, target: &Target) -> Result<Version> {
+    let data_type = target.version_type()?.unwrap_or(DataType::Int64);
+    let value = if matches!(data_type, DataType::Timestamp(..)) {
+        let mut planner = Planner::open(context).await?;
+        let plan = planner
+            .query(&Fragment::of("SELECT current_timestamp()")?)
+            .await?;
+        let row = planner.result(plan).await?.next_batch().await?;
+        Arc::clone(
+            row.ok_or_else(|| Error::internal("the time has no value"))?
+                .column(0),
+        )
     } else {
-        json::value_at(&last, 0)?.as_i64()
+        let last = last_version(context, &target.name).await?;
+        let number = match last.is_empty() {
+            true => Some(0),
+            false => json::value_at(&last, 0)?.as_i64(),
+        };
+        let number = number.filter(|_| data_type.is_integer()).ok_or_else(|| {
+            let table = &target.name;
+            invalid(format!(
+                "table {table} needs WITH VERSION: its versions are neither integers nor timestamps"
+            ))
+        })?;
+        json::scalar(&DataType::Int64, &number.saturating_add(1).into())?
     };
-    let number = number.ok_or_else(|| {
-        invalid(format!(
-            "table {table} needs WITH VERSION: its versions are not numbers"
-        ))
-    })?;
     Ok(Version {
         column: "version".to_owned(),
-        value: json::scalar(&DataType::Int64, &number.saturating_add(1).into())?,
+        value: convert(&value, &data_type, false).map_err(from_arrow)?,
     })
 }
 
@@ -139,10 +160,14 @@ async fn last_version(context: &Context, table: &str) -> Result<ArrayRef> {
 }
 
 /// The result of `WITH VERSION`, unless it is empty, NULL or the last version again.
-async fn next_version(context: &Context, table: &str, query: &Fragment) -> Result<Option<Version>> {
+async fn next_version(
+    context: &Context,
+    target: &Target,
+    query: &Fragment,
+) -> Result<Option<Version>> {
     let last = Version {
         column: first_column(query)?,
-        value: last_version(context, table).await?,
+        value: last_version(context, &target.name).await?,
     };
     let mut planner = Planner::open(context).await?;
     planner.provided.insert(LAST_VERSION, last.relation()?);
@@ -157,18 +182,54 @@ async fn next_version(context: &Context, table: &str, query: &Fragment) -> Resul
                 .with_hint("select the lowest version after last_snapshot_version()"),
         );
     }
-    let value = Arc::clone(row.column(0));
+    let value = match target.version_type()? {
+        Some(data_type) => convert(row.column(0), &data_type, false).map_err(from_arrow)?,
+        None => Arc::clone(row.column(0)),
+    };
     Ok((value.is_valid(0) && *value != *last.value).then_some(Version { value, ..last }))
+}
+
+/// The spec of the table, without running the snapshot's query.
+pub(super) async fn plan_spec(
+    context: &Context,
+    target: &Target,
+    flow: &Flow,
+) -> Result<TableSpec> {
+    let mut planner = Planner::open(context).await?;
+    let mut version_type = target.version_type()?;
+    if let FlowKind::Snapshots {
+        version: Some(query),
+    } = &flow.kind
+    {
+        let mut version = Version {
+            column: first_column(query)?,
+            value: last_version(context, &target.name).await?,
+        };
+        planner.provided.insert(LAST_VERSION, version.relation()?);
+        let plan = planner.query(query).await?;
+        let found = planner.result_schema(&plan)?.field(0).data_type().clone();
+        version.value = new_empty_array(version_type.get_or_insert(found));
+        planner
+            .provided
+            .insert(CURRENT_VERSION, version.relation()?);
+    }
+    let plan = planner.query(&flow.query).await?;
+    let events = Events::of(flow, &*planner.result_schema(&plan)?)?;
+    let mut fields = events.fields(target, flow)?;
+    if let (FlowKind::Snapshots { .. }, Some(data_type)) = (&flow.kind, version_type) {
+        fields["snapshot_version_type"] = types::type_name(&data_type)?.into();
+    }
+    events.table_spec(target, &fields)
 }
 
 async fn apply(
     context: &Context,
-    table: &str,
+    target: &Target,
     flow: &Flow,
     version: Option<Version>,
     mut options: ApplyOptions,
 ) -> Result<BatchResult> {
-    let mut planner = Planner::open(context).await?;
+    let (table, mut planner) = (target.name.as_str(), Planner::open(context).await?);
     if let Some(version) = &version {
         planner
             .provided
@@ -176,7 +237,7 @@ async fn apply(
     }
     let plan = context.deadline.bound(planner.query(&flow.query)).await?;
     let events = Events::of(flow, &*planner.result_schema(&plan)?)?;
-    let mut fields = events.fields(flow)?;
+    let mut fields = events.fields(target, flow)?;
     if let Some(Version { value, .. }) = version {
         fields["snapshot_version_type"] = types::type_name(value.data_type())?.into();
         let text = match json::value_at(&value, 0)? {
@@ -204,7 +265,9 @@ async fn apply(
         staged.write(&batch)?;
     }
     staged.finish()?;
-    events.ensure_table(context, table, &fields).await?;
+    // An earlier snapshot of this run may have created the table.
+    let target = Target::open(context, table).await?;
+    events.ensure_table(context, &target, &fields).await?;
     writer
         .apply(
             table,

@@ -1,6 +1,6 @@
 //! A flow that reads a stream, as a pipeline named `flow-TABLE-NAME`.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use datafusion::logical_expr::{Expr, LogicalPlan};
@@ -10,21 +10,28 @@ use tidegate_change::{BatchResult, Code, Digest, Error, Result};
 use tidegate_pipeline::{Host, PipelineSpec};
 
 use super::plain_name;
-use super::target::Events;
+use super::target::{Events, Target};
 use super::transform::{Binding, HEADER, SqlTransformer};
 use crate::engine::Context;
 use crate::error::invalid;
-use crate::plan::Planner;
 use crate::plan::streams::{StreamSource, columns_property};
-use crate::session::exists;
+use crate::plan::{Destination, Planner};
+use crate::session::View;
 use crate::sources::FEED_COLUMNS;
-use crate::syntax::statement::Flow;
-use crate::syntax::{Fragment, quote_name};
+use crate::syntax::Fragment;
+use crate::syntax::statement::{Flow, FlowKind};
+
+/// How a flow's query can run.
+pub(super) enum Plan {
+    Incremental(Box<Planned>),
+    /// Only over all rows of its tables, for this reason.
+    Whole(Error),
+}
 
 /// What planning found out about a flow.
-struct Planned {
+pub(super) struct Planned {
     source: StreamSource,
-    events: Events,
+    pub(super) events: Events,
     /// None if the engine can read the files itself, and can then quarantine invalid records.
     transform: Option<String>,
 }
@@ -38,29 +45,37 @@ async fn pipeline_host(context: &Context) -> Result<Host> {
         Some(node) => Host::node(node),
         None => Host::embedded(context.engine.host.writer().await?),
     };
-    Ok(host.with_transformer(Arc::new(SqlTransformer(Arc::clone(&context.engine.state)))))
+    Ok(host.with_transformer(Arc::new(SqlTransformer {
+        state: Arc::clone(&context.engine.state),
+        view_counts: Some(context.view_counts.clone()),
+    })))
+}
+
+/// Infers the columns of files from a sample, or from all of them if the query needs more.
+pub(super) async fn plan(context: &Context, target: &Target, flow: &Flow) -> Result<Plan> {
+    let attempt = |reads_all_files| {
+        let planning = find_stream(context, target, flow, reads_all_files);
+        context.deadline.bound(planning.boxed())
+    };
+    match attempt(false).await {
+        Err(error) if error.code() == Code::UnknownColumn => attempt(true).await,
+        planned => planned,
+    }
 }
 
 /// Processes what is new. On a node, the pipeline then keeps running.
-pub(super) async fn run(context: &Context, table: &str, flow: &Flow) -> Result<Vec<BatchResult>> {
-    let planned = match context
-        .deadline
-        .bound(plan(context, table, flow, false).boxed())
-        .await
-    {
-        Err(error) if error.code() == Code::UnknownColumn => {
-            context
-                .deadline
-                .bound(plan(context, table, flow, true).boxed())
-                .await
-        }
-        planned => planned,
-    };
+pub(super) async fn run(
+    context: &Context,
+    target: &Target,
+    flow: &Flow,
+    planned: Planned,
+) -> Result<Vec<BatchResult>> {
+    let table = target.name.as_str();
     let Planned {
         source,
         mut events,
         transform,
-    } = planned?;
+    } = planned;
     let (origin, source) = match source {
         StreamSource::Table { table: from, .. } if from == table => {
             return Err(invalid("a flow cannot stream from its own target"));
@@ -69,14 +84,12 @@ pub(super) async fn run(context: &Context, table: &str, flow: &Flow) -> Result<V
             table.clone(),
             json!({"format": "flat", "delta": table, "starting_version": start}),
         ),
-        StreamSource::Files { path, options } => {
-            events
-                .properties
-                .insert(columns_property(&path), json!(options.columns).to_string());
-            (
-                path.clone(),
-                json!({"format": "flat", "path": path, "file_format": options.format}),
-            )
+        StreamSource::Files(options) => {
+            let (origin, columns) = (options.origin(), json!(options.columns).to_string());
+            events.properties.insert(columns_property(&origin), columns);
+            let source =
+                json!({"format": "flat", "path": options.path, "file_format": options.format});
+            (origin, source)
         }
     };
     let unnamed = Digest::of(origin.as_bytes()).to_hex()[..8].to_owned();
@@ -84,7 +97,7 @@ pub(super) async fn run(context: &Context, table: &str, flow: &Flow) -> Result<V
     let text = definition(&name, &source, table, transform.as_deref());
     let spec = PipelineSpec::from_yaml(&text)?;
     events
-        .ensure_table(context, table, &events.fields(flow)?)
+        .ensure_table(context, target, &events.fields(target, flow)?)
         .await?;
     let host = pipeline_host(context).await?;
     let report = match context.engine.host.node() {
@@ -109,15 +122,10 @@ fn definition(name: &str, source: &Value, table: &str, transform: Option<&str>) 
         .to_string()
 }
 
-/// Finds the stream: a relation marked `STREAM`, else the first one of a view so marked, else the first of all.
-async fn plan(
-    context: &Context,
-    table: &str,
-    flow: &Flow,
-    reads_all_files: bool,
-) -> Result<Planned> {
+/// Whether the clauses of a flow name a column of the change feed.
+fn uses_feed(flow: &Flow) -> bool {
     let clauses = &flow.clauses;
-    let is_feed = FEED_COLUMNS.iter().any(|column| {
+    FEED_COLUMNS.iter().any(|column| {
         clauses
             .deletes
             .iter()
@@ -127,50 +135,63 @@ async fn plan(
                 .iter()
                 .flatten()
                 .any(|name| name.eq_ignore_ascii_case(column))
-    });
+    })
+}
+
+/// Finds the stream: a relation marked `STREAM`, else the first one of a view so marked, else the first of all.
+async fn find_stream(
+    context: &Context,
+    target: &Target,
+    flow: &Flow,
+    reads_all_files: bool,
+) -> Result<Plan> {
+    let is_feed = uses_feed(flow);
     for (is_implicit, is_first) in [(false, false), (true, false), (false, true)] {
         let mut binding = Binding {
             is_implicit,
             is_first,
             is_feed,
+            destination: match flow.kind {
+                FlowKind::Append => Destination::Table(target.name.clone()),
+                _ => Destination::Changes,
+            },
+            user: context.user.clone(),
+            variables: context.session.variables.clone(),
             ..Binding::default()
         };
         let mut planner = Planner::open(context).await?;
         binding.configure(&mut planner.streams);
         planner.streams.reads_all_files = reads_all_files;
-        planner.streams.target_properties = Some(match exists(&planner.reader, table) {
-            true => {
-                planner
-                    .reader
-                    .resolved(table)
-                    .boxed()
-                    .await?
-                    .spec
-                    .properties
-            }
-            false => Default::default(),
-        });
+        let properties = target
+            .stored
+            .as_ref()
+            .map(|own| own.spec.properties.clone());
+        planner.streams.target_properties = Some(properties.unwrap_or_default());
         let plan = planner.query(&flow.query).await?;
         let Some(source) = planner.streams.source.clone() else {
             continue;
         };
-        planner.streams.check(&plan)?;
+        match planner.streams.check(&plan, &binding.destination) {
+            Err(error) if !planner.streams.has_transient_source => return Ok(Plan::Whole(error)),
+            checked => checked?,
+        };
         let events = Events::of(flow, &*planner.result_schema(&plan)?)?;
-        events.fields(flow)?;
+        events.fields(target, flow)?;
         let mut is_direct = false;
-        if let StreamSource::Files { options, .. } = &source {
+        if let StreamSource::Files(options) = &source {
             is_direct = options.are_defaults()
                 && planner.used_views.is_empty()
+                && planner.streams.tested.is_empty()
                 && selects_everything(&plan, &flow.query);
-            binding.files = options.clone();
+            binding.files = options.as_ref().clone();
         }
         let transform =
             (!is_direct).then(|| script(context, &binding, &planner.used_views, &events.query));
-        return Ok(Planned {
+        return Ok(Plan::Incremental(Box::new(Planned {
             source,
             events,
             transform,
-        });
+        })));
     }
     Err(Error::new(
         Code::InvalidExpression,
@@ -205,23 +226,11 @@ fn selects_everything(plan: &LogicalPlan, query: &Fragment) -> bool {
 fn script(
     context: &Context,
     binding: &Binding,
-    views: &BTreeSet<String>,
+    views: &BTreeMap<String, View>,
     query: &Fragment,
 ) -> String {
     let mut lines = vec![format!("{HEADER}{}", json!(binding))];
-    for (name, view) in context
-        .session
-        .views
-        .iter()
-        .filter(|(name, _)| views.contains(*name))
-    {
-        lines.push(format!(
-            "USE {}; CREATE TEMPORARY VIEW {} AS {};",
-            view.namespace.to_sql(),
-            quote_name(name),
-            view.sql
-        ));
-    }
+    lines.extend(views.iter().map(|(name, view)| view.to_sql(name)));
     lines.push(format!(
         "USE {}; {}",
         context.session.namespace.to_sql(),

@@ -9,15 +9,20 @@ mod target;
 mod transform;
 
 use futures::FutureExt;
-use tidegate_change::{BatchResult, Counters, Result};
+use tidegate_change::{
+    BatchResult, Counters, ExpectationCounts, ExpectationReport, Result, TableSpec,
+};
 use tidegate_server::access::Permission;
 
-use crate::ddl::alter_table;
+use crate::ddl::{alter_table, without_effect};
 use crate::engine::Context;
-use crate::outcome::Outcome;
+use crate::outcome::{Outcome, expectation_notes};
 use crate::session::exists;
-use crate::syntax::statement::{Flow, FlowKind, Name, TableDefinition};
+use crate::syntax::statement::{Flow, FlowKind, Name, TableDefinition, ViewDefinition};
+use crate::views::{self, Materialization};
+use continuous::Plan;
 pub(crate) use continuous::drop_all;
+use target::Target;
 pub use transform::transformer;
 
 /// A streaming table gets its keys from its first flow, so until then only the session knows it.
@@ -30,6 +35,7 @@ pub(crate) async fn declare(
     let reader = context.engine.host.reader().await?;
     let table = context.session.namespace.table(&name, &reader);
     context.caller.require(Permission::Write(&table))?;
+    let notes = without_effect(&definition);
     let properties = TableDefinition {
         properties: definition.properties.clone(),
         ..TableDefinition::default()
@@ -38,35 +44,92 @@ pub(crate) async fn declare(
         .session
         .declared
         .insert(table.to_ascii_lowercase(), definition);
-    match flow {
-        Some(flow) => create(context, *flow).await,
+    let outcome = match flow {
+        Some(flow) => run(context, *flow, true).boxed().await,
         None if exists(&reader, &table) => {
-            alter_table(
-                &*context.engine.host.writer().await?,
-                &reader,
-                &table,
-                &properties,
-            )
-            .await
+            let writer = context.engine.host.writer().await?;
+            alter_table(&writer, &reader, &table, &properties.for_dataset()).await
         }
         None => Outcome::status(format!(
             "declared streaming table {table}; its first flow creates it"
         )),
-    }
+    };
+    Ok(outcome?.with_notes(notes))
 }
 
 pub(crate) async fn create(context: &Context, flow: Flow) -> Result<Outcome> {
+    run(context, flow, false).boxed().await
+}
+
+fn is_batch(flow: &Flow) -> bool {
+    flow.once || matches!(flow.kind, FlowKind::Snapshots { .. })
+}
+
+/// A flow that is part of its table's statement is the table's only one. If its query spans batches, the table can
+/// therefore be recomputed like a materialized view.
+fn as_view(target: &Target, flow: &Flow, is_inline: bool) -> Option<ViewDefinition> {
+    (is_inline && matches!(flow.kind, FlowKind::Append)).then(|| ViewDefinition {
+        replace: true,
+        if_not_exists: false,
+        definition: target.definition.clone().unwrap_or_default(),
+        query: flow.query.clone(),
+    })
+}
+
+async fn run(context: &Context, flow: Flow, is_inline: bool) -> Result<Outcome> {
     let table = context
         .session
         .namespace
         .table(&flow.target, &context.engine.host.reader().await?);
     // A flow runs on without its caller.
     context.caller.require_on(Permission::Admin, &table)?;
-    let results = match flow.once || matches!(flow.kind, FlowKind::Snapshots { .. }) {
-        true => batches::run(context, &table, &flow).boxed().await?,
-        false => continuous::run(context, &table, &flow).boxed().await?,
-    };
-    Outcome::status(summary(&table, &results))
+    let target = Target::open(context, &table).await?;
+    let (view, flow) = (as_view(&target, &flow, is_inline), target.complete(flow)?);
+    if is_batch(&flow) {
+        let results = batches::run(context, &target, &flow).boxed().await?;
+        return Outcome::status(summary(&table, &results));
+    }
+    match (continuous::plan(context, &target, &flow).await?, view) {
+        (Plan::Incremental(planned), _) => {
+            let results = continuous::run(context, &target, &flow, *planned)
+                .boxed()
+                .await?;
+            Outcome::status(summary(&table, &results))
+        }
+        (Plan::Whole(_), Some(view)) => {
+            views::materialize(context, flow.target, view, true)
+                .boxed()
+                .await
+        }
+        (Plan::Whole(error), None) => Err(error),
+    }
+}
+
+/// The spec that a flow would give its table.
+pub(crate) async fn plan_spec(
+    context: &Context,
+    table: &str,
+    flow: &Flow,
+    is_inline: bool,
+) -> Result<TableSpec> {
+    let target = Target::open(context, table).await?;
+    let (view, flow) = (
+        as_view(&target, flow, is_inline),
+        target.complete(flow.clone())?,
+    );
+    if is_batch(&flow) {
+        return batches::plan_spec(context, &target, &flow).boxed().await;
+    }
+    match (continuous::plan(context, &target, &flow).await?, view) {
+        (Plan::Incremental(own), _) => own
+            .events
+            .table_spec(&target, &own.events.fields(&target, &flow)?),
+        (Plan::Whole(_), Some(view)) => Ok(Materialization::plan(context, table, &view, true)
+            .boxed()
+            .await?
+            .spec),
+        (Plan::Whole(error), None) => Err(error),
+    }
 }
 
 fn summary(table: &str, results: &[BatchResult]) -> String {
@@ -89,6 +152,11 @@ fn summary(table: &str, results: &[BatchResult]) -> String {
         "{table} version {}: {events} events, {inserted} inserted, {updated} updated, {deleted} deleted, {quarantined} quarantined",
         last.version
     )];
+    let mut report = ExpectationReport::new();
+    for result in results {
+        ExpectationCounts::add_all(&mut report, &result.expectations);
+    }
+    lines.extend(expectation_notes(&report));
     lines.extend(
         results
             .iter()

@@ -3,20 +3,26 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow::datatypes::Schema;
+use arrow::datatypes::{DataType, Schema};
 use futures::FutureExt;
 use serde_json::{Value, json};
-use tidegate_change::spec::{ResolvedSpec, alter};
-use tidegate_change::{Result, TableSpec};
+use tidegate_change::spec::{
+    Dialect, Expectation, OnViolation, ResolvedSpec, ScdType, SchemaEvolution, TableMode, alter,
+};
+use tidegate_change::{Code, Error, Result, TableSpec, types};
 use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
 
 use crate::ddl::{columns_of, find_column, parse_spec};
 use crate::engine::Context;
 use crate::error::{invalid, unsupported};
 use crate::session::exists;
-use crate::sources::FEED_COLUMNS;
-use crate::syntax::Fragment;
+use crate::sources::{FEED_COLUMNS, RESCUED_DATA};
 use crate::syntax::statement::{Choice, Flow, FlowKind, TableDefinition};
+use crate::syntax::{Fragment, quote_name};
+use crate::views::{DEFINITION, check_no_view};
+
+/// The expectation that a flow's `WHERE` clause becomes.
+const WHERE_RULE: &str = "WHERE";
 
 /// The engine adds these to an SCD type 2 table; Databricks has them declared.
 const HISTORY_COLUMNS: [&str; 2] = ["__START_AT", "__END_AT"];
@@ -32,13 +38,73 @@ fn event_name(column: &str) -> String {
     }
 }
 
+/// A streaming table, as far as it is known before a flow runs.
+pub(super) struct Target {
+    pub(super) name: String,
+    /// What the session declared.
+    pub(super) definition: Option<TableDefinition>,
+    pub(super) stored: Option<ResolvedSpec>,
+}
+
+impl Target {
+    pub(super) async fn open(context: &Context, table: &str) -> Result<Self> {
+        let reader = context.engine.host.reader().await?;
+        check_no_view(&reader, table)?;
+        let declared = context.session.declared.get(&table.to_ascii_lowercase());
+        Ok(Self {
+            name: table.to_owned(),
+            definition: declared.cloned().map(TableDefinition::for_dataset),
+            stored: match exists(&reader, table) {
+                true => Some(reader.resolved(table).boxed().await?),
+                false => None,
+            },
+        })
+    }
+
+    /// Adds the generated columns to a flow's query.
+    pub(super) fn complete(&self, mut flow: Flow) -> Result<Flow> {
+        let columns = self.definition.iter().flat_map(|own| &own.columns);
+        let items = columns.filter_map(|own| {
+            Some(format!(
+                "{} AS {}",
+                own.generated.as_ref()?,
+                quote_name(&own.name)
+            ))
+        });
+        let items: Vec<_> = items.collect();
+        if !items.is_empty() {
+            flow.query = flow
+                .query
+                .between(&format!("SELECT *, {} FROM (", items.join(", ")), ")")?;
+        }
+        Ok(flow)
+    }
+
+    /// The type of snapshot versions: the table's own, or else the declared type of `__START_AT`.
+    pub(super) fn version_type(&self) -> Result<Option<DataType>> {
+        if let Some(stored) = &self.stored {
+            return stored.spec.version_type().map(Some);
+        }
+        let mut columns = self.definition.iter().flat_map(|own| &own.columns);
+        let start = columns.find(|own| {
+            own.name.eq_ignore_ascii_case(HISTORY_COLUMNS[0]) && !own.type_name.is_empty()
+        });
+        start
+            .map(|own| types::parse_type(&own.type_name))
+            .transpose()
+    }
+}
+
 /// The events of a flow: their query and columns.
 pub(super) struct Events {
     pub(super) query: Fragment,
     /// Properties that the flow stores in its target.
     pub(super) properties: BTreeMap<String, String>,
     columns: Schema,
-    feed_columns: Vec<String>,
+    /// The columns that are only stored if `COLUMNS` lists them.
+    auxiliary: Vec<String>,
+    /// The condition that every event must satisfy.
+    condition: Option<Fragment>,
 }
 
 impl Events {
@@ -82,7 +148,12 @@ impl Events {
             query,
             properties: BTreeMap::new(),
             columns: Schema::new(fields.collect::<Vec<_>>()),
-            feed_columns: feed.into_iter().map(event_name).collect(),
+            auxiliary: feed
+                .into_iter()
+                .map(event_name)
+                .chain(flow.clauses.computed.clone())
+                .collect(),
+            condition: flow.clauses.condition.clone(),
         })
     }
 
@@ -98,22 +169,33 @@ impl Events {
     fn choose(&self, choice: Option<&Choice>) -> Result<[Option<Vec<String>>; 2]> {
         Ok(match choice {
             Some(Choice::Only(names)) => [Some(self.all(names)?), None],
-            Some(Choice::Except(names)) if !names.is_empty() => [None, Some(self.all(names)?)],
-            _ => [None, None],
+            Some(Choice::Except(names)) => {
+                // Databricks adds this column to more tables than Tidegate does.
+                let exists = |name: &&String| *name != RESCUED_DATA || self.column(name).is_ok();
+                let names: Vec<_> = names.iter().filter(exists).cloned().collect();
+                [None, Some(self.all(&names)?).filter(|own| !own.is_empty())]
+            }
+            None => [None, None],
         })
     }
 
     /// The spec fields that the flow determines.
-    pub(super) fn fields(&self, flow: &Flow) -> Result<Value> {
+    pub(super) fn fields(&self, target: &Target, flow: &Flow) -> Result<Value> {
         let clauses = &flow.clauses;
         let mode = match flow.kind {
             FlowKind::Append => return Ok(json!({"mode": "append"})),
             FlowKind::Changes => "cdc",
             FlowKind::Snapshots { .. } => "snapshot",
         };
+        let dialect = target
+            .stored
+            .as_ref()
+            .map_or(Dialect::Spark, |own| own.spec.dialect);
         let condition = |own: &Option<Fragment>| {
-            own.as_ref()
-                .map(|own| own.to_spec_sql(&|name| self.column(name).ok()))
+            own.as_ref().map(|own| match dialect {
+                Dialect::Spark => own.to_renamed_sql(event_name),
+                Dialect::Legacy => own.to_spec_sql(&|name| self.column(name).ok()),
+            })
         };
         let sequence = clauses
             .sequence
@@ -122,7 +204,7 @@ impl Events {
             .transpose()?;
         let [tracked, untracked] = self.choose(clauses.tracked.as_ref())?;
         let [kept, mut dropped] = self.choose(clauses.columns.as_ref())?;
-        for column in self.feed_columns.iter().filter(|_| kept.is_none()) {
+        for column in self.auxiliary.iter().filter(|_| kept.is_none()) {
             let dropped = dropped.get_or_insert_default();
             dropped.retain(|own| own != column);
             dropped.push(column.clone());
@@ -148,33 +230,44 @@ impl Events {
         }))
     }
 
-    /// Creates the target, or checks that the existing one has these fields.
+    /// Creates the target, or alters it.
     pub(super) async fn ensure_table(
         &self,
         context: &Context,
-        table: &str,
+        target: &Target,
         fields: &Value,
     ) -> Result<()> {
-        let (writer, reader) = (
+        let (spec, writer) = (
+            self.table_spec(target, fields)?,
             context.engine.host.writer().await?,
-            context.engine.host.reader().await?,
         );
-        let definition = context
-            .session
-            .declared
-            .get(&table.to_ascii_lowercase())
-            .cloned()
-            .unwrap_or_default();
-        if !exists(&reader, table) {
-            let spec = self.spec(json!({"name": table}), fields, definition, &[])?;
-            return writer.create_table(spec).boxed().await.map(drop);
+        match target.stored {
+            None => writer.create_table(spec).boxed().await.map(drop),
+            Some(_) => writer
+                .alter_table(&target.name, spec)
+                .boxed()
+                .await
+                .map(drop),
         }
-        let stored: ResolvedSpec = reader.resolved(table).boxed().await?;
-        let known: Vec<_> = stored
-            .columns
-            .iter()
-            .map(|known| known.column.name.as_str())
-            .collect();
+    }
+
+    /// The target's spec with these fields. Those of an existing table must not change.
+    pub(super) fn table_spec(&self, target: &Target, fields: &Value) -> Result<TableSpec> {
+        let Some(stored) = &target.stored else {
+            return self.spec(
+                json!({"name": target.name, "dialect": "spark"}),
+                fields,
+                target,
+            );
+        };
+        if stored.spec.properties.contains_key(DEFINITION) {
+            let table = &target.name;
+            return Err(Error::new(
+                Code::TableExists,
+                format!("table {table} is recomputed, so it cannot have a flow"),
+            )
+            .with_hint(format!("run DROP TABLE {table} first")));
+        }
         let mut base = json!(stored.spec);
         if stored.spec.schema.is_none() {
             base["schema"] = stored
@@ -183,65 +276,107 @@ impl Events {
                 .map(|known| json!(known.column))
                 .collect();
         }
-        let spec = self.spec(base, fields, definition, &known)?;
+        let spec = self.spec(base, fields, target)?;
         let hint = "all flows into a table must have the clauses that it was created with; to change them, drop the table";
-        alter::alter(&stored, spec.clone()).map_err(|error| error.with_hint(hint))?;
-        writer.alter_table(table, spec).boxed().await.map(drop)
+        alter::alter(stored, spec.clone()).map_err(|error| error.with_hint(hint))?;
+        Ok(spec)
     }
 
-    /// Declared columns come first and determine their types; the source provides the others.
-    fn spec(
-        &self,
-        mut base: Value,
-        fields: &Value,
-        mut definition: TableDefinition,
-        known: &[&str],
-    ) -> Result<TableSpec> {
+    fn spec(&self, mut base: Value, fields: &Value, target: &Target) -> Result<TableSpec> {
         for (name, value) in fields.as_object().into_iter().flatten() {
             base[name] = value.clone();
         }
         let mut spec = parse_spec(&base)?;
         spec.properties.extend(self.properties.clone());
+        let mut definition = target.definition.clone().unwrap_or_default();
+        let has_history = spec.stored_as_scd_type == ScdType::Two;
         let is_own = |name: &str| {
-            !HISTORY_COLUMNS
-                .iter()
-                .any(|own| own.eq_ignore_ascii_case(name))
+            !has_history
+                || !HISTORY_COLUMNS
+                    .iter()
+                    .any(|own| own.eq_ignore_ascii_case(name))
         };
         let primary_key: Vec<_> = definition
             .primary_key
             .drain(..)
             .filter(|name| is_own(name))
             .collect();
-        if !primary_key.is_empty() && self.all(&primary_key)? != spec.keys {
+        let is_key = |name: &String| spec.keys.iter().any(|own| own.eq_ignore_ascii_case(name));
+        // Without KEYS, a primary key only documents the table, as in Databricks.
+        if spec.mode != TableMode::Append
+            && !primary_key.is_empty()
+            && !spec
+                .keys
+                .iter()
+                .all(|key| primary_key.iter().any(|own| own.eq_ignore_ascii_case(key)))
+        {
             return Err(invalid(
-                "the PRIMARY KEY of a streaming table must equal the KEYS of its flow",
+                "the PRIMARY KEY of a streaming table must contain the KEYS of its flow",
             ));
         }
         definition.columns.retain(|column| is_own(&column.name));
-        for column in &mut definition.columns {
-            column.name = self
-                .column(&column.name)
-                .unwrap_or_else(|_| column.name.clone());
-            if column.not_null && !spec.keys.contains(&column.name) {
-                return Err(unsupported(&format!(
-                    "NOT NULL on non-key column {} of a streaming table",
+        for column in definition
+            .columns
+            .iter()
+            .filter(|own| own.not_null && !is_key(&own.name))
+        {
+            if !spec.ignore_null_updates.is_off() || spec.columns_to_update.is_some() {
+                let what = format!(
+                    "NOT NULL on column {} of a table with partial updates",
                     column.name
-                )));
+                );
+                return Err(unsupported(&what));
             }
+            definition.expectations.push(Expectation {
+                name: format!("{} NOT NULL", column.name),
+                expect: format!("{} IS NOT NULL", quote_name(&column.name)),
+                on_violation: OnViolation::Fail,
+            });
+        }
+        spec.expectations
+            .retain(|own| target.definition.is_none() && own.name != WHERE_RULE);
+        definition
+            .expectations
+            .extend(self.condition.iter().map(|own| Expectation {
+                name: WHERE_RULE.to_owned(),
+                expect: own.to_sql(),
+                on_violation: OnViolation::Fail,
+            }));
+        for rule in &mut definition.expectations {
+            rule.expect = Fragment::of(&rule.expect)?.to_renamed_sql(event_name);
+        }
+        self.add_columns(&mut spec, &mut definition, target.stored.as_ref())?;
+        definition.apply_to(spec)
+    }
+
+    /// Leaves the columns that the table lacks in the definition. Declared ones come first and determine their types.
+    fn add_columns(
+        &self,
+        spec: &mut TableSpec,
+        definition: &mut TableDefinition,
+        stored: Option<&ResolvedSpec>,
+    ) -> Result<()> {
+        let found = columns_of(&self.columns)?;
+        for column in &mut definition.columns {
+            let name = self.column(&column.name);
+            if column.type_name.is_empty() {
+                let name = self.column(&column.name)?;
+                let same = found.iter().filter(|own| own.name == name);
+                column.type_name = same.map(|own| own.type_name.as_str()).collect();
+            }
+            column.name = name.unwrap_or_else(|_| column.name.clone());
             for stored in spec
                 .schema
                 .iter_mut()
                 .flatten()
-                .filter(|stored| stored.name == column.name)
+                .filter(|own| own.name == column.name)
             {
                 stored.type_name.clone_from(&column.type_name);
             }
         }
-        // The source's later columns are left to the table's schema evolution.
-        for column in columns_of(&self.columns)?
-            .into_iter()
-            .filter(|_| known.is_empty())
-        {
+        let takes_columns = stored.is_none_or(|own| own.columns.is_empty())
+            || spec.schema_evolution != SchemaEvolution::None;
+        for column in found.into_iter().filter(|_| takes_columns) {
             if definition
                 .columns
                 .iter()
@@ -250,9 +385,14 @@ impl Events {
                 definition.columns.push(column);
             }
         }
-        definition
-            .columns
-            .retain(|column| !known.contains(&column.name.as_str()));
-        definition.apply_to(spec)
+        let is_known = |name: &str| {
+            stored.is_some_and(|own| {
+                own.column(name).is_some()
+                    || own.find_column(name).is_some()
+                    || own.is_dropped(name)
+            }) || spec.source.columns.contains_key(name)
+        };
+        definition.columns.retain(|column| !is_known(&column.name));
+        Ok(())
     }
 }

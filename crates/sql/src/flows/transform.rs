@@ -1,5 +1,6 @@
 //! A pipeline's `transform`: a query over one batch, after any number of `USE` and temporary views.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use datafusion::execution::SessionState;
@@ -11,14 +12,14 @@ use tidegate_pipeline::{TransformInput, Transformer};
 use tidegate_query::Rows;
 use tidegate_server::Reader;
 use tidegate_server::access::Caller;
-use tidegate_server::statements::QueryFiles;
 
 use crate::engine::{Context, Engine};
 use crate::error::{at, invalid};
 use crate::execution::{session_state, spawn};
-use crate::plan::Planner;
 use crate::plan::streams::Streams;
-use crate::sources::{FileOptions, StreamedRows, read_files};
+use crate::plan::{Destination, Planner, ViewCounts};
+use crate::session::Variable;
+use crate::sources::{FileOptions, Files, Inference, StreamedRows};
 use crate::syntax::statement::Statement;
 use crate::syntax::{self, Located};
 
@@ -34,6 +35,13 @@ pub(super) struct Binding {
     pub(super) is_first: bool,
     pub(super) is_feed: bool,
     pub(super) files: FileOptions,
+    #[serde(default)]
+    pub(super) destination: Destination,
+    /// The creator of the flow, and the variables of their session.
+    #[serde(default)]
+    pub(super) user: String,
+    #[serde(default)]
+    pub(super) variables: BTreeMap<String, Variable>,
 }
 
 impl Binding {
@@ -48,14 +56,18 @@ impl Binding {
 /// # Errors
 /// If the memory pool cannot be set up.
 pub fn transformer(memory_bytes: u64) -> Result<Arc<dyn Transformer>> {
-    Ok(Arc::new(SqlTransformer(Arc::new(session_state(
-        memory_bytes,
-        None,
-    )?))))
+    Ok(Arc::new(SqlTransformer {
+        state: Arc::new(session_state(memory_bytes, None)?),
+        view_counts: None,
+    }))
 }
 
 #[derive(Debug)]
-pub(super) struct SqlTransformer(pub(super) Arc<SessionState>);
+pub(super) struct SqlTransformer {
+    pub(super) state: Arc<SessionState>,
+    /// The counts of the statement that runs the flow, if one does.
+    pub(super) view_counts: Option<ViewCounts>,
+}
 
 impl Transformer for SqlTransformer {
     fn transform<'a: 'f, 'b: 'f, 'c: 'f, 'f>(
@@ -78,16 +90,11 @@ impl SqlTransformer {
         Box::pin(async move {
             let engine = Engine {
                 host: Arc::new(reader.clone()),
-                state: Arc::clone(&self.0),
+                state: Arc::clone(&self.state),
             };
-            let rows = spawn(
-                run(
-                    engine.context(Caller::unrestricted()),
-                    sql.to_owned(),
-                    input,
-                )
-                .boxed(),
-            );
+            let mut context = engine.context(Caller::unrestricted());
+            context.view_counts = self.view_counts.clone().unwrap_or_default();
+            let rows = spawn(run(context, sql.to_owned(), input).boxed());
             rows.await.map_err(|error| error.context("transform"))
         })
     }
@@ -100,7 +107,7 @@ async fn run(mut context: Context, sql: String, input: TransformInput) -> Result
         .and_then(|line| line.strip_prefix(HEADER))
         .filter(|json| json.starts_with('{'));
     let binding = header.map(serde_json::from_str::<Binding>).transpose();
-    let binding = binding
+    let mut binding = binding
         .map_err(|e| invalid("invalid flow header").with_source(e))?
         .unwrap_or_default();
     let mut script = syntax::parse(&sql, 0)?;
@@ -117,16 +124,29 @@ async fn run(mut context: Context, sql: String, input: TransformInput) -> Result
             .apply(statement)
             .map_err(|error| at(*start, error))?;
     }
+    if header.is_some() {
+        context.user.clone_from(&binding.user);
+        context.session.variables.clone_from(&binding.variables);
+    }
     let mut planner = Planner::open(&context).await?;
     binding.configure(&mut planner.streams);
     planner.streams.is_named = header.is_none();
     planner.streams.input = Some(match input {
         TransformInput::Rows(rows) => StreamedRows::once("batch".to_owned(), rows),
         TransformInput::Files(files) => {
-            read_files(QueryFiles::local(files), &binding.files, usize::MAX).await?
+            let files = Files::of(&files, &binding.files)?;
+            binding
+                .files
+                .infer(&files, Inference::Later)
+                .boxed()
+                .await?;
+            files.rows(&binding.files)?
         }
     });
-    let plan = planner.query(&query).await?;
-    planner.streams.check(&plan)?;
+    let mut plan = planner.query(&query).await?;
+    let identity = planner.streams.check(&plan, &binding.destination)?;
+    if let (Some(columns), Destination::Table(table)) = (identity, &binding.destination) {
+        plan = planner.new_rows(plan, &columns, table).boxed().await?;
+    }
     Ok(context.deadline.stream(planner.result(plan).await?))
 }

@@ -8,14 +8,19 @@
 mod catalog;
 mod clauses;
 mod columns;
+mod expectations;
+mod incremental;
 mod operators;
 mod relations;
 mod results;
 mod rewrite;
 pub(crate) mod streams;
 mod table_functions;
+mod variables;
+mod views;
 
-use std::collections::{BTreeSet, HashMap};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
@@ -29,16 +34,15 @@ use tidegate_query::Scan;
 use tidegate_server::Reader;
 
 use crate::engine::Context;
-use crate::error::invalid;
 use crate::session::{Namespace, View};
 use crate::syntax::Fragment;
 use catalog::Catalog;
 pub(crate) use columns::first_column;
+pub(crate) use expectations::ViewCounts;
+pub(crate) use incremental::Destination;
 use rewrite::Rewriter;
-use streams::{StreamSource, Streams};
-
-/// Views that may be nested in each other.
-const VIEW_DEPTH_MAX: usize = 32;
+use streams::Streams;
+pub(crate) use variables::assign;
 
 /// Plans the queries and expressions of one statement.
 pub(crate) struct Planner<'a> {
@@ -50,8 +54,15 @@ pub(crate) struct Planner<'a> {
     /// Table functions without arguments that the statement provides.
     pub(crate) provided: HashMap<&'static str, Arc<dyn TableProvider>>,
     pub(crate) streams: Streams,
-    pub(crate) used_views: BTreeSet<String>,
-    namespace: &'a Namespace,
+    /// The temporary views of the session that the statement reads.
+    pub(crate) used_views: BTreeMap<String, View>,
+    /// The temporary views in scope: those of the session, or those that a permanent view stores.
+    views: Cow<'a, BTreeMap<String, View>>,
+    namespace: Namespace,
+    /// Whether the result depends on nothing but the `pinned` versions.
+    is_repeatable: bool,
+    /// The lowercase columns of all relations.
+    columns: HashSet<String>,
     open_views: Vec<String>,
     relations: usize,
     /// The spelling of result columns, by lowercase name.
@@ -68,10 +79,13 @@ impl<'a> Planner<'a> {
             reader,
             state,
             pinned: HashMap::new(),
-            provided: HashMap::new(),
+            provided: context.provided.clone(),
             streams: Streams::default(),
-            used_views: BTreeSet::new(),
-            namespace: &context.session.namespace,
+            used_views: BTreeMap::new(),
+            views: Cow::Borrowed(&context.session.views),
+            namespace: context.session.namespace.clone(),
+            is_repeatable: true,
+            columns: HashSet::new(),
             open_views: Vec::new(),
             relations: 0,
             spellings: HashMap::new(),
@@ -84,8 +98,12 @@ impl<'a> Planner<'a> {
     ) -> BoxFuture<'b, Result<LogicalPlan>> {
         Box::pin(async move {
             self.streams.note(query);
-            let mut tree = ast::Expr::Subquery(query.query()?);
-            self.prepare(&mut tree).await?.subquery(tree)
+            let (bound, variables) = self.bind(query)?;
+            let mut tree = ast::Expr::Subquery(bound.query()?);
+            let plan = self.prepare(&mut tree).await?.subquery(tree)?;
+            self.check_variables(query, &variables, &|_| false)?;
+            self.note_functions(&plan)?;
+            Ok(plan)
         })
     }
 
@@ -94,13 +112,16 @@ impl<'a> Planner<'a> {
         expression: &Fragment,
         schema: &DFSchema,
     ) -> Result<Expr> {
-        self.parsed_expression(expression.expression()?, schema)
-            .await
+        let (bound, variables) = self.bind(expression)?;
+        let planned = self.parsed_expression(bound.expression()?, schema).await?;
+        let is_column = |name: &str| schema.has_column_with_unqualified_name(name);
+        self.check_variables(expression, &variables, &is_column)?;
+        Ok(planned)
     }
 
     /// The rows of a query that is nothing but `VALUES`.
     pub(crate) async fn values(&mut self, query: &Fragment) -> Result<Option<Vec<Vec<Expr>>>> {
-        let query = query.query()?;
+        let query = self.bind(query)?.0.query()?;
         clauses::check_query(&query)?;
         let (ast::SetExpr::Values(values), None, None, None) = (
             *query.body,
@@ -153,33 +174,5 @@ impl<'a> Planner<'a> {
             );
         }
         Ok(catalog)
-    }
-
-    pub(crate) async fn view(&mut self, name: &str, view: &'a View) -> Result<LogicalPlan> {
-        if self.open_views.iter().any(|open| open == name)
-            || self.open_views.len() >= VIEW_DEPTH_MAX
-        {
-            return Err(invalid(format!(
-                "view {name} is recursive or nested too deeply"
-            )));
-        }
-        let query = Fragment::of(&view.sql)?;
-        self.used_views.insert(name.to_owned());
-        self.open_views.push(name.to_owned());
-        let outer = std::mem::replace(&mut self.namespace, &view.namespace);
-        let plan = self.query(&query).await;
-        self.namespace = outer;
-        self.open_views.pop();
-        plan.map_err(|error| error.context(format!("view {name}")))
-    }
-
-    /// Reports the errors of a view when it is defined. One that streams files is checked by its flow, which
-    /// knows their columns.
-    pub(crate) async fn check_view(&mut self, name: &str, query: &Fragment) -> Result<()> {
-        self.open_views.push(name.to_ascii_lowercase());
-        match self.query(query).await {
-            Err(_) if matches!(self.streams.source, Some(StreamSource::Files { .. })) => Ok(()),
-            planned => planned.map(drop),
-        }
     }
 }

@@ -16,9 +16,10 @@ use tidegate_server::access::Permission;
 use super::Planner;
 use super::rewrite::Relation;
 use crate::error::{at, from_datafusion, invalid, unsupported};
-use crate::inspect;
+use crate::session::find_view;
 use crate::sources::{StreamedRows, TableRows};
 use crate::syntax::HISTORY;
+use crate::{inspect, views};
 
 /// Relations of one statement, those of its views included.
 const RELATIONS_MAX: usize = 500;
@@ -42,13 +43,15 @@ impl Planner<'_> {
                 "the statement reads more than {RELATIONS_MAX} relations"
             )));
         }
-        let view = self
-            .context
-            .session
-            .view(&relation.name)
-            .filter(|_| relation.arguments.is_none());
-        let is_stream = view.is_none() && self.streams.selects(&relation);
-        let is_table = view.is_none() && relation.arguments.is_none();
+        let is_call = relation.arguments.is_some();
+        let view = find_view(&self.views, &relation.name).filter(|_| !is_call);
+        let view = view.map(|(name, view)| (name.clone(), view.clone()));
+        let name = self.namespace.table(&relation.name, &self.reader);
+        let stored_view =
+            views::table_of(&self.reader, &name).filter(|_| !is_call && view.is_none());
+        let is_view = view.is_some() || stored_view.is_some();
+        let is_stream = !is_view && self.streams.selects(&relation);
+        let is_table = !is_view && !is_call;
         if relation.version.is_some() && (!is_table || is_stream) {
             return Err(unsupported("time travel on a view, a function or a stream"));
         }
@@ -56,9 +59,20 @@ impl Planner<'_> {
         if !takes_options && !relation.options.is_empty() {
             return Err(unsupported("WITH (...) on anything but STREAM(table)"));
         }
+        self.is_repeatable &= !is_call && relation.version.is_none();
+        self.streams.takes_next |= is_view && relation.is_stream && self.streams.is_implicit;
         if let Some((name, view)) = view {
-            self.streams.takes_next |= relation.is_stream && self.streams.is_implicit;
-            return Ok(Arc::new(ViewTable::new(self.view(name, view).await?, None)));
+            return Ok(Arc::new(ViewTable::new(
+                self.view(&name, &view).await?,
+                None,
+            )));
+        }
+        if let Some(table) = stored_view {
+            self.context.caller.require(Permission::Read(&name))?;
+            return Ok(Arc::new(ViewTable::new(
+                self.stored_view(&name, &table).await?,
+                None,
+            )));
         }
         if is_stream {
             return self.stream(relation).await;
@@ -74,18 +88,28 @@ impl Planner<'_> {
             return self.history(name).await;
         }
         let table = self.readable(&relation.name)?;
-        let scan = match relation.version {
-            None => self.latest(&table).await?,
-            Some(as_of) => {
-                let version = self.version(&table, as_of).await?;
-                self.scan(&table, Some(version)).await?
-            }
+        let Some(as_of) = relation.version else {
+            return self.current(table).await;
         };
+        let version = self.version(&table, as_of).await?;
+        let scan = self.scan(&table, Some(version)).await?;
+        self.remember(scan.snapshot.schema().arrow());
+        Ok(Arc::new(TableRows::visible(table, scan)))
+    }
+
+    /// The latest rows of a table.
+    pub(super) async fn current(&mut self, table: String) -> Result<Provider> {
+        if let Some(columns) = self.context.assumed.get(&table.to_ascii_lowercase()) {
+            self.remember(columns);
+            return Ok(Arc::new(StreamedRows::new(table, columns, Vec::new())));
+        }
+        let scan = self.latest(&table).await?;
         self.remember(scan.snapshot.schema().arrow());
         Ok(Arc::new(TableRows::visible(table, scan)))
     }
 
     async fn history(&mut self, name: &[String]) -> Result<Provider> {
+        self.is_repeatable = false;
         let table = self.namespace.table(name, &self.reader);
         self.context.caller.require(Permission::Inspect(&table))?;
         let mut rows = Box::pin(inspect::history(&self.reader, &table, None)).await?;
@@ -150,6 +174,7 @@ impl Planner<'_> {
     /// Notes how a relation spells its columns.
     pub(super) fn remember(&mut self, schema: &Schema) {
         for field in schema.fields() {
+            self.columns.insert(field.name().to_ascii_lowercase());
             self.spellings
                 .entry(field.name().to_ascii_lowercase())
                 .or_insert_with(|| field.name().clone());

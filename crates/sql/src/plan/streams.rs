@@ -6,19 +6,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use datafusion::datasource::source_as_provider;
-use datafusion::logical_expr::{JoinType, LogicalPlan};
+use arrow::datatypes::{Field, Schema};
+use datafusion::logical_expr::LogicalPlan;
 use tidegate_change::{Code, Error, Result};
 use tidegate_query::{ChangesStart, FeedBounds, Rows, stream_changes};
-use tidegate_server::statements::QueryFiles;
 
 use super::Planner;
 use super::relations::Provider;
 use super::rewrite::Relation;
 use crate::error::unsupported;
-use crate::sources::{
-    FEED_COLUMNS, FileOptions, StreamedRows, TableRows, inserts_only, read_files,
-};
+use crate::sources::{FEED_COLUMNS, FileOptions, Files, Inference, StreamedRows, inserts_only};
 use crate::syntax::Fragment;
 
 /// The name of the batch in a pipeline's `transform`.
@@ -34,10 +31,7 @@ pub(crate) enum StreamSource {
         is_feed: bool,
         start: Option<i64>,
     },
-    Files {
-        path: String,
-        options: FileOptions,
-    },
+    Files(Box<FileOptions>),
 }
 
 #[derive(Default)]
@@ -57,7 +51,11 @@ pub(crate) struct Streams {
     /// Whether columns are inferred from all files, because the known ones did not suffice.
     pub(crate) reads_all_files: bool,
     pub(crate) source: Option<StreamSource>,
-    opened: Vec<Provider>,
+    /// Whether some stream is files or a change feed, which cannot be read again from its start.
+    pub(crate) has_transient_source: bool,
+    pub(super) opened: Vec<Provider>,
+    /// The views with expectations, and their queries.
+    pub(crate) tested: Vec<(Provider, LogicalPlan)>,
 }
 
 /// The table property that holds the inferred columns of a directory.
@@ -82,144 +80,114 @@ impl Streams {
         }
         std::mem::take(&mut self.takes_next) || relation.is_stream || is_called("cloud_files")
     }
+}
 
-    /// Checks that the result does not depend on how the stream is cut into batches.
-    pub(crate) fn check(&self, plan: &LogicalPlan) -> Result<()> {
-        if self.opened.len() == 1 && self.reads(plan)? == 1 {
-            return Ok(());
-        }
-        let hint = match self.is_named {
-            true => "select FROM source",
-            false => {
-                "mark one relation of the FROM clause with STREAM, and use one flow for each source"
-            }
-        };
-        Err(unsupported("a flow that does not read exactly one stream").with_hint(hint))
-    }
-
-    fn reads(&self, plan: &LogicalPlan) -> Result<usize> {
-        if let LogicalPlan::TableScan(scan) = plan {
-            let is_stream = |provider| {
-                self.opened
-                    .iter()
-                    .any(|stream| Arc::ptr_eq(stream, &provider))
-            };
-            return match scan.source.get_logical_plan() {
-                Some(view) => self.reads(&view),
-                None => Ok(source_as_provider(&scan.source).is_ok_and(is_stream).into()),
-            };
-        }
-        let reads = plan
-            .inputs()
-            .into_iter()
-            .map(|input| self.reads(input))
-            .collect::<Result<Vec<_>>>()?;
-        let is_row_wise = match plan {
-            LogicalPlan::Projection(_)
-            | LogicalPlan::Filter(_)
-            | LogicalPlan::SubqueryAlias(_)
-            | LogicalPlan::Unnest(_) => true,
-            LogicalPlan::Join(join) => match join.join_type {
-                JoinType::Inner => true,
-                JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti => {
-                    reads.last() == Some(&0)
-                }
-                JoinType::Right => reads.first() == Some(&0),
-                _ => false,
-            },
-            _ => false,
-        };
-        match reads.iter().sum() {
-            count if count == 0 || is_row_wise => Ok(count),
-            _ => Err(unsupported("an operation across the rows of a stream (aggregate, window, DISTINCT, sort, LIMIT, UNION or outer join)")
-                .with_hint("a flow can filter, compute columns and join lookup tables; AUTO CDC deduplicates by itself")),
-        }
-    }
+/// A table stores `_change_type` as `source_change_type`, and so on. Returns the columns with their first names.
+fn with_feed_names(columns: &Schema) -> Schema {
+    let fields = columns.fields().iter().map(|field| {
+        let name = field.name().strip_prefix("source");
+        let name = name
+            .filter(|own| FEED_COLUMNS.contains(own))
+            .unwrap_or_else(|| field.name());
+        Field::new(name, field.data_type().clone(), true)
+    });
+    Schema::new(fields.collect::<Vec<_>>())
 }
 
 impl Planner<'_> {
+    pub(crate) fn check_no_stream(&self) -> Result<()> {
+        self.streams
+            .source
+            .as_ref()
+            .map_or(Ok(()), |_| Err(outside_of_flow()))
+    }
+
     pub(super) async fn stream(&mut self, relation: Relation) -> Result<Provider> {
         let source = match self.streams.is_named {
             true => None,
             false => Some(self.stream_source(relation).await?),
         };
+        let appended = match &source {
+            Some(StreamSource::Table {
+                table,
+                is_feed: false,
+                ..
+            }) => Some(table.clone()),
+            _ => None,
+        };
+        if let Some(table) = appended
+            .clone()
+            .filter(|_| self.context.reads_streams_whole)
+        {
+            return self.current(table).await;
+        }
         self.streams.source.clone_from(&source);
-        let rows = match (self.streams.input.clone(), source) {
-            (
-                Some(input),
-                Some(StreamSource::Table {
-                    table,
-                    is_feed: false,
-                    ..
-                }),
-            ) => inserts_only(&table, &input)?,
-            (Some(input), _) => input,
-            (None, Some(StreamSource::Files { path, options })) => {
-                self.file_columns(path, options).await?
+        self.streams.has_transient_source |= appended.is_none();
+        let mut rows = match (self.streams.input.clone(), &appended, source) {
+            (Some(input), Some(table), _) => inserts_only(table, &input)?,
+            (Some(input), None, _) => input,
+            (None, Some(table), _) => {
+                let columns = self.table_columns(table).await?;
+                StreamedRows::new(
+                    format!("inserts into {table}"),
+                    &Arc::new(columns),
+                    Vec::new(),
+                )
             }
-            (
-                None,
-                Some(StreamSource::Table {
-                    table,
-                    is_feed: true,
-                    ..
-                }),
-            ) => {
+            (None, _, Some(StreamSource::Files(options))) => self.file_columns(*options).await?,
+            (None, _, Some(StreamSource::Table { table, .. })) => {
                 let log = self.reader.log(&table)?;
                 let rows: Rows = Box::pin(stream_changes(&log, ChangesStart::Table, false))
                     .await?
                     .rows;
                 StreamedRows::once(format!("changes of {table}"), rows)
             }
-            (None, Some(StreamSource::Table { table, .. })) => {
-                let scan = self.latest(&table).await?;
-                self.remember(scan.snapshot.schema().arrow());
-                return Ok(self.opened(Arc::new(TableRows::visible(table, scan))));
-            }
-            (None, None) => return Err(unsupported("source outside of a pipeline")),
+            (None, _, None) => return Err(unsupported("source outside of a pipeline")),
         };
+        if appended.is_some() && self.streams.wants_feed {
+            rows.columns = Arc::new(with_feed_names(&rows.columns));
+        }
         self.remember(&rows.columns);
         Ok(self.opened(Arc::new(rows)))
     }
 
+    async fn table_columns(&mut self, table: &str) -> Result<Schema> {
+        match self.context.assumed.get(&table.to_ascii_lowercase()) {
+            Some(columns) => Ok(columns.as_ref().clone()),
+            None => Ok(self
+                .latest(table)
+                .await?
+                .snapshot
+                .schema()
+                .arrow()
+                .as_ref()
+                .clone()),
+        }
+    }
+
     /// The columns of streamed files. They are inferred once, because processed files may be archived.
-    async fn file_columns(
-        &mut self,
-        path: String,
-        mut options: FileOptions,
-    ) -> Result<StreamedRows> {
-        let properties = self
-            .streams
-            .target_properties
-            .as_ref()
-            .ok_or_else(outside_of_flow)?;
+    async fn file_columns(&mut self, mut options: FileOptions) -> Result<StreamedRows> {
+        let properties = self.streams.target_properties.as_ref();
         let stored = properties
-            .get(&columns_property(&path))
-            .filter(|_| !options.is_fixed);
+            .ok_or_else(outside_of_flow)?
+            .get(&columns_property(&options.origin()));
+        let stored = stored.filter(|_| !options.is_fixed);
         stored.map_or(Ok(()), |stored| options.recall(stored))?;
-        let files = match options.is_fixed || (stored.is_some() && !self.streams.reads_all_files) {
-            true => QueryFiles::local(Vec::new()),
-            false => self
-                .context
-                .engine
-                .host
-                .files(&path)
-                .await
-                .map_err(|error| match error.code() {
-                    Code::NotFound => error.with_hint(
-                        "add a file to infer the columns from, or specify schema => '...'",
-                    ),
-                    _ => error,
-                })?,
-        };
-        let sampled = if self.streams.reads_all_files {
-            usize::MAX
-        } else {
-            SAMPLED_FILES
-        };
-        let rows = read_files(files, &options, sampled).await?;
-        options.pin(&rows.columns)?;
-        self.streams.source = Some(StreamSource::Files { path, options });
+        if !options.is_fixed && (stored.is_none() || self.streams.reads_all_files) {
+            let inference = match self.streams.reads_all_files {
+                true => Inference::First(usize::MAX),
+                false => Inference::First(SAMPLED_FILES),
+            };
+            let files = Files::list(&*self.context.engine.host, &options).await;
+            let files = files.map_err(|error| match error.code() {
+                Code::NotFound => error
+                    .with_hint("add a file to infer the columns from, or specify schema => '...'"),
+                _ => error,
+            })?;
+            Box::pin(options.infer(&files, inference)).await?;
+        }
+        let rows = Files::of(&[], &options)?.rows(&options)?;
+        self.streams.source = Some(StreamSource::Files(Box::new(options)));
         Ok(rows)
     }
 
@@ -239,18 +207,27 @@ impl Planner<'_> {
                     return Err(unsupported(&format!("stream option {option}")));
                 }
             }
-            let is_feed = self.streams.wants_feed || !relation.options.is_empty();
+            let table = self.readable(&relation.name)?;
+            let mut is_feed = !relation.options.is_empty();
+            // A table that stores the columns of another feed provides those.
+            if self.streams.wants_feed && !is_feed {
+                let columns = self.table_columns(&table).await?;
+                is_feed = !with_feed_names(&columns)
+                    .fields()
+                    .iter()
+                    .any(|own| FEED_COLUMNS.contains(&own.name().as_str()));
+            }
             return Ok(StreamSource::Table {
-                table: self.readable(&relation.name)?,
+                table,
                 is_feed,
                 start: None,
             });
         };
         let arguments = self.arguments(arguments).await?;
         match relation.name.join(".").to_ascii_lowercase().as_str() {
-            "read_files" | "cloud_files" => self
-                .file_arguments(&arguments)
-                .map(|(path, options)| StreamSource::Files { path, options }),
+            name @ ("read_files" | "cloud_files") => Ok(StreamSource::Files(Box::new(
+                self.file_options(name, &arguments)?,
+            ))),
             "table_changes" => match self.feed_arguments(&arguments)? {
                 (
                     table,

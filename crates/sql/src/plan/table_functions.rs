@@ -6,7 +6,9 @@ use datafusion::catalog::TableFunctionArgs;
 use datafusion::common::ScalarValue;
 use datafusion::datasource::ViewTable;
 use datafusion::logical_expr::{LogicalPlanBuilder, col, lit};
-use datafusion::sql::sqlparser::ast::{FunctionArg, FunctionArgExpr};
+use datafusion::sql::sqlparser::ast::{
+    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, TableFactor,
+};
 use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_change::{Code, Error, Result};
 use tidegate_query::{FeedBounds, Rows, changes};
@@ -15,7 +17,23 @@ use tidegate_server::access::Permission;
 use super::Planner;
 use super::relations::{Provider, milliseconds};
 use crate::error::{from_datafusion, invalid, unsupported};
-use crate::sources::{FileOptions, StreamedRows, read_files, scan_of};
+use crate::script::settings::RESCUES_DATA;
+use crate::sources::{FileOptions, Files, Inference, StreamedRows, scan_of};
+use crate::syntax::{Call, Fragment};
+
+/// The table functions that have no options.
+const TABLE_FUNCTIONS: [&str; 10] = [
+    "current_snapshot_version",
+    "explode",
+    "explode_outer",
+    "inline",
+    "inline_outer",
+    "last_snapshot_version",
+    "posexplode",
+    "posexplode_outer",
+    "range",
+    "table_changes",
+];
 
 /// The evaluated arguments of a table function.
 #[derive(Default)]
@@ -42,13 +60,10 @@ impl Planner<'_> {
         let rows = match name.as_str() {
             "table_changes" => self.table_changes(&arguments).await?,
             "read_files" | "cloud_files" => {
-                let (path, options) = self.file_arguments(&arguments)?;
-                read_files(
-                    self.context.engine.host.files(&path).await?,
-                    &options,
-                    usize::MAX,
-                )
-                .await?
+                let mut options = self.file_options(&name, &arguments)?;
+                let files = Files::list(&*self.context.engine.host, &options).await?;
+                Box::pin(options.infer(&files, Inference::First(usize::MAX))).await?;
+                files.rows(&options)?
             }
             "range" if arguments.named.is_empty() => return self.range(arguments.positional),
             _ => return Err(unsupported(&format!("table function {name}"))),
@@ -61,6 +76,21 @@ impl Planner<'_> {
         let mut values = Arguments::default();
         for argument in arguments {
             match argument {
+                FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Function(map)))
+                    if map.name.to_string().eq_ignore_ascii_case("map") =>
+                {
+                    let FunctionArguments::List(entries) = map.args else {
+                        return Err(invalid("expected map('option', 'value', ...)"));
+                    };
+                    let entries = Box::pin(self.arguments(entries.args)).await?.positional;
+                    let (pairs, []) = entries.as_chunks() else {
+                        return Err(invalid("expected a value for each option in map(...)"));
+                    };
+                    let pairs = pairs
+                        .iter()
+                        .map(|[name, value]| (name.to_string(), value.to_string()));
+                    values.named.extend(pairs);
+                }
                 FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => {
                     values.positional.push(self.constant(value).await?);
                 }
@@ -79,7 +109,11 @@ impl Planner<'_> {
         Ok(values)
     }
 
-    pub(super) fn file_arguments(&self, arguments: &Arguments) -> Result<(String, FileOptions)> {
+    pub(super) fn file_options(
+        &self,
+        function: &str,
+        arguments: &Arguments,
+    ) -> Result<FileOptions> {
         self.context.caller.require(Permission::Admin)?;
         let mut named = arguments.named.clone();
         let path = match arguments.positional.as_slice() {
@@ -94,7 +128,65 @@ impl Planner<'_> {
                 ));
             }
         };
-        Ok((path.clone(), FileOptions::of(&named)?))
+        if function == "cloud_files" {
+            named = FileOptions::auto_loader(named);
+        }
+        let rescues = self.context.session.flag(RESCUES_DATA) == Some(true);
+        FileOptions::of(path, &named, rescues)
+    }
+
+    /// What is not supported in a call, whatever its input is.
+    pub(crate) async fn check_call(&mut self, call: &Call) -> Result<Vec<Error>> {
+        let name = call.name.as_str();
+        let Some(relation) = &call.relation else {
+            return self.check_function(name).await.map(|()| Vec::new());
+        };
+        if TABLE_FUNCTIONS.contains(&name) {
+            return Ok(Vec::new());
+        }
+        if !["read_files", "cloud_files"].contains(&name) {
+            return Err(unsupported(&format!("table function {name}")));
+        }
+        let query = self
+            .bind(&relation.between("SELECT * FROM ", "")?)?
+            .0
+            .query()?;
+        let relation = query.body.as_select().and_then(|own| own.from.first());
+        let Some(TableFactor::Table {
+            args: Some(list), ..
+        }) = relation.map(|own| &own.relation)
+        else {
+            return Ok(Vec::new());
+        };
+        let Arguments {
+            positional,
+            mut named,
+        } = self.arguments(list.args.clone()).await?;
+        named.extend(
+            positional
+                .get(1)
+                .map(|own| ("format".to_owned(), own.to_string())),
+        );
+        let checked = named
+            .chunks(1)
+            .map(|option| FileOptions::of("", option, false));
+        Ok(checked.filter_map(Result::err).collect())
+    }
+
+    /// Some functions exist only as rewrites of a call, so each is looked up by planning calls of it.
+    async fn check_function(&mut self, name: &str) -> Result<()> {
+        for count in (0..=4).filter(|_| name != "input_file_name") {
+            let call = format!("SELECT {name}({})", vec!["NULL"; count].join(", "));
+            match self.query(&Fragment::of(&call)?).await {
+                Err(error) if is_unknown_function(&error) && count == 4 => {
+                    return Err(unsupported(&format!("function {name}"))
+                        .with_hint("the manual's page on SQL functions lists the supported ones"));
+                }
+                Err(error) if is_unknown_function(&error) => {}
+                _ => break,
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn feed_arguments(&self, arguments: &Arguments) -> Result<(String, FeedBounds)> {
@@ -186,6 +278,11 @@ impl Planner<'_> {
             None,
         )))
     }
+}
+
+fn is_unknown_function(error: &Error) -> bool {
+    let message = error.to_string().to_ascii_lowercase();
+    message.contains("invalid function") || message.contains("unknown function")
 }
 
 /// Replaces the hints that name command-line options.

@@ -15,7 +15,7 @@ use datafusion::logical_expr::LogicalPlanBuilder;
 use tidegate_change::Result;
 
 use crate::error::from_datafusion;
-pub(crate) use files::{FileOptions, read_files};
+pub(crate) use files::{FileOptions, Files, Inference, RESCUED_DATA};
 pub(crate) use streamed::{FEED_COLUMNS, StreamedRows, inserts_only};
 pub(crate) use table::{ROW_ID, TableRows};
 

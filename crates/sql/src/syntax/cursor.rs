@@ -28,6 +28,16 @@ impl Cursor {
         }
     }
 
+    /// A cursor of its own over the remaining tokens.
+    pub(super) fn clone_rest(&self) -> Self {
+        let rest = (self.parser.index()..).map(|index| self.parser.token_at(index));
+        Self::new(
+            rest.take_while(|own| own.token != Token::EOF)
+                .cloned()
+                .collect(),
+        )
+    }
+
     pub(super) fn peek(&self, ahead: usize) -> &Token {
         &self.parser.peek_nth_token_ref(ahead).token
     }

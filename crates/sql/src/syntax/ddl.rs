@@ -1,27 +1,62 @@
 //! The grammar of the statements that define and maintain tables and views.
 
-use datafusion::sql::sqlparser::tokenizer::Token;
-use tidegate_change::{Result, types};
+use tidegate_change::Result;
 
 use super::cursor::Cursor;
+use super::definition::Defined;
 use super::quote_name;
-use super::statement::{ColumnDefinition, CreateTable, Statement, TableCommand, TableDefinition};
-use super::types::arrow_type;
+use super::statement::{
+    CreateTable, PRIVATE, Statement, TableCommand, TableDefinition, ViewDefinition,
+};
 use crate::error::{at, invalid, unsupported};
 
 impl Cursor {
     pub(super) fn create(&mut self) -> Result<Statement> {
+        if self.take("SCHEMA") || self.take("DATABASE") || self.take("CATALOG") {
+            self.take("IF NOT EXISTS");
+            let name = self.name()?;
+            self.comment()?;
+            return Ok(Statement::CreateNamespace(name));
+        }
+        let refresh = self.take("OR REFRESH");
+        let replace = refresh || self.take("OR REPLACE");
         if self.take("FLOW") {
             return self.flow();
         }
-        if self.take("SCHEMA") || self.take("DATABASE") || self.take("CATALOG") {
-            self.take("IF NOT EXISTS");
-            return self.name().map(Statement::CreateNamespace);
+        if refresh || !self.take("TABLE") {
+            return self.dataset(replace);
         }
-        let refresh = self.take("OR REFRESH");
-        if self.take("STREAMING TABLE") || self.take("STREAMING LIVE TABLE") {
-            self.take("IF NOT EXISTS");
-            let (name, definition) = (self.name()?, self.definition()?);
+        Ok(Statement::CreateTable(Box::new(CreateTable {
+            replace,
+            if_not_exists: !replace && self.take("IF NOT EXISTS"),
+            name: self.name()?,
+            definition: self.definition(Defined::Table)?,
+            query: (self.take("AS") || self.is_at_query())
+                .then(|| self.query())
+                .transpose()?,
+        })))
+    }
+
+    /// A streaming table or any kind of view, with the older keywords `LIVE` and `INCREMENTAL`.
+    fn dataset(&mut self, replace: bool) -> Result<Statement> {
+        let start = self.location();
+        let is_temporary = ["TEMPORARY", "TEMP", "PRIVATE"]
+            .iter()
+            .any(|own| self.take(own));
+        let is_streaming = self.take("STREAMING") || self.take("INCREMENTAL");
+        let is_live = self.take("LIVE");
+        let is_table = (is_streaming || is_live) && self.take("TABLE");
+        let is_stored = is_table || (!is_streaming && self.take("MATERIALIZED VIEW"));
+        if !is_stored && !self.take("VIEW") {
+            return Err(self.unsupported("object type"));
+        }
+        let if_not_exists = self.take("IF NOT EXISTS");
+        let (name, mut definition) = (self.name()?, self.definition(Defined::Dataset)?);
+        if is_stored && is_temporary {
+            let properties = &mut definition.properties;
+            properties.insert(PRIVATE.to_owned(), "true".to_owned());
+        }
+        if is_table && is_streaming {
             let flow = self.inline_flow(&name)?.map(Box::new);
             return Ok(Statement::CreateStreamingTable {
                 name,
@@ -29,154 +64,28 @@ impl Cursor {
                 flow,
             });
         }
-        let replace = refresh || self.take("OR REPLACE");
-        if refresh || !self.take("TABLE") {
-            return self.view(replace);
+        if !self.is_at_query() {
+            self.expect("AS")?;
         }
-        Ok(Statement::CreateTable(Box::new(CreateTable {
+        let mut view = Box::new(ViewDefinition {
             replace,
-            if_not_exists: !replace && self.take("IF NOT EXISTS"),
-            name: self.name()?,
-            definition: self.definition()?,
-            query: self.take("AS").then(|| self.query()).transpose()?,
-        })))
-    }
-
-    fn view(&mut self, replace: bool) -> Result<Statement> {
-        self.reject(&["MATERIALIZED VIEW", "LIVE TABLE"])?;
-        if self.is_at("VIEW") {
-            return Err(at(
-                self.location(),
-                unsupported("a permanent view").with_hint("use CREATE TEMPORARY VIEW"),
-            ));
+            if_not_exists,
+            definition,
+            query: self.query()?,
+        });
+        if is_stored {
+            return Ok(Statement::CreateMaterializedView { name, view });
         }
-        for modifier in ["TEMPORARY", "TEMP", "STREAMING", "LIVE"] {
-            self.take(modifier);
+        view.name_columns()?;
+        if !(is_temporary || is_streaming || is_live) {
+            return Ok(Statement::CreatePermanentView { name, view });
         }
-        if !self.take("VIEW") {
-            return Err(self.unsupported("object type"));
-        }
-        let name = self.identifier()?;
-        let columns = self
-            .is_at("(")
-            .then(|| self.list(Self::identifier))
-            .transpose()?;
-        self.comment()?;
-        self.expect("AS")?;
-        let mut query = self.query()?;
-        if let Some(columns) = columns {
-            let columns: Vec<_> = columns.iter().map(|column| quote_name(column)).collect();
-            query = query.between(
-                "SELECT * FROM (",
-                &format!(") AS v({})", columns.join(", ")),
-            )?;
-        }
-        Ok(Statement::CreateView {
-            name,
-            replace,
-            query,
-        })
-    }
-
-    pub(super) fn comment(&mut self) -> Result<Option<String>> {
-        self.take("COMMENT").then(|| self.text()).transpose()
-    }
-
-    fn definition(&mut self) -> Result<TableDefinition> {
-        let mut table = TableDefinition::default();
-        if self.is_at("(") {
-            self.elements(&mut table)?;
-        }
-        loop {
-            if self.take("USING") {
-                if !self.take("DELTA") {
-                    return Err(self.unsupported("table format"));
-                }
-            } else if table.partition_by.is_empty() && self.take("PARTITIONED BY") {
-                table.partition_by = self.list(Self::identifier)?;
-            } else if table.cluster_by.is_empty() && self.take("CLUSTER BY") {
-                table.cluster_by = self.list(Self::identifier)?;
-            } else if table.location.is_none() && self.take("LOCATION") {
-                table.location = Some(self.text()?);
-            } else if self.take("TBLPROPERTIES") {
-                table.properties.extend(self.list(Self::property)?);
-            } else if let Some(comment) = self.comment()? {
-                table.properties.insert("comment".to_owned(), comment);
-            } else {
-                return Ok(table);
-            }
-        }
-    }
-
-    /// Columns and constraints, in optional parentheses.
-    fn elements(&mut self, table: &mut TableDefinition) -> Result<()> {
-        let is_enclosed = self.take("(");
-        loop {
-            if self.is_at("CONSTRAINT") || self.is_at("PRIMARY KEY") || self.is_at("FOREIGN KEY") {
-                self.constraint(table, None)?;
-            } else {
-                self.column(table)?;
-            }
-            if !self.take(",") {
-                return if is_enclosed {
-                    self.expect(")")
-                } else {
-                    Ok(())
-                };
-            }
-        }
-    }
-
-    fn column(&mut self, table: &mut TableDefinition) -> Result<()> {
-        let (name, start) = (self.identifier()?, self.location());
-        let data_type = arrow_type(&self.parse(|parser| parser.parse_data_type())?)
-            .map_err(|error| at(start, error))?;
-        let mut column = ColumnDefinition {
-            name,
-            type_name: types::type_name(&data_type)?,
-            ..ColumnDefinition::default()
+        let name = match name.as_slice() {
+            [name] => name.clone(),
+            [live, name] if live.eq_ignore_ascii_case("live") => name.clone(),
+            _ => return Err(at(start, invalid("a temporary view cannot have a schema"))),
         };
-        while matches!(self.peek(0), Token::Word(_)) {
-            if self.take("NOT NULL") {
-                column.not_null = true;
-            } else if let Some(comment) = self.comment()? {
-                column.comment = Some(comment);
-            } else {
-                self.constraint(table, Some(&column.name))?;
-            }
-        }
-        table.columns.push(column);
-        Ok(())
-    }
-
-    fn constraint(&mut self, table: &mut TableDefinition, column: Option<&str>) -> Result<()> {
-        if self.take("CONSTRAINT") {
-            self.identifier()?;
-        }
-        let start = self.location();
-        if !self.take("PRIMARY KEY") {
-            return Err(self.unsupported("clause"));
-        }
-        if !table.primary_key.is_empty() {
-            return Err(at(start, invalid("a table can have only one primary key")));
-        }
-        table.primary_key = match column {
-            Some(column) => vec![column.to_owned()],
-            None => self.list(Self::identifier)?,
-        };
-        self.take("RELY");
-        self.reject(&["NOT ENFORCED"])
-    }
-
-    fn property(&mut self) -> Result<(String, String)> {
-        let part = |cursor: &mut Self| match cursor.peek(0) {
-            Token::Word(_) => cursor.name().map(|name| name.join(".")),
-            Token::Number(..) => cursor.number().map(|number| number.to_string()),
-            _ => cursor.text(),
-        };
-        let key = part(self)?;
-        self.take("=");
-        Ok((key, part(self)?))
+        Ok(Statement::CreateView { name, view })
     }
 
     pub(super) fn alter(&mut self) -> Result<Statement> {
@@ -209,8 +118,9 @@ impl Cursor {
             changes.properties.extend(self.list(Self::property)?);
         } else if self.take("ADD COLUMNS") || self.take("ADD COLUMN") {
             let start = self.location();
-            self.elements(&mut changes)?;
+            self.elements(&mut changes, Defined::Table)?;
             if !changes.primary_key.is_empty()
+                || !changes.expectations.is_empty()
                 || changes.columns.iter().any(|column| column.not_null)
             {
                 return Err(at(start, unsupported("a constraint on an added column")));
@@ -227,10 +137,10 @@ impl Cursor {
         if self.take("VIEW") {
             return Ok(Statement::DropView {
                 if_exists: self.take("IF EXISTS"),
-                name: self.identifier()?,
+                name: self.name()?,
             });
         }
-        if !self.take("TABLE") {
+        if !self.take("TABLE") && !self.take("MATERIALIZED VIEW") {
             return Err(self.unsupported("object type"));
         }
         let if_exists = self.take("IF EXISTS");
@@ -275,5 +185,30 @@ impl Cursor {
             TableCommand::RestoreVersion(self.number()?)
         };
         Ok(Statement::Table(name, command))
+    }
+}
+
+impl ViewDefinition {
+    /// Moves the column list into the query.
+    fn name_columns(&mut self) -> Result<()> {
+        let columns = std::mem::take(&mut self.definition.columns);
+        if columns.is_empty() {
+            return Ok(());
+        }
+        let names: Vec<_> = columns.iter().map(|own| quote_name(&own.name)).collect();
+        let items = columns
+            .iter()
+            .zip(&names)
+            .map(|(own, name)| match own.type_name.as_str() {
+                "" => name.clone(),
+                type_name => format!("CAST({name} AS {type_name}) AS {name}"),
+            });
+        let start = match columns.iter().all(|own| own.type_name.is_empty()) {
+            true => "SELECT * FROM (".to_owned(),
+            false => format!("SELECT {} FROM (", items.collect::<Vec<_>>().join(", ")),
+        };
+        let end = format!(") AS v({})", names.join(", "));
+        self.query = self.query.between(&start, &end)?;
+        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 use tidegate_change::Result;
 
+use super::Fragment;
 use super::cursor::Cursor;
 use super::statement::{
     Action, Dml, DmlKind, InsertColumns, Merge, MergeClause, Name, Statement, Values, When,
@@ -12,7 +13,84 @@ fn dml(table: Name, alias: Option<String>, kind: DmlKind) -> Statement {
     Statement::Dml(Box::new(Dml { table, alias, kind }))
 }
 
+impl Dml {
+    /// Adds the `WITH` clause that precedes the statement to each of its queries.
+    fn add_ctes(&mut self, with: Fragment) -> Result<()> {
+        let mut expressions = Vec::new();
+        match &mut self.kind {
+            DmlKind::Insert { query, .. } => {
+                *query = query.between(&format!("{} SELECT * FROM (", with.to_sql()), ")")?;
+            }
+            DmlKind::Modify { action, filter } => {
+                expressions.extend(filter.iter_mut().chain(action.values()));
+            }
+            DmlKind::Merge(merge) => {
+                merge.with = Some(with.clone());
+                expressions.push(&mut merge.on);
+                for clause in &mut merge.clauses {
+                    expressions.extend(clause.condition.iter_mut().chain(clause.action.values()));
+                }
+            }
+            DmlKind::Truncate | DmlKind::Refresh { .. } => {}
+        }
+        for expression in expressions {
+            *expression = expression.with_ctes(&with)?;
+        }
+        Ok(())
+    }
+}
+
+impl Action {
+    pub(crate) fn values(&mut self) -> Vec<&mut Fragment> {
+        match self {
+            Self::Insert(Values::Assigned(values)) | Self::Update(Values::Assigned(values)) => {
+                values.iter_mut().map(|(_, value)| value).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+impl Merge {
+    /// The source as a query with this select list.
+    pub(crate) fn source_query(&self, items: &str) -> Result<Fragment> {
+        let query = self.source.between(&format!(" SELECT {items} FROM "), "")?;
+        let with = self.with.iter().flat_map(|with| with.0.iter().cloned());
+        Ok(Fragment(with.chain(query.0).collect()))
+    }
+}
+
 impl Cursor {
+    /// Whether `WITH` starts a statement that is not a query.
+    pub(super) fn is_at_dml_with_ctes(&self) -> bool {
+        let mut ahead = self.clone_rest();
+        ahead.ctes().is_ok()
+            && ["MERGE", "INSERT", "UPDATE", "DELETE"]
+                .iter()
+                .any(|own| ahead.is_at(own))
+    }
+
+    fn ctes(&mut self) -> Result<()> {
+        self.expect("WITH")?;
+        let cte = |cursor: &mut Self| {
+            cursor.identifier()?;
+            cursor.skip_group()?;
+            cursor.expect("AS")?;
+            cursor.skip_group()
+        };
+        self.separated(",", cte).map(drop)
+    }
+
+    pub(super) fn dml_with_ctes(&mut self) -> Result<Statement> {
+        let with = self.fragment(Self::ctes)?;
+        with.between("", " SELECT 1")?.query()?;
+        let mut statement = self.statement()?;
+        if let Statement::Dml(dml) = &mut statement {
+            dml.add_ctes(with)?;
+        }
+        Ok(statement)
+    }
+
     pub(super) fn insert(&mut self) -> Result<Statement> {
         let overwrite = self.take("OVERWRITE");
         if !overwrite {
@@ -62,18 +140,11 @@ impl Cursor {
     }
 
     pub(super) fn truncate(&mut self) -> Result<Statement> {
-        Ok(dml(
-            self.name()?,
-            None,
-            DmlKind::Modify {
-                action: Action::Delete,
-                filter: None,
-            },
-        ))
+        Ok(dml(self.name()?, None, DmlKind::Truncate))
     }
 
     pub(super) fn merge(&mut self) -> Result<Statement> {
-        self.reject(&["WITH SCHEMA EVOLUTION"])?;
+        let evolves_schema = self.take("WITH SCHEMA EVOLUTION");
         self.expect("INTO")?;
         let (table, alias) = (self.name()?, self.alias_before("USING")?);
         self.expect("USING")?;
@@ -101,6 +172,8 @@ impl Cursor {
             table,
             alias,
             DmlKind::Merge(Merge {
+                with: None,
+                evolves_schema,
                 source,
                 on,
                 clauses,

@@ -1,10 +1,22 @@
 //! The grammar of `CREATE FLOW`, `AUTO CDC` and `APPLY CHANGES`.
 
+use datafusion::sql::sqlparser::tokenizer::Token;
 use tidegate_change::Result;
 
-use super::Fragment;
 use super::cursor::Cursor;
 use super::statement::{CdcClauses, Choice, Flow, FlowKind, Name, Statement};
+use super::{Fragment, quote_name};
+
+/// The keywords that start a clause of AUTO CDC.
+const CLAUSES: [&str; 8] = [
+    "APPLY", "COLUMNS", "IGNORE", "KEYS", "SEQUENCE", "STORED", "TRACK", "WHERE",
+];
+
+/// A member of `SEQUENCE BY`.
+enum Member {
+    Column(String),
+    Computed(Fragment),
+}
 
 impl Cursor {
     pub(super) fn flow(&mut self) -> Result<Statement> {
@@ -44,7 +56,11 @@ impl Cursor {
         if self.take("FLOW AUTO CDC") {
             return self.changes(target.clone()).map(Some);
         }
-        self.take("AS")
+        if self.take("FLOW") {
+            self.expect("INSERT BY NAME")?;
+            return self.append(target.clone()).map(Some);
+        }
+        (self.take("AS") || self.is_at_query())
             .then(|| self.append(target.clone()))
             .transpose()
     }
@@ -64,7 +80,7 @@ impl Cursor {
         self.expect("FROM")?;
         let is_snapshot =
             !self.is_at("SNAPSHOT KEYS") && !self.is_at("SNAPSHOT .") && self.take("SNAPSHOT");
-        let query = self.source()?;
+        let mut query = self.source()?;
         let kind = if is_snapshot {
             let version = self
                 .take("WITH VERSION (")
@@ -83,7 +99,7 @@ impl Cursor {
             ..CdcClauses::default()
         };
         while self.storage_clause(&mut clauses)?
-            || (!is_snapshot && self.event_clause(&mut clauses)?)
+            || (!is_snapshot && self.event_clause(&mut clauses, &mut query)?)
         {}
         self.expect_end()?;
         if !is_snapshot && clauses.sequence.is_none() {
@@ -109,6 +125,9 @@ impl Cursor {
             if cursor.is_at("WITH (") && cursor.take("WITH") {
                 cursor.skip_group()?;
             }
+            if cursor.take("AS") || (cursor.peek(1).to_string().eq_ignore_ascii_case("KEYS")) {
+                cursor.identifier()?;
+            }
             Ok(())
         })?;
         let query = relation.between("SELECT * FROM ", "")?;
@@ -133,7 +152,7 @@ impl Cursor {
         Ok(true)
     }
 
-    fn event_clause(&mut self, clauses: &mut CdcClauses) -> Result<bool> {
+    fn event_clause(&mut self, clauses: &mut CdcClauses, query: &mut Fragment) -> Result<bool> {
         if clauses.ignore_nulls.is_none() && self.take("IGNORE NULL UPDATES") {
             clauses.ignore_nulls = Some(if self.take("ON") {
                 self.choice()?
@@ -145,14 +164,51 @@ impl Cursor {
         } else if clauses.truncates.is_none() && self.take("APPLY AS TRUNCATE WHEN") {
             clauses.truncates = Some(self.expression()?);
         } else if clauses.sequence.is_none() && self.take("SEQUENCE BY") {
-            self.take("STRUCT");
-            clauses.sequence = Some(self.columns()?);
+            self.sequence(clauses, query)?;
+        } else if clauses.condition.is_none() && self.take("WHERE") {
+            clauses.condition = Some(self.expression()?);
         } else if clauses.columns_to_update.is_none() && self.take("COLUMNS TO UPDATE") {
             clauses.columns_to_update = Some(self.identifier()?);
         } else {
             return Ok(false);
         }
         Ok(true)
+    }
+
+    /// An expression becomes a column of the flow's query.
+    fn sequence(&mut self, clauses: &mut CdcClauses, query: &mut Fragment) -> Result<()> {
+        let members = if (self.is_at("STRUCT (") && self.take("STRUCT")) || self.is_at("(") {
+            self.list(Self::member)?
+        } else {
+            self.separated(",", Self::member)?
+        };
+        let (mut names, mut items) = (Vec::new(), Vec::new());
+        for (number, member) in (1..).zip(members) {
+            names.push(match member {
+                Member::Column(name) => name,
+                Member::Computed(value) => {
+                    let name = format!("_sequence_{number}");
+                    items.push(format!("{} AS {}", value.to_sql(), quote_name(&name)));
+                    clauses.computed.push(name.clone());
+                    name
+                }
+            });
+        }
+        if !items.is_empty() {
+            *query = query.with_items(&items)?;
+        }
+        clauses.sequence = Some(names);
+        Ok(())
+    }
+
+    fn member(&mut self) -> Result<Member> {
+        let next = self.peek(1).to_string().to_ascii_uppercase();
+        let ends = matches!(self.peek(1), Token::EOF | Token::Comma | Token::RParen)
+            || CLAUSES.contains(&next.as_str());
+        match self.peek(0) {
+            Token::Word(_) if ends => self.identifier().map(Member::Column),
+            _ => self.expression().map(Member::Computed),
+        }
     }
 
     fn choice(&mut self) -> Result<Choice> {

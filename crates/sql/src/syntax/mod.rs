@@ -5,14 +5,17 @@
 
 mod cursor;
 mod ddl;
+mod definition;
 mod dialect;
 mod dml;
 mod flow;
 mod fragment;
 mod lexer;
+mod references;
 pub(crate) mod statement;
 #[cfg(test)]
 mod tests;
+mod tokens;
 pub(crate) mod types;
 
 use datafusion::sql::sqlparser::tokenizer::{Location, Token};
@@ -21,7 +24,8 @@ use tidegate_change::Result;
 use cursor::Cursor;
 pub(crate) use fragment::{Fragment, quote_name, quote_text};
 pub(crate) use lexer::{HISTORY, STREAM};
-use statement::{Inspection, Statement};
+pub(crate) use references::{Call, METADATA, MODIFICATION_TIME};
+use statement::{Assignment, Inspection, Statement};
 
 /// A statement and where it starts.
 #[derive(Clone, Debug)]
@@ -30,25 +34,12 @@ pub(crate) struct Located {
     pub(crate) start: Location,
 }
 
-/// The text of one statement of a script.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScriptPart {
-    /// The text, indented to its column in the script.
-    pub sql: String,
-    /// The number of lines before it.
-    pub line_offset: u64,
-    /// Whether it returns rows and changes nothing.
-    pub is_query: bool,
-    /// Whether running it again with the same id changes nothing more.
-    pub is_retryable: bool,
-}
-
 /// Parses all statements of a script.
 pub(crate) fn parse(script: &str, line_offset: u64) -> Result<Vec<Located>> {
     let tokens = lexer::tokenize(script, line_offset)?;
     let mut statements = Vec::new();
     for tokens in tokens.split(|token| token.token == Token::SemiColon) {
-        let mut cursor = Cursor::new(tokens.to_vec());
+        let mut cursor = Cursor::new(tokens::simplified(tokens)?.0);
         if !cursor.is_at_end() {
             let start = cursor.location();
             let statement = cursor.statement()?;
@@ -59,48 +50,16 @@ pub(crate) fn parse(script: &str, line_offset: u64) -> Result<Vec<Located>> {
     Ok(statements)
 }
 
-/// Checks the syntax of a script and splits it into statements.
-pub(crate) fn split(script: &str) -> Result<Vec<ScriptPart>> {
-    let mut statements = parse(script, 0)?.into_iter().peekable();
-    let mut parts = Vec::new();
-    for (line, text) in (1..).zip(script.split_inclusive('\n')) {
-        for (indent, character) in text.chars().enumerate() {
-            let here = Location::new(line, indent as u64 + 1);
-            if let Some(next) = statements.next_if(|next| next.start == here) {
-                parts.push(ScriptPart {
-                    sql: " ".repeat(indent),
-                    line_offset: line - 1,
-                    is_query: next.statement.is_query(),
-                    is_retryable: !next.statement.writes()
-                        || matches!(next.statement, Statement::Dml(_)),
-                });
-            }
-            if let Some(part) = parts.last_mut() {
-                part.sql.push(character);
-            }
-        }
-    }
-    Ok(parts)
-}
-
-/// Whether interactive input ends with a semicolon outside of strings and comments.
-#[must_use]
-pub fn is_complete(input: &str) -> bool {
-    lexer::raw_tokens(input).is_ok_and(|tokens| {
-        let last = tokens
-            .iter()
-            .rfind(|token| !matches!(token.token, Token::Whitespace(_)));
-        last.is_none_or(|last| last.token == Token::SemiColon)
-    })
-}
-
 impl Cursor {
     fn statement(&mut self) -> Result<Statement> {
+        if self.is_at("WITH") && self.is_at_dml_with_ctes() {
+            return self.dml_with_ctes();
+        }
         if self.is_at_query() {
             return self.query().map(Statement::Query);
         }
         type Parse = fn(&mut Cursor) -> Result<Statement>;
-        let parsers: [(&str, Parse); 17] = [
+        let parsers: [(&str, Parse); 22] = [
             ("EXPLAIN", |cursor| cursor.query().map(Statement::Explain)),
             ("SHOW", |cursor| cursor.show().map(Statement::Inspect)),
             ("DESCRIBE", |cursor| {
@@ -120,6 +79,17 @@ impl Cursor {
             ("TRUNCATE TABLE", Self::truncate),
             ("MERGE", Self::merge),
             ("APPLY CHANGES", |cursor| cursor.auto_cdc(None)),
+            ("AUTO CDC", |cursor| cursor.auto_cdc(None)),
+            ("REFRESH MATERIALIZED VIEW", |cursor| {
+                let name = cursor.name()?;
+                if !cursor.take("FULL") {
+                    cursor.take("SYNC");
+                }
+                Ok(Statement::Refresh(name))
+            }),
+            ("DECLARE", Self::declare),
+            ("SET VAR", Self::assign),
+            ("SET VARIABLE", Self::assign),
         ];
         match parsers.iter().find(|(words, _)| self.take(words)) {
             Some((_, parse)) => parse(self),
@@ -140,6 +110,9 @@ impl Cursor {
     }
 
     fn describe(&mut self) -> Result<Inspection> {
+        if self.take_before_name("QUERY") || self.is_at_query() {
+            return self.query().map(Inspection::Query);
+        }
         if self.take_before_name("HISTORY") {
             let table = self.name()?;
             let limit = self.take("LIMIT").then(|| self.number()).transpose()?;
@@ -151,6 +124,37 @@ impl Cursor {
         self.take_before_name("TABLE");
         self.reject(&["EXTENDED", "FORMATTED"])?;
         self.name().map(Inspection::Columns)
+    }
+
+    fn declare(&mut self) -> Result<Statement> {
+        let replace = Some(self.take("OR REPLACE"));
+        self.take_before_name("VARIABLE");
+        let name = self.name()?.pop().unwrap_or_default();
+        let has_type = !(self.is_at_end() || self.is_at("DEFAULT") || self.is_at("="));
+        let data_type = has_type.then(|| {
+            self.fragment(|cursor| cursor.parse(|parser| parser.parse_data_type().map(drop)))
+        });
+        Ok(Statement::Variable(Box::new(Assignment {
+            name,
+            replace,
+            data_type: data_type.transpose()?,
+            value: match self.take("DEFAULT") || self.take("=") {
+                true => self.expression()?,
+                false => Fragment::of("NULL")?,
+            },
+        })))
+    }
+
+    fn assign(&mut self) -> Result<Statement> {
+        let name = self.name()?.pop().unwrap_or_default();
+        self.expect("=")?;
+        self.reject(&["DEFAULT"])?;
+        Ok(Statement::Variable(Box::new(Assignment {
+            name,
+            replace: None,
+            data_type: None,
+            value: self.expression()?,
+        })))
     }
 
     fn use_namespace(&mut self) -> Result<Statement> {

@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tidegate_change::spec::Expectation;
 
 use super::Fragment;
 
 /// The parts of a dotted name, as written.
 pub(crate) type Name = Vec<String>;
+
+/// The property of a table that `SHOW TABLES` omits.
+pub(crate) const PRIVATE: &str = "table.private";
 
 #[derive(Clone, Debug)]
 pub(crate) enum Statement {
@@ -17,13 +21,28 @@ pub(crate) enum Statement {
     UseCatalog(String),
     UseSchema(Name),
     CreateNamespace(Name),
+    /// `SET key = value`.
+    Set {
+        key: String,
+        value: String,
+    },
+    /// `DECLARE` or `SET VAR`.
+    Variable(Box<Assignment>),
     CreateView {
         name: String,
-        replace: bool,
-        query: Fragment,
+        view: Box<ViewDefinition>,
     },
+    CreatePermanentView {
+        name: Name,
+        view: Box<ViewDefinition>,
+    },
+    CreateMaterializedView {
+        name: Name,
+        view: Box<ViewDefinition>,
+    },
+    Refresh(Name),
     DropView {
-        name: String,
+        name: Name,
         if_exists: bool,
     },
     CreateTable(Box<CreateTable>),
@@ -49,13 +68,75 @@ impl Statement {
             Self::UseCatalog(_)
                 | Self::UseSchema(_)
                 | Self::CreateView { .. }
-                | Self::DropView { .. }
+                | Self::Set { .. }
+                | Self::Variable(_)
         )
     }
 
     pub(crate) fn writes(&self) -> bool {
         !self.is_query() && !self.is_session_only()
     }
+
+    /// The leading keywords, for the audit log.
+    pub(crate) fn kind(&self) -> &'static str {
+        match self {
+            Self::Query(_) => "SELECT",
+            Self::Explain(_) => "EXPLAIN",
+            Self::Inspect(Inspection::Tables { .. } | Inspection::Properties(_)) => "SHOW",
+            Self::Inspect(Inspection::Setting(_)) => "SET",
+            Self::Inspect(_) => "DESCRIBE",
+            Self::UseCatalog(_) | Self::UseSchema(_) => "USE",
+            Self::CreateNamespace(_) => "CREATE SCHEMA",
+            Self::Set { .. } | Self::Variable(_) => "SET",
+            Self::CreateView { .. } => "CREATE TEMPORARY VIEW",
+            Self::CreatePermanentView { .. } => "CREATE VIEW",
+            Self::CreateMaterializedView { .. } => "CREATE MATERIALIZED VIEW",
+            Self::Refresh(_) => "REFRESH",
+            Self::DropView { .. } => "DROP VIEW",
+            Self::CreateTable(table) if table.replace => "REPLACE TABLE",
+            Self::CreateTable(_) => "CREATE TABLE",
+            Self::CreateStreamingTable { .. } => "CREATE STREAMING TABLE",
+            Self::CreateFlow(_) => "CREATE FLOW",
+            Self::Table(_, command) => match command {
+                TableCommand::Alter(_)
+                | TableCommand::RenameColumn { .. }
+                | TableCommand::DropColumns { .. } => "ALTER TABLE",
+                TableCommand::Drop { .. } => "DROP TABLE",
+                TableCommand::Optimize { .. } => "OPTIMIZE",
+                TableCommand::Vacuum { .. } => "VACUUM",
+                TableCommand::RestoreVersion(_) | TableCommand::RestoreTimestamp(_) => "RESTORE",
+            },
+            Self::Dml(dml) => match &dml.kind {
+                DmlKind::Insert { overwrite, .. } if *overwrite => "INSERT OVERWRITE",
+                DmlKind::Insert { .. } => "INSERT",
+                DmlKind::Modify {
+                    action: Action::Delete,
+                    ..
+                } => "DELETE",
+                DmlKind::Modify { .. } => "UPDATE",
+                DmlKind::Truncate => "TRUNCATE",
+                DmlKind::Merge(_) => "MERGE",
+                DmlKind::Refresh { .. } => "REFRESH",
+            },
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Assignment {
+    pub(crate) name: String,
+    /// Whether `DECLARE` has `OR REPLACE`; None for `SET VAR`.
+    pub(crate) replace: Option<bool>,
+    pub(crate) data_type: Option<Fragment>,
+    pub(crate) value: Fragment,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ViewDefinition {
+    pub(crate) replace: bool,
+    pub(crate) if_not_exists: bool,
+    pub(crate) definition: TableDefinition,
+    pub(crate) query: Fragment,
 }
 
 #[derive(Clone, Debug)]
@@ -65,6 +146,9 @@ pub(crate) enum Inspection {
         pattern: Option<String>,
     },
     Columns(Name),
+    Query(Fragment),
+    /// `SET key`.
+    Setting(String),
     Detail(Name),
     History {
         table: Name,
@@ -91,15 +175,20 @@ pub(crate) struct TableDefinition {
     pub(crate) cluster_by: Vec<String>,
     pub(crate) location: Option<String>,
     pub(crate) properties: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) expectations: Vec<Expectation>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ColumnDefinition {
     pub(crate) name: String,
-    /// The type as a table spec writes it.
+    /// The type as a table spec writes it; empty if the query determines it.
     pub(crate) type_name: String,
     pub(crate) not_null: bool,
     pub(crate) comment: Option<String>,
+    /// The expression of `GENERATED ALWAYS AS`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) generated: Option<String>,
 }
 
 /// A statement that manages an existing table.
@@ -147,7 +236,14 @@ pub(crate) enum DmlKind {
         action: Action,
         filter: Option<Fragment>,
     },
+    Truncate,
     Merge(Merge),
+    /// Replaces the rows of a materialized view.
+    Refresh {
+        query: Fragment,
+        /// Whether rows that stay are left in place, so that streams can read the table.
+        keeps_equal_rows: bool,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -159,6 +255,9 @@ pub(crate) enum InsertColumns {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Merge {
+    /// The `WITH` clause before the statement.
+    pub(crate) with: Option<Fragment>,
+    pub(crate) evolves_schema: bool,
     pub(crate) source: Fragment,
     pub(crate) on: Fragment,
     pub(crate) clauses: Vec<MergeClause>,
@@ -217,6 +316,10 @@ pub(crate) struct CdcClauses {
     pub(crate) deletes: Option<Fragment>,
     pub(crate) truncates: Option<Fragment>,
     pub(crate) sequence: Option<Vec<String>>,
+    /// The sequence columns that the flow's query computes, and that the table does not store.
+    pub(crate) computed: Vec<String>,
+    /// The condition of `WHERE`, which every event must satisfy.
+    pub(crate) condition: Option<Fragment>,
     pub(crate) columns: Option<Choice>,
     pub(crate) scd_type: Option<u64>,
     pub(crate) tracked: Option<Choice>,

@@ -1,22 +1,21 @@
 use super::*;
 
 #[test]
-fn a_script_splits_outside_of_strings_and_comments() {
-    let parts = split("-- a;\nSELECT 'é;'; DROP TABLE t;\n\nSELECT 2").unwrap();
-    let found: Vec<_> = parts
-        .iter()
-        .map(|part| (part.sql.trim(), part.line_offset, part.is_query))
-        .collect();
+fn metadata_is_requested_from_its_source_and_left_out_of_stars() {
+    let rewritten = |text| {
+        Fragment::of(text)
+            .unwrap()
+            .with_file_sources()
+            .unwrap()
+            .to_sql()
+    };
     assert_eq!(
-        found,
-        [
-            ("SELECT 'é;';", 1, true),
-            ("DROP TABLE t;", 1, false),
-            ("SELECT 2", 3, true)
-        ]
+        rewritten("SELECT f.*, t.*, 2 * 3, input_file_name() FROM read_files('a') f, t"),
+        "SELECT f.* EXCEPT (_metadata), t.*, 2 * 3, _metadata.file_path \
+         FROM read_files('a', _metadata => '') f, t"
     );
-    assert!(is_complete("SELECT 1; -- done"));
-    assert!(!is_complete("SELECT ';"));
+    let unchanged = "SELECT *, _metadata FROM (SELECT * FROM read_files('a')), json.t";
+    assert_eq!(rewritten(unchanged), unchanged);
 }
 
 #[test]

@@ -1,0 +1,72 @@
+//! `MERGE WITH SCHEMA EVOLUTION`: adds the source columns that the statement assigns, in a commit before the merge.
+
+use arrow::datatypes::Field;
+use futures::FutureExt;
+use serde_json::json;
+use tidegate_change::{Result, types};
+
+use crate::ddl::parse_spec;
+use crate::engine::Context;
+use crate::plan::Planner;
+use crate::syntax::statement::{Action, Merge, Values};
+
+/// Whether a clause writes this source column to the target column of the same name.
+fn is_assigned(merge: &Merge, column: &Field) -> bool {
+    let is_column = |name: &String| name.eq_ignore_ascii_case(column.name());
+    merge.clauses.iter().any(|clause| match &clause.action {
+        Action::Insert(values) | Action::Update(values) => match values {
+            Values::Star(except) => !except.iter().any(is_column),
+            Values::Assigned(values) => values
+                .iter()
+                .any(|(name, _)| name.iter().take(2).any(is_column)),
+        },
+        Action::Delete => false,
+    })
+}
+
+pub(super) async fn evolve(context: &Context, table: &str, merge: &Merge) -> Result<()> {
+    let mut planner = Planner::open(context).await?;
+    let plan = context
+        .deadline
+        .bound(planner.query(&merge.source_query("*")?))
+        .await?;
+    let source = planner.result_schema(&plan)?;
+    let stored = planner.reader.resolved(table).boxed().await?;
+    let known: Vec<_> = stored
+        .columns
+        .iter()
+        .map(|own| own.column.clone())
+        .collect();
+    let (mut columns, mut added) = (known.clone(), Vec::new());
+    for field in source.fields().iter().filter(|own| is_assigned(merge, own)) {
+        let type_name = types::type_name(field.data_type())?;
+        match columns
+            .iter_mut()
+            .find(|own| own.name.eq_ignore_ascii_case(field.name()))
+        {
+            Some(column) if types::gains_fields(&column.data_type()?, field.data_type()) => {
+                column.type_name = type_name;
+            }
+            Some(_) => {}
+            None => added.push((field.name(), type_name)),
+        }
+    }
+    if columns == known && added.is_empty() {
+        return Ok(());
+    }
+    let mut spec = stored.spec;
+    if let Some(kept) = &mut spec.column_list {
+        kept.extend(added.iter().map(|own| own.0.clone()));
+    }
+    let added = added
+        .iter()
+        .map(|(name, kind)| json!({"name": name, "type": kind}));
+    let mut fields = json!(spec);
+    fields["schema"] = columns.iter().map(|own| json!(own)).chain(added).collect();
+    let writer = context.engine.host.writer().await?;
+    writer
+        .alter_table(table, parse_spec(&fields)?)
+        .boxed()
+        .await
+        .map(drop)
+}

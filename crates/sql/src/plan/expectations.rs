@@ -1,0 +1,141 @@
+//! The expectations of a view, which are tested whenever it is read.
+//!
+//! The view runs as a plan of its own, so that the optimizer cannot move its reader's filters and joins past the test.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arrow::array::{AsArray, BooleanArray, RecordBatch};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::filter_record_batch;
+use arrow::datatypes::{DataType, SchemaRef};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::physical_plan::execute_stream;
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use tidegate_change::spec::{Expectation, OnViolation};
+use tidegate_change::{Code, Error, ExpectationCounts, ExpectationReport, Result};
+
+use super::Planner;
+use super::relations::Provider;
+use crate::error::{from_arrow, from_datafusion, invalid};
+use crate::functions::convert;
+use crate::sources::{StreamedRows, scan_of};
+use crate::syntax::Fragment;
+
+/// What the expectations of views found during one statement, by `view.rule`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ViewCounts(Arc<Mutex<ExpectationReport>>);
+
+impl ViewCounts {
+    fn add(&self, rule: String, counts: ExpectationCounts) {
+        let mut report = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        report.entry(rule).or_default().add(counts);
+    }
+
+    pub(crate) fn take(&self) -> ExpectationReport {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+struct TestedView {
+    name: String,
+    rules: Vec<Expectation>,
+    /// The columns of the view, then the result of each rule.
+    plan: LogicalPlan,
+    schema: SchemaRef,
+    state: Box<SessionState>,
+    counts: ViewCounts,
+}
+
+impl Planner<'_> {
+    pub(super) async fn tested(
+        &mut self,
+        name: &str,
+        view: LogicalPlan,
+        rules: &[Expectation],
+    ) -> Result<LogicalPlan> {
+        let columns = view.schema().columns().into_iter();
+        let mut values: Vec<_> = columns.map(Expr::Column).collect();
+        for (number, rule) in rules.iter().enumerate() {
+            let condition = self
+                .expression(&Fragment::of(&rule.expect)?, view.schema())
+                .await;
+            let condition =
+                condition.map_err(|e| e.context(format!("expectation {}", rule.name)))?;
+            values.push(condition.alias(format!("__tidegate_rule_{number}")));
+        }
+        let plan = LogicalPlanBuilder::from(view.clone()).project(values);
+        let tested = Arc::new(TestedView {
+            name: name.to_owned(),
+            rules: rules.to_vec(),
+            plan: plan
+                .and_then(LogicalPlanBuilder::build)
+                .map_err(from_datafusion)?,
+            schema: self.result_schema(&view)?,
+            state: self.state.clone(),
+            counts: self.context.view_counts.clone(),
+        });
+        let schema = Arc::clone(&tested.schema);
+        let open = move || {
+            stream::once(Arc::clone(&tested).rows())
+                .try_flatten()
+                .boxed()
+        };
+        let rows = StreamedRows::new(format!("view {name}"), &schema, vec![Arc::new(open)]);
+        let rows: Provider = Arc::new(rows);
+        self.streams.tested.push((Arc::clone(&rows), view));
+        let scan = scan_of("__tidegate_tested".into(), rows)?;
+        scan.build().map_err(from_datafusion)
+    }
+}
+
+impl TestedView {
+    fn rows(
+        self: Arc<Self>,
+    ) -> BoxFuture<'static, Result<BoxStream<'static, Result<RecordBatch>>>> {
+        Box::pin(async move {
+            let plan = self.state.create_physical_plan(&self.plan).await;
+            let batches = plan.and_then(|plan| execute_stream(plan, self.state.task_ctx()));
+            let batches = batches.map_err(from_datafusion)?.map_err(from_datafusion);
+            Ok(batches.map(move |batch| self.test(&batch?)).boxed())
+        })
+    }
+
+    fn test(&self, batch: &RecordBatch) -> Result<RecordBatch> {
+        let (columns, results) = batch.columns().split_at(self.schema.fields().len());
+        let mut kept = BooleanBuffer::new_set(batch.num_rows());
+        for (rule, result) in self.rules.iter().zip(results) {
+            let name = format!("{}.{}", self.name, rule.name);
+            if ![DataType::Boolean, DataType::Null].contains(result.data_type()) {
+                return Err(invalid(format!("expectation {name}: expected a condition")));
+            }
+            let result = convert(result, &DataType::Boolean, false).map_err(from_arrow)?;
+            let passed: BooleanBuffer = result
+                .as_boolean()
+                .iter()
+                .map(|own| own == Some(true))
+                .collect();
+            let counts = ExpectationCounts {
+                passed: passed.count_set_bits() as u64,
+                failed: (passed.len() - passed.count_set_bits()) as u64,
+            };
+            match rule.on_violation {
+                OnViolation::Fail if counts.failed > 0 => {
+                    let message = format!("a row violates expectation {name}: {}", rule.expect);
+                    return Err(Error::new(Code::ExpectationFailed, message));
+                }
+                OnViolation::Drop => kept = &kept & &passed,
+                _ => {}
+            }
+            self.counts.add(name, counts);
+        }
+        let columns = columns.iter().zip(self.schema.fields());
+        let columns = columns.map(|(values, field)| convert(values, field.data_type(), false));
+        let columns = columns.collect::<Result<_, _>>().map_err(from_arrow)?;
+        RecordBatch::try_new(Arc::clone(&self.schema), columns)
+            .and_then(|rows| filter_record_batch(&rows, &BooleanArray::new(kept, None)))
+            .map_err(from_arrow)
+    }
+}

@@ -1,0 +1,214 @@
+//! A script as the statements to run, in their order.
+//!
+//! `scanner` cuts the text into statements and substitutes the parameters that `settings` holds, `order` moves
+//! definitions before their readers, and `check` lists what cannot run.
+
+mod alternatives;
+pub(crate) mod check;
+mod order;
+mod scanner;
+pub(crate) mod settings;
+#[cfg(test)]
+mod tests;
+
+use datafusion::sql::sqlparser::tokenizer::Location;
+use tidegate_change::{Error, Result};
+
+use crate::error::at;
+use crate::session::{Namespace, Session};
+use crate::sources::RESCUED_DATA;
+use crate::syntax::statement::Statement;
+use crate::syntax::{self, Located};
+use scanner::Piece;
+use settings::{RESCUES_DATA, SUBSTITUTES};
+
+/// One text of a script. Each starts in the namespace of the session.
+#[derive(Clone, Debug, Default)]
+pub struct ScriptFile {
+    /// What errors call it; None if the script has only one.
+    pub name: Option<String>,
+    /// Its statements.
+    pub text: String,
+}
+
+/// The text of one statement of a script.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScriptPart {
+    /// The text with its parameters substituted, indented to its column in the script.
+    pub sql: String,
+    /// The name of its file.
+    pub file: Option<String>,
+    /// The number of lines before it.
+    pub line_offset: u64,
+    /// Whether it returns rows and changes nothing.
+    pub is_query: bool,
+    /// Whether running it again with the same id changes nothing more.
+    pub is_retryable: bool,
+    /// Whether it only prepares the session for the next statement, and was not written by the user.
+    pub is_implicit: bool,
+}
+
+impl ScriptPart {
+    /// Names the file in an error of this statement.
+    #[must_use]
+    pub fn locate(&self, error: Error) -> Error {
+        match &self.file {
+            Some(file) => error.context(file),
+            None => error,
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    pub(crate) part: ScriptPart,
+    pub(crate) located: Located,
+    /// The namespace in which it was written.
+    namespace: Namespace,
+}
+
+impl Step {
+    fn implicit(sql: String, statement: Statement, namespace: &Namespace) -> Self {
+        Self {
+            part: ScriptPart {
+                sql,
+                is_retryable: true,
+                is_implicit: true,
+                ..ScriptPart::default()
+            },
+            located: Located {
+                statement,
+                start: Location::empty(),
+            },
+            namespace: namespace.clone(),
+        }
+    }
+
+    fn entering(namespace: &Namespace) -> Self {
+        let name = vec![namespace.catalog.clone(), namespace.schema.clone()];
+        let sql = format!("USE {}", namespace.to_sql());
+        Self::implicit(sql, Statement::UseSchema(name), namespace)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Script {
+    pub(crate) steps: Vec<Step>,
+    /// The statements that do not parse.
+    failures: Vec<(ScriptPart, Error)>,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Script {
+    /// Parses every statement, whether or not an earlier one is valid.
+    pub(crate) fn compile(files: &[ScriptFile], line_offset: u64, initial: &Session) -> Self {
+        let (mut script, mut session) = (Self::default(), initial.clone());
+        for file in files {
+            session.namespace = initial.namespace.clone();
+            let scanned = scanner::scan(&file.text, line_offset);
+            let prefix = file.name.as_ref().map(|name| format!("{name}: "));
+            let prefix = prefix.unwrap_or_default();
+            for (line, command) in scanned.skipped {
+                let warning = format!("warning: {prefix}line {line}: skipped a {command} cell");
+                script.warnings.push(warning);
+            }
+            for piece in scanned.pieces {
+                script.add(file, &piece, &mut session);
+            }
+        }
+        script.arrange(&initial.namespace, &session.namespace);
+        let names = |word| script.steps.iter().any(|step| mentions(&step.part, word));
+        let reads_files = names("read_files") || names("cloud_files");
+        if reads_files && names(RESCUED_DATA) && initial.flag(RESCUES_DATA).is_none() {
+            let set = Statement::Set {
+                key: RESCUES_DATA.to_owned(),
+                value: "true".to_owned(),
+            };
+            let sql = format!("SET {RESCUES_DATA} = true");
+            let step = Step::implicit(sql, set, &initial.namespace);
+            script.steps.insert(0, step);
+        }
+        script
+    }
+
+    /// Fails with the first syntax error.
+    pub(crate) fn valid(mut self) -> Result<Self> {
+        match std::mem::take(&mut self.failures).into_iter().next() {
+            Some((part, error)) => Err(part.locate(alternatives::explained(&part, error))),
+            None => Ok(self),
+        }
+    }
+
+    fn add(&mut self, file: &ScriptFile, piece: &Piece, session: &mut Session) {
+        let mut part = ScriptPart {
+            sql: piece.text.clone(),
+            file: file.name.clone(),
+            line_offset: piece.line_offset,
+            ..ScriptPart::default()
+        };
+        let statements = match parse(&mut part, piece, session) {
+            Ok(statements) => statements,
+            Err(error) => return self.failures.push((part, error)),
+        };
+        for located in statements {
+            let (statement, namespace) = (&located.statement, session.namespace.clone());
+            session.namespace = namespace.after(statement);
+            if let Statement::Set { key, value } = statement {
+                session.set(key, value);
+            }
+            part.is_query = statement.is_query();
+            part.is_retryable = !statement.writes() || matches!(statement, Statement::Dml(_));
+            self.steps.push(Step {
+                part: part.clone(),
+                located,
+                namespace,
+            });
+        }
+    }
+
+    /// Orders the steps. One that moves takes its namespace along.
+    fn arrange(&mut self, first: &Namespace, last: &Namespace) {
+        let written = self.steps.iter();
+        let order = order::order(written.map(|step| (&step.located.statement, &step.namespace)));
+        let mut written: Vec<_> = self.steps.drain(..).map(Some).collect();
+        let mut current = first.clone();
+        for step in order.into_iter().filter_map(|own| written[own].take()) {
+            if step.namespace != current {
+                self.steps.push(Step::entering(&step.namespace));
+            }
+            current = step.namespace.after(&step.located.statement);
+            self.steps.push(step);
+        }
+        if current != *last {
+            self.steps.push(Step::entering(last));
+        }
+    }
+}
+
+fn parse(part: &mut ScriptPart, piece: &Piece, session: &Session) -> Result<Vec<Located>> {
+    if session.flag(SUBSTITUTES) != Some(false) {
+        part.sql = piece.substituted(&session.settings)?;
+    }
+    let (start, Some(text)) = (piece.start(), scanner::setting(&part.sql)) else {
+        let statements = syntax::parse(&part.sql, part.line_offset)?;
+        return match statements.get(1) {
+            Some(second) => Err(at(
+                second.start,
+                crate::error::invalid("a parameter cannot end a statement"),
+            )),
+            None => Ok(statements),
+        };
+    };
+    let statement = settings::parse(text).map_err(|error| at(start, error))?;
+    Ok(vec![Located { statement, start }])
+}
+
+fn mentions(part: &ScriptPart, word: &str) -> bool {
+    part.sql.to_ascii_lowercase().contains(word)
+}
+
+/// Whether interactive input ends with a semicolon outside of strings and comments.
+#[must_use]
+pub fn is_complete(input: &str) -> bool {
+    !scanner::scan(input, 0).is_open
+}

@@ -1,0 +1,79 @@
+//! `SET key = value`: the parameters of a script, and the Spark settings that change what a statement does.
+
+use tidegate_change::Result;
+
+use crate::error::{invalid, unsupported};
+use crate::session::Session;
+use crate::syntax::statement::{Inspection, Statement};
+
+/// Whether file sources have the column `_rescued_data`.
+pub(crate) const RESCUES_DATA: &str = "tidegate.rescuedData";
+/// Whether every `MERGE` evolves the schema.
+pub(crate) const EVOLVES_SCHEMA: &str = "spark.databricks.delta.schema.autoMerge.enabled";
+pub(super) const SUBSTITUTES: &str = "spark.sql.variable.substitute";
+const TIME_ZONE: &str = "spark.sql.session.timeZone";
+
+/// Settings that would change results, with the values that describe what Tidegate does.
+const FIXED: [(&str, &[&str]); 4] = [
+    (TIME_ZONE, &["UTC", "Etc/UTC", "GMT", "Z", "+00:00"]),
+    ("spark.sql.caseSensitive", &["false"]),
+    ("spark.sql.parser.escapedStringLiterals", &["false"]),
+    ("spark.sql.timestampType", &["TIMESTAMP_LTZ"]),
+];
+
+/// Parses what follows `SET`. The value is the text as written, with any quotes.
+pub(super) fn parse(text: &str) -> Result<Statement> {
+    let zone = text
+        .split_at_checked("TIME ZONE".len())
+        .filter(|(words, _)| words.eq_ignore_ascii_case("TIME ZONE"));
+    let (key, value) = match (zone, text.split_once('=')) {
+        (Some((_, zone)), _) => (TIME_ZONE, zone),
+        (None, Some((key, value))) => (key.trim().trim_matches(['`', '\'', '"']), value),
+        (None, None) if !text.is_empty() && !text.contains(char::is_whitespace) => {
+            return Ok(Statement::Inspect(Inspection::Setting(text.to_owned())));
+        }
+        (None, None) => ("", text),
+    };
+    if key.is_empty() || key.contains(char::is_whitespace) {
+        return Err(invalid("expected SET key = value"));
+    }
+    check(key, value.trim())?;
+    Ok(Statement::Set {
+        key: key.to_owned(),
+        value: value.trim().to_owned(),
+    })
+}
+
+pub(crate) fn check(key: &str, value: &str) -> Result<()> {
+    let is_value = |own: &&str| own.eq_ignore_ascii_case(unquoted(value));
+    match FIXED.iter().find(|(own, _)| own.eq_ignore_ascii_case(key)) {
+        Some((_, values)) if !values.iter().any(is_value) => {
+            Err(unsupported(&format!("the setting {key} = {value}"))
+                .with_hint(format!("remove it; the value is always {}", values[0])))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn unquoted(value: &str) -> &str {
+    value.trim_matches(['\'', '"'])
+}
+
+impl Session {
+    /// Stores a setting, and returns what that does.
+    pub(crate) fn set(&mut self, key: &str, value: &str) -> String {
+        self.settings.insert(key.to_owned(), value.to_owned());
+        let is_known = FIXED.iter().any(|(own, _)| *own == key)
+            || [EVOLVES_SCHEMA, SUBSTITUTES].contains(&key);
+        match key.starts_with("spark.") || key.starts_with("pipelines.") {
+            true if !is_known => format!("warning: the setting {key} has no effect"),
+            _ => format!("set {key}"),
+        }
+    }
+
+    /// The value of a boolean setting.
+    pub(crate) fn flag(&self, key: &str) -> Option<bool> {
+        let value = self.settings.get(key)?;
+        Some(unquoted(value).eq_ignore_ascii_case("true"))
+    }
+}

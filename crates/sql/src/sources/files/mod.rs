@@ -1,0 +1,326 @@
+//! `read_files`: JSON, CSV, Parquet and Avro, through the decoder that batches use.
+//!
+//! `options` says how to read, `inference` finds the columns, and `rescue` and `metadata` provide the columns that
+//! are not in the files.
+
+mod inference;
+mod metadata;
+mod options;
+mod rescue;
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray, UInt32Array, new_null_array};
+use arrow::compute::take;
+use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use globset::GlobBuilder;
+use serde_json::Value;
+use tidegate_apply::{SourceFile, SourceInput};
+use tidegate_change::source::InvalidEvent;
+use tidegate_change::{Code, Error, Result, SourceBatch, types};
+use tidegate_decode::{Chunks, DecodePlan, Decoded, FileFormat, Input};
+use tidegate_server::statements::QueryFiles;
+
+use super::StreamedRows;
+use super::partitions::Part;
+use crate::error::{from_arrow, invalid};
+use crate::host::Host;
+use crate::syntax::METADATA;
+pub(crate) use inference::Inference;
+pub(crate) use options::{FileOptions, RESCUED_DATA};
+use options::{Mode, decoded_name};
+use rescue::{Members, Repair, unknown_members};
+
+/// The files of a source.
+#[derive(Clone)]
+pub(crate) struct Files {
+    selected: Arc<[SourceFile]>,
+    /// Keeps the copies of objects. None if a pipeline listed the files.
+    listed: Option<Arc<QueryFiles>>,
+}
+
+impl Files {
+    /// The files of a pipeline's batch that the options select.
+    pub(crate) fn of(files: &[SourceFile], options: &FileOptions) -> Result<Self> {
+        Ok(Self {
+            selected: select(files, options.include.as_deref())?,
+            listed: None,
+        })
+    }
+
+    pub(crate) async fn list(host: &dyn Host, options: &FileOptions) -> Result<Self> {
+        // A local pattern is expanded without listing everything above it, if it names files and no directories.
+        let is_local = host.node().is_none() && !metadata::is_remote(options);
+        let names_files = |pattern: &String| !pattern.contains('/') && pattern.contains('.');
+        let include = options.include.clone();
+        let (path, include) = match is_local && include.as_ref().is_some_and(names_files) {
+            true => (options.origin(), None),
+            false => (options.path.clone(), include),
+        };
+        let listed = host.files(&path).await?;
+        let selected = select(listed.files(), include.as_deref())?;
+        if selected.is_empty() {
+            let message = format!("source {}: no files match", options.origin());
+            return Err(Error::new(Code::NotFound, message));
+        }
+        Ok(Self {
+            selected,
+            listed: Some(Arc::new(listed)),
+        })
+    }
+
+    fn len(&self) -> usize {
+        self.selected.len()
+    }
+
+    /// The rows, with the columns that the options know.
+    pub(crate) fn rows(&self, options: &FileOptions) -> Result<StreamedRows> {
+        let reader = Arc::new(Reader::new(self, options)?);
+        let part = |file| -> Part {
+            let reader = Arc::clone(&reader);
+            Arc::new(move || {
+                let (chunks, reader) = (reader.decoder.chunks(file), Arc::clone(&reader));
+                let batches = chunks.map(move |decoded| reader.batches(file, &decoded?));
+                let batches = batches.map_ok(|batches| stream::iter(batches).map(Ok));
+                batches.try_flatten().boxed()
+            })
+        };
+        let (description, parts) = (format!("{} files", self.len()), (0..self.len()).map(part));
+        Ok(StreamedRows::new(
+            description,
+            &reader.schema,
+            parts.collect(),
+        ))
+    }
+}
+
+/// The files whose path, or one of whose directories, matches a pattern.
+fn select(files: &[SourceFile], pattern: Option<&str>) -> Result<Arc<[SourceFile]>> {
+    let Some(pattern) = pattern else {
+        return Ok(files.into());
+    };
+    let glob = GlobBuilder::new(pattern).literal_separator(true).build();
+    let glob = glob.map_err(|e| invalid(format!("invalid pattern {pattern}: {}", e.kind())))?;
+    let matcher = glob.compile_matcher();
+    let is_selected = |file: &&SourceFile| {
+        let directories = file
+            .name
+            .match_indices('/')
+            .map(|(end, _)| &file.name[..end]);
+        directories
+            .chain([file.name.as_str()])
+            .any(|path| matcher.is_match(path))
+    };
+    Ok(files.iter().filter(is_selected).cloned().collect())
+}
+
+#[derive(Clone)]
+struct Decoder {
+    files: Files,
+    format: Option<FileFormat>,
+    plan: Arc<DecodePlan>,
+}
+
+impl Decoder {
+    fn new(files: &Files, options: &FileOptions) -> Result<Self> {
+        let format = options.format.as_deref().map(FileFormat::from_word);
+        Ok(Self {
+            files: files.clone(),
+            format: format.transpose()?,
+            plan: Arc::new(DecodePlan::new(&options.spec(true)?)?),
+        })
+    }
+
+    /// The format of a file, unless only its content tells.
+    fn format(&self, file: usize) -> Option<FileFormat> {
+        let file = &self.files.selected[file];
+        let declared = file.format.or(self.format);
+        declared.or_else(|| FileFormat::from_name(&file.name))
+    }
+
+    fn is_text(&self, file: usize) -> bool {
+        matches!(
+            self.format(file),
+            Some(FileFormat::Csv | FileFormat::JsonLines)
+        )
+    }
+
+    fn chunks(&self, file: usize) -> BoxStream<'static, Result<Decoded>> {
+        let chunks =
+            stream::try_unfold((self.clone(), None), move |(decoder, chunks)| async move {
+                // Decoding never waits, so this is where a deadline can end it.
+                tokio::task::yield_now().await;
+                let mut chunks =
+                    chunks.map_or_else(|| decoder.open(&decoder.files.selected[file]), Ok)?;
+                let decoded = chunks
+                    .next()
+                    .map(|chunk| decoder.plan.decode(&chunk?))
+                    .transpose()?;
+                Ok(decoded.map(|decoded| (decoded, (decoder, Some(chunks)))))
+            });
+        chunks.boxed()
+    }
+
+    fn open(&self, file: &SourceFile) -> Result<Chunks> {
+        // A pipeline's private copy of an object has the stamp of the object.
+        if self.files.listed.is_some() || matches!(file.input, SourceInput::Shared(_)) {
+            file.require_unchanged()?;
+        }
+        let (format, scratch) = (file.format.or(self.format), std::env::temp_dir());
+        let (plan, name, scratch) = (&self.plan, &file.name, Some(scratch.as_path()));
+        match &file.input {
+            SourceInput::Object(object) => {
+                tidegate_decode::open_path(plan, format, name, &object.fetch()?, scratch)
+            }
+            SourceInput::Bytes(bytes) => {
+                tidegate_decode::open(plan, format, name, Input::Bytes(bytes.clone()), scratch)
+            }
+            SourceInput::Path(path) | SourceInput::Shared(path) => {
+                tidegate_decode::open_path(plan, format, name, path, scratch)
+            }
+        }
+    }
+}
+
+/// Turns decoded chunks into rows.
+struct Reader {
+    decoder: Decoder,
+    options: FileOptions,
+    /// The columns of the files.
+    fields: Fields,
+    /// Those, then the rescued data, then the metadata.
+    schema: SchemaRef,
+    /// Decodes records that were repaired.
+    json_plan: DecodePlan,
+}
+
+impl Reader {
+    fn new(files: &Files, options: &FileOptions) -> Result<Self> {
+        let field =
+            |(name, kind): &(String, String)| Ok(Field::new(name, types::parse_type(kind)?, true));
+        let mut all = options
+            .columns
+            .iter()
+            .map(field)
+            .collect::<Result<Vec<_>>>()?;
+        let (fields, mut options) = (Fields::from(all.clone()), options.clone());
+        // A column of the files hides one that would be added.
+        let is_free = |name: &str| {
+            !fields
+                .iter()
+                .any(|own| own.name().eq_ignore_ascii_case(name))
+        };
+        options.rescued = options.rescued.filter(|name| is_free(name));
+        options.has_metadata &= is_free(METADATA);
+        all.extend(
+            options
+                .rescued
+                .iter()
+                .map(|name| Field::new(name, DataType::Utf8, true)),
+        );
+        all.extend(
+            options
+                .has_metadata
+                .then(|| Field::new(METADATA, metadata::data_type(), true)),
+        );
+        Ok(Self {
+            decoder: Decoder::new(files, &options)?,
+            json_plan: DecodePlan::new(&options.spec(false)?)?,
+            options,
+            fields,
+            schema: Arc::new(Schema::new(all)),
+        })
+    }
+
+    fn batches(&self, file: usize, decoded: &Decoded) -> Result<Vec<RecordBatch>> {
+        let (rescues, mode) = (self.options.rescued.is_some(), self.options.mode);
+        let has_unknown =
+            !(decoded.findings.fields.is_empty() && decoded.findings.grown.is_empty());
+        let mut batches = Vec::new();
+        for batch in &decoded.batches {
+            let unknown = (0..batch.len())
+                .filter(|_| rescues && has_unknown)
+                .map(|row| {
+                    let record = batch
+                        .origin
+                        .raw(row)
+                        .and_then(|own| serde_json::from_str(&own).ok());
+                    unknown_members(&record.unwrap_or_default(), &self.fields)
+                });
+            batches.push(self.batch(file, batch, unknown.collect())?);
+            if rescues || mode == Mode::Permissive {
+                let repair = Repair {
+                    plan: &self.json_plan,
+                    fields: &self.fields,
+                    mode,
+                };
+                for (batch, rescued) in repair.run(&batch.origin.file, &batch.invalid)? {
+                    batches.push(self.batch(file, &batch, rescued)?);
+                }
+            } else if mode == Mode::Fail {
+                check(batch)?;
+            }
+        }
+        Ok(batches)
+    }
+
+    /// `rescued` is empty, or has an entry for each row.
+    fn batch(
+        &self,
+        file: usize,
+        batch: &SourceBatch,
+        rescued: Vec<Members>,
+    ) -> Result<RecordBatch> {
+        let is_csv = self.decoder.format(file) == Some(FileFormat::Csv);
+        let (file, rows) = (&self.decoder.files.selected[file], batch.len());
+        let column =
+            |field: &Arc<Field>| match batch.columns.column_by_name(&decoded_name(field.name())) {
+                Some(values) if is_csv => trimmed(values, self.options.trims),
+                Some(values) => Arc::clone(values),
+                None => new_null_array(field.data_type(), rows),
+            };
+        let mut columns: Vec<_> = self.fields.iter().map(column).collect();
+        if self.options.rescued.is_some() {
+            let (url, mut rescued) = (metadata::url(file, &self.options), rescued.into_iter());
+            let texts = (0..rows).map(|_| {
+                let mut members = rescued.next().filter(|own| !own.is_empty())?;
+                members.insert("_file_path".to_owned(), url.as_str().into());
+                Some(Value::from(members).to_string())
+            });
+            columns.push(Arc::new(texts.collect::<StringArray>()));
+        }
+        if self.options.has_metadata {
+            let value = metadata::value(file, &self.options)?;
+            columns
+                .push(take(&value, &UInt32Array::from(vec![0; rows]), None).map_err(from_arrow)?);
+        }
+        RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(from_arrow)
+    }
+}
+
+fn trimmed(values: &ArrayRef, [start, end]: [bool; 2]) -> ArrayRef {
+    let Some(texts) = values.as_string_opt::<i32>().filter(|_| start || end) else {
+        return Arc::clone(values);
+    };
+    let texts = texts.iter().map(|text| {
+        let text = if start { text?.trim_start() } else { text? };
+        Some(if end { text.trim_end() } else { text })
+    });
+    Arc::new(texts.collect::<StringArray>())
+}
+
+fn rejection(event: &InvalidEvent) -> Error {
+    Error::new(
+        event.code,
+        format!("{} {}", event.file, event.placed_detail()),
+    )
+}
+
+fn check(batch: &SourceBatch) -> Result<()> {
+    batch
+        .invalid
+        .first()
+        .map_or(Ok(()), |event| Err(rejection(event)))
+}

@@ -1,0 +1,308 @@
+//! The options of `read_files` and `cloud_files`. Pure.
+
+use arrow::datatypes::{DataType, Schema};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::{Result, types};
+
+use crate::error::{invalid, unsupported};
+use crate::sources::FEED_COLUMNS;
+use crate::syntax::types::parse_schema;
+use crate::syntax::{METADATA, MODIFICATION_TIME};
+
+/// The default name of the column for values that fit no other.
+pub(crate) const RESCUED_DATA: &str = "_rescued_data";
+
+const FEED_PREFIX: &str = "_exported";
+
+/// Options for how Databricks finds files, sizes batches and keeps state. They do not change the rows.
+const WITHOUT_EFFECT: [&str; 19] = [
+    "backfillinterval",
+    "checkpointlocation",
+    "compression",
+    "fetchparallelism",
+    "ignoremissingfiles",
+    "maxbytespertrigger",
+    "maxcharspercolumn",
+    "maxcolumns",
+    "maxfilespertrigger",
+    "mergeschema",
+    "multiline",
+    "queueurl",
+    "region",
+    "schemalocation",
+    "useincrementallisting",
+    "usemanagedfileevents",
+    "usenotifications",
+    "usestrictglobber",
+    "validateoptions",
+];
+
+/// Options with the value that describes what always happens.
+const ALWAYS: [(&str, &str); 11] = [
+    ("allowoverwrites", "true"),
+    ("allowoverwrites", "false"),
+    ("ignorecorruptfiles", "false"),
+    ("ignoreleadingwhitespace", "false"),
+    ("ignoretrailingwhitespace", "false"),
+    ("includeexistingfiles", "true"),
+    ("linesep", "\n"),
+    ("quote", "\""),
+    ("readercasesensitive", "false"),
+    ("recursivefilelookup", "true"),
+    ("timezone", "utc"),
+];
+
+/// What happens to a record that does not fit the columns.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Mode {
+    #[default]
+    Fail,
+    /// A value of another type is NULL.
+    Permissive,
+    Drop,
+}
+
+/// What happens to a column that appears after the first run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum NewColumns {
+    #[default]
+    Add,
+    Ignore,
+    Fail,
+}
+
+/// How files are read. A flow stores this with its query.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct FileOptions {
+    /// The file, directory or prefix.
+    pub(crate) path: String,
+    /// A pattern for the files below `path`.
+    pub(crate) include: Option<String>,
+    pub(crate) format: Option<String>,
+    /// Names and types of the known columns.
+    pub(crate) columns: Vec<(String, String)>,
+    /// Whether other columns are ignored instead of inferred.
+    pub(crate) is_fixed: bool,
+    /// Fields of a table spec's `source`.
+    source: Map<String, Value>,
+    pub(super) mode: Mode,
+    pub(super) new_columns: NewColumns,
+    /// The name of the column for values that fit no other.
+    pub(super) rescued: Option<String>,
+    /// Whether the columns of JSON and CSV are strings, unless they are declared.
+    pub(super) infers_strings: bool,
+    pub(super) infers_json_timestamps: bool,
+    pub(super) date_format: Option<String>,
+    pub(super) timestamp_format: Option<String>,
+    /// Whether CSV values lose their leading and their trailing spaces.
+    pub(super) trims: [bool; 2],
+    pub(super) has_metadata: bool,
+    pub(super) needs_modification_time: bool,
+}
+
+impl FileOptions {
+    /// `rescues` says whether the script names `_rescued_data`.
+    pub(crate) fn of(path: &str, arguments: &[(String, String)], rescues: bool) -> Result<Self> {
+        let mut options = Self {
+            rescued: rescues.then(|| RESCUED_DATA.to_owned()),
+            ..Self::default()
+        };
+        (options.path, options.include) = split_pattern(path);
+        for (name, value) in arguments {
+            if !options.set(&option_key(name), value)? {
+                return Err(unsupported(&format!("read_files option {name} => {value}"))
+                    .with_hint("remove it, or do its work in the query"));
+            }
+        }
+        let rescued = options.rescued.clone();
+        options
+            .columns
+            .retain(|own| Some(&own.0) != rescued.as_ref());
+        Ok(options)
+    }
+
+    /// The arguments of `cloud_files` as those of `read_files`, whose defaults differ.
+    pub(crate) fn auto_loader(arguments: Vec<(String, String)>) -> Vec<(String, String)> {
+        let mut defaults = vec![("inferColumnTypes".to_owned(), "false".to_owned())];
+        let has = |name| arguments.iter().any(|own| option_key(&own.0) == name);
+        let is_csv = arguments
+            .iter()
+            .any(|own| own.1.eq_ignore_ascii_case("csv"));
+        if is_csv && has("schema") && !has("header") {
+            defaults.push(("header".to_owned(), "false".to_owned()));
+        }
+        [defaults, arguments].concat()
+    }
+
+    /// Returns false for an option or a value that is not supported.
+    fn set(&mut self, key: &str, value: &str) -> Result<bool> {
+        let mut source = |field: &str, value| drop(self.source.insert(field.to_owned(), value));
+        match (key, value.to_ascii_lowercase().as_str()) {
+            ("format", "json") => self.format = Some("jsonl".to_owned()),
+            ("format", format @ ("jsonl" | "ndjson" | "csv" | "parquet" | "avro")) => {
+                self.format = Some(format.to_owned());
+            }
+            ("schema" | "schemahints", _) => {
+                self.declare(key, value)?;
+                self.is_fixed |= key == "schema";
+            }
+            ("header", "false") => source("header", json!(false)),
+            ("header", "true") => drop(self.source.remove("header")),
+            ("sep" | "delimiter", _) => source("delimiter", json!(value)),
+            ("encoding" | "charset", _) => source("encoding", json!(value)),
+            ("nullvalue", _) => source("null_value", json!(value)),
+            ("escape", "\"" | "\\") => source("escape", json!(value)),
+            ("skiprows", _) if let Ok(rows) = value.parse::<u64>() => {
+                source("skip_rows", json!(rows))
+            }
+            ("infercolumntypes", word @ ("true" | "false")) => {
+                self.infers_strings = word == "false"
+            }
+            ("inferschema", "false") | ("primitivesasstring", "true") => self.infers_strings = true,
+            ("infertimestamp", word) => self.infers_json_timestamps = word == "true",
+            ("dateformat", _) => self.date_format = Some(value.to_owned()),
+            ("timestampformat", _) => self.timestamp_format = Some(value.to_owned()),
+            ("ignoreleadingwhitespace", "true") => self.trims[0] = true,
+            ("ignoretrailingwhitespace", "true") => self.trims[1] = true,
+            ("mode", "failfast") => self.mode = Mode::Fail,
+            ("mode", "permissive") => self.mode = Mode::Permissive,
+            ("mode", "dropmalformed") => self.mode = Mode::Drop,
+            ("rescueddatacolumn", _) => self.rescued = Some(value.to_owned()),
+            ("schemaevolutionmode", "addnewcolumns") => self.new_columns = NewColumns::Add,
+            ("schemaevolutionmode", "failonnewcolumns") => self.new_columns = NewColumns::Fail,
+            ("schemaevolutionmode", "none") => self.new_columns = NewColumns::Ignore,
+            ("schemaevolutionmode", "rescue") => {
+                self.new_columns = NewColumns::Ignore;
+                self.rescued.get_or_insert_with(|| RESCUED_DATA.to_owned());
+            }
+            ("pathglobfilter" | "filenamepattern", _) if self.include.is_none() => {
+                self.include = Some(format!("**/{value}"));
+            }
+            (METADATA, field) => {
+                (self.has_metadata, self.needs_modification_time) =
+                    (true, field == MODIFICATION_TIME);
+            }
+            ("inferschema", "true") => {}
+            option => return Ok(WITHOUT_EFFECT.contains(&key) || ALWAYS.contains(&option)),
+        }
+        Ok(true)
+    }
+
+    fn declare(&mut self, option: &str, text: &str) -> Result<()> {
+        let DataType::Struct(fields) = parse_schema(text)? else {
+            return Err(invalid(format!(
+                "{option}: expected columns, such as 'id INT, name STRING'"
+            )));
+        };
+        for field in Schema::new(fields).fields() {
+            self.put((field.name().clone(), types::type_name(field.data_type())?));
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, column: (String, String)) {
+        let mut known = self.columns.iter_mut();
+        match known.find(|known| known.0.eq_ignore_ascii_case(&column.0)) {
+            Some(known) => *known = column,
+            None => self.columns.push(column),
+        }
+    }
+
+    /// Whether a table's own decoding reads the files in the same way.
+    pub(crate) fn are_defaults(&self) -> bool {
+        let changes_values = self.infers_strings
+            || self.trims != [false; 2]
+            || self.date_format.is_some()
+            || self.timestamp_format.is_some();
+        let has_feed = self.columns.iter().any(|own| decoded_name(&own.0) != own.0);
+        let adds_columns = self.rescued.is_some() || self.has_metadata || has_feed;
+        !(self.is_fixed || changes_values || adds_columns)
+            && self.include.is_none()
+            && self.source.is_empty()
+            && (self.mode, self.new_columns) == Default::default()
+    }
+
+    /// Adds the columns that an earlier run inferred; the types that the statement declares win.
+    pub(crate) fn recall(&mut self, stored: &str) -> Result<()> {
+        let known = serde_json::from_str(stored).map_err(|e| {
+            invalid("invalid source columns in the table's properties").with_source(e)
+        })?;
+        for declared in std::mem::replace(&mut self.columns, known) {
+            self.put(declared);
+        }
+        Ok(())
+    }
+
+    /// The path with its pattern, which identifies the source of a flow.
+    pub(crate) fn origin(&self) -> String {
+        match &self.include {
+            Some(pattern) => format!("{}/{pattern}", self.path.trim_end_matches('/')),
+            None => self.path.clone(),
+        }
+    }
+
+    /// The spec that decodes the files or, without `is_original`, their records as JSON.
+    pub(super) fn spec(&self, is_original: bool) -> Result<ResolvedSpec> {
+        let column = |(name, kind): &(String, String)| {
+            let format = match kind.as_str() {
+                "date" => self.date_format.as_ref(),
+                "timestamp" | "timestamp_ntz" => self.timestamp_format.as_ref(),
+                _ => None,
+            };
+            json!({"name": decoded_name(name), "type": kind, "format": format})
+        };
+        let mut source = json!(is_original.then_some(&self.source));
+        for name in FEED_COLUMNS {
+            source["columns"][name] = decoded_name(name).into();
+        }
+        let spec = json!({
+            "name": "read_files",
+            "mode": "append",
+            "schema": self.columns.iter().map(column).collect::<Vec<_>>(),
+            "source": source,
+            "on_unrepresentable": "fail",
+        });
+        let spec = serde_json::from_value(spec)
+            .map_err(|e| invalid("invalid read_files options").with_source(e))?;
+        Ok(ResolvedSpec::declared(spec))
+    }
+}
+
+/// The decoder rejects the names of a change feed's columns, which files that were exported from a feed have.
+pub(super) fn decoded_name(name: &str) -> String {
+    match FEED_COLUMNS.contains(&name) {
+        true => format!("{FEED_PREFIX}{name}"),
+        false => name.to_owned(),
+    }
+}
+
+/// The inverse of [`decoded_name`].
+pub(super) fn original_name(name: &str) -> &str {
+    let original = name.strip_prefix(FEED_PREFIX);
+    original
+        .filter(|own| FEED_COLUMNS.contains(own))
+        .unwrap_or(name)
+}
+
+fn option_key(name: &str) -> String {
+    let name = name.to_ascii_lowercase();
+    name.strip_prefix("cloudfiles.").unwrap_or(&name).to_owned()
+}
+
+/// The directory above the first wildcard, and the pattern below it. A directory is read whole, so a final `*` adds
+/// nothing.
+fn split_pattern(path: &str) -> (String, Option<String>) {
+    let Some(wildcard) = path.find(['*', '?', '{']) else {
+        return (path.to_owned(), None);
+    };
+    let wildcard = path[..wildcard].find('[').unwrap_or(wildcard);
+    let (base, pattern) = match path[..wildcard].rfind('/') {
+        Some(slash) => (&path[..slash.max(1)], &path[slash + 1..]),
+        None => (".", path),
+    };
+    let pattern = Some(pattern.trim_end_matches('/')).filter(|own| !["*", "**"].contains(own));
+    (base.to_owned(), pattern.map(str::to_owned))
+}

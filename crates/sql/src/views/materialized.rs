@@ -1,0 +1,238 @@
+//! A materialized view: a table without a key, which is recomputed in full when an input has changed.
+
+use arrow::datatypes::Schema;
+use futures::FutureExt;
+use serde_json::json;
+use tidegate_change::spec::alter::alter;
+use tidegate_change::{Code, Digest, Error, Result, TableSpec};
+use tidegate_server::access::Permission;
+
+use super::{DEFINITION, StoredView, check_no_view};
+use crate::ddl::{columns_of, fill_new_table, find_column, parse_spec, without_effect};
+use crate::dml;
+use crate::engine::Context;
+use crate::error::invalid;
+use crate::outcome::Outcome;
+use crate::plan::Planner;
+use crate::session::{View, exists};
+use crate::syntax::statement::{
+    ColumnDefinition, Dml, DmlKind, Name, TableDefinition, ViewDefinition,
+};
+use crate::syntax::{Fragment, quote_name};
+
+/// A materialized view as its statement defines it.
+pub(crate) struct Materialization {
+    pub(crate) spec: TableSpec,
+    stored: StoredView,
+}
+
+impl Materialization {
+    pub(crate) async fn plan(
+        context: &Context,
+        table: &str,
+        statement: &ViewDefinition,
+        is_streaming: bool,
+    ) -> Result<Self> {
+        let mut context = context.clone();
+        context.reads_streams_whole = is_streaming;
+        let mut planner = Planner::open(&context).await?;
+        let plan = context
+            .deadline
+            .bound(planner.query(&statement.query))
+            .await?;
+        planner.check_no_stream()?;
+        if planner.pinned.contains_key(table) {
+            return Err(invalid(format!(
+                "materialized view {table} cannot read itself"
+            )));
+        }
+        let mut definition = statement.definition.clone();
+        let query = conform(
+            &mut definition,
+            &statement.query,
+            &*planner.result_schema(&plan)?,
+        )?;
+        let stored = StoredView {
+            view: View {
+                sql: query.to_sql(),
+                namespace: context.session.namespace.clone(),
+                expectations: Vec::new(),
+            },
+            uses: planner.used_views.clone(),
+            is_streaming,
+        };
+        // As in Databricks, a key only documents the view.
+        definition.primary_key.clear();
+        definition
+            .properties
+            .insert(DEFINITION.to_owned(), stored.to_json());
+        let base = parse_spec(&json!({"name": table, "mode": "append", "dialect": "spark"}))?;
+        Ok(Self {
+            spec: definition.for_dataset().apply_to(base)?,
+            stored,
+        })
+    }
+}
+
+/// Completes the declared columns, and returns a query with exactly those. They match by name, or else by position.
+fn conform(
+    definition: &mut TableDefinition,
+    query: &Fragment,
+    schema: &Schema,
+) -> Result<Fragment> {
+    let found = columns_of(schema)?;
+    if definition.columns.is_empty() {
+        definition.columns = found;
+        return Ok(query.clone());
+    }
+    let is_read = |column: &&mut ColumnDefinition| column.generated.is_none();
+    let mut read: Vec<_> = definition.columns.iter_mut().filter(is_read).collect();
+    let is_by_name = read
+        .iter()
+        .all(|own| find_column(schema, &own.name).is_ok());
+    if !is_by_name && read.len() != found.len() {
+        let (declared, found) = (read.len(), found.len());
+        return Err(invalid(format!(
+            "expected the {declared} declared columns, but the query has {found}"
+        )));
+    }
+    for (column, same_position) in read
+        .iter_mut()
+        .zip(&found)
+        .filter(|own| own.0.type_name.is_empty())
+    {
+        let same_name = found
+            .iter()
+            .find(|own| is_by_name && own.name.eq_ignore_ascii_case(&column.name));
+        column
+            .type_name
+            .clone_from(&same_name.unwrap_or(same_position).type_name);
+    }
+    let names: Vec<_> = read.iter().map(|own| quote_name(&own.name)).collect();
+    let is_declared = |name: &str| {
+        definition
+            .columns
+            .iter()
+            .any(|own| own.name.eq_ignore_ascii_case(name))
+    };
+    let others = found
+        .into_iter()
+        .filter(|own| is_by_name && !is_declared(&own.name));
+    definition.columns.extend(others.collect::<Vec<_>>());
+    let item = |own: &ColumnDefinition| match &own.generated {
+        Some(value) => format!("{value} AS {}", quote_name(&own.name)),
+        None => quote_name(&own.name),
+    };
+    let items: Vec<_> = definition.columns.iter().map(item).collect();
+    let end = match is_by_name {
+        true => ")".to_owned(),
+        false => format!(") AS v({})", names.join(", ")),
+    };
+    query.between(&format!("SELECT {} FROM (", items.join(", ")), &end)
+}
+
+pub(crate) async fn create(
+    context: &Context,
+    name: Name,
+    statement: ViewDefinition,
+    is_streaming: bool,
+) -> Result<Outcome> {
+    let (writer, reader) = (
+        context.engine.host.writer().await?,
+        context.engine.host.reader().await?,
+    );
+    let table = context.session.namespace.table(&name, &reader);
+    context.caller.require(Permission::Write(&table))?;
+    if statement.definition.location.is_some() {
+        context.caller.require_on(Permission::Admin, &table)?;
+    }
+    check_no_view(&reader, &table)?;
+    if exists(&reader, &table) && statement.if_not_exists {
+        return Outcome::status(format!("table {table} already exists"));
+    }
+    let Materialization { spec, stored } =
+        Materialization::plan(context, &table, &statement, is_streaming)
+            .boxed()
+            .await?;
+    let notes = without_effect(&statement.definition);
+    if exists(&reader, &table) {
+        let old = reader.resolved(&table).boxed().await?;
+        if !old.spec.properties.contains_key(DEFINITION) {
+            let message = format!("table {table} already exists, and is not a materialized view");
+            return Err(Error::new(Code::TableExists, message)
+                .with_hint(format!("run DROP TABLE {table} first")));
+        }
+        let is_compatible = old.spec.schema == spec.schema && alter(&old, spec.clone()).is_ok();
+        if is_compatible || old.spec.location.is_some() {
+            // Rows that stay are not tested, so new rules need a full overwrite.
+            let has_same_rules = old.spec.expectations == spec.expectations;
+            writer.alter_table(&table, spec).boxed().await?;
+            let outcome = recompute(context, &table, &stored, has_same_rules)
+                .boxed()
+                .await?;
+            return Ok(outcome.with_notes(notes));
+        }
+        writer.drop_table(&table, false).boxed().await?;
+    }
+    let fill = recompute(context, &table, &stored, false).boxed();
+    Ok(fill_new_table(&writer, spec, fill).await?.with_notes(notes))
+}
+
+/// `REFRESH MATERIALIZED VIEW`.
+pub(crate) async fn refresh(context: &Context, name: Name) -> Result<Outcome> {
+    let reader = context.engine.host.reader().await?;
+    let table = context.session.namespace.table(&name, &reader);
+    context.caller.require(Permission::Write(&table))?;
+    let stored = StoredView::of(&reader.resolved(&table).boxed().await?.spec)?;
+    let stored = stored.ok_or_else(|| invalid(format!("{table} is not a materialized view")))?;
+    recompute(context, &table, &stored, false).boxed().await
+}
+
+/// The id of the commit names the versions of the inputs, so the history tells whether they have changed.
+async fn recompute(
+    context: &Context,
+    table: &str,
+    stored: &StoredView,
+    may_keep_rows: bool,
+) -> Result<Outcome> {
+    let mut context = context.clone();
+    context.session.namespace = stored.view.namespace.clone();
+    context.session.views = stored.uses.clone();
+    context.reads_streams_whole = stored.is_streaming;
+    let query = Fragment::of(&stored.view.sql)?;
+    let mut planner = Planner::open(&context).await?;
+    context.deadline.bound(planner.query(&query)).await?;
+    let inputs = planner
+        .inputs()
+        .filter(|_| context.session.variables.is_empty());
+    let latest = planner.reader.history(table, Some(1)).boxed().await?.pop();
+    context.retry_key = None;
+    if let Some((inputs, latest)) = inputs.zip(latest) {
+        let digest = Digest::of(json!([stored, inputs]).to_string().as_bytes());
+        let prefix = format!("refresh-{}-", &digest.to_hex()[..32]);
+        if json!(latest.batch_id)
+            .as_str()
+            .is_some_and(|id| id.starts_with(&prefix))
+        {
+            return Outcome::status(format!("{table}: no new input"));
+        }
+        context.retry_key = Some((format!("{prefix}{}", latest.version), digest));
+    }
+    let kind = DmlKind::Refresh {
+        query,
+        keeps_equal_rows: stored.is_streaming && may_keep_rows,
+    };
+    let statement = Dml {
+        table: vec![table.to_owned()],
+        alias: None,
+        kind,
+    };
+    let outcome = dml::edit(&context, table, statement).boxed().await?;
+    let note = match stored.is_streaming {
+        true => format!(
+            "{table} was recomputed in full, because its query spans batches; run the statement again to update it"
+        ),
+        false => format!("{table} was recomputed in full"),
+    };
+    Ok(outcome.with_notes(vec![note]))
+}

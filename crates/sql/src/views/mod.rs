@@ -1,0 +1,159 @@
+//! Views that outlive their session.
+//!
+//! Both kinds keep a [`StoredView`] in a property of a table: a `materialized` view in the table of its rows, and a
+//! permanent view in an empty table below `_views`.
+
+mod materialized;
+
+use std::collections::BTreeMap;
+
+use futures::FutureExt;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tidegate_change::{Code, Error, Result, TableSpec};
+use tidegate_server::Reader;
+use tidegate_server::access::Permission;
+
+use crate::ddl::parse_spec;
+use crate::engine::Context;
+use crate::outcome::Outcome;
+use crate::plan::Planner;
+use crate::session::{View, exists};
+use crate::syntax::statement::{Name, ViewDefinition};
+pub(crate) use materialized::{Materialization, create as materialize, refresh};
+
+/// The table property that holds a [`StoredView`].
+pub(crate) const DEFINITION: &str = "view.definition";
+/// Starts the name of the table of a permanent view.
+pub(crate) const VIEW_PREFIX: &str = "_views.";
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct StoredView {
+    pub(crate) view: View,
+    /// The temporary views that it reads.
+    pub(crate) uses: BTreeMap<String, View>,
+    /// Whether it is a streaming table whose query cannot run batch by batch.
+    #[serde(default)]
+    pub(crate) is_streaming: bool,
+}
+
+impl StoredView {
+    pub(crate) fn of(spec: &TableSpec) -> Result<Option<Self>> {
+        let parse = |text: &String| {
+            serde_json::from_str(text).map_err(|e| {
+                Error::corrupt(format!("table {}: invalid {DEFINITION}", spec.name)).with_source(e)
+            })
+        };
+        spec.properties.get(DEFINITION).map(parse).transpose()
+    }
+
+    fn to_json(&self) -> String {
+        json!(self).to_string()
+    }
+}
+
+/// The table that holds the permanent view of this name, if there is one.
+pub(crate) fn table_of(reader: &Reader, view: &str) -> Option<String> {
+    let is_view = |table: &&str| {
+        let own = table.strip_prefix(VIEW_PREFIX);
+        own.is_some_and(|own| own.eq_ignore_ascii_case(view))
+    };
+    reader.names_after(None).find(is_view).map(str::to_owned)
+}
+
+/// Fails if a permanent view has the name that a table needs.
+pub(crate) fn check_no_view(reader: &Reader, table: &str) -> Result<()> {
+    match table_of(reader, table) {
+        Some(_) => Err(Error::new(
+            Code::TableExists,
+            format!("expected a table, but {table} is a view"),
+        )
+        .with_hint(format!("to remove it, run DROP VIEW {table}"))),
+        None => Ok(()),
+    }
+}
+
+pub(crate) async fn create(
+    context: &Context,
+    name: Name,
+    statement: ViewDefinition,
+) -> Result<Outcome> {
+    let mut planner = Planner::open(context).await?;
+    let name = context.session.namespace.table(&name, &planner.reader);
+    // Flows read views without a caller, so a view decides what they can see.
+    context.caller.require_on(Permission::Admin, &name)?;
+    if exists(&planner.reader, &name) {
+        return Err(Error::new(
+            Code::TableExists,
+            format!("table {name} already exists"),
+        ));
+    }
+    let view = context.session.define(&statement);
+    context
+        .deadline
+        .bound(planner.check_view(&name, &view, &statement.query).boxed())
+        .await?;
+    let stored = StoredView {
+        view,
+        uses: planner.used_views.clone(),
+        is_streaming: false,
+    };
+    let mut properties = statement.definition.properties;
+    properties.insert(DEFINITION.to_owned(), stored.to_json());
+    let known = table_of(&planner.reader, &name);
+    let spec = parse_spec(&json!({
+        "name": known.clone().unwrap_or_else(|| format!("{VIEW_PREFIX}{name}")),
+        "mode": "append",
+        "schema": [{"name": "unused", "type": "boolean"}],
+        "properties": properties,
+    }))?;
+    let writer = context.engine.host.writer().await?;
+    let Some(table) = known else {
+        writer.create_table(spec).boxed().await?;
+        return Outcome::status(format!("created view {name}"));
+    };
+    // A pipeline defines its views again in every run.
+    let is_same = planner
+        .reader
+        .resolved(&table)
+        .boxed()
+        .await?
+        .spec
+        .properties
+        == spec.properties;
+    if is_same || statement.if_not_exists {
+        return Outcome::status(format!("view {name} already exists"));
+    }
+    if !statement.replace {
+        return Err(
+            Error::new(Code::TableExists, format!("view {name} already exists"))
+                .with_hint("use CREATE OR REPLACE VIEW"),
+        );
+    }
+    writer.alter_table(&table, spec).boxed().await?;
+    Outcome::status(format!("replaced view {name}"))
+}
+
+/// Drops a temporary view, or else a permanent one.
+pub(crate) async fn remove(context: &mut Context, name: Name, if_exists: bool) -> Result<Outcome> {
+    let written = name.join(".");
+    if let Some(key) = context.session.view(&name).map(|(key, _)| key.clone()) {
+        context.session.views.remove(&key);
+        return Outcome::status(format!("dropped view {written}"));
+    }
+    let reader = context.engine.host.reader().await?;
+    let view = context.session.namespace.table(&name, &reader);
+    let missing = format!("view {written} does not exist");
+    let known =
+        table_of(&reader, &view).filter(|_| context.caller.allows(Permission::Inspect(&view)));
+    match known {
+        None if if_exists => Outcome::status(missing),
+        None => Err(Error::new(Code::TableNotFound, missing)),
+        Some(table) => {
+            context.caller.require_on(Permission::Admin, &view)?;
+            let writer = context.engine.host.writer().await?;
+            writer.drop_table(&table, false).boxed().await?;
+            Outcome::status(format!("dropped view {written}"))
+        }
+    }
+}
