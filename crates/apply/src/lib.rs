@@ -41,6 +41,7 @@ mod reader_features;
 mod reject;
 mod remote_object;
 mod reshape;
+mod slice;
 mod snapshot;
 mod spill;
 mod table;

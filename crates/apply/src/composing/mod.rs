@@ -27,9 +27,9 @@ use crate::history;
 use crate::merging::key_changes::journal::Journal;
 use crate::merging::merged::Merged;
 use crate::merging::part::{MergePart, PartBatch, PartKind, PartialManifest};
-use crate::merging::slice::SliceMeans;
 use crate::plan::{BatchTable, MergePlan, Numbers};
 use crate::reject;
+use crate::slice::SliceMeans;
 use crate::snapshot::{self, missing};
 use crate::spill::SpillDirectory;
 use crate::table::progress::{

@@ -12,7 +12,7 @@ use tidegate_index::{FileRef, Located, Location};
 use tidegate_merge::{MergeMode, MergeRules, StoredRef, truncate};
 
 use crate::lookup::Found;
-use crate::merging::slice;
+use crate::slice;
 use crate::table::TableView;
 use crate::writing::attempt_output::AttemptOutput;
 use crate::writing::open_files::OpenFiles;

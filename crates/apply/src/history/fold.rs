@@ -15,7 +15,7 @@ use tidegate_merge::history::{
 use super::outlines::{self, Search};
 use super::records::{RecordQueue, locate};
 use crate::lookup::is_purged;
-use crate::merging::slice::SliceMeans;
+use crate::slice::SliceMeans;
 use crate::spill::SpillDirectory;
 use crate::spill::kept_batches::KeptBatches;
 use crate::tasks::at_once;

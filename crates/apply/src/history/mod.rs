@@ -17,21 +17,24 @@ use tidegate_merge::history::{Changes, HistoryRules, Reach};
 
 use crate::events::event_part::Places;
 use crate::events::partition::Slice;
-use crate::merging::slice::{self, SliceMeans, SliceOutput};
+use crate::slice::{self, SliceMeans, SliceOutput};
 use crate::table::TableView;
 use crate::writing::slice_output::Output;
 use fold::{Fold, KeyPlan};
 pub(crate) use records::{locate, read_places, visit_records};
 
-/// Merges one slice.
+/// Merges one slice whatever stored rows it needs, with history if the table keeps it.
 ///
 /// # Errors
 /// Storage failures; `CORRUPT` if the index and the files disagree.
-pub(crate) async fn merge(
-    means: &SliceMeans,
-    rules: &HistoryRules,
-    mut slice: Slice,
-) -> Result<SliceOutput> {
+pub(crate) async fn merge_whole(means: &SliceMeans, slice: Slice) -> Result<SliceOutput> {
+    match &means.history {
+        Some(rules) => Box::pin(merge(means, rules, slice)).await,
+        None => slice::merge_whole(means, slice).await,
+    }
+}
+
+async fn merge(means: &SliceMeans, rules: &HistoryRules, mut slice: Slice) -> Result<SliceOutput> {
     let changes = Changes::new(rules, slice.take_events()?)?;
     let keys = changes.grouped().key_columns();
     let mut fold = fold_keys(means, rules, keys, Some(&changes)).await?;
@@ -44,7 +47,7 @@ pub(crate) async fn merge(
 /// Merges the events of one key, which come in pieces by ascending sequence.
 ///
 /// # Errors
-/// As [`merge`].
+/// As [`merge_whole`].
 pub(crate) async fn merge_hot_key(
     means: &SliceMeans,
     rules: &HistoryRules,

@@ -8,7 +8,7 @@ use tidegate_merge::history::HistoryRules;
 
 use super::fold_keys;
 use super::records::locate;
-use crate::merging::slice::SliceMeans;
+use crate::slice::SliceMeans;
 use crate::snapshot::unseen::UnseenKeys;
 use crate::table::state_files;
 use crate::writing::attempt_output::AttemptOutput;

@@ -16,14 +16,15 @@ use tokio::task::JoinSet;
 use self::lane::{Lane, Reading, Taken};
 use crate::events::partition::one_slice;
 use crate::events::spilled_slices::WHOLE_SHARE;
+use crate::merging::dispatch;
 use crate::merging::merged::Merged;
 use crate::merging::part::MergePart;
-use crate::merging::slice::{self, SliceMeans, SliceOutput, Sliced};
 use crate::observer::Progressing;
 use crate::plan::{BatchContext, BatchTable, MergePlan, Numbers};
 use crate::read::settle::Settled;
 use crate::read::spec::ReadSpec;
 use crate::read::{NumberedSource, source_bytes};
+use crate::slice::{SliceMeans, SliceOutput, Sliced};
 use crate::spill::SpillDirectory;
 use crate::tasks::{at_once, died, start};
 use crate::work::Work;
@@ -145,7 +146,7 @@ async fn step(mut lane: Lane, means: SliceMeans) -> Result<Step> {
         return Ok(Step::Merged(lane, means, taken, None));
     }
     let events = one_slice(&std::mem::take(&mut taken.parts), &means.table.layout)?;
-    match slice::run(&means, events, usize::MAX).await? {
+    match dispatch::run(&means, events, usize::MAX).await? {
         Sliced::Merged(output) => Ok(Step::Merged(lane, means, taken, Some(output))),
         Sliced::Cut(_) => Err(Error::internal("a first load found stored rows")),
     }

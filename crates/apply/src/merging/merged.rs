@@ -7,8 +7,8 @@ use tidegate_change::sequence::SequenceBytes;
 
 use crate::limits::Limits;
 use crate::merging::key_changes::KeyChanges;
-use crate::merging::slice::SliceOutput;
 use crate::reject;
+use crate::slice::SliceOutput;
 use crate::spill::SpillDirectory;
 use crate::spill::kept_batches::KeptBatches;
 use crate::writing::attempt_output::AttemptOutput;

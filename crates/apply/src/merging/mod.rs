@@ -1,11 +1,11 @@
 //! The events of a batch, merged slice by slice.
 
+pub(crate) mod dispatch;
 pub(crate) mod hot_keys;
 pub(crate) mod key_changes;
 pub(crate) mod merged;
 pub(crate) mod ordered;
 pub(crate) mod part;
-pub(crate) mod slice;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,13 +19,14 @@ use crate::events::bucket_set::BucketSet;
 use crate::events::event_part::EventPart;
 use crate::events::partition::{Cut, Slice, one_slice, slice_by_bucket};
 use crate::events::spilled_slices::{Next, SliceQueue, WHOLE_SHARE};
+use crate::history;
 use crate::limits::Limits;
 use crate::merging::merged::Merged;
 use crate::merging::part::MergePart;
-use crate::merging::slice::{SliceMeans, Sliced};
 use crate::observer::Progressing;
 use crate::plan::{BatchTable, MergePlan, Numbers};
 use crate::read::ReadPart;
+use crate::slice::{self, SliceMeans, Sliced};
 use crate::snapshot::known_rows::Matches;
 use crate::spill::SpillDirectory;
 use crate::tasks::{at_once, died};
@@ -203,7 +204,7 @@ impl Merging<'_> {
         let stored_bytes = self.limits.stored_bytes(at_once());
         if slices.len() == 1 {
             for slice in slices {
-                let done = slice::run(&self.alone, slice, stored_bytes).await?;
+                let done = dispatch::run(&self.alone, slice, stored_bytes).await?;
                 self.take(done, merged).await?;
             }
             return Ok(());
@@ -212,7 +213,7 @@ impl Merging<'_> {
         for (number, slice) in slices.into_iter().enumerate() {
             let means = self.alone.clone();
             tasks.spawn(async move {
-                let done = slice::run(&means, slice, stored_bytes).await;
+                let done = dispatch::run(&means, slice, stored_bytes).await;
                 (number, done)
             });
         }
@@ -263,7 +264,7 @@ impl Merging<'_> {
             let mut tasks = JoinSet::new();
             for (number, part) in parts.by_ref().take(at_once()) {
                 let means = self.means.clone();
-                tasks.spawn(async move { (number, slice::run_whole(&means, part).await) });
+                tasks.spawn(async move { (number, history::merge_whole(&means, part).await) });
             }
             if tasks.is_empty() {
                 return Ok(());
@@ -334,7 +335,7 @@ impl Merging<'_> {
                 // Before others, since their events are in memory.
                 if let Some(part) = cut.pop_front() {
                     tasks.spawn(async move {
-                        let done = slice::run_whole(&means, part).await?;
+                        let done = history::merge_whole(&means, part).await?;
                         Ok((0, Sliced::Merged(Box::new(done))))
                     });
                     continue;
@@ -349,7 +350,7 @@ impl Merging<'_> {
                             let parts = chunk.load(&reader)?;
                             let slice = one_slice(&parts, &means.table.layout)?;
                             drop((parts, chunk));
-                            slice::run(&means, slice, stored_bytes).await?
+                            dispatch::run(&means, slice, stored_bytes).await?
                         }
                         Next::HotKey(chunk) => {
                             let run = hot_keys::run(&means, reader, chunk, slice_bytes);

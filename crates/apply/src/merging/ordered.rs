@@ -8,11 +8,13 @@ use tokio::task::JoinSet;
 
 use super::Merging;
 use super::merged::Merged;
-use super::slice::{self, SliceMeans, SliceOutput, Sliced};
 use crate::events::backlog::EventReader;
 use crate::events::ordered::{OrderedEvents, OrderedPart};
 use crate::events::partition::{Slice, one_slice};
 use crate::events::spilled_slices::WHOLE_SHARE;
+use crate::history;
+use crate::merging::dispatch;
+use crate::slice::{SliceMeans, SliceOutput, Sliced};
 use crate::tasks::{at_once, died, start};
 use crate::writing::open_files::OpenFiles;
 use crate::writing::slice_output::Output;
@@ -50,10 +52,10 @@ impl Lane {
 
     async fn merge_next(&mut self) -> Result<Option<SliceOutput>> {
         if let Some(slice) = self.cut.pop_front() {
-            return slice::run_whole(&self.means, slice).await.map(Some);
+            return history::merge_whole(&self.means, slice).await.map(Some);
         }
         let slice = self.next_slice()?;
-        match slice::run(&self.means, slice, self.stored_bytes).await? {
+        match dispatch::run(&self.means, slice, self.stored_bytes).await? {
             Sliced::Merged(output) => Ok(Some(*output)),
             Sliced::Cut(slices) => {
                 self.cut.extend(slices);

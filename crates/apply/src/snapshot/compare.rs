@@ -12,7 +12,7 @@ use tidegate_merge::snapshot::{presence_column, present, unchanged};
 use super::{Seen, check_unwritten, duplicate_key, projection};
 use crate::events::event_part::Places;
 use crate::lookup::stored_rows::check_count;
-use crate::merging::slice::SliceMeans;
+use crate::slice::SliceMeans;
 use crate::tasks::at_once;
 
 /// The events that are new or changed, ascending. Stored rows are streamed, not held.

@@ -14,7 +14,8 @@ use super::unseen::UnseenKeys;
 use super::{check_unwritten, projection};
 use crate::events::event_part::{Places, Sources};
 use crate::events::partition::Slice;
-use crate::merging::slice::{self, SliceMeans};
+use crate::history;
+use crate::slice::SliceMeans;
 use crate::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
 use crate::writing::attempt_output::AttemptOutput;
@@ -157,7 +158,7 @@ impl<'a> Missing<'a> {
                 places,
             };
             output
-                .take(slice::run_whole(means, deletes).await?.output)
+                .take(history::merge_whole(means, deletes).await?.output)
                 .await?;
         }
         Ok(())

@@ -27,7 +27,8 @@ use tidegate_merge::{Grouped, group};
 
 use crate::events::event_part::Places;
 use crate::events::partition::Slice;
-use crate::merging::slice::{self, SliceMeans, SliceOutput};
+use crate::history;
+use crate::slice::{self, SliceMeans, SliceOutput};
 use crate::table::TableView;
 
 /// Positions of the stored rows whose keys are in the snapshot, by file.
@@ -58,7 +59,7 @@ pub(crate) async fn merge(
         events: Some(events),
         places,
     };
-    let mut result = slice::run_whole(means, changes).await?;
+    let mut result = history::merge_whole(means, changes).await?;
     result.output.counters.unchanged += unchanged as u64;
     if means.table.resolved.spec.mode == TableMode::Snapshot {
         // Only a key that another scope of this version has deleted can tie, and it has moved (R-P8).

@@ -10,7 +10,7 @@ use tidegate_merge::{Events, Stored, StoredRef, inherit};
 use super::Seen;
 use crate::lookup::need::Need;
 use crate::lookup::{self, Found};
-use crate::merging::slice::SliceMeans;
+use crate::slice::SliceMeans;
 use crate::table::TableView;
 
 /// The upserts to apply, and their rows among `events`, whose keys are distinct.

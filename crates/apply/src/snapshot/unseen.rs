@@ -11,7 +11,7 @@ use tidegate_delta::dv;
 
 use super::projection;
 use crate::limits::row_bytes;
-use crate::merging::slice::SliceMeans;
+use crate::slice::SliceMeans;
 use crate::writing::dead_rows::DeadRows;
 
 /// Bytes that merging takes for a key, in addition to its stored row.

@@ -12,7 +12,7 @@ use super::journal::Journal;
 use super::{hashes, known_hashes};
 use crate::events::backlog::Backlog;
 use crate::events::event_part::EventPart;
-use crate::merging::slice::SliceMeans;
+use crate::slice::SliceMeans;
 use crate::table::TableView;
 use crate::table::progress::sequence_from_json;
 

@@ -25,7 +25,7 @@ use tidegate_merge::Revisions;
 
 use crate::events::backlog::Backlog;
 use crate::events::partition::{Picked, Regrouped};
-use crate::merging::slice::SliceMeans;
+use crate::slice::SliceMeans;
 use crate::table::TableView;
 use chains::Chains;
 use journal::{Abandoned, Journal, JournalChanges};

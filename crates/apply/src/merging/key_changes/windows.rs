@@ -21,7 +21,7 @@ use crate::allocated::allocated_bytes;
 use crate::events::backlog::Backlog;
 use crate::events::event_part::{EventPart, Places, Sources};
 use crate::lookup::need::Need;
-use crate::merging::slice::SliceMeans;
+use crate::slice::SliceMeans;
 use crate::{history, lookup};
 
 /// Assumed bytes of a row until one has been read.

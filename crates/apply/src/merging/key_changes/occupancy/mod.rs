@@ -28,7 +28,7 @@ use self::watched::WatchedKey;
 use super::KeyChanges;
 use crate::events::backlog::Backlog;
 use crate::events::event_part::EventPart;
-use crate::merging::slice::SliceMeans;
+use crate::slice::SliceMeans;
 use crate::table::TableView;
 
 /// A key that needs a decision.
