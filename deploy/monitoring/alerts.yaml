@@ -1,4 +1,5 @@
 # Prometheus alert rules. Use one scrape job for each cluster, with `tidegate` in its name.
+# Only the leader reports pipelines. `max_over_time(...[1m])` bridges a failover, which would otherwise restart `for`.
 groups:
   - name: tidegate
     rules:
@@ -9,6 +10,30 @@ groups:
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
           description: Check the process, its certificate and the scrape token.
+
+      - alert: TidegateNotScraped
+        expr: absent(up{job=~".*tidegate.*"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus has no Tidegate targets."
+          description: Check service discovery. No other alert can fire.
+
+      - alert: TidegateNoLeader
+        expr: count by (job) (up{job=~".*tidegate.*"}) unless on (job) tidegate_raft_is_leader == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No scraped node of {{ $labels.job }} is the leader."
+          description: The cluster is down, or its leader is not scraped. No pipeline alert can fire.
+
+      - alert: TidegateScrapeIncomplete
+        expr: min by (job) (min_over_time(tidegate_scrape_complete[1m])) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader cannot read every table and pipeline, so their alerts may not fire."
+          description: The console shows which one is unreadable. Otherwise the lake is slow.
 
       - alert: TidegateNoQuorum
         expr: tidegate_raft_has_quorum == 0
@@ -69,23 +94,59 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.table }} rejects writes."
-          description: Fix the cause that the console shows, then run `tidegate table release {{ $labels.table }}`.
+          description: The console shows the cause and the way out.
 
       - alert: TidegatePipelineFailing
-        expr: max by (job, pipeline) (tidegate_pipeline_errors) > 0
+        expr: max by (job, pipeline) (max_over_time(tidegate_pipeline_errors[1m])) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Pipeline {{ $labels.pipeline }} has errors."
-          description: Run `tidegate pipeline status {{ $labels.pipeline }}`.
+          summary: "Pipeline {{ $labels.pipeline }} is failing or hung, or one of its tables is failing."
+          description: The console and `tidegate pipeline status {{ $labels.pipeline }}` show the cause and a hint.
+
+      - alert: TidegatePipelineNotRunning
+        expr: max by (job, pipeline) (max_over_time(tidegate_pipeline_state{state="starting"}[1m])) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Pipeline {{ $labels.pipeline }} has no owner, or does not finish starting."
+          description: Run `tidegate cluster status` and `tidegate pipeline events {{ $labels.pipeline }}`.
+
+      - alert: TidegatePipelinePaused
+        expr: max by (job, pipeline) (max_over_time(tidegate_pipeline_state{state="paused"}[1m])) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Pipeline {{ $labels.pipeline }} has been paused for an hour."
+          description: Resume it before its source's retention ends. `tidegate pipeline events {{ $labels.pipeline }}` shows who paused it.
+
+      - alert: TidegatePipelineRemoved
+        expr: >-
+          max by (job, pipeline) (max_over_time(tidegate_pipeline_state[1h]))
+          unless on (job, pipeline) tidegate_pipeline_state
+          and on (job) tidegate_scrape_complete == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Pipeline {{ $labels.pipeline }} no longer exists."
+          description: If it was not dropped on purpose, create it again. This alert ends after an hour.
+
+      - alert: TidegatePipelineIdle
+        expr: >-
+          time() - max by (job, pipeline) (max_over_time(tidegate_pipeline_last_batch_timestamp_seconds[1m])) > 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Pipeline {{ $labels.pipeline }} has committed nothing for a day, or never has."
+          description: Check the connector or job that writes its source.
 
       - alert: TidegatePipelineLagging
-        expr: max by (job, pipeline, table) (tidegate_pipeline_lag_seconds) > 600
+        expr: max by (job, pipeline, table) (max_over_time(tidegate_pipeline_lag_seconds[1m])) > 600
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.table }} is more than 10 minutes behind its source."
-          description: Check whether the pipeline is paused, and which batch phase is slow.
+          description: Check whether the pipeline is paused, whether batches wait for memory, and which batch phase is slow.
 
       - alert: TidegateCompactionBacklog
         expr: max by (job, table) (tidegate_compaction_backlog_files) > 200

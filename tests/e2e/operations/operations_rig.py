@@ -108,7 +108,8 @@ class Rig:
             headers["authorization"] = f"Bearer {token}"
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(self.authority.path)
-        request = urllib.request.Request(node.http + path, body and json.dumps(body).encode(), headers)
+        data = None if body is None else json.dumps(body).encode()
+        request = urllib.request.Request(node.http + path, data, headers)
         try:
             response = urllib.request.urlopen(request, context=context)
         except urllib.error.HTTPError as error:
@@ -162,8 +163,8 @@ def http_stub(respond):
             server.shutdown()
 
 
-def start_pipeline(node, landing):
-    """Feeds the tables `landed.NAME` from the directories `NAME` under `landing`."""
+def start_pipeline(node, landing, **fields):
+    """Feeds the tables `landed.NAME` from the directories `NAME` under `landing`. `fields` replace the file's."""
     defaults = {field: value for field, value in spec("", on_invalid="fail").items() if field != "name"}
     pipeline = {
         "name": "landing",
@@ -171,5 +172,5 @@ def start_pipeline(node, landing):
         "trigger": {"interval": "500ms"},
         "defaults": defaults,
         "tables": [{"match": "*", "name": "landed.{table}"}],
-    }
+    } | fields
     node.run("pipeline", "create", "-f", node.write("pipeline.json", json.dumps(pipeline)))

@@ -1,39 +1,11 @@
 """A real Prometheus against a cluster with TLS and authentication."""
 
-import contextlib
 import json
-import math
 import re
-import subprocess
 import time
-import urllib.parse
-import urllib.request
 
-from operations_rig import EVENT, TOKENS, Rig, kill, spec, start_pipeline
-
-
-@contextlib.contextmanager
-def prometheus(rig, templates, nodes):
-    """Runs the shipped configuration with other targets and a shorter interval. Yields a query function."""
-    targets = json.dumps([node.http.removeprefix("https://") for node in nodes])
-    config = re.sub("targets: .*", f"targets: {targets}", (templates / "prometheus.yaml").read_text())
-    rig.cli.write("prometheus.yml", config.replace("15s", "2s"))
-    rig.cli.write("alerts.yaml", (templates / "alerts.yaml").read_text())
-    rig.cli.write("prometheus.token", TOKENS["monitor"])
-    address, log = f"127.0.0.1:{rig.free_port()}", rig.directory / "prometheus.log"
-
-    def query(expression):
-        with urllib.request.urlopen(f"http://{address}/api/v1/query?query={urllib.parse.quote(expression)}") as reply:
-            values = [float(series["value"][1]) for series in json.load(reply)["data"]["result"]]
-        return [value for value in values if not math.isnan(value)]
-
-    command = ["prometheus", f"--web.listen-address={address}", "--storage.tsdb.path=samples"]
-    with log.open("w") as output, subprocess.Popen(command, cwd=rig.directory, stderr=output) as process:
-        try:
-            rig.eventually(lambda: "Server is ready" in log.read_text())
-            yield query
-        finally:
-            process.kill()
+from operations_rig import EVENT, Rig, kill, spec, start_pipeline
+from prometheus_rig import prometheus
 
 
 def test_the_dashboard_has_data_and_quorum_loss_fires_an_alert(request, repo, cli, eventually):
@@ -41,14 +13,16 @@ def test_the_dashboard_has_data_and_quorum_loss_fires_an_alert(request, repo, cl
     landing = cli.write("landing/items/1.jsonl", [EVENT]).parents[1]
     nodes = rig.cluster(voters=3, workers=1, sources={"directories": [landing]})
     start_pipeline(nodes[0], landing)
-    nodes[0].create(spec("orders", on_invalid="quarantine"))
+    nodes[0].create(spec("orders", on_invalid="quarantine", expectations=[{"name": "first", "expect": "seq = 1"}]))
     nodes[0].apply("orders", [EVENT])
-    with prometheus(rig, templates, nodes) as query:
+    with prometheus(rig, templates, nodes) as server:
+        query = server.query
         eventually(lambda: query("tidegate_ready") == [1] * 4)
         nodes[0].apply("orders", [EVENT | {"seq": 2}, EVENT | {"id": None}])
         panels = json.loads((templates / "dashboard.json").read_text())["panels"]
         expressions = [target["expr"] for panel in panels for target in panel["targets"]]
-        expressions += re.findall(r"expr: (.*) (?:==|>) \d+", (templates / "alerts.yaml").read_text())
+        rules = [rule["query"] for group in server.get("rules")["groups"] for rule in group["rules"]]
+        expressions += sorted(set(re.findall(r"\btidegate_\w+", " ".join(rules))) - {"tidegate_pipeline_warnings"})
         for template in expressions:
             print(template)
             expression = template.replace("$job", "tidegate").replace("$table", ".*").replace("$__rate_interval", "5m")
