@@ -1,18 +1,34 @@
-"""Every RPC and HTTP route against every role. A new one fails here until it is listed."""
+"""Every RPC and HTTP route against the manual's role table. A new one fails here until it is listed."""
 
 import json
 import re
+from pathlib import Path
 
 import grpc
 import pytest
-from operations_rig import EVENT, ROLES, TOKENS, Rig, acting_as, spec
+from operations_rig import EVENT, ROLES, TOKENS, Rig, acting_as, spec, start_pipeline
 from pyarrow import flight
 
 CALLERS = TOKENS | {"nobody": None, "impostor": "planted-wrong-token"}
-PUBLIC, SIGNED_IN, ADMIN = set(CALLERS), set(ROLES), {"admin"}
-WRITE, OPERATE = ADMIN | {"writer"}, ADMIN | {"operator"}
-READ, MAINTAIN, MONITOR = WRITE | {"reader"}, WRITE | OPERATE, OPERATE | {"monitor"}
-INSPECT = READ | OPERATE
+PUBLIC, SIGNED_IN = set(CALLERS), set(ROLES)
+
+
+def documented_roles():
+    """The roles that each row of the manual's table admits, by the row's first two words."""
+    page = (Path(__file__).resolve().parents[3] / "docs/security.md").read_text()
+    lines = re.findall(r"^\|(.*)\|$", page.partition("## Roles")[2].partition("\n## ")[0], re.M)
+    (_, *roles), _, *rows = [[cell.strip(" `") for cell in line.split("|")] for line in lines]
+    return {
+        " ".join(re.findall(r"\w+", operations)[:2]): {role for role, cell in zip(roles, cells, strict=True) if cell}
+        for operations, *cells in rows
+    }
+
+
+ROWS = documented_roles()
+INSPECT, READ, WRITE = ROWS.pop("List and"), ROWS.pop("Read rows"), ROWS.pop("Create and")
+MAINTAIN, MONITOR, OPERATE = ROWS.pop("optimize vacuum"), ROWS.pop("Metrics status"), ROWS.pop("Drain a")
+ADMIN, PIPELINES, MEMBERS = ROWS.pop("Drop restore"), ROWS.pop("Create run"), ROWS.pop("Add and")
+assert ROWS == {}, "rows of the role table that nothing below checks"
 
 
 def field(number, value):
@@ -34,18 +50,19 @@ RPCS = [
     ("ReleaseTable AcknowledgeTableWarnings", TABLE, OPERATE),
     ("DropTable AdoptTable Restore", TABLE, ADMIN),
     ("RecoverLake", b"", ADMIN),
-    ("ListPipelines GetPipeline", b"", MONITOR),
+    ("ListPipelines GetPipeline ListPipelineEvents GetPipelineDefinition", b"", MONITOR),
     ("PausePipeline ResumePipeline", field(1, "absent"), OPERATE),
-    ("CreatePipeline RunPipeline DiscoverPipeline DropPipeline SeekPipeline", field(1, "absent"), ADMIN),
+    ("CreatePipeline RunPipeline DiscoverPipeline DropPipeline SeekPipeline", field(1, "absent"), PIPELINES),
     ("AcknowledgePipelineWarnings", field(1, "absent"), OPERATE),
     ("GetClusterStatus", b"", MONITOR),
     ("DrainNode", NODE, OPERATE),
-    ("AddNode RemoveNode", NODE, ADMIN),
+    ("AddNode RemoveNode", NODE, MEMBERS),
     ("DoGet", field(1, '{"read": {"table": "shop.absent"}}'), READ),
     ("DoGet", field(1, '{"changes": {"table": "shop.absent"}}'), READ),
     ("DoGet", field(1, '{"stream": {"table": "shop.absent"}}'), READ),
     ("DoGet", field(1, '{"rejects": {"table": "shop.absent"}}'), READ),
-    ("GetFlightInfo GetSchema", DESCRIPTOR, READ),
+    ("GetFlightInfo", DESCRIPTOR, READ),
+    ("GetSchema", DESCRIPTOR, INSPECT),
     ("DoPut", field(1, DESCRIPTOR), WRITE),
     ("ListFlights Handshake PollFlightInfo DoExchange DoAction ListActions ServerReflectionInfo", b"", SIGNED_IN),
     ("Check Watch", b"", PUBLIC),
@@ -62,8 +79,9 @@ OTHER_SERVICES = {
 }
 ROUTES = [
     ("/ /favicon.ico /assets/{name} /healthz /readyz", PUBLIC),
-    ("/metrics /api/nodes /api/pipelines", MONITOR),
-    ("/api/session /api/tables", SIGNED_IN),
+    ("/metrics /api/nodes /api/pipelines /api/pipeline", MONITOR),
+    ("/api/pipeline/pause /api/pipeline/resume /api/pipeline/acknowledge /api/table/acknowledge", OPERATE),
+    ("/api/session /api/attention /api/tables", SIGNED_IN),
     ("/api/table /api/history", INSPECT),
     ("/api/changes /api/rejects /api/sql", READ),
     ("/unlisted", set()),
@@ -123,17 +141,21 @@ def test_every_rpc_admits_exactly_its_roles(rig, repo):
 def test_every_route_admits_exactly_its_roles_and_leaks_no_secret(rig, repo):
     stores = {"s3": {"secret_access_key": "env:STORE_KEY"}}
     env = {"TIDEGATE_LOG": "trace,openraft=warn", "STORE_KEY": "planted-store-key"}
-    node = rig.node(auth=rig.auth, tls=rig.tls, stores=stores, env=env)
+    landing = rig.cli.write("landing/items/1.jsonl", [EVENT]).parents[1]
+    node = rig.node(auth=rig.auth, tls=rig.tls, stores=stores, sources={"directories": [landing]}, env=env)
+    start_pipeline(node, landing)
     node.create(spec("shop.orders"))
     node.apply("shop.orders", [EVENT])
     routes = {path: allowed for paths, allowed in ROUTES for path in paths.split()}
-    served = re.findall(r'\("(/[^"]*)",', (repo / "crates/server/src/http/mod.rs").read_text())
+    served = re.findall(r'\(\s*"(/[^"]*)",', (repo / "crates/server/src/http/mod.rs").read_text())
     assert {*served, "/unlisted"} == set(routes)
     texts = []
     for path, allowed in routes.items():
         body = {"sql": "SELECT * FROM shop.orders"} if path == "/api/sql" else None
+        body = {"codes": []} if allowed is OPERATE else body
+        url = path.format(name="app.js") + "?table=shop.orders&pipeline=landing"
         for caller, token in CALLERS.items():
-            code, text = rig.fetch(node, path.format(name="app.js") + "?table=shop.orders", token, body)
+            code, text = rig.fetch(node, url, token, body)
             assert code == (200 if caller in allowed else 403 if caller in SIGNED_IN else 401), (path, caller, text)
             texts.append(text.replace(EVENT["note"], "") if code == 200 and allowed == READ else text)
     texts.append(node.fails("table", "list", env=env | {"TIDEGATE_TOKEN": CALLERS["impostor"]}))
@@ -158,6 +180,17 @@ def test_listings_show_only_the_callers_tables(rig):
     listings += [node.run(*command).stdout for command in [("table", "list"), ("sql", "SHOW TABLES")]]
     for listing in [*listings, rig.fetch(node, "/api/tables", TOKENS["reader"])[1]]:
         assert "orders" in listing and "salaries" not in listing
+
+
+def test_verify_follows_the_role_table(rig):
+    node = rig.node(auth=rig.auth)
+    node.create(spec("shop.orders"))
+    dump = node.write("dump.jsonl", [EVENT])
+    node.apply("shop.orders", dump)
+    for options, allowed in [([], MAINTAIN), (["--against", dump], READ)]:
+        for caller in ROLES:
+            done = node.run("verify", "shop.orders", *options, env=acting_as(caller), code=int(caller not in allowed))
+            assert caller in allowed or "PERMISSION_DENIED" in done.stderr, (options, caller)
 
 
 def test_sql_follows_the_same_roles_and_is_read_only_in_the_console(rig):

@@ -9,6 +9,7 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from operations_rig import EVENT, TOKENS, Authority, Rig, acting_as, http_stub, kill, spec
+from pyarrow import flight
 
 
 @pytest.fixture
@@ -61,6 +62,46 @@ def test_the_audit_log_records_changes_and_denials(rig):
     rig.auth["audit_log"].mkdir()
     assert "auth.audit_log" in node.fails("table", "create", "-f", "-", stdin=json.dumps(spec("unrecorded")))
     assert node.json("table", "list") == []
+
+
+def test_the_audit_log_records_the_result_of_each_upload_and_statement(rig, eventually):
+    node = rig.node(auth=rig.auth)
+    node.create(spec("shop.orders", on_invalid="fail"))
+    node.apply("shop.orders", [EVENT])
+    node.apply("shop.orders", [EVENT | {"id": 2}], "--dry-run")
+    node.fails("apply", "shop.orders", node.write("bad.jsonl", [EVENT | {"id": None}]))
+
+    def uploads():
+        return [record["detail"] for record in rig.audit() if "DoPut" in record["operation"] and "detail" in record]
+
+    eventually(lambda: len(uploads()) == 3)
+    assert uploads() == ["Ok", "Ok", "InvalidArgument"]
+    assert [series for series in rig.metrics(node) if 'method="DoPut",code="Cancelled"' in series] == []
+
+    statements = {
+        "CREATE TABLE": "t (id BIGINT, note STRING)",
+        "INSERT": "INTO t VALUES (1, 'planted')",
+        "UPDATE": "t SET id = 2",
+        "MERGE": "INTO t USING (SELECT 2 AS id) s ON t.id = s.id WHEN MATCHED THEN DELETE",
+        "DELETE": "FROM t",
+        "TRUNCATE": "TABLE t",
+        "RESTORE": "TABLE t TO VERSION AS OF 1",
+        "ALTER TABLE": "t ADD COLUMNS (more INT)",
+        "OPTIMIZE": "t",
+        "VACUUM": "t",
+        "DROP TABLE": "t",
+    }
+    rig.auth["audit_log"].unlink()
+    script = ";".join(f"{kind} {rest}" for kind, rest in statements.items())
+    ticket = flight.Ticket(json.dumps({"sql": f"{script}; SELECT 1; OPTIMIZE t"}))
+    options = flight.FlightCallOptions(headers=[(b"authorization", f"Bearer {TOKENS['admin']}".encode())])
+    with flight.connect(f"grpc://127.0.0.1:{node.port}") as client, pytest.raises(KeyError, match="does not exist"):
+        client.do_get(ticket, options).read_all()
+    node.fails("sql", "SELECT * FROM shop.orders", env=acting_as("operator"))
+    found = [(record["statement"], record["detail"]) for record in rig.audit() if "detail" in record]
+    denial = ("SELECT", "token:operator does not have the role reader:shop.orders")
+    assert found == [(kind, "Ok") for kind in statements] + [("OPTIMIZE", "NotFound"), denial]
+    assert "planted" not in json.dumps(rig.audit())
 
 
 def test_jwts_are_verified(rig, eventually):
