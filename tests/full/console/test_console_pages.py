@@ -1,5 +1,6 @@
 """The console in a real browser."""
 
+import json
 import os
 import re
 import shutil
@@ -7,11 +8,13 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from operations_rig import EVENT, TOKENS, Rig, kill, spec, start_pipeline
+from confluent_kafka import Producer
+from operations_rig import EVENT, TOKENS, Rig, http_stub, kill, spec, start_pipeline
 from playwright.sync_api import expect, sync_playwright
 
 MARKUP = "<img src=x onerror=alert(1)><b>bold</b>"
 LONG = 9007199254740993
+WINDOW = {"width": 1360, "height": 820}
 expect.set_options(timeout=60_000)
 
 
@@ -21,8 +24,9 @@ def page():
     problems, requests = [], []
     with sync_playwright() as playwright:
         flags = ["--disable-gpu", "--disable-quic", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
+        flags += ["--disable-background-networking", "--disable-component-update"]
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags)
-        page = browser.new_page(viewport={"width": 1360, "height": 820})
+        page = browser.new_page(viewport=WINDOW)
         page.on("pageerror", lambda error: problems.append(error))
         page.on("dialog", lambda dialog: problems.append(dialog.message))
         page.on("console", lambda message: "Content Security" in message.text and problems.append(message.text))
@@ -38,11 +42,14 @@ def check(page, name, *texts):
         expect(page.locator("main")).to_contain_text(text)
     assert page.locator("main img, main b").count() == 0
     assert not re.search(r"planted-secret|undefined|NaN|\[object", page.content())
+    # A taller window shows the whole page, and keeps the sidebar at full height.
+    page.set_viewport_size(WINDOW | {"height": page.evaluate("document.documentElement.scrollHeight")})
     page.screenshot(path=Path(os.environ["TIDEGATE_TEST_TOOLS"]) / "screenshots" / f"{name}.png")
+    page.set_viewport_size(WINDOW)
 
 
 def follow(page, name):
-    page.get_by_role("link", name=name, exact=True).click()
+    page.get_by_role("link", name=name, exact=True).first.click()
 
 
 def sign_in(page, token):
@@ -91,6 +98,90 @@ def test_every_page_shows_real_data_as_text(request, cli, page):
     expect(page.get_by_role("link", name="Nodes")).to_be_hidden()
     kill(node)
     check(page, "unreachable", "The node is unreachable")
+
+
+def press(page, name):
+    page.get_by_role("button", name=name, exact=True).first.click()
+
+
+def test_an_operator_finds_a_stuck_table_and_acts_on_it(request, page, eventually):
+    rig, kafka = Rig(request), Producer({"test.mock.num.brokers": 1, "log_level": 0})
+    (broker,) = kafka.list_topics(timeout=30).brokers.values()
+
+    def send(topic, keys, partition=None):
+        for index, key in enumerate(keys):
+            value = json.dumps(EVENT | {"id": key})
+            kafka.produce(topic, value=value, partition=index % 3 if partition is None else partition)
+        assert kafka.flush(60) == 0
+
+    def state_of(table):
+        return page.locator("tbody tr", has_text=table).first.locator(".badge")
+
+    send("orders", range(30))
+    send("customers", range(30))
+    node = rig.node(auth=rig.auth)
+    cluster = {"brokers": [f"{broker.host}:{broker.port}"], "topics": ["orders", "customers"]}
+    source = {"format": "flat", "kafka": cluster}
+    start_pipeline(node, None, name="shop", source=source, tables=[{"match": "*", "name": "shop.{table}"}])
+    node.create(spec("shop.payments", expectations=[{"name": "positive_id", "expect": "id > 0"}]))
+    node.apply("shop.payments", [EVENT | {"id": key} for key in range(-2, 98)] + [EVENT | {"note": "tie"}])
+    page.goto(node.http)
+    sign_in(page, TOKENS["operator"])
+    expect(state_of("shop.orders")).to_have_text("active")
+
+    send("orders", [None], partition=1)
+    expect(state_of("shop.orders")).to_have_text("failing")
+    expect(state_of("shop.payments")).to_have_text("warned")
+    send("orders", range(30, 430), partition=1)
+    check(page, "stuck-tables", "NULL_KEY", "Hint:", "since")
+    for name in ("Nodes", "SQL"):
+        follow(page, name)
+        expect(page.get_by_label("Needs attention")).to_contain_text("NULL_KEY")
+    check(page, "stuck-elsewhere", "shop.orders", "shop.payments")
+    follow(page, "shop.orders")
+    expect(page.locator("h1 .badge")).to_have_text("failing")
+    eventually(lambda: len(json.loads(rig.fetch(node, "/api/pipeline?pipeline=shop")[1])["lag"]) > 8)
+    check(page, "stuck-table", "NULL_KEY", "Hint:", "Lag by partition", "Lag (time)")
+    follow(page, "shop")
+    node_id = node.json("cluster", "status")["node_id"]
+    check(page, "stuck-pipeline", "degraded", "Events", "Lag by partition", str(node_id))
+
+    press(page, "Pause")
+    send("customers", range(30, 60))
+    expect(state_of("shop.customers")).to_have_text("paused")
+    check(page, "paused", "paused by token:operator")
+    press(page, "Resume")
+    expect(state_of("shop.customers")).to_have_text("active")
+    follow(page, "shop.payments")
+    check(page, "warned", "Expectations", "positive_id", "warning[")
+    while (left := page.get_by_role("button", name="Acknowledge").count()) > 0:
+        press(page, "Acknowledge")
+        expect(page.get_by_role("button", name="Acknowledge")).to_have_count(left - 1)
+    expect(page.locator("h1 .badge")).to_have_text("active")
+
+    press(page, "Sign out")
+    sign_in(page, TOKENS["monitor"])
+    follow(page, "shop")
+    check(page, "stuck-monitor", "NULL_KEY", "Events")
+    expect(page.locator("main button")).to_have_count(0)
+
+
+def test_another_site_cannot_pause_a_pipeline(request, cli, page, eventually):
+    rig = Rig(request)
+    landing = cli.write("landing/items/1.jsonl", [EVENT]).parents[1]
+    node = rig.node(sources={"directories": [landing]})
+    start_pipeline(node, landing)
+    post = "([url, options]) => fetch(url, {method: 'POST', body: '{}', ...options}).then((r) => r.status, () => 0)"
+    url, as_json = f"{node.http}/api/pipeline/pause?pipeline=landing", {"content-type": "application/json"}
+    with http_stub(lambda _: (200, "another site")) as other:
+        page.goto(other)
+        for options in [{"mode": "no-cors"}, {"mode": "no-cors", "headers": as_json}, {"headers": as_json}]:
+            assert page.evaluate(post, [url, options]) == 0
+    assert node.log.read_text().count("denied") == 3
+    assert node.json("pipeline", "status", "landing")["state"] != "paused"
+    page.goto(f"{node.http}/#/pipelines/landing")
+    press(page, "Pause")
+    eventually(lambda: node.json("pipeline", "status", "landing")["state"] == "paused")
 
 
 def test_the_demo_is_live(cli, page, free_port, eventually):

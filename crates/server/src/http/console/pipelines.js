@@ -2,7 +2,7 @@
 
 import { get } from "./api.js";
 import { lagCharts } from "./charts.js";
-import { badge, card, code, empty, fill, grid, heading, html, link, muted, stats } from "./elements.js";
+import { badge, card, code, empty, fill, grid, heading, html, link, stats } from "./elements.js";
 import { count, duration, plural, timestamp } from "./format.js";
 import { grouped, pauseButton, problemList, rank, tableLink } from "./problems.js";
 
@@ -56,7 +56,7 @@ export const pipelinesPage = (page) => async (context) => {
   return pipelines.flatMap(problemsOf);
 };
 
-/** The lag in each partition. Only Kafka sources have partitions. */
+/** The partitions that lag. Only Kafka sources have partitions. */
 export function partitionCard({ rows, count: total }) {
   const columns = [
     ["Table", (row) => row.table],
@@ -64,10 +64,12 @@ export function partitionCard({ rows, count: total }) {
     ["Partition", (row) => row.partition, "number"],
     ["Next offset", (row) => row.next_offset, "number"],
     ["End offset", (row) => row.end_offset, "number"],
-    ["Lag (offsets)", (row) => (row.lag ? html("strong", {}, count(row.lag)) : muted("0")), "number"],
+    ["Lag (offsets)", (row) => count(row.lag), "number"],
   ];
-  const note = total > rows.length ? `the ${rows.length} furthest behind, of ${count(total)}` : "furthest behind first";
-  return total > 0 && card("Lag by partition", note, grid(columns, rows));
+  const behind = rows.filter((row) => row.lag > 0);
+  const others = behind.length < rows.length ? "up to date" : "not shown";
+  const note = total > behind.length && `${count(total - behind.length)} of ${count(total)} ${others}`;
+  return total > 0 && card("Lag by partition", note, behind.length > 0 && grid(columns, behind));
 }
 
 function eventCard(events) {
@@ -81,7 +83,7 @@ function eventCard(events) {
     ["Event", (event) => badge(event.kind)],
     ["Table", (event) => event.table],
     ["Details", details, "prose"],
-    ["By", (event) => event.by ?? (event.node && code(event.node))],
+    ["By", (event) => event.by],
   ];
   const rows = events.length ? grid(columns, events.toReversed()) : empty("No events yet.");
   return card("Events", `${plural(events.length, "event")}, latest first`, rows);

@@ -96,7 +96,7 @@ export function tablesPage(page) {
 
   return async (context) => {
     const more = context.problems.length - PROBLEMS_MAX;
-    const rest = more > 0 && html("p", {}, `${plural(more, "further problem")} are shown on their tables' pages.`);
+    const rest = more > 0 && html("p", {}, `Not shown: ${plural(more, "further problem")}.`);
     fill(problems, problemList(context.problems.slice(0, PROBLEMS_MAX), context), rest);
     latest = { ...(await get("tables")), session: context.session };
     draw();
@@ -155,6 +155,8 @@ async function rejectsTab({ table }) {
   return card("Quarantined events", rowCount(result), rows);
 }
 
+const feedCards = (feed, now) => [lagCharts(feed.lag, now, `pipeline ${feed.name}`), partitionCard(feed.partitions)];
+
 function expectationCard({ batches, rules }) {
   const share = ({ passed, failed }) => (failed ? `${compact((100 * failed) / (passed + failed))}%` : muted("0%"));
   const columns = [
@@ -174,10 +176,11 @@ const TABS = new Map([
   ["rejects", ["Rejects", rejectsTab]],
 ]);
 
-export function tablePage(page, name, tab = "schema", version) {
+export function tablePage(page, name, chosenTab, version) {
+  const tab = chosenTab ?? "schema";
   const [overview, content] = [html("div"), html("div", {}, empty("Loading…"))];
   const tabs = [...TABS].map(([id, [title]]) =>
-    html("a", { href: href("tables", name, id), "aria-current": id === tab && "page" }, title),
+    html("a", { href: href("tables", name, ...(id === "schema" ? [] : [id])), "aria-current": id === tab && "page" }, title),
   );
   let isShown = false;
 
@@ -198,8 +201,8 @@ export function tablePage(page, name, tab = "schema", version) {
         "Last batch": ago(table.last_batch_ms, now_ms),
       }),
       activityCharts([table], timeRange([table], now_ms)),
-      feeds.map((feed) => [lagCharts(feed.lag, now_ms, `pipeline ${feed.name}`), partitionCard(feed.partitions)]),
-      expectationCard(expectations),
+      // These would push a tab that the user has chosen out of view.
+      !chosenTab && [feeds.map((feed) => feedCards(feed, now_ms)), expectationCard(expectations)],
     );
     // A tab is loaded once, so that rows do not move while they are being read.
     if (isShown) return problems;

@@ -1,0 +1,109 @@
+"""What the console learns about stuck tables, and the changes that it can make."""
+
+import csv
+import io
+import json
+import subprocess
+
+import pytest
+from operations_rig import EVENT, TOKENS, Rig, spec, start_pipeline
+from pyarrow import parquet
+
+
+@pytest.fixture
+def rig(request):
+    return Rig(request)
+
+
+def get(rig, node, path, caller="admin"):
+    code, text = rig.fetch(node, f"/api/{path}", TOKENS[caller])
+    assert code == 200, text
+    return json.loads(text)
+
+
+def states(rig, node, caller="admin"):
+    return {table["name"]: table["state"] for table in get(rig, node, "tables", caller)["tables"]}
+
+
+def test_a_stuck_table_shows_everywhere_and_an_operator_can_act(rig, cli, eventually):
+    landing = cli.write("landing/items/1.jsonl", [EVENT]).parents[1]
+    cli.write("landing/orders/1.jsonl", [EVENT])
+    node = rig.node(auth=rig.auth, sources={"directories": [landing]})
+    rules = [{"match": "items", "name": "hr.items"}, {"match": "orders", "name": "shop.orders"}]
+    start_pipeline(node, landing, tables=[*rules, {"match": "typo", "name": "shop.typo"}])
+    eventually(lambda: states(rig, node) == {"hr.items": "active", "shop.orders": "active"})
+
+    bad = cli.write("bad.jsonl", [EVENT | {"id": None}]).rename(landing / "orders/2.jsonl")
+    eventually(lambda: states(rig, node) == {"hr.items": "active", "shop.orders": "failing"})
+    [problem] = get(rig, node, "table?table=shop.orders", "reader")["table"]["problems"]
+    assert (problem["pipeline"], problem["since_ms"] > 0) == ("landing", True)
+    assert "NULL_KEY" in problem["message"] and problem["hint"] in node.run("pipeline", "status", "landing").stdout
+    for caller, has_page in [("reader", True), ("monitor", False)]:
+        listed = {"name": "shop.orders", "has_page": has_page, "problems": [problem]}
+        assert get(rig, node, "attention", caller)["tables"] == [listed]
+    assert [get(rig, node, "attention", "outsider")[part] for part in ("tables", "pipelines")] == [[], []]
+    [pipeline] = get(rig, node, "pipelines", "monitor")
+    assert [table["problems"] for table in pipeline["tables"]] == [[], [problem]]
+
+    node_id = node.json("cluster", "status")["node_id"]
+    assert (pipeline["owner"], node.json("pipeline", "list")[0]["owner"]) == (str(node_id), node_id)
+    assert str(node_id) in node.run("pipeline", "list", "-o", "table").stdout
+    assert next(csv.DictReader(io.StringIO(node.run("pipeline", "list", "-o", "csv").stdout)))["owner"] == str(node_id)
+    written = subprocess.check_output([node.binary, "pipeline", "list", "-o", "parquet"], env=node.env)
+    assert parquet.read_table(io.BytesIO(written))["owner"].to_pylist() == [node_id]
+
+    def operate(path, **body):
+        return rig.fetch(node, f"/api/pipeline/{path}", TOKENS["operator"], body)[0]
+
+    assert operate("pause?pipeline=landing") == 200
+    assert states(rig, node) == {"hr.items": "paused", "shop.orders": "failing"}
+    bad.unlink()
+    assert operate("resume?pipeline=landing") == 200
+    eventually(lambda: set(states(rig, node).values()) == {"active"})
+    eventually(lambda: [own["code"] for own in get(rig, node, "attention")["pipelines"]] == ["UNMATCHED_RULE"])
+    assert operate("acknowledge?pipeline=landing", codes=["UNMATCHED_RULE"]) == 200
+    assert node.json("pipeline", "status", "landing")["warnings"] == []
+    assert operate("pause?pipeline=absent") == 404
+
+    events = get(rig, node, "pipeline?pipeline=landing", "monitor")["events"]
+    assert ("paused", "token:operator") in [(event["kind"], event["by"]) for event in events]
+    eventually(lambda: get(rig, node, "table?table=shop.orders")["feeds"][0]["lag"])
+    finished = [record for record in rig.audit() if record["principal"] == "token:operator" and "detail" in record]
+    assert [(record["operation"], record["object"], record["detail"]) for record in finished] == [
+        ("/api/pipeline/pause", "landing", "Ok"),
+        ("/api/pipeline/resume", "landing", "Ok"),
+        ("/api/pipeline/acknowledge", "landing", "Ok"),
+        ("/api/pipeline/pause", "absent", "NotFound"),
+    ]
+
+
+def test_a_warned_table_is_acknowledged_only_from_the_consoles_origin(rig):
+    node = rig.node()
+    rule = 'note is "a\\b"'
+    node.create(spec("orders", on_invalid="fail", expectations=[{"name": rule, "expect": "note = 'a'"}]))
+    node.fails("apply", "orders", node.write("bad.jsonl", [EVENT | {"id": None}]))
+    assert states(rig, node) == {"orders": "failing"}
+    node.apply("orders", [EVENT | {"note": "a"}, EVENT | {"note": "b"}])
+    node.apply("orders", [EVENT | {"id": 2, "note": "a"}])
+    assert states(rig, node) == {"orders": "warned"}
+    counted = {"batches": 2, "rules": {rule: {"passed": 2, "failed": 1}}}
+    assert get(rig, node, "table?table=orders")["expectations"] == counted
+    series = 'tidegate_expectation_rows_total{table="orders",rule="note is \\"a\\\\b\\"",outcome="%s"}'
+    assert [rig.metrics(node)[series % outcome] for outcome in ("passed", "failed")] == [2, 1]
+
+    def post(path, headers):
+        return rig.fetch(node, f"/api/{path}?table=orders&pipeline=p", None, {"codes": []}, headers)[0]
+
+    for path in ("table/acknowledge", "pipeline/acknowledge", "pipeline/pause", "pipeline/resume"):
+        for headers in [
+            {"content-type": "text/plain"},
+            {"content-type": "application/x-www-form-urlencoded"},
+            {"origin": "http://127.0.0.1:1"},
+            {"origin": "null"},
+            {"sec-fetch-site": "cross-site"},
+        ]:
+            assert post(path, headers) == 403, (path, headers)
+    assert rig.fetch(node, "/api/table/acknowledge?table=orders")[0] == 405
+    assert states(rig, node) == {"orders": "warned"}
+    assert post("table/acknowledge", {"origin": node.http, "sec-fetch-site": "same-origin"}) == 200
+    assert states(rig, node) == {"orders": "active"}
