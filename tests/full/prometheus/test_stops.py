@@ -127,6 +127,7 @@ def test_a_prometheus_without_targets(rig, templates):
         server.expect("NotScraped")
 
 
+@pytest.mark.timeout(30 * 60)
 def test_a_pipeline_that_hangs(rig, templates, eventually):
     """Reading a secret from a pipe without a writer blocks, as a read from a dead network mount does."""
     kafka = Producer({"test.mock.num.brokers": 1, "log_level": 0})
