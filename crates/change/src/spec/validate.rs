@@ -122,7 +122,9 @@ impl TableSpec {
     }
 
     pub(super) fn check_not_reserved(&self, name: &str) -> Result<()> {
-        let reserved = RESERVED.contains(&name)
+        // The bounds of history are ordinary names in other tables.
+        let is_free = name.starts_with("__") && self.stored_as_scd_type != ScdType::Two;
+        let reserved = (RESERVED.contains(&name) && !is_free)
             || name.to_ascii_lowercase().starts_with(HIDDEN_PREFIX)
             || (self.is_soft_delete() && (name == "is_deleted" || name == "deleted_at"));
         if !reserved {
