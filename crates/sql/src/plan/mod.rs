@@ -14,6 +14,7 @@ mod operators;
 mod relations;
 mod results;
 mod rewrite;
+mod size;
 pub(crate) mod streams;
 mod table_functions;
 mod variables;
@@ -157,6 +158,7 @@ impl<'a> Planner<'a> {
         for relation in found.relations {
             tables.insert(relation.key.clone(), self.relation(relation).await?);
         }
+        found.size.check(&tables)?;
         self.spellings.extend(
             found
                 .aliases
@@ -165,14 +167,9 @@ impl<'a> Planner<'a> {
                 .map(|alias| (alias.to_ascii_lowercase(), alias)),
         );
         let catalog = Catalog::new(&self.state, tables, &self.context.parameters);
-        if found.has_struct_wildcards {
-            let fields = Rewriter::expand_structs(tree, &catalog)?;
-            self.spellings.extend(
-                fields
-                    .into_iter()
-                    .map(|field| (field.to_ascii_lowercase(), field)),
-            );
-        }
+        let names = Rewriter::reshape(tree, &catalog, &self.spellings)?.into_iter();
+        self.spellings
+            .extend(names.map(|name| (name.to_ascii_lowercase(), name)));
         Ok(catalog)
     }
 }
