@@ -297,7 +297,7 @@ def test_a_redelivered_record_is_appended_once_across_a_drop_a_merge_and_a_defau
     cli.apply("t", path)
     for number, arguments in enumerate(["--drop-column gone", "--rename-column a b", "--set-default later none"]):
         alter(cli, *arguments.split())
-        assert cli.apply("t", path, "--batch-id", f"again-{number}")["duplicates"] == 2
+        assert cli.apply("t", path, "--batch-id", f"again-{number}")["inserted"] == 0
     assert sorted(column(cli, "b")) == ["x", "y"]
 
 

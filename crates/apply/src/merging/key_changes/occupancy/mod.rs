@@ -19,9 +19,10 @@ use arrow::datatypes::{DataType, Field};
 use tidegate_change::json::Encoder;
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::spec::SourceFormat;
-use tidegate_change::{Error, KeyHash, Result, hidden};
+use tidegate_change::{CanonicalKeys, Error, Result, hidden};
 use tidegate_merge::history::RecordPlace;
 use tidegate_merge::{EventKind, MergeMode, PayloadColumn};
+use xxhash_rust::xxh3::xxh3_64;
 
 use self::timeline::{Head, KeyEvent, Step};
 use self::watched::WatchedKey;
@@ -38,7 +39,14 @@ struct Subject {
     events: Vec<KeyEvent>,
 }
 
-type Subjects = HashMap<KeyHash, Subject>;
+/// A digest of a key. The bucket hash would not do, because neighbouring integers share it.
+type KeyDigest = u64;
+type Subjects = HashMap<KeyDigest, Subject>;
+
+fn key_digests(part: &EventPart) -> Result<Vec<KeyDigest>> {
+    let keys = CanonicalKeys::encode(&part.keys)?;
+    Ok((0..part.len()).map(|at| xxh3_64(keys.get(at))).collect())
+}
 
 /// Adds the events that keep rows on their keys, and reports what is left open.
 ///
@@ -83,7 +91,7 @@ pub(super) async fn check(
         displacing.extend(verdict.displacing.into_iter().map(|own| (key, own)));
         if verdict.watch != before {
             let changes = &mut report.journal.watched;
-            changes.removed.extend(before.map(|_| key.0));
+            changes.removed.extend(before.map(|_| key));
             if let Some(watch) = &verdict.watch {
                 let watch = WatchedKey::new(key, watch, &table.encoder, table.now_ms)?;
                 changes.added.push(watch);
@@ -105,7 +113,7 @@ fn may_overlap(table: &TableView) -> bool {
 async fn find_subjects(
     table: &TableView,
     backlog: &Backlog,
-    watched: &HashMap<KeyHash, &WatchedKey>,
+    watched: &HashMap<KeyDigest, &WatchedKey>,
     may_overlap: bool,
 ) -> Result<Subjects> {
     let mut subjects = Subjects::new();
@@ -114,8 +122,9 @@ async fn find_subjects(
         let Some(part) = backlog.part(number)? else {
             break;
         };
+        let digests = key_digests(&part)?;
         let is_subject = |event: usize| {
-            (may_overlap && part.is_key_change(event)) || watched.contains_key(&part.hashes[event])
+            (may_overlap && part.is_key_change(event)) || watched.contains_key(&digests[event])
         };
         let is_wanted = |event: usize| is_subject(event) || part.is_incomplete(event);
         let events = (0u32..).take(part.len());
@@ -126,7 +135,7 @@ async fn find_subjects(
         let own = take_arrays(&part.keys, &UInt32Array::from(events.clone()), None);
         let located = heads::locate(table, &own.map_err(failed)?).await?;
         for (event, place) in events.into_iter().zip(located) {
-            let key = part.hashes[event as usize];
+            let key = digests[event as usize];
             let has_row = place.as_ref().is_some_and(|place| place.is_visible);
             if (is_subject(event as usize) || !has_row)
                 && subjects.insert(key, Subject::default()).is_none()
@@ -149,12 +158,13 @@ fn collect_events(
     subjects: &mut Subjects,
     may_overlap: bool,
 ) -> Result<()> {
-    if !part.hashes.iter().any(|key| subjects.contains_key(key)) {
+    let keys = key_digests(part)?;
+    if !keys.iter().any(|key| subjects.contains_key(key)) {
         return Ok(());
     }
     let sequences = table.encoder.encode(&part.sequence)?;
     let mut digests = Digests::new(table, part)?;
-    for (event, key) in part.hashes.iter().enumerate() {
+    for (event, key) in keys.iter().enumerate() {
         let Some(subject) = subjects.get_mut(key) else {
             continue;
         };
@@ -200,7 +210,7 @@ impl<'a> Digests<'a> {
                 encoder.write(event, &mut self.text);
             }
         }
-        (!self.text.is_empty()).then(|| xxhash_rust::xxh3::xxh3_64(&self.text))
+        (!self.text.is_empty()).then(|| xxh3_64(&self.text))
     }
 }
 
@@ -208,7 +218,7 @@ impl<'a> Digests<'a> {
 fn keep_rows(
     table: &TableView,
     backlog: &mut Backlog,
-    mut deletes: HashSet<(KeyHash, SequenceBytes)>,
+    mut deletes: HashSet<(KeyDigest, SequenceBytes)>,
 ) -> Result<()> {
     if deletes.is_empty() {
         return Ok(());
@@ -216,10 +226,11 @@ fn keep_rows(
     let mut added = Vec::new();
     backlog.visit(|part| {
         let sequences = table.encoder.encode(&part.sequence)?;
+        let keys = key_digests(part)?;
         let events = (0u32..).take(part.len()).filter(|event| {
             let at = *event as usize;
             part.kinds[at] == EventKind::Delete
-                && deletes.remove(&(part.hashes[at], SequenceBytes::from_row(sequences.row(at))))
+                && deletes.remove(&(keys[at], SequenceBytes::from_row(sequences.row(at))))
         });
         added.push(staying(table, part.take(&events.collect::<Vec<_>>())?)?);
         Ok(())

@@ -5,8 +5,9 @@ use std::collections::HashSet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::sequence::SequenceEncoder;
-use tidegate_change::{Error, KeyHash, Result};
+use tidegate_change::{Error, Result};
 
+use super::KeyDigest;
 use super::timeline::{KeyEvent, Reason, Step, Watch};
 use crate::table::progress::{sequence_from_json, sequence_to_json};
 
@@ -27,13 +28,13 @@ pub(crate) struct WatchedKey {
 
 impl WatchedKey {
     pub(super) fn new(
-        key: KeyHash,
+        key: KeyDigest,
         (reason, event): &Watch,
         encoder: &SequenceEncoder,
         arrival_ms: i64,
     ) -> Result<Self> {
         Ok(Self {
-            hash: key.0,
+            hash: key,
             reason: *reason,
             sequence: sequence_to_json(encoder, Some(&event.sequence))?,
             commit_time: event.commit_time,
@@ -42,8 +43,8 @@ impl WatchedKey {
         })
     }
 
-    pub(super) fn key(&self) -> KeyHash {
-        KeyHash(self.hash)
+    pub(super) fn key(&self) -> KeyDigest {
+        self.hash
     }
 
     pub(super) fn watch(&self, encoder: &SequenceEncoder) -> Result<Watch> {
