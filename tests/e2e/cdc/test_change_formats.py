@@ -190,3 +190,17 @@ def test_a_broken_avro_file_applies_nothing(cli):
     for content, cause in [(whole[:-20], "end of file"), (whole[:-16] + bytes(16), "sync"), (avro("bzip2"), "codec")]:
         assert cause in cli.fails("apply", "t", cli.write("rows.avro", content))
     assert cli.json("table", "describe", "t")["version"] == 0
+
+
+def test_a_maxwell_change_that_was_overtaken_in_an_earlier_file_or_batch_warns(cli):
+    def change(ts, key):
+        return dict(database="d", table="t", type="insert", ts=ts, xid=ts, commit=True, data=dict(id=key, v=ts))
+
+    def is_misordered(*files):
+        paths = [cli.write(f"{events[0]['ts']}-{len(events)}.jsonl", events) for events in files]
+        return "MISORDERED" in [warning["code"] for warning in cli.json("apply", "t", *paths)["warnings"]]
+
+    cli.create(dict(name="t", keys=["id"], source=dict(format="maxwell")))
+    assert is_misordered([change(10, 9), change(12, 1)], [change(11, 1)])
+    assert not is_misordered([change(22, 2)])
+    assert is_misordered([change(21, 2)])

@@ -10,7 +10,7 @@ use super::deliveries::{Deliveries, Delivery, Digests, Exception, StreamPlace};
 use super::entry::{LastCommit, LogEntry, Offset, Role};
 use super::epochs::{Point, Span};
 use super::loads::{Loads, name_of};
-use super::overtaking::Overtaking;
+use super::overtaking::{Dated, DatedChange, Overtaking};
 use super::partitions::Partitions;
 use super::position::{Member, Position, PositionKind};
 use super::snapshots::{Change, EarlyChanges, SNAPSHOTS_MAX, Snapshot, SnapshotRows};
@@ -41,6 +41,8 @@ pub struct Observed {
     /// The first change that arrived after a later-dated one of its key.
     #[serde(default)]
     pub(super) overtaken: Option<FoundAt>,
+    #[serde(default)]
+    pub(super) dated: Dated,
 }
 
 impl Observed {
@@ -54,7 +56,8 @@ impl Observed {
         self.full_load_ms = self.full_load_ms.max(next.full_load_ms);
         self.loads.extend(&next.loads);
         self.segments.extend(&next.segments);
-        self.overtaken = self.overtaken.take().or(next.overtaken);
+        let between = self.dated.extend(next.dated);
+        self.overtaken = self.overtaken.take().or(between).or(next.overtaken);
         self.early.merge(&next.early);
         for rows in next.snapshots {
             self.add_snapshot(rows.snapshot.offset, rows.has_last, || rows);
@@ -170,11 +173,15 @@ impl<'p> Tracker<'p> {
         let mut position = self.log_position(entry, place);
         if entry.role == Role::Change && entry.kind.can_share() && position.is_known() {
             let delivery = self.delivery(entry, place, digests());
-            if self.overtaking.is_overtaken(entry, &delivery) {
-                self.observed.overtaken.get_or_insert_with(|| FoundAt {
+            if let Some(change) = DatedChange::of(entry, &delivery) {
+                let at = || FoundAt {
                     file: Arc::clone(&self.file.name),
                     line: place.line.unwrap_or(place.row + 1),
-                });
+                };
+                if self.overtaking.is_overtaken(&change) {
+                    self.observed.overtaken.get_or_insert_with(at);
+                }
+                self.observed.dated.push(change, at);
             }
             let stream = self.stream_members(entry, &delivery);
             self.observe_delivery(entry, delivery);
