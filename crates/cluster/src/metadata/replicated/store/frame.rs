@@ -4,8 +4,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidegate_change::{Error, Result};
 
-/// Format 2 only adds fields and entries, so values of format 1 are read as they are.
-const FORMAT: u8 = 2;
+/// Formats 2 and 3 only add fields and entries, so earlier values are read as they are.
+const FORMAT: u8 = 3;
 const HEADER_BYTES: usize = 5;
 
 /// The stored form of a value.
