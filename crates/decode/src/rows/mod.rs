@@ -301,9 +301,7 @@ impl<'p> Rows<'p> {
         if appended.is_err() && lenient {
             authored = false;
         }
-        if let Some(authors) = self.authored.get_mut(index) {
-            authors.push(authored);
-        }
+        self.authored.get_mut(index)?.push(authored);
         match appended {
             Ok(()) if notes == Notes::NONE => None,
             _ if lenient => None,
