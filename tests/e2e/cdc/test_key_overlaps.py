@@ -80,7 +80,7 @@ ROWS = [record(1, "c", 1, "a", 0), record(2, "c", 2, "b", 0)]
     [
         pytest.param([ROWS + move(5, 1, 2, "a") + move(6, 2, 3, "a")], id="the same row moves on"),
         pytest.param([move(5, 1, 2, "a") + move(6, 2, 3, "b"), ROWS], id="the displaced row is late"),
-        pytest.param([ROWS + move(5, 1, 2, UNAVAILABLE) + move(6, 2, 3, UNAVAILABLE)[1:] + move(6, 2, 3, None)[:1]], id="toast"),
+        pytest.param([ROWS + move(5, 1, 2, "a") + move(6, 2, 3, UNAVAILABLE)], id="it lacks a value"),
     ],
 )
 def test_an_undetermined_outcome_warns(cli, batches):
