@@ -16,7 +16,7 @@ pub(crate) mod tests;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use tidegate_apply::Limits;
 use tidegate_change::clock::{Clock, Random, SystemClock, SystemRandom};
@@ -129,6 +129,8 @@ pub struct Embedded {
     member: Arc<Member>,
     /// Whether no other node writes: then readers find the tables by files beside the log.
     is_alone: bool,
+    /// Held while one of those files is replaced, so that the latest state is written last.
+    publishing: Mutex<()>,
     pub(crate) coordinator: Coordinator,
     pub(crate) options: OpenOptions,
     /// Input of batches that has to lie on this machine.
@@ -211,6 +213,7 @@ impl Embedded {
             lake,
             member,
             is_alone: true,
+            publishing: Mutex::default(),
             coordinator: Coordinator::new(parts, coordinator_options),
             options,
             upkeep: Upkeep::default(),
@@ -383,6 +386,10 @@ impl Embedded {
         if !self.is_alone {
             return;
         }
+        let _turn = self
+            .publishing
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let heads = Heads::of(&self.member.state());
         if let Err(error) = heads.write(&self.directory.join(RAFT_DIRECTORY)) {
             tracing::warn!(%error, "failed to record the latest table versions");
@@ -395,6 +402,10 @@ impl Embedded {
             return Ok(());
         }
         self.note_heads();
+        let _turn = self
+            .publishing
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let raft = self.directory.join(RAFT_DIRECTORY);
         let catalog = Catalog::of(&self.member.state());
         // A damaged catalog is replaced like an old one.
