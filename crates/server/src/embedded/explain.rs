@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tidegate_apply::{KeyState, Limits, VerifyWork, is_index_damage, key_state};
 use tidegate_change::{Code, Result, TableVersion};
+use tidegate_cluster::coordinator::restore_versions;
 use tidegate_delta::TableSnapshot;
 
 use crate::embedded::description::resolved_spec;
@@ -53,10 +54,10 @@ impl Reader {
         // Version 0 creates the table, and has no rows.
         let (mut before, mut after, mut before_is_readable) = (0, latest.0, true);
         // A restore lets a key return to an earlier state, so first find the span between two restores.
-        let history = self.history(table, None).await?;
-        let restores = history.iter().filter(|line| line.operation == "RESTORE");
+        let restores = restore_versions(&self.snapshot(table, Some(latest)).await?)?;
         let mut bounds: Vec<u64> = restores
-            .flat_map(|line| [line.version.0, line.version.0 - 1])
+            .iter()
+            .flat_map(|version| [version.0, version.0 - 1])
             .collect();
         while after - before > 1 {
             bounds.retain(|bound| (before + 1..after).contains(bound));

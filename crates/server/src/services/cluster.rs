@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::replicated::{GroupStatus, MemberStatus};
-use tidegate_cluster::metadata::{NodeId, Role, State};
+use tidegate_cluster::metadata::{Absence, NodeId, Role, State};
 use tidegate_cluster::placement::Placement;
 use tidegate_rpc::status::{not_leader, status_of};
 use tidegate_rpc::v1;
@@ -134,11 +134,16 @@ fn node_of(
     };
     let mut roles = vec![vote.to_owned()];
     roles.extend(epoch.map(|_| "coordinator".to_owned()));
+    let is_drained = state.absent.get(&known.node) == Some(&Absence::Drained);
+    let life = match life_of(known, status, gone_after) {
+        "live" | "unknown" if is_drained => "draining",
+        life => life,
+    };
     v1::Node {
         node_id: known.node.0,
         endpoint: known.peer.endpoint.clone(),
         roles,
-        state: life_of(known, status, gone_after).to_owned(),
+        state: life.to_owned(),
         epoch: epoch.copied().unwrap_or_default(),
     }
 }
