@@ -4,6 +4,7 @@
 //! `error[CODE]: sentence`, one hint and the causes; `failure` holds the exit codes. Commands decide
 //! nothing about tables: they read arguments, call `tidegate_server` or `tidegate_query` and print.
 
+mod allocator;
 mod arguments;
 mod backend;
 mod commands;
@@ -48,7 +49,9 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn dispatch(context: &Context, command: Command) -> Result<Served> {
     logging::start(matches!(command, Command::Serve(_)))?;
     allow_many_files();
-    cache_budget::set(context.open_options().memory().caches);
+    let memory = context.memory.plan();
+    allocator::fit(&memory);
+    cache_budget::set(memory.caches);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()

@@ -87,13 +87,6 @@ impl Host {
         Duration::from_nanos(self.sink.options().clock.monotonic_ns())
     }
 
-    /// Bytes of undecoded records that one batch may hold in memory.
-    pub(crate) fn buffer_bytes(&self) -> usize {
-        usize::try_from(self.sink.options().memory_bytes / 8)
-            .unwrap_or(usize::MAX)
-            .max(1 << 20)
-    }
-
     /// An empty buffer for the undecoded records of one batch.
     pub(crate) fn read_buffer(&self) -> ReadBuffer {
         self.sink.tables().memory().read_buffer()

@@ -35,7 +35,7 @@ mod tls;
 mod upkeep;
 mod work;
 
-use embedded::{description, reader};
+use embedded::reader;
 
 pub use config::Config;
 pub use embedded::apply::ApplyOptions;

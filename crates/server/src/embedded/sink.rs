@@ -213,9 +213,4 @@ impl Sink {
         let requests = batches.into_iter().map(request).collect();
         Box::pin(self.embedded.run_batch(requests, Origin::Pipeline { stop })).await
     }
-
-    /// Runs or schedules the maintenance that is due after a batch.
-    pub async fn maintain(&self, table: &str) {
-        Box::pin(self.embedded.maintain_after_batch(table)).await;
-    }
 }

@@ -11,8 +11,8 @@ const LIMIT_BYTES_MIN: u64 = 512 << 20;
 pub(crate) const CONCURRENT_BATCHES_DEFAULT: usize = 8;
 /// The most that SQL statements use, unless configured otherwise.
 pub(crate) const QUERY_BYTES_DEFAULT: u64 = 1 << 30;
-/// Code, threads, the Raft log and table metadata. An eighth of the limit is added for the allocator.
-const PROCESS_BYTES: u64 = 128 << 20;
+/// Code, threads, the Raft log, table metadata and fragmentation. An eighth of the limit is added to it.
+const PROCESS_BYTES: u64 = 192 << 20;
 /// Assumed where the system does not report its memory.
 const AVAILABLE_BYTES_ASSUMED: u64 = 8 << 30;
 /// Below this, the units that a batch handles as a whole outweigh its budget.
