@@ -195,3 +195,49 @@ def test_a_tombstone_of_an_unknown_topic_deletes_nothing(cli):
     cli.create(spec(sequence_by="_source_offset"))
     cli.apply("t", [record(0, 1, postgres("c", 1, "a", 1)), record(7, 1, topic="shop.public.other")])
     assert values(cli) == {1: "a"}
+
+
+@pytest.mark.parametrize("change", CONNECTORS)
+def test_a_tombstone_follows_its_key_to_another_partition(cli, change):
+    cli.create(spec())
+    cli.apply("t", [record(0, 9, change("c", 9, "x", 1), partition=1)])
+    cli.apply("t", [record(key, key, change("c", key, "a", 2 + key)) for key in range(4)])
+    moved = [record(1, 0, partition=2), record(1, 1, partition=3), record(2, 2, partition=1)]
+    moved.insert(2, record(2, 7, change("c", 7, "b", 9), partition=3))
+    assert (warnings(cli.apply("t", moved)), values(cli)) == ([], {3: "a", 7: "b", 9: "x"})
+
+
+@pytest.mark.parametrize("change", CONNECTORS[:2] + CONNECTORS[3:])
+def test_a_key_returns_after_its_resent_delete_was_compacted(cli, change):
+    cli.create(spec())
+    again, update, other = change("c", 1, "again", 3), change("u", 1, "last", 4), change("c", 2, "b", 5)
+    cli.apply("t", [record(3, 1, again), record(4, 1, update), record(5, 2, other)])
+    for batch in [record(7, 1)], [record(8, 1, again)], [record(9, 1, update), record(10, 2, other)]:
+        assert warnings(cli.apply("t", batch)) == []
+    assert values(cli) == {1: "last", 2: "b"}
+    cli.apply("t", [record(11, 1, change("u", 1, "new", 6))])
+    assert values(cli) == {1: "new", 2: "b"}
+
+
+@pytest.mark.parametrize("fault", ["resent", "late"])
+def test_changes_that_tombstones_may_have_misordered_warn(cli, fault):
+    cli.create(spec())
+    cli.apply("t", [record(0, 1, postgres("c", 1, "a", 5))])
+    cli.apply("t", [record(10 + key, key) for key in range(50)])
+    change = record(99, 1, postgres("c", 1, "a", 5)) if fault == "resent" else record(3, 2, postgres("c", 2, "b", 6))
+    assert "MISORDERED" in warnings(cli.apply("t", [change]))
+
+
+def test_a_tombstone_deletes_a_row_of_a_resync(cli):
+    cli.create(spec())
+    cli.apply("t", [record(0, 1, postgres("c", 1, "a", 1))])
+    cli.apply("t", [dict(id=key, v="dump") for key in (1, 2, 3)], "--snapshot-position", '{"lsn": 5000}')
+    result = cli.apply("t", [record(3, 1), record(4, 4, postgres("c", 4, "b", 60))])
+    assert (warnings(result), values(cli)) == ([], {2: "dump", 3: "dump", 4: "b"})
+    assert (warnings(cli.apply("t", [record(1, 2, partition=1)])), values(cli)) == ([], {3: "dump", 4: "b"})
+
+
+def test_a_tombstone_warns_if_the_table_has_only_a_resync(cli):
+    cli.create(spec(sequence_by="_source_offset"))
+    cli.apply("t", [record(0, 1, postgres("r", 1, "a", 1))], "--snapshot-position", "1")
+    assert "TOMBSTONE_SKIPPED" in warnings(cli.apply("t", [record(3, 1)]))

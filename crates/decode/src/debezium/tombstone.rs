@@ -7,9 +7,9 @@ use tidegate_change::spec::SourceFormat;
 use super::decoder::Decoder;
 use super::image::{Image, unwrapped};
 use super::record::Record;
-use super::source_block::{plain, whole};
+use super::source_block::{plain, text, whole};
 use crate::findings::FoundAt;
-use crate::order::{Digests, Orphan, OwnedPosition, PartitionRun};
+use crate::order::{Digests, Orphan, PartitionRun, Position};
 use crate::scan::Raw;
 
 /// The warning for a tombstone among plain rows.
@@ -28,7 +28,7 @@ fn original_topic(key: &str) -> Option<&str> {
     rest.split('"').nth(1)
 }
 
-impl Decoder<'_> {
+impl<'p> Decoder<'p> {
     /// The partition and the offset of a record, in the formats that have tombstones.
     pub(super) fn run_of(&mut self, record: &Record<'_>) -> Option<(&mut PartitionRun, i64)> {
         let format = self.plan.change.source.format;
@@ -59,6 +59,34 @@ impl Decoder<'_> {
         }
     }
 
+    /// Notes that a change is this table's. Returns its position, if a tombstone before it raises that.
+    pub(super) fn track_own(
+        &mut self,
+        record: &Record<'_>,
+        operation: SourceOperation,
+        position: Option<&Position<'_>>,
+    ) -> Option<Position<'p>> {
+        let plan = self.plan;
+        let (run, offset) = self.run_of(record)?;
+        run.add_own(offset, position, operation == SourceOperation::Truncate);
+        if run.table.is_none() {
+            run.table = record.source.as_ref().and_then(|source| {
+                let qualifier = text(source.schema).or_else(|| text(source.db));
+                Some((
+                    qualifier.unwrap_or_default().into(),
+                    text(source.table)?.into(),
+                ))
+            });
+        }
+        let place = (
+            plain(record.topic)?,
+            whole(record.partition).unwrap_or(0),
+            offset,
+        );
+        let tombstones = &plan.change.rules.tombstones;
+        tombstones.raise(place, position?, || key_digest(record))
+    }
+
     /// Adds a record without a value.
     pub(crate) fn add_null(&mut self, record: &Record<'_>, place: Place) -> Result<()> {
         let plan = self.plan;
@@ -81,7 +109,8 @@ impl Decoder<'_> {
         let orphan = is_orphan.then(|| Orphan {
             key: digest,
             has_key_columns: image.is_some(),
-            may_be_selected: self.may_select(topic),
+            may_be_selected: self.may_select(original_topic(&key).unwrap_or(topic)),
+            origin: original_topic(&key).map(str::to_owned),
             at: FoundAt {
                 file: self.rows.source().file,
                 line: place.line.unwrap_or(place.row + 1),
@@ -95,11 +124,11 @@ impl Decoder<'_> {
         let delete = place
             .offset
             .and_then(|offset| tombstones.get(topic, place.partition.unwrap_or(0), offset));
-        let Some((after, key)) = delete.zip(image) else {
+        let Some((position, key)) = delete.zip(image) else {
             self.rows.other.count("null");
             return Ok(());
         };
-        let position = after.as_ref().map(OwnedPosition::successor);
+        let position = position.as_ref().map(|own| own.borrowed(0));
         self.delete_key(record, place, position.as_ref(), &key)
     }
 

@@ -9,15 +9,17 @@ mod entry;
 mod epochs;
 mod loads;
 mod overtaking;
+mod owned_position;
 mod partitions;
 mod position;
 mod snapshots;
 mod state;
+mod tombstones;
 mod tracker;
 
 pub(crate) use deliveries::Digests;
 pub(crate) use entry::{LastCommit, LogEntry, Role, binlog_number};
-pub(crate) use partitions::{Orphan, OwnedPosition, PartitionRun, Partitions};
+pub(crate) use partitions::{Orphan, PartitionRun, Partitions};
 pub(crate) use position::{Member, OtherKind, Position, PositionKind, Positions, is_upgrade};
 pub use position::{append_identity, without_unused_members};
 pub use state::{Advance, OrderRules, SourceState};

@@ -196,6 +196,33 @@ impl<'a> Position<'a> {
         })
     }
 
+    /// The reverse of [`Self::to_json`]. None for a kind that is dated, or a sequence without a log position.
+    pub(super) fn from_json(kind: PositionKind, sequence: &'a Value) -> Option<Self> {
+        let number = |name: &str| sequence.get(name).and_then(Value::as_i64);
+        let text = |name: &str| sequence.get(name).and_then(Value::as_str);
+        let mut log = [Member::Null; 5];
+        let mut members = log.iter_mut();
+        for slot in kind.slots() {
+            match slot {
+                Slot::Long(name) => *members.next()? = number(name).into(),
+                Slot::Text(name) => *members.next()? = text(name).into(),
+                Slot::Time(_) => return None,
+                _ => {}
+            }
+        }
+        let position = Self {
+            kind,
+            epoch: u32::try_from(number("epoch").unwrap_or(0)).ok()?,
+            log,
+            stream: number("stream_offset").map(|offset| (text("stream_file"), offset)),
+            row: number("row").unwrap_or(0),
+            rank: number("rank").unwrap_or(0),
+            record_lsn: number("record_lsn"),
+            commit_micros: None,
+        };
+        position.is_known().then_some(position)
+    }
+
     /// The members that are not NULL, as a JSON object.
     pub(super) fn to_json(self) -> Value {
         let members = self.members().filter_map(|(slot, member)| {

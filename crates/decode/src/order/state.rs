@@ -9,9 +9,10 @@ use super::deliveries::{Continuation, Recent};
 use super::entry::{Offset, stored_offset};
 use super::epochs::{Boundary, Epoch, Point, Span, is_large_fall};
 use super::loads::Loads;
-use super::overtaking::MISORDERED;
-use super::partitions::{Partitions, Tombstones};
+use super::overtaking::{Dated, MISORDERED};
+use super::partitions::Partitions;
 use super::snapshots::{EarlyChanges, SNAPSHOTS_MAX, Snapshot, SnapshotRows};
+use super::tombstones::{PriorRows, Tombstones};
 use super::tracker::Observed;
 use crate::debezium::SourceBlock;
 use crate::findings::FoundAt;
@@ -78,6 +79,8 @@ pub struct SourceState {
     early: EarlyChanges,
     #[serde(skip_serializing_if = "is_default")]
     recent: Recent,
+    #[serde(skip_serializing_if = "is_default")]
+    dated: Dated,
     #[serde(skip_serializing_if = "is_default")]
     partitions: Partitions,
     /// The latest snapshot that completed under `on_resnapshot: sync`.
@@ -187,11 +190,16 @@ impl SourceState {
         })
     }
 
-    /// Applies what a batch shows.
+    /// Applies what a batch shows. `truncate` is the sequence of the table's latest truncate or resync.
     ///
     /// # Errors
     /// `SOURCE_RESET` if positions restarted; `RESNAPSHOT` for a second initial snapshot without a policy.
-    pub fn advance(&self, spec: &TableSpec, batch: &Observed) -> Result<Advance> {
+    pub fn advance(
+        &self,
+        spec: &TableSpec,
+        batch: &Observed,
+        truncate: Option<&Value>,
+    ) -> Result<Advance> {
         let is_derived = spec.sequence_by.is_none();
         if is_derived
             && spec.source.on_reset != Some(OnReset::Ignore)
@@ -226,7 +234,8 @@ impl SourceState {
             state.rules.shares_positions |= spec.source.shared_positions == Some(true)
                 || batch.deliveries.are_shared
                 || self.recent.collides_with(&batch.deliveries);
-            let overtaken = batch.overtaken.as_ref();
+            let overtaken = state.dated.advance(&batch.dated);
+            let overtaken = overtaken.or(batch.overtaken.as_ref());
             warnings.extend(
                 overtaken.map(|at| Warning::new("MISORDERED", MISORDERED).at(at.to_string())),
             );
@@ -234,16 +243,15 @@ impl SourceState {
                 .recent
                 .advance(&batch.deliveries, state.rules.shares_positions);
         }
+        let prior = PriorRows {
+            has_changes: !self.is_empty(),
+            truncate,
+        };
         let partitions = &mut state.partitions;
         Ok(Advance {
             rules: OrderRules {
                 continuation,
-                tombstones: partitions.advance(
-                    spec,
-                    &batch.partitions,
-                    !self.is_empty(),
-                    &mut warnings,
-                ),
+                tombstones: partitions.advance(spec, &batch.partitions, &prior, &mut warnings),
                 ..state.rules.clone()
             },
             sweep: state
