@@ -2,6 +2,7 @@
 //! value by value without loss (R-K8).
 
 mod bounds;
+mod calendar;
 mod cast;
 mod depth;
 mod file;
@@ -20,6 +21,7 @@ use tidegate_change::{Code, Error, Result, Warning, Warnings, json};
 
 pub use bounds::AscendingFile;
 pub(crate) use bounds::ascending;
+pub use calendar::LegacyCalendar;
 pub(crate) use cast::append_arrow;
 pub(crate) use file::{GroupRows, ParquetCutter, ParquetFile};
 
@@ -63,6 +65,7 @@ pub(crate) fn decode(
         fields.at(chunk.first_row + 1);
         let (wanted, warnings) = select(plan, chunk, file.metadata.schema().fields(), &mut fields)?;
         let mask = ProjectionMask::roots(file.metadata.parquet_schema(), wanted);
+        let calendar = LegacyCalendar::of(file.metadata.metadata().file_metadata(), &mask);
         let metadata = file.metadata.clone();
         let reader = ParquetRecordBatchReaderBuilder::new_with_metadata(file.clone(), metadata)
             .with_row_groups(vec![rows.row_group])
@@ -76,7 +79,14 @@ pub(crate) fn decode(
         let mut row = chunk.first_row;
         for batch in reader {
             let batch = batch.map_err(broken)?;
+            let (batch, warning) = match &calendar {
+                Some(calendar) => calendar.convert(batch).map_err(broken)?,
+                None => (batch, None),
+            };
             let mut rows = add_batch(plan, chunk, &fields, &batch, row)?;
+            if let Some(warning) = warning {
+                rows.warnings.push(warning.at(&*chunk.name));
+            }
             if row == 0 {
                 rows.warnings.add(&warnings);
             }
