@@ -46,10 +46,13 @@ class Source:
         fixed = {"id": self.id, "format": {"provider": "parquet", "options": {}}, "partitionColumns": []}
         self.commit({"metaData": fixed | {"schemaString": schema, "configuration": properties}})
 
-    def insert(self, **columns):
+    def insert(self, footer=None, **columns):
         file = self.path / f"{self.version}.parquet"
         options = {"use_deprecated_int96_timestamps": True, "store_schema": False}
-        pyarrow.parquet.write_table(pyarrow.table(columns), file, **options)
+        table = pyarrow.table(columns)
+        with pyarrow.parquet.ParquetWriter(file, table.schema, **options) as writer:
+            writer.write_table(table)
+            writer.add_key_value_metadata(footer or {})
         add = {"path": file.name, "size": file.stat().st_size, "modificationTime": 1, "dataChange": True}
         self.commit({"add": add | {"partitionValues": {}}})
 
@@ -202,3 +205,30 @@ def test_a_tidegate_source_passes_on_its_renames_and_drops(cli):
     once(cli, mirror(cli, "bronze"))
     assert [(row["town"], row["zip"]) for row in cli.rows("copy")] == [("Oslo", None), ("Lima", None), ("Turin", 10121)]
     assert cli.rows("copy") == cli.rows("bronze")
+
+
+def test_the_legacy_calendar_of_spark_is_converted(cli):
+    # Spark stores its 1000-03-01 as day -354220, which is 1000-03-07 in the proleptic Gregorian calendar.
+    day = pyarrow.array([-354220], pyarrow.date32())
+    time = pyarrow.array([-354220 * 86_400_000_000 + 1], pyarrow.timestamp("us", "UTC"))
+    footers = [
+        ({"version": "3.5.0"}, "0707"),
+        ({"version": "3.5.0", "legacyDateTime": "", "timeZone": "UTC"}, "0107"),
+        ({"version": "3.5.0", "legacyINT96": "", "timeZone": "UTC"}, "0701"),
+        ({"version": "3.0.1"}, "0701"),
+        ({"version": "2.4.8"}, "0101"),
+    ]
+    source = Source(cli)
+    source.alter(id="long", days={"type": "array", "elementType": "date", "containsNull": True}, at="timestamp")
+    cli.create({"name": "plain", "keys": ["id"], "sequence_by": "id"})
+    for part, expected in [(range(3), []), (range(3, 5), ["LEGACY_CALENDAR"])]:
+        for key in part:
+            footer = {f"org.apache.spark.{name}": value for name, value in footers[key][0].items()}
+            source.insert(footer, id=[key], days=pyarrow.ListArray.from_arrays([0, 1], day), at=time)
+        once(cli, mirror(cli))
+        cli.run("apply", "plain", *(source.path / f"{key + 1}.parquet" for key in part))
+        for table in ["copy", "plain"]:
+            assert [own["code"] for own in cli.json("table", "describe", table)["warnings"]] == expected
+    for table in ["copy", "plain"]:
+        found = [(row["days"], row["at"].rstrip("Z")) for row in cli.rows(table)]
+        assert found == [([f"1000-03-{own[:2]}"], f"1000-03-{own[2:]}T00:00:00.000001") for _, own in footers]

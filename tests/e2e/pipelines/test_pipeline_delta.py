@@ -123,3 +123,21 @@ def test_a_sequence_that_would_lose_deletes_is_an_error(cli):
     assert cli.apply("new", "bronze")["updated"] == 1
     cli.apply("bronze", [{"id": 2, "v": 99}])
     assert "commit_version" in cli.fails("apply", "new", "bronze", code=2)
+
+
+@pytest.mark.parametrize("is_batched", [False, True])
+def test_a_key_stays_while_the_source_has_a_row_of_it(cli, is_batched):
+    path = cli.cwd / "old"
+    write_deltalake(path, pyarrow.table({"id": [1, 2, 3, 4], "v": [10, 20, 30, 40]}), configuration=FEED)
+    tables = [{"name": "copy"}, {"name": "history", "stored_as_scd_type": 2}]
+    file = pipeline(cli, {"delta": "./old"}, tables, defaults={"keys": ["id"]})
+    once(cli, file)
+    write_deltalake(path, pyarrow.table({"id": [1, 2, 4], "v": [11, 21, 41]}), mode="append")
+    for predicate in ["v in (10, 21, 30, 40)", "v = 41"]:
+        if not is_batched:
+            once(cli, file)
+        DeltaTable(path).delete(predicate)
+    once(cli, file)
+    assert cli.rows("copy") == [{"id": 1, "v": 11}, {"id": 2, "v": 20}]
+    ends = {row["v"]: row["__END_AT"] and row["__END_AT"]["_commit_version"] for row in cli.rows("history")}
+    assert ends == {10: 1, 11: None, 20: None, 21: 3 if is_batched else 2, 30: 2, 40: 1, 41: 3}

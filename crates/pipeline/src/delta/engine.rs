@@ -1,8 +1,9 @@
-//! The kernel's default engine, with a reader of data files that keeps the whole range of INT96 timestamps.
+//! The kernel's default engine, with a reader of data files that keeps the whole range of INT96 timestamps and
+//! converts Spark's legacy calendar.
 //!
 //! The default reader decodes INT96 as nanoseconds, which overflow outside the years 1677 to 2262.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use delta_kernel::engine::arrow_utils::{
     RowIndexBuilder, fixup_parquet_read, ordering_needs_row_indexes, parquet_read_plan,
@@ -20,10 +21,11 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
-use parquet::arrow::ParquetRecordBatchStreamBuilder;
 use parquet::arrow::arrow_reader::ArrowReaderMetadata;
+use parquet::arrow::{ParquetRecordBatchStreamBuilder, ProjectionMask};
 use parquet::basic::Type;
-use tidegate_change::leaf_types;
+use tidegate_change::{Warning, leaf_types};
+use tidegate_decode::LegacyCalendar;
 use url::Url;
 
 type Batches = BoxStream<'static, KernelResult<Box<dyn EngineData>>>;
@@ -33,6 +35,8 @@ pub(super) struct SourceEngine {
     default: Arc<dyn Engine>,
     store: Arc<dyn ObjectStore>,
     executor: Arc<TokioBackgroundExecutor>,
+    /// The first warning since the last was taken.
+    warning: Arc<Mutex<Option<Warning>>>,
 }
 
 impl SourceEngine {
@@ -45,7 +49,17 @@ impl SourceEngine {
             default: Arc::new(default),
             store,
             executor,
+            warning: Arc::default(),
         }
+    }
+
+    pub(super) fn take_warnings(&self) -> Vec<Warning> {
+        Vec::from_iter(
+            self.warning
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .take(),
+        )
     }
 }
 
@@ -79,9 +93,9 @@ impl ParquetHandler for SourceEngine {
             let default = self.default.parquet_handler();
             return default.read_parquet_files(files, schema, predicate);
         }
-        let (store, executor) = (Arc::clone(&self.store), Arc::clone(&self.executor));
+        let (own, executor) = (self.clone(), Arc::clone(&self.executor));
         let opened = stream::iter(files.to_vec())
-            .then(move |file| read(Arc::clone(&store), file, Arc::clone(&schema)));
+            .then(move |file| read(own.clone(), file, Arc::clone(&schema)));
         let mut batches: Option<Batches> = Some(opened.try_flatten().boxed());
         Ok(Box::new(std::iter::from_fn(move || {
             let (batch, rest) = executor.block_on(batches.take()?.into_future());
@@ -105,7 +119,7 @@ impl ParquetHandler for SourceEngine {
 }
 
 async fn read(
-    store: Arc<dyn ObjectStore>,
+    SourceEngine { store, warning, .. }: SourceEngine,
     file: FileMeta,
     schema: SchemaRef,
 ) -> KernelResult<Batches> {
@@ -127,16 +141,26 @@ async fn read(
     let mut positions = ordering_needs_row_indexes(&ordering)
         .then(|| RowIndexBuilder::new(footer.metadata().row_groups()).build())
         .transpose()?;
-    let mut builder = ParquetRecordBatchStreamBuilder::new_with_metadata(reader, footer);
-    if let Some(mask) = mask {
-        builder = builder.with_projection(mask);
-    }
-    let batches = builder.build()?.map(move |batch| -> KernelResult<_> {
-        let (name, schema) = (Some(file.location.as_str()), Some(&schema));
-        let data = fixup_parquet_read(batch?, &ordering, positions.as_mut(), name, schema)?;
-        let data: Box<dyn EngineData> = Box::new(data);
-        Ok(data)
-    });
+    let mask = mask.unwrap_or_else(ProjectionMask::all);
+    let calendar = LegacyCalendar::of(footer.metadata().file_metadata(), &mask);
+    let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(reader, footer);
+    let batches = builder
+        .with_projection(mask)
+        .build()?
+        .map(move |batch| -> KernelResult<_> {
+            let (batch, found) = match &calendar {
+                Some(calendar) => calendar.convert(batch?)?,
+                None => (batch?, None),
+            };
+            if let Some(found) = found {
+                let mut first = warning.lock().unwrap_or_else(PoisonError::into_inner);
+                first.get_or_insert_with(|| found.at(file.location.path().trim_start_matches('/')));
+            }
+            let (name, schema) = (Some(file.location.as_str()), Some(&schema));
+            let data = fixup_parquet_read(batch, &ordering, positions.as_mut(), name, schema)?;
+            let data: Box<dyn EngineData> = Box::new(data);
+            Ok(data)
+        });
     Ok(batches.boxed())
 }
 

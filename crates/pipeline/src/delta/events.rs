@@ -1,25 +1,24 @@
 //! Turns a change feed into the events of a target table.
 
-use std::collections::HashSet;
 use std::io::Seek;
 use std::path::Path;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch, StringArray};
+use arrow::array::{AsArray, BooleanArray, RecordBatch, StringArray};
 use arrow::compute::{filter_record_batch, not};
 use arrow::datatypes::Schema;
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
-use arrow::row::{RowConverter, SortField};
 use futures::TryStreamExt;
 use tidegate_change::spec::TableMode;
 use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_delta::cdc::CHANGE_TYPE;
 use tidegate_delta::feed::{COMMIT_TIMESTAMP, COMMIT_VERSION};
 use tidegate_query::Rows;
-use xxhash_rust::xxh3::xxh3_128;
 
+use super::duplicates::Balance;
+use super::origin::Origin;
 use crate::staging::{StagedRows, failed};
 
 /// Drops the feed's columns, except those that a flat table keeps by renaming them.
@@ -56,30 +55,34 @@ pub(super) fn inserts_only(rows: Rows) -> Rows {
     Rows::new(schema, checked)
 }
 
-/// Stages at most one event for each key and version.
+/// Stages at most one event for each key and version. `last` is the last version in `rows`.
 ///
-/// A delete or pre-image is dropped if its version also writes its key. A pre-image that remains belongs to a key
-/// change, and becomes a delete.
+/// A delete or pre-image is dropped if its key still has a row after its version. A pre-image that remains belongs
+/// to a key change, and becomes a delete.
 pub(super) async fn stage_net(
     mut rows: Rows,
     spec: &TableSpec,
+    (origin, last): (&Origin, u64),
     directory: &Path,
 ) -> Result<StagedRows> {
     let schema = Arc::clone(rows.schema());
-    let identity = identity_columns(&schema, spec)?;
+    let keys = key_columns(&schema, spec)?;
+    let is_key = |name: &String| keys.iter().any(|key| schema.field(*key).name() == name);
+    let is_unique =
+        keys.len() < spec.keys.len() || (!origin.keys.is_empty() && origin.keys.iter().all(is_key));
+    let mut balance = Balance::new(Arc::clone(&schema), keys);
     let mut staged = StagedRows::create(&schema, directory)?;
     let mut file = tempfile::tempfile_in(directory).map_err(failed)?;
     let mut removals = StreamWriter::try_new_buffered(&file, &schema).map_err(failed)?;
-    let mut written = HashSet::new();
     while let Some(batch) = rows.next_batch().await? {
         let is_removal = has_type(&batch, &["delete", "update_preimage"])?;
-        filter_record_batch(&batch, &is_removal)
-            .and_then(|removed| removals.write(&removed))
-            .map_err(failed)?;
+        let removed = filter_record_batch(&batch, &is_removal).map_err(failed)?;
+        removals.write(&removed).map_err(failed)?;
         let upserts = not(&is_removal)
             .and_then(|mask| filter_record_batch(&batch, &mask))
             .map_err(failed)?;
-        written.extend(hashes(&upserts, &identity).map_err(failed)?);
+        balance.count(&removed, true).map_err(failed)?;
+        balance.count(&upserts, false).map_err(failed)?;
         staged.write(&upserts)?;
     }
     removals
@@ -88,9 +91,13 @@ pub(super) async fn stage_net(
         .into_inner()
         .map_err(|e| failed(e.into_error()))?;
     file.rewind().map_err(failed)?;
+    if !is_unique {
+        balance.find_remaining(origin, last).await?;
+        balance.stage_survivors(origin, last, &mut staged).await?;
+    }
     for batch in StreamReader::try_new_buffered(file, None).map_err(failed)? {
         let deleted = batch
-            .and_then(|batch| deletes(&batch, &identity, &written))
+            .and_then(|batch| deletes(&batch, &balance))
             .map_err(failed)?;
         if deleted.num_rows() > 0 {
             check_orders_deletes(spec)?;
@@ -120,15 +127,8 @@ fn check_orders_deletes(spec: &TableSpec) -> Result<()> {
         "recreate the table without sequence_by, or end it with a column from source.metadata_columns: {commit_version: NAME}"))
 }
 
-fn deletes(
-    removals: &RecordBatch,
-    identity: &[usize],
-    written: &HashSet<u128>,
-) -> Result<RecordBatch, ArrowError> {
-    let is_gone: BooleanArray = hashes(removals, identity)?
-        .iter()
-        .map(|hash| Some(!written.contains(hash)))
-        .collect();
+fn deletes(removals: &RecordBatch, balance: &Balance) -> Result<RecordBatch, ArrowError> {
+    let is_gone = balance.are_gone(removals)?;
     let (schema, mut columns, rows) = filter_record_batch(removals, &is_gone)?.into_parts();
     columns[schema.index_of(CHANGE_TYPE)?] = Arc::new(StringArray::from_iter_values(
         std::iter::repeat_n("delete", rows),
@@ -146,8 +146,8 @@ fn has_type(batch: &RecordBatch, types: &[&str]) -> Result<BooleanArray> {
     }))
 }
 
-/// The positions of the version and of the target's keys.
-fn identity_columns(schema: &Schema, spec: &TableSpec) -> Result<Vec<usize>> {
+/// The positions of the target's keys, except those that the feed's metadata fills.
+fn key_columns(schema: &Schema, spec: &TableSpec) -> Result<Vec<usize>> {
     let keys = spec.keys.iter().filter(|key| {
         !spec
             .source
@@ -174,18 +174,5 @@ fn identity_columns(schema: &Schema, spec: &TableSpec) -> Result<Vec<usize>> {
             )
         })
     };
-    in_source
-        .map(String::as_str)
-        .chain([COMMIT_VERSION])
-        .map(position)
-        .collect()
-}
-
-fn hashes(batch: &RecordBatch, columns: &[usize]) -> Result<Vec<u128>, ArrowError> {
-    let columns: Vec<ArrayRef> = batch.project(columns)?.columns().to_vec();
-    let fields = columns
-        .iter()
-        .map(|column| SortField::new(column.data_type().clone()));
-    let rows = RowConverter::new(fields.collect())?.convert_columns(&columns)?;
-    Ok(rows.iter().map(|row| xxh3_128(row.as_ref())).collect())
+    in_source.map(String::as_str).map(position).collect()
 }

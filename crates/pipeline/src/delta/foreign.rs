@@ -7,14 +7,15 @@ use arrow::datatypes::{DataType, Field, Schema};
 use arrow::error::ArrowError;
 use delta_kernel::engine::arrow_conversion::TryIntoArrow;
 use delta_kernel::engine::arrow_data::EngineDataArrowExt;
-use delta_kernel::schema::StructType;
+use delta_kernel::expressions::{Expression, Predicate, Scalar};
+use delta_kernel::schema::{DataType as DeltaType, StructType};
 use delta_kernel::table_changes::TableChanges;
 use delta_kernel::{Engine, KernelError, KernelResult, Snapshot};
 use futures::{StreamExt, stream};
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 use tidegate_change::types::timestamp_utc;
-use tidegate_change::{Code, Error, Result, TableVersion};
+use tidegate_change::{Code, Error, Result, TableVersion, Warning};
 use tidegate_delta::cdc::CHANGE_TYPE;
 use tidegate_delta::feed::{COMMIT_TIMESTAMP, COMMIT_VERSION};
 use tidegate_delta::names;
@@ -24,7 +25,7 @@ use url::Url;
 
 use super::columns::ColumnChanges;
 use super::engine::SourceEngine;
-use super::origin::sets_metadata;
+use super::origin::{KeyScan, sets_metadata};
 use super::{column_ids, variant};
 use crate::files::local_path;
 use crate::host::{Host, blocking};
@@ -35,7 +36,7 @@ const ROOT: &str = "file:///";
 
 #[derive(Clone)]
 pub(super) struct Foreign {
-    engine: Arc<dyn Engine>,
+    engine: Arc<SourceEngine>,
     snapshot: Arc<Snapshot>,
 }
 
@@ -90,7 +91,7 @@ impl Foreign {
         Self::load(self.engine).await
     }
 
-    async fn load(engine: Arc<dyn Engine>) -> Result<Self> {
+    async fn load(engine: Arc<SourceEngine>) -> Result<Self> {
         blocking(move || {
             let snapshot = Snapshot::builder_for(ROOT)
                 .build(engine.as_ref())
@@ -146,12 +147,34 @@ impl Foreign {
         .await
     }
 
-    pub(super) async fn snapshot(&self) -> Result<Rows> {
+    pub(super) fn take_warnings(&self) -> Vec<Warning> {
+        self.engine.take_warnings()
+    }
+
+    pub(super) async fn rows_at(&self, version: u64, scan: KeyScan) -> Result<Rows> {
+        let mut earlier = self.clone();
+        if version != self.version() {
+            earlier.snapshot = self.with(move |own| own.at(version)).await?;
+        }
+        earlier.snapshot(Some(scan)).await
+    }
+
+    pub(super) async fn snapshot(&self, scan: Option<KeyScan>) -> Result<Rows> {
         let (version, micros) = (
             self.version().cast_signed(),
             self.time_ms(self.version()).await?.saturating_mul(1000),
         );
-        let declared = self.snapshot.schema();
+        let mut declared = self.snapshot.schema();
+        let predicate = scan
+            .as_ref()
+            .and_then(|scan| within_bounds(scan, &declared));
+        if let Some(scan) = scan.filter(|scan| scan.is_keys_only) {
+            declared = declared.project(&scan.keys).map_err(failed)?;
+        }
+        let builder = Arc::clone(&self.snapshot).scan_builder();
+        let builder = builder
+            .with_schema(Arc::clone(&declared))
+            .with_predicate(predicate);
         let mut fields = arrow_schema(&declared)?.fields().to_vec();
         let feed = [
             (CHANGE_TYPE, DataType::Utf8),
@@ -159,9 +182,9 @@ impl Foreign {
             (COMMIT_TIMESTAMP, timestamp_utc()),
         ];
         fields.extend(feed.map(|(name, data_type)| Arc::new(Field::new(name, data_type, false))));
-        let own = self.clone();
+        let engine = Arc::clone(&self.engine);
         produce(Schema::new(fields), &declared, move |send| {
-            for data in own.snapshot.scan_builder().build()?.execute(own.engine)? {
+            for data in builder.build()?.execute(engine)? {
                 let (_, mut columns, rows) = data?.try_into_record_batch()?.into_parts();
                 columns.push(Arc::new(StringArray::from_iter_values(
                     std::iter::repeat_n("insert", rows),
@@ -213,6 +236,25 @@ impl Foreign {
         })?;
         Ok((rows, last))
     }
+}
+
+/// Lets the scan skip files by their statistics.
+fn within_bounds(scan: &KeyScan, schema: &StructType) -> Option<Arc<Predicate>> {
+    let (name, (least, greatest)) = scan.keys.first().zip(scan.bounds)?;
+    let data_type = &schema.field(name)?.data_type;
+    let literal = |value: i64| match data_type {
+        own if *own == DeltaType::LONG => Some(Expression::literal(Scalar::Long(value))),
+        own if *own == DeltaType::INTEGER => {
+            Some(Expression::literal(Scalar::Integer(value.try_into().ok()?)))
+        }
+        _ => None,
+    };
+    let column = || Expression::column([name.as_str()]);
+    let range = Predicate::and(
+        column().ge(literal(least)?),
+        column().le(literal(greatest)?),
+    );
+    Some(Arc::new(range))
 }
 
 fn arrow_schema(schema: &StructType) -> Result<Schema> {

@@ -2,6 +2,7 @@
 
 mod column_ids;
 mod columns;
+mod duplicates;
 mod engine;
 mod events;
 mod foreign;
@@ -100,6 +101,7 @@ async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result
                 steps.insert(table, (step.next, step.events, is_empty));
                 deliveries.extend(step.delivery.map(|delivery| (table.clone(), delivery)));
             }
+            Err(error) if error.code() == Code::Cancelled => return Err(error),
             Err(error) => {
                 let needs_reload = matches!(
                     error.code(),
@@ -127,27 +129,43 @@ async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result
             session.progress(table).feed = Some((origin.id.clone(), next));
             has_advanced = true;
         }
-        let next = next_version(session, origin, table).unwrap_or(origin.version);
-        let pending = (origin.version + 1).saturating_sub(next);
-        let lag = &mut session.progress(table).lag;
-        if pending == 0 {
-            *lag = Lag {
-                events: Some(0),
-                ..Lag::default()
-            };
-        } else if pending != lag.pending || step.is_some() {
-            let events = step
-                .filter(|(next, ..)| *next > origin.version)
-                .map(|(_, events, _)| events);
-            *lag = Lag {
-                pending,
-                events,
-                since_ms: origin.time_ms(next).await,
-            };
-        }
+        let events = step.filter(|(next, ..)| *next > origin.version);
+        let events = events.map(|(_, events, _)| events);
+        set_lag(session, origin, table, events).await;
     }
     session.save().await?;
     Ok(has_advanced)
+}
+
+/// Sets each table's lag, without writing anything.
+pub(crate) async fn measure(session: &mut Session, source: &str) -> Result<()> {
+    let origin = Origin::open(&session.host, source, None).await?;
+    for table in session.refresh().await? {
+        session.progress(&table).feed = None;
+    }
+    for table in session.route(source_name(source)) {
+        set_lag(session, &origin, &table, None).await;
+    }
+    Ok(())
+}
+
+/// `events` are those of all pending versions, if they were just read.
+async fn set_lag(session: &mut Session, origin: &Origin, table: &str, events: Option<u64>) {
+    let next = next_version(session, origin, table).unwrap_or(origin.version);
+    let pending = (origin.version + 1).saturating_sub(next);
+    let lag = &mut session.progress(table).lag;
+    if pending == 0 {
+        *lag = Lag {
+            events: Some(0),
+            ..Lag::default()
+        };
+    } else if pending != lag.pending || events.is_some() {
+        *lag = Lag {
+            pending,
+            events,
+            since_ms: origin.time_ms(next).await,
+        };
+    }
 }
 
 /// The first version that a table has not applied; none if it needs the snapshot.
@@ -197,9 +215,11 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
     let position = format!("{NEXT_VERSION}{}", origin.id);
     check_origin(session, origin, table, &position)?;
     let first = next_version(session, origin, table);
+    if first > Some(origin.version) {
+        return Ok(None);
+    }
     let (mut rows, last) = match first {
         None => (origin.snapshot().await?, origin.version),
-        Some(first) if first > origin.version => return Ok(None),
         Some(first) => {
             origin
                 .changes(first..=origin.version.min(first + VERSIONS_MAX - 1))
@@ -217,6 +237,11 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
             Box::pin(columns::follow(session, table, changes, &schema)).await?;
         }
     }
+    let turn = session
+        .options
+        .stop
+        .guard(session.host.staging_turn())
+        .await?;
     let batch = rows.next_batch().await?;
     if batch.is_none() && !is_altered {
         return Ok(Some(Step {
@@ -231,8 +256,13 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
     };
     let scratch = session.host.scratch()?;
     let name = format!("{}@{}-{last}", session.spec.name(), first.unwrap_or(0));
-    let staging = stage_events(session, table, rows, first.is_none(), &name, scratch.path());
+    let feed = first.map(|_| (origin, last));
+    let staging = stage_events(session, table, rows, feed, &name, scratch.path());
     let (file, events) = Box::pin(staging).await?;
+    drop(turn);
+    for warning in origin.take_warnings() {
+        session.warn(Some(table), warning).await?;
+    }
     let positions = BTreeMap::from([(position, next.cast_signed())]);
     let delivery = Delivery {
         files: vec![file],
@@ -247,12 +277,12 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
     }))
 }
 
-/// Writes the events that a target gets for these rows of a snapshot or feed.
+/// Writes the events that a target gets for these rows of a snapshot or, with its last version, a feed.
 async fn stage_events(
     session: &mut Session,
     table: &str,
     mut rows: Rows,
-    is_snapshot: bool,
+    feed: Option<(&Origin, u64)>,
     name: &str,
     directory: &Path,
 ) -> Result<(SourceFile, u64)> {
@@ -268,11 +298,11 @@ async fn stage_events(
     }
     if is_flat {
         stage(events::without_feed_columns(rows, &spec)?, name, directory).await
-    } else if is_snapshot || spec.mode == TableMode::Append {
-        stage(rows, name, directory).await
-    } else {
-        events::stage_net(rows, &spec, directory)
+    } else if let Some(feed) = feed.filter(|_| spec.mode != TableMode::Append) {
+        events::stage_net(rows, &spec, feed, directory)
             .await?
             .finish(name)
+    } else {
+        stage(rows, name, directory).await
     }
 }

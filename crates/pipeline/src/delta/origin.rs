@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use tidegate_change::spec::ScdType;
-use tidegate_change::{Result, TableVersion};
+use tidegate_change::{Result, TableVersion, Warning};
 use tidegate_query::Rows;
 
 use super::columns::ColumnChanges;
@@ -23,6 +23,14 @@ pub(super) struct Origin {
 enum Table {
     Own(Own),
     Foreign(Foreign),
+}
+
+/// The rows to read when looking for keys. More may be returned.
+pub(super) struct KeyScan {
+    pub(super) keys: Vec<String>,
+    pub(super) is_keys_only: bool,
+    /// The least and the greatest wanted value of the first key column.
+    pub(super) bounds: Option<(i64, i64)>,
 }
 
 /// Table names have no slash.
@@ -73,7 +81,23 @@ impl Origin {
     pub(super) async fn snapshot(&self) -> Result<Rows> {
         match &self.table {
             Table::Own(own) => own.snapshot(),
-            Table::Foreign(foreign) => foreign.snapshot().await,
+            Table::Foreign(foreign) => foreign.snapshot(None).await,
+        }
+    }
+
+    /// Rows of a version, as its inserts.
+    pub(super) async fn rows_at(&self, version: u64, scan: KeyScan) -> Result<Rows> {
+        match &self.table {
+            Table::Own(own) => own.rows_at(version).await,
+            Table::Foreign(foreign) => foreign.rows_at(version, scan).await,
+        }
+    }
+
+    /// Takes the warnings about the files that were read.
+    pub(super) fn take_warnings(&self) -> Vec<Warning> {
+        match &self.table {
+            Table::Own(_) => Vec::new(),
+            Table::Foreign(foreign) => foreign.take_warnings(),
         }
     }
 

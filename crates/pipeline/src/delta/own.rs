@@ -22,6 +22,13 @@ impl Own {
         Ok(rows(feed::inserts(&self.log, &self.latest)?))
     }
 
+    pub(super) async fn rows_at(&self, version: u64) -> Result<Rows> {
+        match version == self.latest.version.0 {
+            true => self.snapshot(),
+            false => Ok(rows(feed::inserts(&self.log, &self.at(version).await?)?)),
+        }
+    }
+
     /// If the table ever renamed or dropped a column, the range ends before the next schema, and is read in its own.
     pub(super) async fn changes(&self, first: u64, mut last: u64) -> Result<(Rows, u64)> {
         let mut earlier = None;
