@@ -87,10 +87,10 @@ async fn check(reader: &Reader, target: &Target, route: &mut v1::PipelineRoute) 
         resolved => Some(resolved?),
     };
     route.exists = existing.is_some();
-    let spec = target.spec(
-        existing.as_ref().map(|existing| &existing.spec),
-        &route.keys,
-    )?;
+    let spec = match &existing {
+        Some(existing) => target.altering(existing, &route.keys)?,
+        None => target.spec(None, &route.keys)?,
+    };
     route.keys.clone_from(&spec.keys);
     tidegate_expression::check_conditions(&spec)?;
     tidegate_apply::check_supported(&spec)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use globset::{GlobBuilder, GlobMatcher};
 use serde_json::{Map, Value, json};
-use tidegate_change::spec::{SourceFormat, TableMode};
+use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableMode};
 use tidegate_change::{Code, Digest, Error, Result, TableSpec, yaml};
 
 use super::{ExportNames, PipelineSpec, Source, invalid};
@@ -239,9 +239,34 @@ impl Target {
         existing: Option<&TableSpec>,
         source_keys: &[String],
     ) -> Result<TableSpec> {
+        self.complete(self.over(existing)?, source_keys)
+    }
+
+    /// As [`Self::spec`] for an existing table. The settings may call a renamed column by a former name.
+    pub(crate) fn altering(
+        &self,
+        existing: &ResolvedSpec,
+        source_keys: &[String],
+    ) -> Result<TableSpec> {
+        let mut spec = self.over(Some(&existing.spec))?;
+        let requested = spec.renamed_columns.clone();
+        for (former, current) in existing.former_names() {
+            // With both names, the former one is a new column.
+            if !(spec.declares(former) && spec.declares(current)) {
+                spec.rename_column(former, current);
+            }
+        }
+        spec.renamed_columns = requested;
+        self.complete(spec, source_keys)
+    }
+
+    fn over(&self, existing: Option<&TableSpec>) -> Result<TableSpec> {
         let mut fields = json!(existing).as_object().cloned().unwrap_or_default();
         overlay(&mut fields, &self.fields);
-        let mut spec = parse(&fields)?;
+        parse(&fields)
+    }
+
+    fn complete(&self, mut spec: TableSpec, source_keys: &[String]) -> Result<TableSpec> {
         if spec.keys.is_empty() && spec.mode != TableMode::Append {
             let renamed = |key| spec.source.columns.get(key).unwrap_or(key).clone();
             spec.keys = source_keys.iter().map(renamed).collect();
