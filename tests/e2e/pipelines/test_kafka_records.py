@@ -1,6 +1,7 @@
 """What a Kafka record can hold: Confluent's wire formats, binary keys, garbage and tombstones."""
 
 import io
+import itertools
 import json
 import threading
 import uuid
@@ -188,3 +189,54 @@ def test_a_schema_change_reaches_its_table_and_creates_none(cli, kafka, db):
     kafka.send("shop.schema", [rename("a"), rename("unseen")], 0)
     assert list(once(cli, file)) == ["a"]
     assert cli.rows("a") == [{"id": 1, "w": 7}]
+
+
+def codes(cli, table):
+    return [warning["code"] for warning in cli.json("table", "describe", table)["warnings"]]
+
+
+@pytest.fixture(params=["kafka", "files"])
+def feed(request, cli, kafka):
+    """Sends records to partition 0 of a topic, or lands them as its dump, and runs the pipeline."""
+    offsets = itertools.count()
+
+    def send(topic, *records):
+        if request.param == "kafka":
+            kafka.send(topic, records, 0)
+            return once(cli, pipeline(cli, kafka.source()))
+        lines = [dict(topic=topic, partition=0, offset=next(offsets), key=k, value=v) for k, v in records]
+        cli.write(f"landing/{lines[0]['offset']:03}.jsonl", lines)
+        return once(cli, pipeline(cli, {"format": "debezium", "path": "landing", "settle": "0s"}))
+
+    return send
+
+
+def test_a_tombstone_waits_for_the_table_of_its_topic(cli, db, feed):
+    cli.create({"name": "a", "keys": ["id"], "source": {"format": "debezium"}})
+    cli.apply("a", [db.change("a", key, 1)[1] for key in range(3)])
+    feed("shop.a", (db.change("a", 0, None)[0], None))
+    assert codes(cli, "a") == ["TOMBSTONE_SKIPPED"]
+    cli.run("table", "acknowledge", "a")
+    feed("shop.a", db.change("a", 7, 1))
+    assert cli.rows("a") == db.rows("a")
+    feed("shop.a", (db.change("a", 1, None)[0], None))
+    assert (cli.rows("a"), codes(cli, "a")) == (db.rows("a"), [])
+
+
+@pytest.mark.parametrize("named", [{}, {"__dbz__physicalTableIdentifier": "shop.public.unseen"}])
+def test_the_tombstone_of_an_unseen_table_deletes_nothing(cli, db, feed, named):
+    feed("shop.all", db.change("a", 1, 1), ({"id": 1} | named, None))
+    assert (cli.rows("a"), codes(cli, "a")) == (db.rows("a"), ["TOMBSTONE_SKIPPED"])
+
+
+def test_every_statement_reaches_each_table_that_it_names(cli, db, feed):
+    feed("shop.a", db.change("a", 1, 1))
+    feed("shop.b", db.change("b", 1, 1))
+    for names, sql, tables in [
+        ("a,b", "DROP TABLE a, b", "ab"),
+        ("new", "RENAME TABLE b TO new", "b"),
+        ("", "DROP DATABASE shop", "ab"),
+    ]:
+        source = db.change(names, 9, None)[1]["source"]
+        report = feed("shop.schema", (None, {"source": source, "ddl": sql}))
+        assert {table: own["batches"] for table, own in report.items()} == {t: int(t in tables) for t in "ab"}

@@ -11,7 +11,16 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
+from confluent_kafka.admin import (
+    AclBinding,
+    AclOperation,
+    AclPermissionType,
+    AdminClient,
+    NewPartitions,
+    NewTopic,
+    ResourcePatternType,
+    ResourceType,
+)
 from pipeline_events import Database, events_applied, once, pipeline, rows, status
 
 COMPACTED = {"cleanup.policy": "compact", "segment.ms": "1000", "min.cleanable.dirty.ratio": "0"}
@@ -80,6 +89,27 @@ def test_aborted_and_open_transactions_are_not_read_and_markers_are_passed(cli, 
     producer.commit_transaction()
     eventually(lambda: once(cli, file)["a"]["offsets"] == {"tx/0": 10})
     assert (events_applied(cli, "a"), status(cli)["tables"][0]["lag_events"]) == (3, 0)
+
+
+def test_a_topic_without_read_permission_stops_only_its_table(cli, broker, eventually):
+    def allow(operation):
+        topic = (ResourceType.TOPIC, "acl.a", ResourcePatternType.LITERAL)
+        binding = AclBinding(*topic, "User:*", "*", operation, AclPermissionType.ALLOW)
+        broker.admin.create_acls([binding])[binding].result()
+
+    def errors():
+        for table in "ab":
+            broker.send(f"acl.{table}", [db.change(table, db.lsn, 1)])
+        return {table: own["error"] and own["error"]["code"] for table, own in once(cli, file, code=None).items()}
+
+    db, file = Database(), pipeline(cli, broker.source("acl.*"))
+    assert errors() == {"a": None, "b": None}
+    allow(AclOperation.WRITE)
+    eventually(lambda: errors() == {"a": "PERMISSION_DENIED", "b": None})
+    assert cli.rows("b") == db.rows("b")
+    allow(AclOperation.READ)
+    eventually(lambda: errors() == {"a": None, "b": None})
+    assert cli.rows("a") == db.rows("a")
 
 
 def test_tls_scram_and_every_compression(cli, broker):

@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use globset::GlobMatcher;
 use rdkafka::consumer::{CommitMode, Consumer};
-use rdkafka::error::RDKafkaErrorCode;
+use rdkafka::error::RDKafkaErrorCode::{AllBrokersDown, BrokerTransportFailure, OperationTimedOut};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::metadata::{Metadata, MetadataPartition, MetadataTopic};
 use rdkafka::{Offset, TopicPartitionList};
 use tidegate_change::{Code, Error, Result};
 
-use super::client::{Client, REQUEST_TIMEOUT, Settings};
+use super::client::{Client, REQUEST_TIMEOUT, Settings, topic_error};
 use super::native;
 pub(super) use crate::log::Partition;
-use crate::log::{Extent, Offsets};
+use crate::log::{Extent, Offsets, Ranges};
 use crate::spec::{KafkaSpec, pattern};
 
 /// How long the topics' compaction settings are cached.
@@ -50,6 +52,32 @@ fn selects(pattern: &GlobMatcher, topic: &str) -> bool {
     pattern.is_match(topic) && (!topic.starts_with('_') || pattern.glob().glob().starts_with('_'))
 }
 
+/// A topic's partitions, if each has a leader among the live brokers.
+fn led_partitions(topic: &MetadataTopic, metadata: &Metadata) -> Result<Vec<Partition>> {
+    if let Some(code) = topic.error() {
+        return Err(topic_error(
+            &format!("describe topic {}", topic.name()),
+            code.into(),
+        ));
+    }
+    let led = |own: &MetadataPartition| {
+        let partition = Partition {
+            topic: topic.name().to_owned(),
+            number: own.id(),
+        };
+        if metadata
+            .brokers()
+            .iter()
+            .any(|broker| broker.id() == own.leader())
+        {
+            return Ok(partition);
+        }
+        let action = format!("read partition {partition}");
+        Err(topic_error(&action, RDKafkaErrorCode::LeaderNotAvailable))
+    };
+    topic.partitions().iter().map(led).collect()
+}
+
 impl Broker {
     pub(super) fn connect(settings: &Settings, spec: &KafkaSpec) -> Result<Self> {
         let patterns = spec
@@ -71,51 +99,93 @@ impl Broker {
         let metadata = client
             .fetch_metadata(None, REQUEST_TIMEOUT)
             .map_err(|e| client.failed("list topics", e))?;
-        let (mut names, mut partitions, mut leader) = (Vec::new(), Vec::new(), -1);
-        for topic in metadata
-            .topics()
-            .iter()
-            .filter(|topic| self.matches(topic.name()))
-        {
-            if let Some(code) = topic.error() {
-                return Err(client.failed(
-                    &format!("describe topic {}", topic.name()),
-                    RDKafkaErrorCode::from(code),
-                ));
-            }
-            names.push(topic.name());
-            for partition in topic.partitions() {
-                leader = leader.max(partition.leader());
-                partitions.push(Partition {
-                    topic: topic.name().to_owned(),
-                    number: partition.id(),
-                });
-            }
-        }
-        let patterns = self.patterns.iter();
-        let missing = patterns.filter(|pattern| !names.iter().any(|name| selects(pattern, name)));
+        let topics = metadata.topics().iter();
+        let topics: Vec<_> = topics.filter(|topic| self.matches(topic.name())).collect();
+        let is_missing =
+            |pattern: &&GlobMatcher| !topics.iter().any(|own| selects(pattern, own.name()));
+        let missing = self.patterns.iter().filter(is_missing);
         let missing: Vec<_> = missing.map(|p| p.glob().glob().to_owned()).collect();
-        if partitions.is_empty() {
+        if topics.is_empty() {
             return Err(Error::new(
                 Code::NotFound,
                 format!("Kafka: no topic matches {}", missing.join(", ")),
             )
             .with_hint("topics are names or glob patterns, and need the Describe permission"));
         }
-        let low = self.offsets(&partitions, Offset::Beginning)?;
-        let high = self.offsets(&partitions, Offset::End)?;
-        let ids = native::topic_ids(client, leader, &names)
-            .map_err(|e| client.failed("read topic ids", e))?;
-        let range = |partition: Partition| match (low.get(&partition), high.get(&partition)) {
-            (Some(low), Some(high)) => Ok((partition, *low..*high)),
-            _ => Err(client.failed("list offsets", partition)),
-        };
-        Ok(Extent {
-            ids,
-            delete_retention_ms: self.delete_retentions(leader, &names, now),
+        let mut extent = Extent {
             missing: missing.into_iter().collect(),
-            ranges: partitions.into_iter().map(range).collect::<Result<_>>()?,
-        })
+            ..Extent::default()
+        };
+        let (mut available, mut leader) = (BTreeMap::new(), -1);
+        for topic in topics {
+            match led_partitions(topic, &metadata) {
+                Ok(partitions) => {
+                    let leaders = topic.partitions().iter().map(MetadataPartition::leader);
+                    leader = leaders.fold(leader, i32::max);
+                    available.insert(topic.name(), partitions);
+                }
+                Err(error) => drop(
+                    extent
+                        .unavailable
+                        .insert(topic.name().to_owned(), (&error).into()),
+                ),
+            }
+        }
+        self.add_ranges(&mut available, &mut extent)?;
+        let names: Vec<_> = available.into_keys().collect();
+        if !names.is_empty() {
+            extent.ids = native::topic_ids(client, leader, &names)
+                .map_err(|e| client.failed("read topic ids", e))?;
+            extent.delete_retention_ms = self.delete_retentions(leader, &names, now);
+        }
+        Ok(extent)
+    }
+
+    /// Asks for all topics at once and, if a broker rejects that, for each. Removes the topics that it rejects.
+    fn add_ranges(
+        &self,
+        topics: &mut BTreeMap<&str, Vec<Partition>>,
+        extent: &mut Extent,
+    ) -> Result<()> {
+        let is_outage = |code| {
+            matches!(
+                code,
+                OperationTimedOut | BrokerTransportFailure | AllBrokersDown
+            )
+        };
+        let all: Vec<_> = topics.values().flatten().cloned().collect();
+        match self.ranges(&all) {
+            Ok(ranges) => {
+                extent.ranges = ranges;
+                return Ok(());
+            }
+            Err(code) if is_outage(code) => return Err(self.client.failed("list offsets", code)),
+            Err(_) => {}
+        }
+        for (topic, partitions) in &*topics {
+            match self.ranges(partitions) {
+                Ok(ranges) => extent.ranges.extend(ranges),
+                Err(code) if is_outage(code) => {
+                    return Err(self.client.failed("list offsets", code));
+                }
+                Err(code) => {
+                    let error = topic_error(&format!("list the offsets of topic {topic}"), code);
+                    extent
+                        .unavailable
+                        .insert((*topic).to_owned(), (&error).into());
+                }
+            }
+        }
+        topics.retain(|topic, _| !extent.unavailable.contains_key(*topic));
+        Ok(())
+    }
+
+    fn ranges(&self, partitions: &[Partition]) -> Result<Ranges, RDKafkaErrorCode> {
+        let low = self.list_offsets(partitions, Offset::Beginning)?;
+        let high = self.list_offsets(partitions, Offset::End)?;
+        let range = |own: &Partition| Some((own.clone(), *low.get(own)?..*high.get(own)?));
+        let ranges: Option<Ranges> = partitions.iter().map(range).collect();
+        ranges.ok_or(RDKafkaErrorCode::OffsetNotAvailable)
     }
 
     fn delete_retentions(
@@ -156,15 +226,24 @@ impl Broker {
 
     /// Offsets at the beginning, the end or a timestamp. Partitions with no record at or after it are left out.
     pub(super) fn offsets(&self, partitions: &[Partition], at: Offset) -> Result<Offsets> {
-        let failed = |e| self.client.failed("list offsets", e);
-        let list = partition_list(partitions.iter().map(|partition| (partition, at)))?;
+        let offsets = self.list_offsets(partitions, at);
+        offsets.map_err(|code| self.client.failed("list offsets", code))
+    }
+
+    fn list_offsets(
+        &self,
+        partitions: &[Partition],
+        at: Offset,
+    ) -> Result<Offsets, RDKafkaErrorCode> {
         let mut offsets = Offsets::new();
-        for element in self
-            .client
-            .offsets_for_times(list, REQUEST_TIMEOUT)
-            .map_err(failed)?
-            .elements()
-        {
+        if partitions.is_empty() {
+            return Ok(offsets);
+        }
+        let failed = |e: KafkaError| e.rdkafka_error_code().unwrap_or(RDKafkaErrorCode::Fail);
+        let list = partition_list(partitions.iter().map(|partition| (partition, at)));
+        let list = list.map_err(|_| RDKafkaErrorCode::InvalidArgument)?;
+        let found = self.client.offsets_for_times(list, REQUEST_TIMEOUT);
+        for element in found.map_err(failed)?.elements() {
             element.error().map_err(failed)?;
             if let Offset::Offset(offset) = element.offset() {
                 offsets.insert(

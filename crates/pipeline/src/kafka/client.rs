@@ -18,6 +18,16 @@ use crate::spec::{KafkaSpec, invalid, is_secret, resolve};
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long dropping a client waits for it to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// What librdkafka allocates for a queued record besides its value, about.
+const QUEUED_RECORD_BYTES: usize = 400;
+/// Properties that librdkafka checks against each other.
+const FETCH_SIZES: [&str; 5] = [
+    "fetch.max.bytes",
+    "message.max.bytes",
+    "receive.message.max.bytes",
+    "max.partition.fetch.bytes",
+    "fetch.message.max.bytes",
+];
 
 /// Client settings, with references resolved.
 #[derive(Clone)]
@@ -50,8 +60,7 @@ pub(crate) fn check_property(name: &str, value: Option<&Value>) -> Result<()> {
 }
 
 impl Settings {
-    pub(super) fn new(pipeline: &str, spec: &KafkaSpec, buffer_bytes: usize) -> Result<Self> {
-        let prefetch = (buffer_bytes / 4).clamp(1 << 20, 16 << 20);
+    pub(super) fn new(pipeline: &str, spec: &KafkaSpec) -> Result<Self> {
         let mut config = ClientConfig::new();
         config
             .set("bootstrap.servers", spec.brokers.join(","))
@@ -61,7 +70,6 @@ impl Settings {
             .set("auto.offset.reset", "error")
             .set("enable.auto.commit", "false")
             .set("enable.auto.offset.store", "false")
-            .set("queued.max.messages.kbytes", (prefetch >> 10).to_string())
             .set("fetch.queue.backoff.ms", "10")
             .set("fetch.wait.max.ms", "100")
             .set("socket.keepalive.enable", "true");
@@ -75,6 +83,30 @@ impl Settings {
             config.set(name, value);
         }
         Ok(Self { config, secrets })
+    }
+
+    /// The settings of a reader that may hold so many bytes of fetched records, unless the user chose sizes.
+    pub(super) fn prefetching(&self, bytes: usize) -> Self {
+        let mut settings = self.clone();
+        let is_set = |name: &&str| self.config.get(name).is_some();
+        let mut set = |name: &str, value: usize| {
+            if !is_set(&name) {
+                settings.config.set(name, value.to_string());
+            }
+        };
+        // The limit counts only values, and is checked before a fetch.
+        set("queued.max.messages.kbytes", (bytes >> 11).max(1));
+        set(
+            "queued.min.messages",
+            (bytes / 4 / QUEUED_RECORD_BYTES).max(1),
+        );
+        if !FETCH_SIZES.iter().any(is_set) {
+            // A fetch grows when it is decompressed. A broker returns one record batch even if it is larger.
+            let fetch = (bytes / 4).max(16 << 10);
+            set("fetch.max.bytes", fetch);
+            set("message.max.bytes", fetch.min(1_000_000));
+        }
+        settings
     }
 
     pub(super) fn connect(&self) -> Result<Client> {
@@ -99,6 +131,19 @@ impl Settings {
             _closer: Closer(Some(Arc::clone(&consumer))),
             consumer,
         })
+    }
+}
+
+/// An error that affects only one topic.
+pub(super) fn topic_error(action: &str, code: RDKafkaErrorCode) -> Error {
+    let message = format!("Kafka: failed to {action}: {code}");
+    match code {
+        RDKafkaErrorCode::TopicAuthorizationFailed => Error::new(Code::PermissionDenied, message)
+            .with_hint(
+                "grant Read and Describe on the topic, or exclude it from source.kafka.topics",
+            ),
+        _ => Error::new(Code::Unavailable, message)
+            .with_hint("check the topic's leaders and replicas; it is retried"),
     }
 }
 
@@ -170,6 +215,11 @@ impl Client {
     pub(super) fn failed(&self, action: &str, error: impl std::fmt::Display) -> Error {
         // Connection errors reach the context only through polling.
         while let Some(Err(_)) = self.poll(Duration::from_millis(10)) {}
+        self.described(action, error)
+    }
+
+    /// An error with the last connection failure that was polled as its cause.
+    pub(super) fn described(&self, action: &str, error: impl std::fmt::Display) -> Error {
         let error = Error::new(
             Code::Unavailable,
             format!("Kafka: failed to {action}: {error}"),

@@ -2,10 +2,13 @@
 
 mod broker;
 mod client;
+mod events;
 mod native;
 mod reader;
 mod records;
 mod registry;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -54,7 +57,14 @@ pub(crate) async fn inventory(
         };
         (partition, assignment)
     };
-    let ranges = kafka.probe().await?.ranges;
+    let Extent {
+        ranges,
+        unavailable,
+        ..
+    } = kafka.probe().await?;
+    if let Some(failure) = unavailable.values().next() {
+        return Err(failure.into());
+    }
     let mut reader = kafka.reader()?;
     reader.assign(ranges.into_iter().map(whole).collect())?;
     let mut inventory = Inventory::default();
@@ -78,7 +88,7 @@ pub(crate) async fn inventory(
 
 impl Kafka {
     pub(crate) fn connect(host: &Host, pipeline: &PipelineSpec, spec: &KafkaSpec) -> Result<Self> {
-        let settings = Settings::new(pipeline.name(), spec, host.buffer_bytes())?;
+        let settings = Settings::new(pipeline.name(), spec)?;
         Ok(Self {
             host: host.clone(),
             pipeline: pipeline.clone(),

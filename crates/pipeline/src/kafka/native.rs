@@ -1,4 +1,4 @@
-//! What rdkafka has no safe wrapper for on a consumer: topic ids, topic settings and leader epochs.
+//! What rdkafka has no safe wrapper for on a consumer: topic ids and topic settings.
 #![expect(unsafe_code, reason = "calls librdkafka directly")]
 
 use std::collections::BTreeMap;
@@ -7,15 +7,14 @@ use std::ffi::{CStr, CString, c_char};
 use rdkafka::bindings as sys;
 use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode;
-use rdkafka::message::BorrowedMessage;
 
 use super::client::{Client, REQUEST_TIMEOUT};
 
 /// A librdkafka object with its destructor.
-struct Owned<T>(*mut T, unsafe extern "C" fn(*mut T));
+pub(super) struct Owned<T>(pub(super) *mut T, unsafe extern "C" fn(*mut T));
 
 impl<T> Owned<T> {
-    fn new(
+    pub(super) fn new(
         object: *mut T,
         destroy: unsafe extern "C" fn(*mut T),
     ) -> Result<Self, RDKafkaErrorCode> {
@@ -31,13 +30,6 @@ impl<T> Drop for Owned<T> {
         // SAFETY: the pointer is not null, has no other owner, and is paired with its own destructor.
         unsafe { (self.1)(self.0) }
     }
-}
-
-/// The epoch of the leader that wrote a record, if the broker reports it.
-pub(super) fn leader_epoch(message: &BorrowedMessage<'_>) -> Option<i32> {
-    // SAFETY: the pointer is valid while `message` is borrowed.
-    let epoch = unsafe { sys::rd_kafka_message_leader_epoch(message.ptr()) };
-    (epoch >= 0).then_some(epoch)
 }
 
 /// Has `send` issue an admin request to a broker, and waits for the response.

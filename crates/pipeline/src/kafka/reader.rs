@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rdkafka::consumer::Consumer;
-use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use rdkafka::{Message, Offset};
+use rdkafka::error::RDKafkaErrorCode;
+use rdkafka::{Offset, TopicPartitionList};
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result};
+use tidegate_server::memory::ReadBuffer;
 
 use super::broker::partition_list;
-use super::client::{Client, Settings};
-use super::native::leader_epoch;
+use super::client::{Client, Settings, topic_error};
+use super::events::{self, Polled};
 use super::records::{Encoder, PartitionBuffer, Records, are_null};
 use crate::checkpoint::Anchor;
 use crate::host::{Host, blocking};
@@ -46,6 +47,8 @@ pub(super) struct KafkaReader {
     encoder: Encoder,
     max_events: usize,
     assigned: BTreeMap<String, BTreeMap<i32, Assigned>>,
+    /// Covers what the client has fetched ahead.
+    _prefetch: ReadBuffer,
 }
 
 impl Assigned {
@@ -64,12 +67,22 @@ impl Assigned {
         }
     }
 
+    fn is_finished(&self) -> bool {
+        self.next >= self.end && !self.is_checking
+    }
+
+    fn stop(&mut self, error: Option<&Error>) {
+        (self.end, self.is_checking) = (self.next, false);
+        self.failure = self.failure.take().or_else(|| error.map(Failure::from));
+    }
+
     fn take(&mut self) -> PartitionBatch {
         let mut batch = PartitionBatch {
             next: self.next,
             last_ms: self.buffer.last_ms,
             anchor: self.anchor,
             hole: self.hole.take(),
+            waiting: self.buffer.waiting.take(),
             has_diverged: self.has_diverged,
             failure: self.failure.clone(),
             sources: BTreeMap::new(),
@@ -168,8 +181,10 @@ impl KafkaReader {
         spec: &PipelineSpec,
         kafka: &KafkaSpec,
     ) -> Result<Self> {
+        let (prefetch_bytes, prefetch) = host.prefetch();
         Ok(Self {
-            client: settings.connect()?,
+            client: settings.prefetching(prefetch_bytes).connect()?,
+            _prefetch: prefetch,
             host: host.clone(),
             encoder: Encoder::new(spec.format, kafka)?,
             max_events: spec.trigger.max_events.get(),
@@ -179,9 +194,9 @@ impl KafkaReader {
 
     fn fill(&mut self, is_bounded: bool, is_over: impl Fn(Duration) -> bool) -> Result<Batch> {
         let (mut events, mut bytes, mut polls) = (0, 0, 0);
-        let max_bytes = self.host.buffer_bytes();
+        let mut buffer = self.host.read_buffer();
         let mut progress = (0, self.host.elapsed());
-        while events < self.max_events && bytes < max_bytes {
+        while events < self.max_events && buffer.grow_to(bytes) {
             // Only a check of the clock may precede a wait, so a trickle of records cannot postpone the deadline.
             let timeout = if polls == 0 {
                 POLL_TIMEOUT
@@ -205,7 +220,7 @@ impl KafkaReader {
             if events > progress.0 {
                 progress = (events, now);
             } else if is_bounded && now > progress.1 + STALL_TIMEOUT {
-                return Err(self.client.failed("read records", "no progress for 60 s"));
+                self.stop_stalled();
             }
         }
         let is_last = self.update_positions()?;
@@ -222,15 +237,16 @@ impl KafkaReader {
         Ok(Batch {
             partitions,
             is_last,
+            _buffer: buffer,
         })
     }
 
     /// Buffers the next record and returns its size.
     fn poll(&mut self, timeout: Duration) -> Result<Option<usize>> {
-        let message = match self.client.poll(timeout) {
-            None => return Ok(None),
-            Some(Err(error)) => return self.check(error).map(|()| None),
-            Some(Ok(message)) => message,
+        let message = match events::poll(&self.client, timeout) {
+            Polled::Record(message) => message,
+            Polled::Error(code, partition) => return self.check(code, partition).map(|()| None),
+            Polled::Nothing => return Ok(None),
         };
         let topic = self.assigned.get_mut(message.topic());
         let Some(assigned) = topic.and_then(|topic| topic.get_mut(&message.partition())) else {
@@ -238,7 +254,7 @@ impl KafkaReader {
                 "received a record of an unassigned partition",
             ));
         };
-        let (offset, epoch) = (message.offset(), leader_epoch(&message));
+        let (offset, epoch) = (message.offset(), message.leader_epoch());
         assigned.check_anchor(offset, epoch);
         if offset < assigned.next {
             return Ok(Some(0));
@@ -248,7 +264,7 @@ impl KafkaReader {
         }
         if offset >= assigned.end {
             assigned.next = assigned.end;
-            let mut finished = rdkafka::TopicPartitionList::new();
+            let mut finished = TopicPartitionList::new();
             finished.add_partition(message.topic(), message.partition());
             self.client
                 .pause(&finished)
@@ -262,35 +278,65 @@ impl KafkaReader {
                 Ok(Some(size))
             }
             Err(error) => {
-                assigned.failure = Some(Failure::from(&error));
-                // The topic's other partitions would wait for the same schema registry.
-                let topic = self.assigned.get_mut(message.topic());
-                for assigned in topic.into_iter().flat_map(BTreeMap::values_mut) {
-                    assigned.end = assigned.next;
-                }
-                Ok(None)
+                let partition = Partition {
+                    topic: message.topic().to_owned(),
+                    number: message.partition(),
+                };
+                drop(message);
+                self.stop(&partition, &error).map(|()| None)
             }
         }
     }
 
-    fn check(&self, error: KafkaError) -> Result<()> {
+    /// An error of one partition stops only its topic.
+    fn check(&mut self, code: RDKafkaErrorCode, partition: Option<Partition>) -> Result<()> {
         use RDKafkaErrorCode as Kafka;
-        match error.rdkafka_error_code() {
+        match (code, partition) {
             // librdkafka reconnects by itself.
-            Some(Kafka::BrokerTransportFailure | Kafka::AllBrokersDown | Kafka::Resolve) => Ok(()),
+            (Kafka::BrokerTransportFailure | Kafka::AllBrokersDown | Kafka::Resolve, _) => Ok(()),
             // The next probe finds the topic missing.
-            Some(
-                Kafka::UnknownTopicOrPartition | Kafka::UnknownPartition | Kafka::UnknownTopic,
-            ) => Ok(()),
+            (Kafka::UnknownTopicOrPartition | Kafka::UnknownPartition | Kafka::UnknownTopic, _)
+            | (Kafka::TopicAuthorizationFailed, None) => Ok(()),
             // Only the mirror of offsets needs the group.
-            Some(Kafka::GroupAuthorizationFailed) => Ok(()),
-            Some(Kafka::AutoOffsetReset | Kafka::OffsetOutOfRange | Kafka::LogTruncation) => {
+            (Kafka::GroupAuthorizationFailed, _) => Ok(()),
+            (Kafka::AutoOffsetReset | Kafka::OffsetOutOfRange | Kafka::LogTruncation, _) => {
                 Err(Error::new(
                     Code::Unavailable,
                     "Kafka: an offset went out of range while it was being read",
                 ))
             }
-            _ => Err(self.client.failed("read records", error)),
+            (_, Some(partition)) => {
+                let error = topic_error(&format!("read partition {partition}"), code);
+                self.stop(&partition, &error)
+            }
+            (_, None) => Err(self.client.failed("read records", code)),
+        }
+    }
+
+    /// Ends the read of a partition's topic, whose other partitions would fail alike.
+    fn stop(&mut self, partition: &Partition, error: &Error) -> Result<()> {
+        let mut stopped = TopicPartitionList::new();
+        for (number, assigned) in self
+            .assigned
+            .get_mut(&partition.topic)
+            .into_iter()
+            .flatten()
+        {
+            assigned.stop((*number == partition.number).then_some(error));
+            stopped.add_partition(&partition.topic, *number);
+        }
+        let paused = self.client.pause(&stopped);
+        paused.map_err(|e| self.client.failed("pause a topic", e))
+    }
+
+    fn stop_stalled(&mut self) {
+        for (topic, numbers) in &mut self.assigned {
+            for (number, assigned) in numbers.iter_mut().filter(|(_, own)| !own.is_finished()) {
+                let action = format!("read partition {topic}/{number}");
+                assigned.stop(Some(
+                    &self.client.described(&action, "no progress for 60 s"),
+                ));
+            }
         }
     }
 
@@ -312,6 +358,6 @@ impl KafkaReader {
             .assigned
             .values()
             .flat_map(BTreeMap::values)
-            .all(|assigned| assigned.next >= assigned.end && !assigned.is_checking))
+            .all(Assigned::is_finished))
     }
 }

@@ -1,11 +1,10 @@
 //! Kafka records as the JSON lines that the engine decodes, held in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::CStr;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use rdkafka::Message;
-use rdkafka::message::{BorrowedMessage, Headers};
 use serde::de::IgnoredAny;
 use tidegate_change::json::write_string;
 use tidegate_change::spec::SourceFormat;
@@ -13,15 +12,18 @@ use tidegate_change::{Error, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::broker::Partition;
+use super::events::Record;
 use super::registry::{Converted, Part, Registry, convert};
-use crate::routing::{Route, Router, altered_table, key_columns, names_its_table, physical_table};
+use crate::routing::{
+    Owners, Route, Router, altered_table, is_delete, key_columns, names_its_table, routed_members,
+};
 use crate::spec::KafkaSpec;
 
 /// The only header that decoding uses.
-const OLD_KEY_HEADER: &str = "__debezium.oldkey";
+const OLD_KEY_HEADER: &CStr = c"__debezium.oldkey";
 /// Headers that hold a schema id instead of a prefix.
-const KEY_SCHEMA_HEADER: &str = "__key_schema_id";
-const VALUE_SCHEMA_HEADER: &str = "__value_schema_id";
+const KEY_SCHEMA_HEADER: &CStr = c"__key_schema_id";
+const VALUE_SCHEMA_HEADER: &CStr = c"__value_schema_id";
 /// A key that names no columns. The table warns about such a tombstone instead of applying it.
 const UNKNOWN_KEY: &[u8] = b"{}";
 
@@ -78,13 +80,15 @@ pub(super) struct PartitionBuffer {
     sources: BTreeMap<String, Records<Vec<u8>>>,
     /// The source table of the previous record.
     previous: String,
-    /// Digest of the previous record's key.
+    /// Digest of the previous record's key, if it was a delete.
     previous_key: Option<u64>,
     /// The source tables that the topic had before it was assigned.
     known: BTreeSet<String>,
     /// Whether keys of eight bytes are in the wire format, once a key has shown it. They may be binary integers.
     has_framed_keys: Option<bool>,
     pub(super) last_ms: Option<i64>,
+    /// The first tombstone that was left out, because the topic had no known table.
+    pub(super) waiting: Option<i64>,
 }
 
 impl PartitionBuffer {
@@ -102,6 +106,7 @@ impl PartitionBuffer {
                 .collect(),
             has_framed_keys: None,
             last_ms: None,
+            waiting: None,
         }
     }
 
@@ -146,8 +151,8 @@ struct Line<'a> {
     /// Why the value could not be converted. The decoder reports it as the detail of the invalid event.
     problem: Option<&'a str>,
     is_inline: bool,
-    /// Tells the decoder that a schema change belongs to the receiving table.
-    is_routed: bool,
+    /// The source for which a DDL record is delivered.
+    routed: Option<&'a str>,
 }
 
 impl Line<'_> {
@@ -161,12 +166,13 @@ impl Line<'_> {
             write_part(self.key, self.is_inline, line);
         }
         if let Some(old_key) = self.old_key {
-            line.extend_from_slice(format!(",\"headers\":{{\"{OLD_KEY_HEADER}\":").as_bytes());
+            line.extend([b",\"headers\":{\"", OLD_KEY_HEADER.to_bytes(), b"\":"].concat());
             write_part(old_key, false, line);
             line.push(b'}');
         }
-        if self.is_routed {
-            line.extend_from_slice(b",\"routed\":true");
+        if let Some(source) = self.routed {
+            line.push(b',');
+            line.extend_from_slice(routed_members(source).as_bytes());
         }
         line.extend_from_slice(b",\"value\":");
         match self.problem {
@@ -209,24 +215,24 @@ impl Encoder {
     /// read is added too, so that `on_invalid` applies; only a failure of the schema registry is an error.
     pub(super) fn append(
         &mut self,
-        message: &BorrowedMessage<'_>,
+        message: &Record<'_>,
         buffer: &mut PartitionBuffer,
     ) -> Result<usize> {
         let (topic, offset) = (message.topic(), message.offset());
         let (key, value) = self
             .unframe(message, buffer)
             .map_err(|e| e.context(format!("{topic}/{} offset {offset}", message.partition())))?;
-        buffer.last_ms = message.timestamp().to_millis();
+        buffer.last_ms = message.time_ms();
         let mut line = Line {
             offset,
             key: &key,
-            old_key: header(message, OLD_KEY_HEADER),
+            old_key: message.header(OLD_KEY_HEADER),
             value: value
                 .as_deref()
                 .unwrap_or_else(|_| message.payload().unwrap_or_default()),
             problem: value.as_ref().err().map(String::as_str),
             is_inline: false,
-            is_routed: false,
+            routed: None,
         };
         if !names_its_table(self.format) && self.format != SourceFormat::Dms {
             return buffer.push(Some(topic), &line);
@@ -238,9 +244,15 @@ impl Encoder {
         line.is_inline = is_debezium && route != Route::Unknown;
         let digest = message.key().filter(|_| is_debezium).map(xxh3_64);
         match route {
-            Route::Table if altered_table(self.router.table()).is_some() => {
-                line.is_routed = true;
-                buffer.push(Some(self.router.table()), &line)
+            Route::Ddl => {
+                let sources = self
+                    .router
+                    .altered()
+                    .iter()
+                    .map(|source| Some(source.as_str()));
+                sources
+                    .map(|routed| buffer.push(routed, &Line { routed, ..line }))
+                    .sum()
             }
             Route::Table => {
                 if buffer.previous != self.router.table() {
@@ -248,7 +260,7 @@ impl Encoder {
                     let tables = self.tables.entry(topic.to_owned()).or_default();
                     tables.insert(buffer.previous.clone());
                 }
-                buffer.previous_key = digest;
+                buffer.previous_key = digest.filter(|_| is_delete(line.value));
                 buffer.push(None, &line)
             }
             Route::Null if digest.is_some() && digest != buffer.previous_key => {
@@ -260,7 +272,7 @@ impl Encoder {
         }
     }
 
-    /// Adds a tombstone that does not follow a record of its key. If it could belong to several tables, each gets it
+    /// Adds a tombstone that does not follow a delete of its key. If it could belong to several tables, each gets it
     /// without its key.
     fn append_tombstone(
         &self,
@@ -268,38 +280,34 @@ impl Encoder {
         mut line: Line<'_>,
         buffer: &mut PartitionBuffer,
     ) -> Result<usize> {
-        let mut tables = buffer.known.clone();
-        tables.extend(self.tables.get(topic).into_iter().flatten().cloned());
-        let mut is_certain = tables.len() == 1;
-        if let Some(name) = physical_table(line.key) {
-            let is_named = |table: &String| format!(".{table}").ends_with(&name);
-            is_certain = tables.iter().filter(|table| is_named(table)).count() == 1;
-            tables.retain(|table| !is_certain || is_named(table));
+        let mut known = buffer.known.clone();
+        known.extend(self.tables.get(topic).into_iter().flatten().cloned());
+        if known.is_empty() {
+            buffer.waiting.get_or_insert(line.offset);
         }
-        if !is_certain || !line.key.starts_with(b"{") {
+        let owners = Owners::of(line.key, &known);
+        if !owners.is_certain || !line.key.starts_with(b"{") {
             line.key = UNKNOWN_KEY;
         }
-        tables
-            .iter()
-            .map(|table| buffer.push(Some(table), &line))
-            .sum()
+        let tables = owners.tables.into_iter();
+        tables.map(|table| buffer.push(Some(table), &line)).sum()
     }
 
     /// The key and the value, converted to JSON if they are in Confluent's wire format. A key that cannot be
     /// converted is empty.
     fn unframe<'a>(
         &mut self,
-        message: &'a BorrowedMessage<'_>,
+        message: &'a Record<'_>,
         buffer: &mut PartitionBuffer,
     ) -> Result<(Part<'a>, Converted<'a>)> {
         let (bytes, id) = (
             message.payload().unwrap_or_default(),
-            header(message, VALUE_SCHEMA_HEADER),
+            message.header(VALUE_SCHEMA_HEADER),
         );
         let value = convert(self.registry.as_mut(), bytes, id)?;
         let (bytes, id) = (
             message.key().unwrap_or_default(),
-            header(message, KEY_SCHEMA_HEADER),
+            message.header(KEY_SCHEMA_HEADER),
         );
         let is_prefixed = id.is_none() && bytes.starts_with(&[0]);
         let may_be_integer = is_prefixed && bytes.len() == size_of::<i64>();
@@ -319,14 +327,6 @@ impl Encoder {
         }
         Ok((key.unwrap_or_default(), value))
     }
-}
-
-fn header<'a>(message: &'a BorrowedMessage<'_>, name: &str) -> Option<&'a [u8]> {
-    message
-        .headers()?
-        .iter()
-        .find(|header| header.key == name)?
-        .value
 }
 
 /// Whether a value has the fields of a short Avro key, which shows that the key is not a binary integer.

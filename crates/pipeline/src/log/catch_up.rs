@@ -93,6 +93,14 @@ impl Driver<'_> {
         if let Some((partition, message)) = reset {
             return Err(self.needs_seek(Code::SourceReset, message, table, &partition));
         }
+        for (topic, failure) in &self.extent.unavailable {
+            if behind
+                .keys()
+                .any(|name| name.rsplit_once('/').is_some_and(|(own, _)| own == topic))
+            {
+                return Err(failure.into());
+            }
+        }
         let (source, mut missed) = (self.log.name(), Offsets::new());
         for (partition, range) in &self.extent.ranges {
             let name = partition.to_string();

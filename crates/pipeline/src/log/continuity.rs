@@ -16,12 +16,41 @@ impl Driver<'_> {
     pub(super) async fn register(&mut self) -> Result<bool> {
         let is_unknown = self.session.checkpoint.topics.is_empty();
         let is_first = is_unknown && self.session.positions("").is_empty();
-        let starts = match is_first {
+        let topics = self.extent.topics();
+        // A topic that was unavailable in the first run starts as it would have then.
+        let is_unopened = |topic: &&String| {
+            let known = self.session.checkpoint.topics.get(*topic);
+            known.is_some_and(|own| own.is_unopened)
+        };
+        let opened: BTreeSet<_> = topics.iter().filter(is_unopened).cloned().collect();
+        let mut starts = match is_first || !opened.is_empty() {
             true => self.resolve(self.log.start()).await?,
             false => Offsets::new(),
         };
-        let mut is_valid = self.check_topics();
-        for topic in self.extent.topics() {
+        starts.retain(|own, _| {
+            is_first
+                || (opened.contains(&own.topic)
+                    && self
+                        .session
+                        .positions(&format!("{}/", own.topic))
+                        .is_empty())
+        });
+        for topic in self
+            .extent
+            .unavailable
+            .clone()
+            .keys()
+            .filter(|_| is_unknown)
+        {
+            self.topic_mut(topic).is_unopened = true;
+        }
+        self.assume_ranges();
+        let mut is_valid = self.check_topics() && opened.is_empty();
+        for topic in topics {
+            let is_unknown = is_unknown || opened.contains(&topic);
+            if opened.contains(&topic) {
+                self.session.checkpoint.topics.remove(&topic);
+            }
             is_valid &= self.register_topic(&topic);
             let known = self.topic_mut(&topic).partitions.len();
             let partitions = self.extent.partitions(&topic);

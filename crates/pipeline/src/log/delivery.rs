@@ -38,6 +38,9 @@ impl Driver<'_> {
             self.note_unrouted(partition, read);
             self.warn_of_compaction(partition, read, None);
         }
+        for (partition, read) in &batch.partitions {
+            self.note_waiting(partition, read);
+        }
         let mut plan = Plan::of(self.session, batch, |_, _, _| Some(0));
         plan.deliveries
             .retain(|table, _| self.session.progress(table).behind.is_empty());
@@ -170,6 +173,24 @@ impl Driver<'_> {
             let is_new = progress.unrouted.is_none();
             progress.unrouted = progress.unrouted.or(Some(first));
             self.warn_of_unrouted(partition, first, events.problem(), is_new);
+        }
+    }
+
+    /// Tombstones that were read before their topic had a table are read again for its first tables.
+    fn note_waiting(&mut self, partition: &Partition, read: &PartitionBatch) {
+        let Some(first) = read.waiting else { return };
+        let sources = self.topic_mut(&partition.topic).sources.clone();
+        let progress = self.progress_mut(partition);
+        if sources.is_empty() && progress.unrouted.is_none() {
+            progress.unrouted = Some(first);
+            let place = format!("{partition} offset {first}");
+            self.waiting.push((partition.topic.clone(), place));
+        }
+        for source in &sources {
+            self.extend_span(partition, source, first, read.next);
+            for table in self.session.route(source) {
+                self.leave_behind(&table, partition, first);
+            }
         }
     }
 

@@ -5,11 +5,8 @@ use std::time::Duration;
 
 use tidegate_change::{Result, Warning};
 
-use super::{
-    Assignment, Assignments, Batch, Extent, Log, Offsets, Partition, Reader, Reading, lag,
-};
+use super::{Assignment, Assignments, Extent, Log, Offsets, Partition, Reader, Reading, lag};
 use crate::checkpoint::{PartitionProgress, TopicProgress};
-use crate::host::backoff;
 use crate::report::Failure;
 use crate::run::Event;
 use crate::session::Session;
@@ -30,25 +27,29 @@ pub(super) struct Driver<'a> {
     /// Whether the log changed under the main reader while tables were catching up.
     pub(super) is_reader_stale: bool,
     /// Source errors. Each is reported until its partition has been read beyond the offset, or to its end.
-    held: BTreeMap<Partition, (i64, Failure)>,
+    pub(super) held: BTreeMap<Partition, (i64, Failure)>,
+    /// The source error of an earlier run, and the offsets that must be passed before it is cleared.
+    pub(super) earlier: Option<Failure>,
+    pub(super) inherited: Offsets,
+    /// The tables whose error is that of a topic.
+    pub(super) stopped: BTreeMap<String, Failure>,
+    pub(super) has_read: bool,
+    /// Topics with tombstones that wait for their table, each with the place of the first.
+    pub(super) waiting: Vec<(String, String)>,
     /// Consecutive readers that failed on a partition, and when to open the next one.
-    reopening: (u32, Option<Duration>),
+    pub(super) reopening: (u32, Option<Duration>),
     acknowledged: Offsets,
 }
 
 /// Follows a log until the run is stopped or, in a single run, has caught up.
 pub(crate) async fn run(session: &mut Session, log: &dyn Log) -> Result<()> {
     let mut driver = Driver::start(session, log).await?;
-    let earlier = driver.session.saved_error();
-    if let Some(failure) = earlier.filter(|_| !driver.session.options.once) {
-        for partition in driver.extent.ranges.keys() {
-            let held = (driver.next(partition), failure.clone());
-            driver.held.insert(partition.clone(), held);
-        }
-    }
+    driver.inherit_failures();
     while !Box::pin(driver.follow()).await? {
         driver.refresh().await?;
+        driver.recover_sources();
         driver.pass_expired();
+        driver.verify_all();
     }
     driver.acknowledge(true).await;
     Ok(())
@@ -57,20 +58,25 @@ pub(crate) async fn run(session: &mut Session, log: &dyn Log) -> Result<()> {
 impl<'a> Driver<'a> {
     /// Brings the checkpoint in line with the log and the tables, without saving it.
     pub(super) async fn start(session: &'a mut Session, log: &'a dyn Log) -> Result<Self> {
-        let extent = session.options.stop.guard(log.probe()).await?;
         let mut driver = Self {
             session,
             log,
-            extent,
+            extent: Extent::default(),
             warnings: Vec::new(),
             reordered: Vec::new(),
             unrouted: BTreeMap::new(),
             read_ms: BTreeMap::new(),
             is_reader_stale: false,
             held: BTreeMap::new(),
+            earlier: None,
+            inherited: Offsets::new(),
+            stopped: BTreeMap::new(),
+            has_read: false,
+            waiting: Vec::new(),
             reopening: (0, None),
             acknowledged: Offsets::new(),
         };
+        driver.probe().await?;
         let rewound = driver.session.refresh().await?;
         driver.register().await?;
         driver.recover_sources();
@@ -79,10 +85,14 @@ impl<'a> Driver<'a> {
         for table in rewound {
             driver.rewind(&table);
         }
-        for table in driver.session.tables() {
-            driver.verify(&table);
-        }
+        driver.verify_all();
         Ok(driver)
+    }
+
+    fn verify_all(&mut self) {
+        for table in self.session.tables() {
+            self.verify(&table);
+        }
     }
 
     /// Reads with one reader. Returns true when the run is complete, and false if it needs a new reader.
@@ -106,6 +116,7 @@ impl<'a> Driver<'a> {
                 return Ok(false);
             }
             self.commit_new(&batch).await?;
+            self.has_read = true;
             self.note_failures(&batch);
             self.note_times(&batch);
             self.publish().await?;
@@ -127,14 +138,14 @@ impl<'a> Driver<'a> {
 
     /// Reads the log's extent and the tables' positions. Returns false if what has been read is no longer valid.
     pub(super) async fn refresh(&mut self) -> Result<bool> {
-        self.extent = self.session.options.stop.guard(self.log.probe()).await?;
+        let is_same = self.probe().await?;
         let rewound = self.session.refresh().await?;
         let is_valid = self.register().await?;
         for table in rewound {
             self.rewind(&table);
             self.verify(&table);
         }
-        Ok(is_valid)
+        Ok(is_valid && is_same)
     }
 
     pub(super) fn next(&self, partition: &Partition) -> i64 {
@@ -190,7 +201,8 @@ impl<'a> Driver<'a> {
 
     fn assignments(&self) -> Assignments {
         let mut assignments = Assignments::new();
-        for (partition, range) in &self.extent.ranges {
+        let is_available = |own: &Partition| !self.extent.unavailable.contains_key(&own.topic);
+        for (partition, range) in self.extent.ranges.iter().filter(|(p, _)| is_available(p)) {
             let progress = self.progress(partition).unwrap_or_default();
             let end = match self.session.options.once {
                 true => range.end,
@@ -210,37 +222,11 @@ impl<'a> Driver<'a> {
         reader.read((!self.session.options.once).then_some(deadline))
     }
 
-    fn note_failures(&mut self, batch: &Batch) {
-        let ranges = &self.extent.ranges;
-        self.held.retain(|partition, (offset, _)| {
-            let read = batch.partitions.get(partition);
-            let range = ranges.get(partition);
-            range.is_some_and(|range| *offset < range.end)
-                && read.is_none_or(|read| read.next == *offset)
-        });
-        for (partition, read) in &batch.partitions {
-            let Some(failure) = &read.failure else {
-                continue;
-            };
-            let held = (read.next, failure.clone());
-            self.held.insert(partition.clone(), held);
-            if self.reopening.1.is_none() {
-                let failures = self.reopening.0.saturating_add(1);
-                let at = self.session.host.elapsed() + backoff(failures);
-                self.reopening = (failures, Some(at));
-                self.session.notify(Event::Failed(failure));
-            }
-        }
-        if self.held.is_empty() {
-            self.reopening.0 = 0;
-        }
-    }
-
     /// Stores the pending warnings, then the checkpoint.
     pub(super) async fn save(&mut self) -> Result<()> {
         self.store_warnings().await?;
-        let held = self.held.values().next().map(|(_, held)| held.clone());
-        self.session.checkpoint.error = held.or_else(|| self.unrouted_failure());
+        let unassigned = self.stop_tables();
+        self.session.checkpoint.error = unassigned.or_else(|| self.unrouted_failure());
         self.session.save().await
     }
 

@@ -51,11 +51,18 @@ pub(super) fn committed(checkpoint: &Checkpoint, extent: &Extent) -> Offsets {
 }
 
 /// Sets each table's lag. `read_ms` is the time up to which each partition has been read.
-pub(super) fn measure(
+pub(crate) fn measure(
     checkpoint: &mut Checkpoint,
     extent: &Extent,
     read_ms: &BTreeMap<Partition, i64>,
 ) {
+    for (name, topic) in &mut checkpoint.topics {
+        for (partition, range) in extent.partitions(name) {
+            if let Some(progress) = topic.partitions.get_mut(&partition.number) {
+                progress.end = (range.end > progress.next).then_some(range.end);
+            }
+        }
+    }
     for table in checkpoint.tables.values_mut() {
         let mut since_ms = table.lag.since_ms.filter(|_| !table.behind.is_empty());
         let mut pending = 0;

@@ -6,8 +6,10 @@
 //!
 //! - `driver` is the loop, `delivery` assigns records to tables, and `catch_up` serves tables that are behind.
 //! - `positions` are stored in each table. `continuity` checks them and the checkpoint against the log.
+//! - `availability` stops the tables of a topic that cannot be read.
 //! - `seek` moves positions, `lag` measures them, and `warnings` reports what they cannot guarantee.
 
+mod availability;
 mod catch_up;
 mod continuity;
 mod delivery;
@@ -29,8 +31,10 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tidegate_change::Result;
 use tidegate_change::spec::SourceFormat;
+use tidegate_server::memory::ReadBuffer;
 
 pub(crate) use driver::run;
+pub(crate) use lag::measure as measure_lag;
 pub(crate) use seek::seek;
 
 use crate::checkpoint::Anchor;
@@ -64,6 +68,8 @@ pub(crate) struct Extent {
     pub(crate) delete_retention_ms: BTreeMap<String, i64>,
     /// Configured names and patterns that select no topic.
     pub(crate) missing: BTreeSet<String>,
+    /// Topics that exist but cannot be read now. A probe returns no ranges for them.
+    pub(crate) unavailable: BTreeMap<String, Failure>,
 }
 
 impl Extent {
@@ -169,6 +175,8 @@ pub(crate) struct PartitionBatch {
     pub(crate) anchor: Option<Anchor>,
     /// The last offset in this batch that holds no record, and may have been removed by compaction.
     pub(crate) hole: Option<i64>,
+    /// The first tombstone that was left out, because the reader knew no source table of the topic.
+    pub(crate) waiting: Option<i64>,
     /// Whether the assigned anchor was replaced by another record.
     pub(crate) has_diverged: bool,
     /// Why this reader cannot read beyond `next`. Another reader may.
@@ -181,4 +189,6 @@ pub(crate) struct Batch {
     pub(crate) partitions: BTreeMap<Partition, PartitionBatch>,
     /// Whether every partition reached the end of its range, or failed.
     pub(crate) is_last: bool,
+    /// Counts the records against the node's memory.
+    pub(crate) _buffer: ReadBuffer,
 }

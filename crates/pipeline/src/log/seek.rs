@@ -24,6 +24,11 @@ pub(crate) async fn seek(
     request: &v1::SeekPipelineRequest,
 ) -> Result<Vec<v1::PipelineMove>> {
     let mut driver = Driver::start(session, log).await?;
+    for (topic, failure) in &driver.extent.unavailable {
+        if request.topic.as_ref().is_none_or(|own| own == topic) {
+            return Err(failure.into());
+        }
+    }
     let tables = driver.selected_tables(request)?;
     let targets = driver.targets(request).await?;
     let mut moves = Vec::new();

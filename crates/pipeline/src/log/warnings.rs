@@ -8,6 +8,7 @@ use tidegate_change::{Code, Error, Result, Warning};
 use super::driver::Driver;
 use super::{Partition, PartitionBatch, positions};
 use crate::report::Failure;
+use crate::routing::warn_of_waiting;
 
 impl Driver<'_> {
     pub(super) async fn store_warnings(&mut self) -> Result<()> {
@@ -25,6 +26,9 @@ impl Driver<'_> {
                 self.warnings.push((Some(table), warning));
             }
         }
+        for (topic, place) in std::mem::take(&mut self.waiting) {
+            warn_of_waiting(self.session, &topic, &place).await?;
+        }
         for (table, warning) in std::mem::take(&mut self.warnings) {
             self.session.warn(table.as_deref(), warning).await?;
         }
@@ -36,7 +40,7 @@ impl Driver<'_> {
         let (source, present) = (self.log.name(), self.extent.topics());
         let mut gone = Vec::new();
         for (name, topic) in &mut self.session.checkpoint.topics {
-            let is_gone = !present.contains(name);
+            let is_gone = !present.contains(name) && !self.extent.unavailable.contains_key(name);
             if !std::mem::replace(&mut topic.is_gone, is_gone) && is_gone {
                 gone.push(name.clone());
             }

@@ -1,5 +1,6 @@
 //! Finds the source table and the key columns of a JSON record without decoding its rows.
 
+mod ddl;
 mod tombstones;
 
 use std::borrow::Cow;
@@ -11,7 +12,7 @@ use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use tidegate_change::spec::SourceFormat;
 
-pub(crate) use tombstones::DumpedTombstones;
+pub(crate) use tombstones::{DumpedTombstones, Owners, TopicTables, is_delete, warn_of_waiting};
 
 type Members<'a> = BTreeMap<Cow<'a, str>, &'a RawValue>;
 
@@ -26,7 +27,7 @@ pub(crate) fn names_its_table(format: SourceFormat) -> bool {
     )
 }
 
-/// Precedes a table's name in the source of its `ALTER` statements. It sorts after table names, so that the rows of a
+/// Precedes a table's name in the source of its DDL records. It sorts after table names, so that the rows of a
 /// batch are routed first.
 const SCHEMA_CHANGES: &str = "~schema changes of ";
 
@@ -35,14 +36,22 @@ pub(crate) fn altered_table(source: &str) -> Option<&str> {
     source.strip_prefix(SCHEMA_CHANGES)
 }
 
+/// The JSON members that tell the decoder for which source table a DDL record was delivered.
+pub(crate) fn routed_members(source: &str) -> String {
+    let table = serde_json::json!(altered_table(source));
+    format!("\"routed\":true,\"routed_table\":{table}")
+}
+
 /// Where a record belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     /// To the source that [`Router::table`] returns.
     Table,
+    /// To each source that [`Router::altered`] returns.
+    Ddl,
     /// A null record, which follows a delete.
     Null,
-    /// A heartbeat, transaction marker, message, or a schema change that alters no table.
+    /// A heartbeat, transaction marker or message.
     Control,
     /// Invalid: it could belong to any table of its topic or file.
     Unknown,
@@ -54,6 +63,7 @@ pub(crate) struct Router {
     source: Finder<'static>,
     parts: [Finder<'static>; 3],
     table: String,
+    altered: Vec<String>,
 }
 
 impl Router {
@@ -63,12 +73,18 @@ impl Router {
             source: Finder::new("\"source\":"),
             parts: ["\"db\":", "\"schema\":", "\"table\":"].map(Finder::new),
             table: String::new(),
+            altered: Vec::new(),
         }
     }
 
     /// The qualified table name of the last record that had one.
     pub(crate) fn table(&self) -> &str {
         &self.table
+    }
+
+    /// The sources of the last DDL record: one for the schema changes of each table that it names.
+    pub(crate) fn altered(&self) -> &[String] {
+        &self.altered
     }
 
     /// Routes a value, or a dumped Kafka record.
@@ -122,14 +138,6 @@ impl Router {
         Some(())
     }
 
-    fn set_altered(&mut self, record: &Members<'_>) -> Option<()> {
-        let source = members(record.get("source")?.get())?;
-        let names = ["db", "schema", "table"].map(|name| text(&source, name));
-        self.set_table(names.each_ref().map(Option::as_deref))?;
-        self.table.insert_str(0, SCHEMA_CHANGES);
-        Some(())
-    }
-
     fn parse(&mut self, json: &str, depth: u8) -> Option<Route> {
         let json = unquoted(json);
         if matches!(json.trim(), "" | "null") {
@@ -143,10 +151,12 @@ impl Router {
         if has("offset") && has("topic") && !has("op") {
             return Some(Route::Null);
         }
-        let is_alter = self.format == SourceFormat::Debezium
-            && text(&record, "ddl").is_some_and(|sql| sql.to_ascii_lowercase().contains("alter"));
-        if is_alter && self.set_altered(&record).is_some() {
-            return Some(Route::Table);
+        if let Some(tables) = ddl::named_tables(self.format, &record) {
+            let sources = tables
+                .iter()
+                .map(|table| format!("{SCHEMA_CHANGES}{table}"));
+            self.altered = sources.collect();
+            return Some(Route::Ddl);
         }
         if is_control(&record) {
             return Some(Route::Control);
@@ -181,8 +191,7 @@ fn is_control(record: &Members<'_>) -> bool {
     match text(record, "op") {
         Some(op) => op == "m" && has("source"),
         None => {
-            (has("ddl") && has("source"))
-                || (has("id") && matches!(text(record, "status").as_deref(), Some("BEGIN" | "END")))
+            (has("id") && matches!(text(record, "status").as_deref(), Some("BEGIN" | "END")))
                 || (has("ts_ms") && record.keys().all(|name| name.starts_with("ts_")))
                 || (has("sql")
                     && has("type")
@@ -203,7 +212,7 @@ fn text(object: &Members<'_>, name: &str) -> Option<String> {
 }
 
 /// The `.schema.table` that Debezium's topic router adds to a key.
-pub(crate) fn physical_table(key: &[u8]) -> Option<String> {
+fn physical_table(key: &[u8]) -> Option<String> {
     let outer = members(std::str::from_utf8(key).ok()?)?;
     let payload = outer
         .get("payload")
@@ -333,7 +342,7 @@ mod tests {
             ("null", Route::Null),
             (r#"{"ts_ms":1}"#, Route::Control),
             (r#"{"status":"END","id":"1"}"#, Route::Control),
-            (r#"{"source":{"table":"t"},"ddl":"DROP"}"#, Route::Control),
+            (r#"{"source":{"table":"t"},"ddl":"DROP"}"#, Route::Ddl),
             (r#"{"status":"paid","id":1,"value":null}"#, Route::Unknown),
             (r#"{"op":"c","sour"#, Route::Unknown),
         ] {

@@ -1,10 +1,67 @@
-//! Routes the tombstones in a dump of several Kafka topics. They name no table, so their topic decides.
+//! Routes Kafka tombstones. They name no table, so their topic or their key decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tidegate_change::{Result, Warning};
+
+use super::{physical_table, unquoted};
+use crate::session::Session;
+
+/// The source tables of each topic.
+pub(crate) type TopicTables = BTreeMap<String, BTreeSet<String>>;
+
+/// The source tables that a tombstone may belong to.
+pub(crate) struct Owners<'a> {
+    pub(crate) tables: Vec<&'a String>,
+    /// If not, each gets it without its key, and warns instead of deleting.
+    pub(crate) is_certain: bool,
+}
+
+impl<'a> Owners<'a> {
+    /// Chooses among the known tables of its topic.
+    pub(crate) fn of(key: &[u8], known: &'a BTreeSet<String>) -> Self {
+        let name = physical_table(key);
+        let is_named = |table: &&String| {
+            name.as_ref()
+                .is_none_or(|name| format!(".{table}").ends_with(name))
+        };
+        let named: Vec<_> = known.iter().filter(is_named).collect();
+        let is_certain = named.len() == 1;
+        let tables = if is_certain {
+            named
+        } else {
+            known.iter().collect()
+        };
+        Self { tables, is_certain }
+    }
+}
+
+/// Whether a Debezium event, which a dump may have stored as a string, is a delete.
+pub(crate) fn is_delete(record: &[u8]) -> bool {
+    memchr::memmem::find_iter(record, b"\"op").any(|at| {
+        let mut rest = record[at + 3..]
+            .iter()
+            .filter(|byte| !b"\\ ".contains(byte));
+        b"\":\"d\"".iter().all(|byte| rest.next() == Some(byte))
+    })
+}
+
+/// Warns the existing tables that a topic's name suggests, while its tombstones wait for its first change.
+pub(crate) async fn warn_of_waiting(session: &mut Session, topic: &str, place: &str) -> Result<()> {
+    for target in session.spec.targets(topic) {
+        if session.stored(&target.name).is_some() {
+            let message = format!(
+                "topic {topic} has tombstones but no change that names their table, so deleted rows may remain; they are applied with its first change"
+            );
+            let warning = Warning::new("TOMBSTONE_SKIPPED", message).at(place);
+            session.warn(Some(&target.name), warning).await?;
+        }
+    }
+    Ok(())
+}
 
 /// A dumped record without its value.
 #[derive(Deserialize, Serialize)]
@@ -14,78 +71,68 @@ struct Keyed {
     partition: Value,
     #[serde(default)]
     offset: Value,
+    #[serde(default)]
     key: Value,
 }
 
-#[derive(Default)]
-struct Topic {
-    tables: BTreeSet<String>,
-    /// The tombstones before the topic's first change.
-    waiting: Vec<u8>,
-}
-
-/// The topics of one file.
+/// Routes the tombstones of one file.
 pub(crate) struct DumpedTombstones {
     finder: Finder<'static>,
-    topics: BTreeMap<String, Topic>,
+    /// Including those of earlier files.
+    pub(crate) topics: TopicTables,
+    /// The topics without a known table whose tombstones were left out.
+    pub(crate) waiting: BTreeSet<String>,
 }
 
 impl DumpedTombstones {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(topics: TopicTables) -> Self {
         Self {
             finder: Finder::new("\"topic\":"),
-            topics: BTreeMap::new(),
+            topics,
+            waiting: BTreeSet::new(),
         }
     }
 
-    /// Notes a change, and returns the lines of the tombstones that waited for its table.
-    pub(crate) fn add_change(&mut self, record: &[u8], table: &str) -> Vec<u8> {
-        let rest = self
-            .finder
-            .find(record)
-            .map(|at| &record[at + self.finder.needle().len()..]);
-        let name = rest.and_then(|rest| {
-            serde_json::Deserializer::from_slice(rest)
-                .into_iter::<String>()
-                .next()?
-                .ok()
-        });
-        let Some(name) = name.filter(|_| super::altered_table(table).is_none()) else {
-            return Vec::new();
+    /// Notes the topic of a change.
+    pub(crate) fn add_change(&mut self, record: &[u8], table: &str) {
+        let Some(at) = self.finder.find(record) else {
+            return;
         };
-        let topic = self.topics.entry(name).or_default();
-        if !topic.tables.contains(table) {
-            topic.tables.insert(table.to_owned());
+        let rest = serde_json::Deserializer::from_slice(&record[at + self.finder.needle().len()..]);
+        let name = rest.into_iter::<&str>().next().and_then(|name| name.ok());
+        let known = name.and_then(|name| self.topics.get(name));
+        // The match may also be a column of the row.
+        if !known.is_some_and(|tables| tables.contains(table))
+            && let Ok(own) = serde_json::from_slice::<Keyed>(record)
+        {
+            self.topics
+                .entry(own.topic)
+                .or_default()
+                .insert(table.to_owned());
         }
-        std::mem::take(&mut topic.waiting)
     }
 
-    /// The tables that receive a null record, each with its line. One that follows a record of its key is redundant.
+    /// The tables that receive a null record, each with its line. One that follows its delete is redundant.
     pub(crate) fn route(&mut self, record: &[u8], previous: &[u8]) -> Vec<(String, Vec<u8>)> {
         let parse = |line| serde_json::from_slice::<Keyed>(line).ok();
         let Some(mut own) = parse(record).filter(|own| !own.key.is_null()) else {
             return Vec::new();
         };
-        if parse(previous)
-            .is_some_and(|previous| (&previous.topic, &previous.key) == (&own.topic, &own.key))
-        {
+        let is_same = |previous: Keyed| (&previous.topic, &previous.key) == (&own.topic, &own.key);
+        if is_delete(previous) && parse(previous).is_some_and(is_same) {
             return Vec::new();
         }
-        let topic = self.topics.entry(own.topic.clone()).or_default();
+        let Some(known) = self.topics.get(&own.topic) else {
+            self.waiting.insert(own.topic);
+            return Vec::new();
+        };
+        let owners = Owners::of(unquoted(&own.key.to_string()).as_bytes(), known);
         let mut line = record.to_vec();
-        if topic.tables.len() > 1 {
-            // Without key columns, each table warns instead of deleting.
+        if !owners.is_certain {
             own.key = Value::Object(serde_json::Map::new());
             line = serde_json::json!(own).to_string().into_bytes();
         }
-        line.push(b'\n');
-        if topic.tables.is_empty() {
-            topic.waiting.extend(&line);
-        }
-        topic
-            .tables
-            .iter()
-            .map(|table| (table.clone(), line.clone()))
-            .collect()
+        let tables = owners.tables.into_iter();
+        tables.map(|table| (table.clone(), line.clone())).collect()
     }
 }

@@ -10,6 +10,7 @@ use futures::FutureExt;
 use serde_json::json;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result};
+use tidegate_server::memory::ReadBuffer;
 
 use crate::checkpoint::Anchor;
 use crate::log::{
@@ -130,7 +131,7 @@ impl Log for FakeLog {
                 .map(|(p, s)| (p.clone(), s.start..s.end))
                 .collect(),
             delete_retention_ms: state.delete_retention_ms.clone(),
-            missing: BTreeSet::new(),
+            ..Extent::default()
         })
     }
 
@@ -191,6 +192,7 @@ impl Reader for FakeReader {
         let batch = Batch {
             partitions,
             is_last,
+            _buffer: ReadBuffer::default(),
         };
         let reader: Box<dyn Reader> = self;
         futures::future::ready(Ok((reader, batch))).boxed()

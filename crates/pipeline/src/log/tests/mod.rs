@@ -112,7 +112,7 @@ async fn an_unreadable_topic_holds_back_only_itself() {
     let held = rig.log.append(&partition("x", 0), "a");
     let other = rig.log.append(&partition("y", 0), "b");
     rig.log.state().unreadable.insert("x".to_owned());
-    rig.expect(&[("", "UNAVAILABLE")]).await;
+    rig.expect(&[("a", "UNAVAILABLE")]).await;
     assert!(rig.ids("b").await.contains(&other));
     rig.log.state().unreadable.clear();
     rig.expect(&[]).await;
