@@ -94,3 +94,23 @@ def test_each_partition_directory_replaces_only_its_own_rows(cli):
     cli.write("in/region=eu/2026-03-03.csv", "id,v\n1,x\n")
     once(cli, file)
     assert [tuple(row.values()) for row in cli.rows("t")] == [(1, "x", "eu"), (3, "c", "o'hare"), (4, "d", None)]
+
+
+def test_an_export_of_zero_bytes_is_empty_until_it_is_written(cli):
+    file = exports(cli)
+    for name in ["2026-03-01/b.jsonl", "2026-03-02/done", "undated.jsonl"]:
+        cli.write(f"in/{name}", "")
+    cli.write("in/2026-03-01/a.jsonl", [{"id": 1, "v": "a"}])
+    assert (once(cli, file)["t"]["batches"], cli.rows("t")) == (1, [{"id": 1, "v": "a"}])
+    cli.write("in/2026-03-02/a.jsonl", "")
+    once(cli, file)
+    assert cli.rows("t") == []
+    assert [own["code"] for own in cli.json("table", "describe", "t")["warnings"]] == ["EMPTY_SNAPSHOT"]
+    cli.write("in/2026-03-02/a.jsonl", [{"id": 2, "v": "b"}])
+    once(cli, file)
+    for name in ["a.csv", "a.parquet"]:
+        cut = cli.write(f"in/2026-03-03/{name}", "")
+        error = once(cli, file, code=1)["t"]["error"]
+        assert (error["code"], name in error["message"]) == ("INVALID_RECORD", True)
+        cut.unlink()
+    assert (cli.rows("t"), late(cli)) == ([{"id": 2, "v": "b"}], [])

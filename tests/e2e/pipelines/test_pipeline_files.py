@@ -156,3 +156,43 @@ def test_a_csv_file_that_continues_its_applied_last_line_raises_a_warning(cli, s
         once(cli, file)
         warnings = cli.json("table", "describe", "a")["warnings"]
         assert sum(own["count"] for own in warnings if own["code"] == "PARTIAL_RECORD") == count
+
+
+def test_an_edited_file_may_still_declare_a_renamed_column(cli):
+    entry = KEYED | {"schema": [{"name": name, "type": "long"} for name in ["id", "v", "old"]]}
+    cli.write("in/a/1.csv", "id,v,old\n1,1,10\n")
+    once(cli, pipeline(cli, LANDING, [entry]))
+    for names in [("old", "new"), ("id", "key")]:
+        cli.run("table", "alter", "a", "--rename-column", *names)
+    cli.write("in/a/2.csv", "id,v,old\n2,1,20\n")
+    file = pipeline(cli, LANDING, [entry | {"on_invalid": "quarantine"}])
+    assert cli.json("pipeline", "discover", "-f", file)[0]["error"] is None
+    once(cli, file)
+    assert cli.rows("a") == [{"key": 1, "v": 1, "new": 10}, {"key": 2, "v": 1, "new": 20}]
+
+
+def test_the_record_of_applied_files_shrinks_when_they_are_archived(cli):
+    file = pipeline(cli, LANDING, defaults=KEYED)
+    paths = [cli.write(f"in/a/{n}.csv", f"id,v\n{n},1\n") for n in range(100)]
+    once(cli, file)
+    for path in paths[1:]:
+        path.unlink()
+    cli.write("in/a/new.csv", "id,v\n100,1\n")
+    assert [once(cli, file)["a"]["events"] for _ in range(2)] == [1, 0]
+    head = max((cli.cwd / cli.location("a")).rglob("*.files"), key=lambda path: int(path.stem))
+    segment = json.loads(head.read_text())
+    names = {own.split("\t")[0] for own in segment["entries"]}
+    assert (segment["previous"], names) == (None, {"a/0.csv", "a/new.csv"})
+
+
+def test_a_large_source_finds_new_and_rewritten_files(cli, background, eventually):
+    first = cli.write("in/a/2026/1.csv", "id,v\n1,1\n")
+    other = cli.write("in/other/0.csv", "id,v\n")
+    for n in range(1, 5000):
+        os.link(other, other.with_stem(str(n)))
+    background(pipeline(cli, LANDING, [{"match": "a"}], defaults=KEYED))
+    eventually(lambda: rows(cli, "a") == [{"id": 1, "v": 1}])
+    cli.write("late", "id,v\n2,1\n").rename(first.with_stem("0"))
+    cli.write("rewritten", "id,v\n1,2\n").rename(first)
+    eventually(lambda: rows(cli, "a") == [{"id": 1, "v": 2}, {"id": 2, "v": 1}])
+    assert events_applied(cli, "a") == 3

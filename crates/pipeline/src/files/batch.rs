@@ -11,6 +11,7 @@ use super::split::{Part, split};
 use super::{FileSource, LEDGER, Pending, ending};
 use crate::host::{backoff, blocking};
 use crate::report::Failure;
+use crate::routing::{DumpedTombstones, warn_of_waiting};
 use crate::run::Event;
 use crate::session::Delivery;
 
@@ -20,6 +21,7 @@ const BATCH_BYTES: u64 = 1 << 30;
 impl FileSource<'_> {
     /// Applies the next ready files. Returns false if there were none.
     pub(super) async fn apply_batch(&mut self, ready: &HashSet<String>) -> Result<bool> {
+        self.release_tombstones();
         let mut files = std::mem::take(&mut self.pending);
         // Decided once, so that no table's retry begins in the middle of the batch.
         let waiting: BTreeSet<_> = self
@@ -55,6 +57,23 @@ impl FileSource<'_> {
         Ok(has_files)
     }
 
+    /// Has the files read again whose tombstones waited for a topic that now has a table.
+    fn release_tombstones(&mut self) {
+        let known = &self.session.checkpoint.dumped_topics;
+        self.waiting_topics
+            .retain(|topic| !known.contains_key(topic));
+        for pending in &mut self.pending {
+            if pending
+                .waiting_topics
+                .iter()
+                .any(|topic| known.contains_key(topic))
+            {
+                pending.waiting_topics.clear();
+                pending.sources = None;
+            }
+        }
+    }
+
     fn is_wanted(&mut self, pending: &Pending, waiting: &BTreeSet<String>) -> bool {
         match &pending.failure {
             Some((_, at)) => {
@@ -86,19 +105,26 @@ impl FileSource<'_> {
         waiting: &BTreeSet<String>,
     ) -> Result<()> {
         let scratch = self.session.host.scratch()?;
-        let mut memory = self.session.host.buffer_bytes();
+        let mut buffer = self.session.host.read_buffer();
+        let reserved = buffer.reserve_available();
+        let (mut memory, mut unrouted) = (reserved, BTreeMap::new());
         let mut planned: BTreeMap<String, (Delivery, Vec<String>)> = BTreeMap::new();
         for (pending, opened) in selected {
+            let is_new = pending.sources.is_none();
             let parts = match self
                 .read(pending, opened, &mut memory, scratch.path())
                 .await
             {
                 Ok(parts) => parts,
+                Err(error) if error.code() == Code::Cancelled => return Err(error),
                 Err(error) => {
                     self.fail_file(pending, &error);
                     continue;
                 }
             };
+            for topic in pending.waiting_topics.iter().filter(|_| is_new) {
+                unrouted.insert(topic.clone(), pending.file.name.clone());
+            }
             for (table, _) in self.needs(pending) {
                 self.load_ledger(&table).await?;
             }
@@ -120,6 +146,28 @@ impl FileSource<'_> {
                 entries.extend(noted);
             }
         }
+        buffer.shrink_to(reserved - memory);
+        let known = &self.session.checkpoint.dumped_topics;
+        let is_released = self
+            .waiting_topics
+            .iter()
+            .any(|topic| known.contains_key(topic));
+        unrouted.retain(|topic, _| !known.contains_key(topic));
+        for (topic, file) in unrouted {
+            warn_of_waiting(self.session, &topic, &file).await?;
+        }
+        // Tombstones must not follow the later changes of their topic, so the batch is planned again.
+        if is_released {
+            return Ok(());
+        }
+        self.commit_planned(planned).await
+    }
+
+    /// `planned` has each table's delivery with its ledger entries.
+    async fn commit_planned(
+        &mut self,
+        mut planned: BTreeMap<String, (Delivery, Vec<String>)>,
+    ) -> Result<()> {
         let mut deliveries = BTreeMap::new();
         planned.retain(|table, _| self.session.is_due(table));
         for (table, (mut delivery, entries)) in planned {
@@ -163,7 +211,7 @@ impl FileSource<'_> {
 
     /// The parts of a file by source table. Only a mixed file is decoded here.
     async fn read(
-        &self,
+        &mut self,
         pending: &mut Pending,
         opened: Result<SourceFile>,
         memory: &mut usize,
@@ -183,7 +231,19 @@ impl FileSource<'_> {
             return Ok(BTreeMap::from([(pending.file.directory(), part)]));
         }
         let (budget, scratch) = (*memory, scratch.to_owned());
-        let parts = blocking(move || split(&file, format, budget, &scratch)).await?;
+        let mut tombstones = DumpedTombstones::new(self.session.checkpoint.dumped_topics.clone());
+        let (host, stop) = (&self.session.host, &self.session.options.stop);
+        let turn = stop.guard(host.staging_turn()).await?;
+        let (parts, tombstones) = blocking(move || {
+            let parts = split(&file, format, budget, &scratch, &mut tombstones)?;
+            Ok((parts, tombstones))
+        })
+        .await?;
+        drop(turn);
+        self.session.checkpoint.dumped_topics = tombstones.topics;
+        self.waiting_topics
+            .extend(tombstones.waiting.iter().cloned());
+        pending.waiting_topics = tombstones.waiting;
         let parts = qualify(&self.session.spec, &pending.file.name, parts);
         if parts.len() == 1 && parts.contains_key("") {
             let message = format!(

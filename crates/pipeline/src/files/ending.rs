@@ -16,6 +16,8 @@ use crate::host::Host;
 const TAIL_BYTES: (u64, u64) = (1 << 20, 64 << 10);
 /// Bytes by which a later version of a file is recognized as a continuation.
 const SEAM_BYTES: u64 = 64;
+/// Precedes a file's name in the ledger entries about its ending.
+pub(super) const OPEN_LINE: &str = "\topen\t";
 const CONCURRENT_READS: usize = 16;
 /// Formats in which a partial record fails to decode.
 const SELF_DELIMITING: [&str; 7] = [
@@ -84,7 +86,7 @@ fn is_line_break(byte: &u8) -> bool {
 
 /// The start of the ledger entries that describe a file's open last lines.
 fn prefix(file: &Landed) -> String {
-    format!("\topen\t{}\t", file.name)
+    format!("{OPEN_LINE}{}\t", file.name)
 }
 
 /// The ledger entries for a file's ending, and a warning if the file continues a line that was already applied.

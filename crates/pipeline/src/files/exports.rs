@@ -1,10 +1,12 @@
 //! Applies the files of tables in `mode: snapshot`: each full export is one batch, in version order.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use arrow::datatypes::DataType;
 use tidegate_change::spec::TableMode;
-use tidegate_change::{Digest, Result, Snapshot, Warning};
+use tidegate_change::{Code, Digest, Error, Result, Snapshot, Warning};
+use tidegate_decode::FileFormat;
 
 use super::listing::Landed;
 use super::{FileSource, LEDGER, Pending};
@@ -59,6 +61,45 @@ impl FileSource<'_> {
         self.pending = files;
         self.commit(deliveries).await?;
         Ok(has_advanced)
+    }
+
+    /// Removes the empty files, except those that belong to a full export.
+    pub(super) async fn without_empty(&mut self, mut files: Vec<Landed>) -> Vec<Landed> {
+        let mut groupings = BTreeMap::new();
+        let is_part =
+            |file: &Landed| file.bytes == 0 && FileFormat::from_name(&file.name).is_some();
+        for file in files.iter().filter(|file| is_part(file)) {
+            if let Entry::Vacant(entry) = groupings.entry(file.directory()) {
+                let found = self.groupings(entry.key()).await;
+                entry.insert(found);
+            }
+        }
+        files.retain(|file| {
+            let is_dated = |grouping: &Grouping| grouping.export(file).is_ok();
+            let is_export = || {
+                groupings
+                    .get(&file.directory())
+                    .is_some_and(|own| own.iter().any(is_dated))
+            };
+            file.bytes > 0 || (is_part(file) && is_export())
+        });
+        files
+    }
+
+    /// Whether a directory feeds a snapshot table.
+    pub(super) async fn has_exports(&mut self, source: &str) -> bool {
+        !self.groupings(source).await.is_empty()
+    }
+
+    /// Those of a directory's snapshot tables. A table whose spec is invalid fails when it has files to apply.
+    async fn groupings(&mut self, source: &str) -> Vec<Grouping> {
+        let mut groupings = Vec::new();
+        if !names_its_table(self.session.spec.format) {
+            for target in self.session.spec.targets(source) {
+                groupings.extend(self.grouping(&target.name, source).await.ok().flatten());
+            }
+        }
+        groupings
     }
 
     /// None unless the table is, or will be created, in `mode: snapshot`.
@@ -125,7 +166,7 @@ impl FileSource<'_> {
         let listed = self.applied.iter().chain(files.iter().map(|own| &own.file));
         let mut earlier: Vec<_> = listed
             .filter(|file| grouping.export(file).is_ok_and(|own| own == export))
-            .filter(|file| !new_ids.contains(&file.id()))
+            .filter(|file| file.bytes > 0 && !new_ids.contains(&file.id()))
             .cloned()
             .collect();
         earlier.retain(|file| {
@@ -141,7 +182,7 @@ impl FileSource<'_> {
         &mut self,
         table: &str,
         export: Export,
-        [earlier, new]: [Vec<Landed>; 2],
+        [earlier, mut new]: [Vec<Landed>; 2],
         mut entries: Vec<String>,
     ) -> Result<Next> {
         let scope = export.scope.as_deref().unwrap_or_default();
@@ -150,22 +191,28 @@ impl FileSource<'_> {
         let recorded = ledger.and_then(|ledger| ledger.last_with_prefix(&prefix));
         let is_intact = recorded.is_none_or(|parts| parts == parts_of(earlier.iter()));
         let latest = self.session.position(table, LATEST);
+        let is_empty = new.iter().all(|file| file.bytes == 0);
+        if is_empty && (recorded.is_some() || !earlier.is_empty()) {
+            return Ok(self.skip(table, entries));
+        }
         if Some(export.rank) < latest || !is_intact {
             let message = "an export arrived or changed after its version or a later one was applied, and was \
                            skipped; to apply it, give all its files a later version";
             let example = new.first().map_or("", |file| &file.name);
             let warning = Warning::new("LATE_EXPORT", message).at(example);
             self.session.warn(Some(table), warning).await?;
-            let Some(ledger) = self.ledgers.get_mut(table) else {
-                return Ok(Next::Wait);
-            };
-            ledger.defer(entries);
-            return Ok(Next::Skip);
+            return Ok(self.skip(table, entries));
+        }
+        match is_empty {
+            true => self.check_empty(&new)?,
+            false => new.retain(|file| file.bytes > 0),
         }
         // Only a snapshot with a scope may repeat a version.
         let whole = recorded.map(|_| "TRUE".to_owned());
         let parts = earlier.iter().chain(&new);
-        entries.push(format!("{prefix}{}", parts_of(parts.clone())));
+        // An empty file may still be written, and is then a late part.
+        let written = parts.clone().filter(|file| file.bytes > 0);
+        entries.push(format!("{prefix}{}", parts_of(written)));
         let (host, format) = (&self.session.host, self.session.spec.file_format);
         let files = parts
             .map(|file| file.open(host, format))
@@ -182,6 +229,39 @@ impl FileSource<'_> {
             }),
             ..Delivery::default()
         })))
+    }
+
+    /// Records files that change nothing.
+    fn skip(&mut self, table: &str, entries: Vec<String>) -> Next {
+        let Some(ledger) = self.ledgers.get_mut(table) else {
+            return Next::Wait;
+        };
+        ledger.defer(entries);
+        Next::Skip
+    }
+
+    /// Even without rows, a Parquet or compressed file has bytes. The batch rejects CSV that lacks its header.
+    fn check_empty(&self, files: &[Landed]) -> Result<()> {
+        let is_cut = |file: &&Landed| {
+            let format = self
+                .session
+                .spec
+                .file_format
+                .or_else(|| FileFormat::from_name(&file.name));
+            !matches!(format, Some(FileFormat::Csv | FileFormat::JsonLines))
+                || [".gz", ".zst"]
+                    .iter()
+                    .any(|suffix| file.name.ends_with(suffix))
+        };
+        let Some(file) = files.iter().find(is_cut) else {
+            return Ok(());
+        };
+        let message = format!(
+            "{}: expected an export, found a file of zero bytes",
+            file.name
+        );
+        Err(Error::new(Code::InvalidRecord, message)
+            .with_hint("write the export again, or remove the file"))
     }
 }
 

@@ -1,20 +1,34 @@
 //! The set of files that have been applied, as a chain of immutable segments.
 //!
 //! A segment is written first, and counts once a commit stores its number. Small segments are merged into their
-//! successor, so a chain has logarithmic length. Merged segments are kept, because a restore may return to them.
+//! successor, so a chain has logarithmic length. Merged segments are kept while a restore may return to them.
+//! Once half of the entries are those of archived files, the next segment replaces the chain and leaves them out.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use futures::{StreamExt, TryStreamExt, stream};
 use object_store::PutMode;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::TableRoot;
 use tidegate_delta::error::storage;
 
+use super::ending::OPEN_LINE;
+
 /// Segment numbers rise by a random step below this, so that competing owners choose different ones.
 const STEP_MAX: u64 = 1 << 24;
+/// Fewer entries or segments are not worth removing.
+const GARBAGE_MIN: usize = 128;
+/// Old segments whose chains a sweep keeps.
+const HEADS_KEPT: usize = 8;
+
+/// Identifies a file by its name, which starts its entries.
+pub(super) fn name_hash(text: &str) -> u64 {
+    let name = text.split('\t').next().unwrap_or(text);
+    xxhash_rust::xxh3::xxh3_64(name.as_bytes())
+}
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Segment {
@@ -32,6 +46,8 @@ pub(super) struct Ledger {
     entries: BTreeSet<Arc<str>>,
     /// Entries that count already, and are stored with the next segment.
     deferred: Vec<Arc<str>>,
+    /// Entries that still count, and that the next segment leaves out.
+    archived: HashSet<Arc<str>>,
 }
 
 impl Ledger {
@@ -46,31 +62,33 @@ impl Ledger {
             chain: Vec::new(),
             entries: BTreeSet::new(),
             deferred: Vec::new(),
+            archived: HashSet::new(),
         };
         let mut next = head;
         while let Some(number) = next {
-            let path = ledger.path(number);
-            let corrupt = || {
-                Error::corrupt(format!(
-                    "{path}: the list of applied files is missing or invalid"
-                ))
-                .with_hint("restore it, or give the pipeline a new name to apply all files again")
-            };
-            let bytes = ledger
-                .root
-                .read_if_there(&path)
-                .await?
-                .ok_or_else(corrupt)?;
-            let segment: Segment =
-                serde_json::from_slice(&bytes).map_err(|e| corrupt().with_source(e))?;
-            if segment.number != number || segment.previous >= next {
-                return Err(corrupt());
-            }
+            let segment = ledger.read(number).await?;
             next = segment.previous;
             ledger.entries.extend(segment.entries.iter().cloned());
             ledger.chain.insert(0, segment);
         }
         Ok(ledger)
+    }
+
+    async fn read(&self, number: i64) -> Result<Segment> {
+        let path = self.path(number);
+        let corrupt = || {
+            Error::corrupt(format!(
+                "{path}: the list of applied files is missing or invalid"
+            ))
+            .with_hint("restore it, or give the pipeline a new name to apply all files again")
+        };
+        let bytes = self.root.read_if_there(&path).await?.ok_or_else(corrupt)?;
+        let segment: Segment =
+            serde_json::from_slice(&bytes).map_err(|e| corrupt().with_source(e))?;
+        if segment.number != number || segment.previous >= Some(number) {
+            return Err(corrupt());
+        }
+        Ok(segment)
     }
 
     fn path(&self, number: i64) -> String {
@@ -100,13 +118,74 @@ impl Ledger {
         }
     }
 
+    /// Notes which files the whole source has now, by their [`name_hash`].
+    pub(super) fn note_listed(&mut self, names: &HashSet<u64>) {
+        let is_archived = |entry: &&Arc<str>| {
+            let own = entry.strip_prefix(OPEN_LINE).unwrap_or(entry);
+            !own.starts_with('\t') && !names.contains(&name_hash(own))
+        };
+        let archived = self.entries.iter().filter(is_archived);
+        let is_worthwhile = archived.clone().count() >= GARBAGE_MIN.max(self.entries.len() / 2);
+        self.archived = archived.filter(|_| is_worthwhile).cloned().collect();
+    }
+
+    /// Deletes the segments that no head has needed since a time.
+    pub(super) async fn sweep(&self, since_ms: i64) -> Result<()> {
+        let (store, directory) = (self.root.store(), self.root.location(&self.directory)?);
+        let (mut listing, mut old) = (store.list(Some(&directory)), Vec::new());
+        while let Some(meta) = listing
+            .try_next()
+            .await
+            .map_err(|e| storage(&directory, e))?
+        {
+            let name = meta.location.filename();
+            let number = name.and_then(|name| name.strip_suffix(".files")?.parse::<i64>().ok());
+            let time_ms = meta.last_modified.timestamp_millis();
+            old.extend(
+                number
+                    .filter(|_| time_ms < since_ms)
+                    .map(|number| (time_ms, number)),
+            );
+        }
+        if old.len() < GARBAGE_MIN {
+            return Ok(());
+        }
+        old.sort_unstable();
+        let mut kept: HashSet<_> = self.chain.iter().map(|segment| segment.number).collect();
+        // The head at that time is among the last segments; the others were never committed.
+        for (_, number) in old.iter().rev().take(HEADS_KEPT) {
+            let mut next = Some(*number);
+            while let Some(number) = next.filter(|number| kept.insert(*number)) {
+                next = self.read(number).await?.previous;
+            }
+        }
+        let unused = old.iter().filter(|(_, number)| !kept.contains(number));
+        let unused = unused.map(|(_, number)| self.root.location(&self.path(*number)));
+        let unused = unused.collect::<Result<Vec<_>>>()?;
+        let mut deleted = store.delete_stream(stream::iter(unused).map(Ok).boxed());
+        while deleted
+            .try_next()
+            .await
+            .map_err(|e| storage(&directory, e))?
+            .is_some()
+        {}
+        Ok(())
+    }
+
     /// Writes the segment that adds these entries.
     pub(super) async fn stage(&self, added: Vec<String>, random: u64) -> Result<Segment> {
         let mut entries: Vec<Arc<str>> = added.into_iter().map(Arc::from).collect();
         entries.extend(self.deferred.iter().cloned());
         let mut chain = self.chain.iter().rev().peekable();
-        while let Some(small) = chain.next_if(|segment| segment.entries.len() < 2 * entries.len()) {
-            entries.extend(small.entries.iter().cloned());
+        let is_rewritten = !self.archived.is_empty();
+        while let Some(small) =
+            chain.next_if(|own| is_rewritten || own.entries.len() < 2 * entries.len())
+        {
+            let kept = small
+                .entries
+                .iter()
+                .filter(|own| !self.archived.contains(*own));
+            entries.extend(kept.cloned());
         }
         let number = self.head().unwrap_or(0) + 1 + (random % STEP_MAX).cast_signed();
         let segment = Segment {
@@ -130,9 +209,15 @@ impl Ledger {
     pub(super) fn accept(&mut self, segment: Segment) {
         self.chain
             .retain(|kept| Some(kept.number) <= segment.previous);
+        if segment.previous.is_none() {
+            self.entries = self.deferred.iter().cloned().collect();
+            self.archived = HashSet::new();
+        }
         self.entries.extend(segment.entries.iter().cloned());
-        self.deferred
-            .retain(|entry| !segment.entries.contains(entry));
+        if !self.deferred.is_empty() {
+            let stored: HashSet<_> = segment.entries.iter().collect();
+            self.deferred.retain(|entry| !stored.contains(entry));
+        }
         self.chain.push(segment);
     }
 }
@@ -165,5 +250,29 @@ mod tests {
             assert!(loaded.chain.len() <= 7);
         }
         assert_eq!(load(Some(999)).await.unwrap_err().code(), Code::Corrupt);
+    }
+
+    #[tokio::test]
+    async fn archived_files_and_unused_segments_are_removed() {
+        let root = TableRoot::new(Arc::new(object_store::memory::InMemory::new()), "t".into());
+        let load = |head| Ledger::load(root.clone(), "d".into(), head);
+        let mut ledger = load(None).await.unwrap();
+        let mut heads = Vec::new();
+        for file in 0..300 {
+            if file == 299 {
+                ledger.note_listed(&HashSet::from([name_hash("7")]));
+            }
+            let segment = ledger.stage(vec![format!("{file}\t\tv")], 1).await.unwrap();
+            ledger.accept(segment);
+            heads.push(ledger.head());
+        }
+        assert_eq!(
+            ledger.entries,
+            BTreeSet::from(["299\t\tv".into(), "7\t\tv".into()])
+        );
+        ledger.sweep(i64::MAX).await.unwrap();
+        assert!(root.store().list(None).count().await < 30);
+        assert_eq!(load(ledger.head()).await.unwrap().entries, ledger.entries);
+        assert_eq!(load(heads[298]).await.unwrap().entries.len(), 299);
     }
 }

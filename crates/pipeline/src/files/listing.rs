@@ -5,15 +5,16 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use object_store::ObjectStoreExt;
 use object_store::path::Path as StorePath;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use tidegate_apply::{FileStamp, ObjectVersion, SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::{FileFormat, is_data_file};
 use tidegate_delta::error::storage;
-use tidegate_server::stores::Address;
+use tidegate_server::stores::{Address, ListedObject};
 
 use crate::host::{Host, blocking};
 use crate::spec::PipelineSpec;
@@ -30,7 +31,7 @@ const TEMPORARY: [&str; 8] = [
     ".crdownload",
     "._copying_",
 ];
-const DEPTH_MAX: usize = 32;
+pub(super) const DEPTH_MAX: usize = 32;
 
 /// One version of a file.
 #[derive(Clone, Debug)]
@@ -69,24 +70,13 @@ pub(super) async fn list(
                 objects
                     .into_iter()
                     .filter(|object| !is_temporary(&object.name))
-                    .map(|object| Landed {
-                        name: object.name,
-                        stamp: object
-                            .version
-                            .etag
-                            .clone()
-                            .unwrap_or_else(|| object.modified_ms.to_string()),
-                        bytes: object.version.bytes,
-                        modified_ms: object.modified_ms,
-                        location: Location::Object(object.version),
-                    }),
+                    .map(Landed::object),
             );
         } else {
             let root = host.sink.source_path(local_path(source))?;
             files.extend(blocking(move || list_local(&root)).await?);
         }
     }
-    files.retain(|file| file.bytes > 0);
     // A file below the pipeline's own path has one name, however the command line refers to it.
     if let Some(base) = spec
         .base
@@ -111,7 +101,7 @@ pub(crate) fn local_path(source: &str) -> &Path {
     Path::new(source.strip_prefix("file://").unwrap_or(source))
 }
 
-fn is_temporary(name: &str) -> bool {
+pub(super) fn is_temporary(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     TEMPORARY.iter().any(|suffix| name.ends_with(suffix))
 }
@@ -144,21 +134,13 @@ fn list_local(root: &Path) -> Result<Vec<Landed>> {
 }
 
 /// Returns a file, or adds a directory's entries to `open`.
-fn visit(
+pub(super) fn visit(
     path: &Path,
     name: String,
     open: &mut Vec<(PathBuf, String)>,
 ) -> io::Result<Option<Landed>> {
     if let Some(stamp) = FileStamp::of(path)? {
-        // Files of different sources may agree in name, size and time.
-        let place = xxhash_rust::xxh3::xxh3_64(path.as_os_str().as_encoded_bytes());
-        return Ok(Some(Landed {
-            name,
-            stamp: format!("{}-{}-{place:x}", stamp.bytes, stamp.modified_ns),
-            bytes: stamp.bytes,
-            modified_ms: (stamp.modified_ns / 1_000_000).cast_signed(),
-            location: Location::Local(path.to_owned(), stamp),
-        }));
+        return Ok(Some(Landed::local(path, name, stamp)));
     }
     for entry in fs::read_dir(path)? {
         let entry = entry?;
@@ -178,6 +160,16 @@ fn visit(
     Ok(None)
 }
 
+fn locate(host: &Host, version: &ObjectVersion) -> Result<(Arc<dyn ObjectStore>, StorePath)> {
+    let store = host
+        .sink
+        .options()
+        .stores
+        .open(&Address::parse(&version.source)?)?;
+    let key = StorePath::parse(&version.key).map_err(|e| storage(&version.key, e.into()))?;
+    Ok((store, key))
+}
+
 /// The directories of a file's path, without date and Hive partitions.
 pub(super) fn table_directories(file: &Path) -> Vec<String> {
     let is_partition = |part: &str| {
@@ -194,12 +186,69 @@ pub(super) fn table_directories(file: &Path) -> Vec<String> {
 }
 
 impl Landed {
+    fn local(path: &Path, name: String, stamp: FileStamp) -> Self {
+        // Files of different sources may agree in name, size and time.
+        let place = xxhash_rust::xxh3::xxh3_64(path.as_os_str().as_encoded_bytes());
+        Self {
+            name,
+            stamp: format!("{}-{}-{place:x}", stamp.bytes, stamp.modified_ns),
+            bytes: stamp.bytes,
+            modified_ms: (stamp.modified_ns / 1_000_000).cast_signed(),
+            location: Location::Local(path.to_owned(), stamp),
+        }
+    }
+
+    fn object(object: ListedObject) -> Self {
+        let etag = object.version.etag.clone();
+        Self {
+            name: object.name,
+            stamp: etag.unwrap_or_else(|| object.modified_ms.to_string()),
+            bytes: object.version.bytes,
+            modified_ms: object.modified_ms,
+            location: Location::Object(object.version),
+        }
+    }
+
+    /// An object below a source.
+    pub(super) fn of_meta(source: String, name: String, meta: ObjectMeta) -> Self {
+        Self::object(ListedObject {
+            name,
+            modified_ms: meta.last_modified.timestamp_millis(),
+            version: ObjectVersion {
+                source,
+                key: meta.location.into(),
+                bytes: meta.size,
+                etag: meta.e_tag,
+            },
+        })
+    }
+
+    /// The file as it is now, unless it is gone.
+    pub(super) async fn current(self, host: &Host) -> Result<Option<Self>> {
+        match self.location {
+            Location::Local(path, _) => match FileStamp::of(&path) {
+                Ok(stamp) => Ok(stamp.map(|stamp| Self::local(&path, self.name, stamp))),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                Err(error) => Err(Error::io(&self.name, error)),
+            },
+            Location::Object(version) => {
+                let (store, key) = locate(host, &version)?;
+                match store.head(&key).await {
+                    Ok(meta) => Ok(Some(Self::of_meta(version.source, self.name, meta))),
+                    Err(object_store::Error::NotFound { .. }) => Ok(None),
+                    Err(error) => Err(storage(&self.name, error)),
+                }
+            }
+        }
+    }
+
     /// Identifies this version of the file.
     pub(super) fn id(&self) -> String {
         format!("{}\t{}", self.name, self.stamp)
     }
 
-    fn path(&self) -> &Path {
+    /// Its path, or its key in the bucket.
+    pub(super) fn path(&self) -> &Path {
         match &self.location {
             Location::Local(path, _) => path.as_path(),
             Location::Object(version) => Path::new(&version.key),
@@ -255,10 +304,7 @@ impl Landed {
                 Ok(bytes.into())
             }
             Location::Object(version) => {
-                let address = Address::parse(&version.source)?;
-                let store = host.sink.options().stores.open(&address)?;
-                let key = StorePath::parse(&version.key);
-                let key = key.map_err(|e| storage(&self.name, e.into()))?;
+                let (store, key) = locate(host, version)?;
                 let read = store.get_range(&key, range).await;
                 read.map_err(|e| storage(&self.name, e))
             }
@@ -289,7 +335,15 @@ impl Landed {
                     .options()
                     .stores
                     .object(version.clone(), &host.sink.scratch())?;
-                (SourceInput::Object(object), None)
+                let stamp = FileStamp {
+                    bytes: self.bytes,
+                    modified_ns: self
+                        .modified_ms
+                        .max(0)
+                        .cast_unsigned()
+                        .saturating_mul(1_000_000),
+                };
+                (SourceInput::Object(object), Some(stamp))
             }
         };
         Ok(SourceFile {

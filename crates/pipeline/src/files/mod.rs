@@ -1,6 +1,7 @@
 //! A directory or prefix as a source.
 //!
-//! Each trigger lists all files and compares them with each table's ledger, so the order of arrival is irrelevant.
+//! Listed files are compared with each table's ledger, so the order of arrival is irrelevant. `survey` lists a large
+//! source in full only now and then, and `watch` finds its new files in between.
 
 mod batch;
 mod dms_layout;
@@ -9,12 +10,15 @@ mod exports;
 mod ledger;
 mod listing;
 mod split;
+mod survey;
+mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use tidegate_change::Result;
 use tidegate_delta::names::PRIVATE_DIRECTORY;
+use xxhash_rust::xxh3::xxh3_128;
 
 pub(crate) use listing::local_path;
 
@@ -22,6 +26,7 @@ use crate::checkpoint::Lag;
 use crate::discover::Inventory;
 use crate::host::{Host, blocking};
 use crate::report::Failure;
+use crate::routing::{DumpedTombstones, TopicTables};
 use crate::run::Event;
 use crate::session::Session;
 use crate::spec::PipelineSpec;
@@ -29,6 +34,7 @@ use dms_layout::is_mixed;
 use ending::Ending;
 use ledger::{Ledger, Segment};
 use listing::Landed;
+use watch::Watch;
 
 /// The position that holds the head of a table's ledger.
 const LEDGER: &str = "files";
@@ -48,6 +54,10 @@ struct Pending {
     /// Why a mixed file could not be read, and when.
     failure: Option<(Failure, Duration)>,
     is_reported: bool,
+    /// Whether it has been found complete.
+    is_settled: bool,
+    /// The topics of its tombstones that have no table yet.
+    waiting_topics: BTreeSet<String>,
 }
 
 struct FileSource<'a> {
@@ -58,13 +68,18 @@ struct FileSource<'a> {
     staged: BTreeMap<String, (Vec<String>, Segment)>,
     /// Mixed files that need not be read again after a restart.
     scanned: Ledger,
-    /// Ids of listed files that no table needs.
-    done: HashSet<String>,
-    /// Those files. A late part of an export is applied together with them.
+    /// Hashes of the ids of listed files that no table needs.
+    done: HashSet<u128>,
+    /// Those that are not mixed. A late part of an export is applied together with them.
     applied: Vec<Landed>,
     pending: Vec<Pending>,
     /// Tables whose files are applied as exports.
     snapshot_tables: BTreeSet<String>,
+    /// Those of all pending files.
+    waiting_topics: BTreeSet<String>,
+    /// Set while the source need not be listed in full.
+    watch: Option<Watch>,
+    next_sweep: Duration,
 }
 
 async fn load_scanned(session: &Session) -> Result<Ledger> {
@@ -80,24 +95,12 @@ async fn load_scanned(session: &Session) -> Result<Ledger> {
 pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
     let (host, once) = (session.host.clone(), session.options.once);
     let (interval, settle) = (session.spec.trigger.interval, session.spec.settle);
-    let mut source = FileSource {
-        scanned: load_scanned(session).await?,
-        session,
-
-        ledgers: BTreeMap::new(),
-        staged: BTreeMap::new(),
-        done: HashSet::new(),
-        applied: Vec::new(),
-        pending: Vec::new(),
-        snapshot_tables: BTreeSet::new(),
-    };
+    let mut source = FileSource::new(session).await?;
     let mut may_wait = once;
     loop {
         let next = host.elapsed() + interval;
         source.refresh().await?;
-        let files = listing::list(&host, &source.session.spec, paths).await?;
-        source.observe(files);
-        source.save_progress().await?;
+        Box::pin(source.survey(paths)).await?;
         let unsettled = source
             .pending
             .iter()
@@ -126,6 +129,15 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
     }
 }
 
+/// Sets each table's lag, without writing anything.
+pub(crate) async fn measure(session: &mut Session, paths: &[String]) -> Result<()> {
+    let mut source = FileSource::new(session).await?;
+    source.refresh().await?;
+    let files = listing::list(&source.session.host, &source.session.spec, paths).await?;
+    source.observe_all(files).await;
+    source.count_pending().await.map(drop)
+}
+
 /// The source tables of all files.
 pub(crate) async fn inventory(
     host: &Host,
@@ -133,14 +145,22 @@ pub(crate) async fn inventory(
     paths: &[String],
 ) -> Result<Inventory> {
     let mut inventory = Inventory::default();
-    for landed in listing::list(host, spec, paths).await? {
+    let (files, mut topics) = (listing::list(host, spec, paths).await?, TopicTables::new());
+    for landed in files.into_iter().filter(|file| file.bytes > 0) {
         if !is_mixed(spec, &landed.name) {
             inventory.add(&landed.directory(), Vec::new(), None);
             continue;
         }
         let (file, scratch) = (landed.open(host, spec.file_format)?, host.scratch()?);
-        let (format, memory) = (spec.format, host.buffer_bytes());
-        let parts = blocking(move || split::split(&file, format, memory, scratch.path())).await?;
+        let (mut buffer, _turn) = (host.read_buffer(), host.staging_turn().await?);
+        let (format, memory) = (spec.format, buffer.reserve_available());
+        let mut tombstones = DumpedTombstones::new(topics);
+        let parts;
+        (parts, topics) = blocking(move || {
+            let parts = split::split(&file, format, memory, scratch.path(), &mut tombstones)?;
+            Ok((parts, tombstones.topics))
+        })
+        .await?;
         for (source, part) in dms_layout::qualify(spec, &landed.name, parts) {
             inventory.add(&source, part.keys, part.records);
         }
@@ -148,12 +168,29 @@ pub(crate) async fn inventory(
     Ok(inventory)
 }
 
-impl FileSource<'_> {
+impl<'a> FileSource<'a> {
+    async fn new(session: &'a mut Session) -> Result<Self> {
+        Ok(Self {
+            scanned: load_scanned(session).await?,
+            session,
+            ledgers: BTreeMap::new(),
+            staged: BTreeMap::new(),
+            done: HashSet::new(),
+            applied: Vec::new(),
+            pending: Vec::new(),
+            snapshot_tables: BTreeSet::new(),
+            waiting_topics: BTreeSet::new(),
+            watch: None,
+            next_sweep: Duration::ZERO,
+        })
+    }
+
     async fn refresh(&mut self) -> Result<()> {
         let rewound = self.session.refresh().await?;
         if !rewound.is_empty() {
             self.ledgers.retain(|table, _| !rewound.contains(table));
             self.done.clear();
+            self.watch = None;
             self.session.checkpoint.ledger = None;
             self.scanned = load_scanned(self.session).await?;
         }
@@ -185,22 +222,37 @@ impl FileSource<'_> {
         Ok(())
     }
 
-    /// Replaces the pending files by those of a new listing.
+    fn is_done(&self, id: &str) -> bool {
+        self.done.contains(&xxh3_128(id.as_bytes())) || self.scanned.contains(id)
+    }
+
+    /// Takes a full listing.
+    async fn observe_all(&mut self, files: Vec<Landed>) {
+        let files = self.without_empty(files).await;
+        let (done, new): (Vec<_>, _) = files.into_iter().partition(|file| self.is_done(&file.id()));
+        self.done.clear();
+        self.applied.clear();
+        done.into_iter().for_each(|file| self.finish(file));
+        self.observe(new);
+    }
+
+    /// Notes a file that no table needs.
+    fn finish(&mut self, file: Landed) {
+        self.done.insert(xxh3_128(file.id().as_bytes()));
+        if !is_mixed(&self.session.spec, &file.name) {
+            self.applied.push(file);
+        }
+    }
+
+    /// Replaces the pending files.
     fn observe(&mut self, files: Vec<Landed>) {
         let mut known: HashMap<_, _> = self
             .pending
             .drain(..)
             .map(|pending| (pending.file.id(), pending))
             .collect();
-        let done = std::mem::take(&mut self.done);
-        self.applied.clear();
         for file in files {
             let id = file.id();
-            if done.contains(&id) || self.scanned.contains(&id) {
-                self.done.insert(id);
-                self.applied.push(file);
-                continue;
-            }
             let by_directory = !is_mixed(&self.session.spec, &file.name);
             let sources = by_directory.then(|| BTreeMap::from([(file.directory(), None)]));
             let first_seen = self.session.host.elapsed();
@@ -212,6 +264,8 @@ impl FileSource<'_> {
                 ending: None,
                 failure: None,
                 is_reported: false,
+                is_settled: false,
+                waiting_topics: BTreeSet::new(),
             };
             self.pending.push(known.remove(&id).unwrap_or(new));
         }
@@ -238,6 +292,7 @@ impl FileSource<'_> {
         for (pending, age) in files.iter_mut().zip(ages) {
             let is_truncated = matches!(pending.ending, Some(Ending::Truncated));
             if age >= settle && !(is_suspect(age) && is_truncated) {
+                pending.is_settled = true;
                 ready.insert(pending.file.id());
             } else if (once || age >= settle) && !std::mem::replace(&mut pending.is_reported, true)
             {
@@ -265,6 +320,7 @@ impl FileSource<'_> {
                 needs.extend(parts.map(|part| (table.clone(), (*part).clone())));
             }
         }
+        needs.retain(|(table, _)| pending.file.bytes > 0 || self.snapshot_tables.contains(table));
         needs.retain(|(table, source)| {
             let mut versions = pending.digest.iter().chain([&pending.file.stamp]);
             let ledger = self.ledgers.get(table);
@@ -295,6 +351,18 @@ impl FileSource<'_> {
     /// Forgets the files that no table needs any more, and saves progress and lag.
     async fn save_progress(&mut self) -> Result<()> {
         self.refresh().await?;
+        let finished = self.count_pending().await?;
+        if !finished.is_empty() {
+            let random = self.session.host.sink.options().random.next_u64();
+            let segment = self.scanned.stage(finished, random).await?;
+            self.session.checkpoint.ledger = Some(segment.number);
+            self.scanned.accept(segment);
+        }
+        self.session.save().await
+    }
+
+    /// Sets each table's lag. Returns the ids of the mixed files that no table needs any more.
+    async fn count_pending(&mut self) -> Result<Vec<String>> {
         let files = std::mem::take(&mut self.pending);
         for source in files
             .iter()
@@ -334,16 +402,17 @@ impl FileSource<'_> {
                     .chain([pending.file.modified_ms])
                     .min();
             }
-            match waiting.is_empty() && pending.sources.is_some() {
-                true if is_mixed(&self.session.spec, &pending.file.name) => {
-                    finished.push(pending.file.id());
-                }
-                true => {
-                    self.done.insert(pending.file.id());
-                    self.applied.push(pending.file);
-                }
-                false => self.pending.push(pending),
+            if !waiting.is_empty()
+                || pending.sources.is_none()
+                || !pending.waiting_topics.is_empty()
+            {
+                self.pending.push(pending);
+                continue;
             }
+            if is_mixed(&self.session.spec, &pending.file.name) {
+                finished.push(pending.file.id());
+            }
+            self.finish(pending.file);
         }
         for table in &tables {
             if self.session.progress(table).lag.pending == 0 {
@@ -354,13 +423,6 @@ impl FileSource<'_> {
             .pending
             .iter()
             .find_map(|pending| Some(pending.failure.clone()?.0));
-        if !finished.is_empty() {
-            let random = self.session.host.sink.options().random.next_u64();
-            let segment = self.scanned.stage(finished.clone(), random).await?;
-            self.session.checkpoint.ledger = Some(segment.number);
-            self.scanned.accept(segment);
-        }
-        self.done.extend(finished);
-        self.session.save().await
+        Ok(finished)
     }
 }

@@ -10,7 +10,7 @@ use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Error, Result};
 use tidegate_decode::{FileFormat, Input, is_transaction_file, json_lines, transaction_records};
 
-use crate::routing::{DumpedTombstones, Route, Router, key_columns};
+use crate::routing::{DumpedTombstones, Route, Router, altered_table, key_columns, routed_members};
 use crate::staging::source_file;
 
 /// Records of a table that are searched for its key columns.
@@ -62,6 +62,7 @@ pub(super) fn split(
     format: SourceFormat,
     memory: usize,
     scratch: &Path,
+    tombstones: &mut DumpedTombstones,
 ) -> Result<BTreeMap<String, Part>> {
     let failed = |e| Error::io(&file.name, e);
     let input = match &file.input {
@@ -79,7 +80,7 @@ pub(super) fn split(
             .try_for_each(|buffer| buffer.spill(scratch))
             .map_err(|e| Error::io(scratch.display(), e))
     };
-    let kind = route_records(file, format, input, |source, record| {
+    let kind = route_records(file, format, input, tombstones, |source, record| {
         let buffer = match buffers.get_mut(source) {
             Some(buffer) => buffer,
             None => buffers.entry(source.to_owned()).or_default(),
@@ -94,7 +95,9 @@ pub(super) fn split(
     })?;
     file.require_unchanged()?;
     // A file of one table is passed on whole, so that errors have its own line numbers.
-    let is_whole = buffers.keys().filter(|source| !source.is_empty()).count() == 1;
+    let is_whole = buffers.keys().filter(|source| !source.is_empty()).count() == 1
+        && tombstones.waiting.is_empty()
+        && buffers.keys().all(|source| altered_table(source).is_none());
     if is_whole {
         buffers.remove("");
     } else if has_spilled {
@@ -127,12 +130,13 @@ fn route_records(
     file: &SourceFile,
     format: SourceFormat,
     input: Input,
+    tombstones: &mut DumpedTombstones,
     mut take: impl FnMut(&str, &[u8]) -> Result<()>,
 ) -> Result<FileFormat> {
     if format == SourceFormat::Dms && is_transaction_file(&file.name) {
         return transaction_records(&file.name, input, take).map(|()| FileFormat::Csv);
     }
-    let (mut router, mut tombstones) = (Router::new(format), DumpedTombstones::new());
+    let mut router = Router::new(format);
     for lines in json_lines(file.format, &file.name, input)? {
         let (lines, mut start, mut last) = (lines?, 0, &[][..]);
         for end in memchr::memchr_iter(b'\n', &lines).chain([lines.len()]) {
@@ -140,15 +144,19 @@ fn route_records(
             let previous = std::mem::replace(&mut last, record);
             match router.route(record) {
                 Route::Table => {
-                    let waiting = tombstones.add_change(record, router.table());
-                    for line in waiting.split_inclusive(|byte| *byte == b'\n') {
-                        take(router.table(), line.trim_ascii_end())?;
+                    if format == SourceFormat::Debezium {
+                        tombstones.add_change(record, router.table());
                     }
                     take(router.table(), record)?;
                 }
+                Route::Ddl => {
+                    for source in router.altered() {
+                        take(source, &routed(record, source))?;
+                    }
+                }
                 Route::Null if format == SourceFormat::Debezium => {
                     for (table, line) in tombstones.route(record, previous) {
-                        take(&table, line.trim_ascii_end())?;
+                        take(&table, &line)?;
                     }
                 }
                 Route::Null | Route::Control => {}
@@ -157,4 +165,12 @@ fn route_records(
         }
     }
     Ok(FileFormat::JsonLines)
+}
+
+/// A DDL record, marked with the source for which it is delivered.
+fn routed(record: &[u8], source: &str) -> Vec<u8> {
+    match record.trim_ascii_end().strip_suffix(b"}") {
+        Some(members) => [members, b",", routed_members(source).as_bytes(), b"}"].concat(),
+        None => record.to_vec(),
+    }
 }
