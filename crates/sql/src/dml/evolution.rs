@@ -3,6 +3,7 @@
 use arrow::datatypes::Field;
 use futures::FutureExt;
 use serde_json::json;
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Result, types};
 
 use crate::ddl::parse_spec;
@@ -11,14 +12,15 @@ use crate::plan::Planner;
 use crate::syntax::statement::{Action, Merge, Values};
 
 /// Whether a clause writes this source column to the target column of the same name.
-fn is_assigned(merge: &Merge, column: &Field) -> bool {
+fn is_assigned(merge: &Merge, column: &Field, target: &ResolvedSpec) -> bool {
     let is_column = |name: &String| name.eq_ignore_ascii_case(column.name());
     merge.clauses.iter().any(|clause| match &clause.action {
         Action::Insert(values) | Action::Update(values) => match values {
             Values::Star(except) => !except.iter().any(is_column),
-            Values::Assigned(values) => values
-                .iter()
-                .any(|(name, _)| name.iter().take(2).any(is_column)),
+            Values::Assigned(values) => values.iter().any(|(name, _)| match name.as_slice() {
+                [table, name, ..] if target.find_column(table).is_none() => is_column(name),
+                path => path.first().is_some_and(is_column),
+            }),
         },
         Action::Delete => false,
     })
@@ -38,7 +40,11 @@ pub(super) async fn evolve(context: &Context, table: &str, merge: &Merge) -> Res
         .map(|own| own.column.clone())
         .collect();
     let (mut columns, mut added) = (known.clone(), Vec::new());
-    for field in source.fields().iter().filter(|own| is_assigned(merge, own)) {
+    for field in source
+        .fields()
+        .iter()
+        .filter(|own| is_assigned(merge, own, &stored))
+    {
         let type_name = types::type_name(field.data_type())?;
         match columns
             .iter_mut()

@@ -83,8 +83,9 @@ async fn run(context: &Context, flow: Flow, is_inline: bool) -> Result<Outcome> 
         .table(&flow.target, &context.engine.host.reader().await?);
     // A flow runs on without its caller.
     context.caller.require_on(Permission::Admin, &table)?;
-    let target = Target::open(context, &table).await?;
-    let (view, flow) = (as_view(&target, &flow, is_inline), target.complete(flow)?);
+    let (mut target, context) = (Target::open(context, &table).await?, &mut context.clone());
+    let view = as_view(&target, &flow, is_inline);
+    let flow = target.complete(&mut context.session, flow)?;
     if is_batch(&flow) {
         let results = batches::run(context, &target, &flow).boxed().await?;
         return Outcome::status(summary(&table, &results));
@@ -112,11 +113,9 @@ pub(crate) async fn plan_spec(
     flow: &Flow,
     is_inline: bool,
 ) -> Result<TableSpec> {
-    let target = Target::open(context, table).await?;
-    let (view, flow) = (
-        as_view(&target, flow, is_inline),
-        target.complete(flow.clone())?,
-    );
+    let (mut target, context) = (Target::open(context, table).await?, &mut context.clone());
+    let view = as_view(&target, flow, is_inline);
+    let flow = target.complete(&mut context.session, flow.clone())?;
     if is_batch(&flow) {
         return batches::plan_spec(context, &target, &flow).boxed().await;
     }

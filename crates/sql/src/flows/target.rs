@@ -15,11 +15,11 @@ use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
 use crate::ddl::{columns_of, find_column, parse_spec};
 use crate::engine::Context;
 use crate::error::{invalid, unsupported};
-use crate::session::exists;
+use crate::session::{Session, exists};
 use crate::sources::{FEED_COLUMNS, RESCUED_DATA};
 use crate::syntax::statement::{Choice, Flow, FlowKind, TableDefinition};
 use crate::syntax::{Fragment, quote_name};
-use crate::views::{DEFINITION, check_no_view};
+use crate::views::{DEFINITION, check_no_view, move_timed_rules};
 
 /// The expectation that a flow's `WHERE` clause becomes.
 const WHERE_RULE: &str = "WHERE";
@@ -61,8 +61,8 @@ impl Target {
         })
     }
 
-    /// Adds the generated columns to a flow's query.
-    pub(super) fn complete(&self, mut flow: Flow) -> Result<Flow> {
+    /// Adds the generated columns, and the expectations that a spec cannot hold, to a flow's query.
+    pub(super) fn complete(&mut self, session: &mut Session, mut flow: Flow) -> Result<Flow> {
         let columns = self.definition.iter().flat_map(|own| &own.columns);
         let items = columns.filter_map(|own| {
             Some(format!(
@@ -76,6 +76,11 @@ impl Target {
             flow.query = flow
                 .query
                 .between(&format!("SELECT *, {} FROM (", items.join(", ")), ")")?;
+        }
+        if let Some(definition) = &mut self.definition {
+            let removals = flow.clauses.deletes.iter().chain(&flow.clauses.truncates);
+            let removals: Vec<_> = removals.collect();
+            flow.query = move_timed_rules(session, &self.name, definition, flow.query, &removals)?;
         }
         Ok(flow)
     }

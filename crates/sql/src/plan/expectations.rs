@@ -56,6 +56,7 @@ impl Planner<'_> {
         view: LogicalPlan,
         rules: &[Expectation],
     ) -> Result<LogicalPlan> {
+        self.is_repeatable = false;
         let columns = view.schema().columns().into_iter();
         let mut values: Vec<_> = columns.map(Expr::Column).collect();
         for (number, rule) in rules.iter().enumerate() {

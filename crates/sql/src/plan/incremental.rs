@@ -164,8 +164,8 @@ impl Planner<'_> {
         let (mut new, mut old, mut names) = (result.clone(), Vec::new(), (Vec::new(), Vec::new()));
         for key in keys {
             let field = plan.schema().field(*key);
-            let (value, data_type) = match stored.schema().field_with_unqualified_name(field.name())
-            {
+            let name = field.name().to_ascii_lowercase();
+            let (value, data_type) = match stored.schema().field_with_unqualified_name(&name) {
                 Ok(own) => (ident(own.name()), own.data_type().clone()),
                 Err(_) => (lit(ScalarValue::Null), table_type(field.data_type())),
             };

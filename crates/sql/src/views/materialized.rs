@@ -7,7 +7,7 @@ use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Digest, Error, Result, TableSpec};
 use tidegate_server::access::Permission;
 
-use super::{DEFINITION, StoredView, check_no_view};
+use super::{DEFINITION, StoredView, check_no_view, move_timed_rules};
 use crate::ddl::{columns_of, fill_new_table, find_column, parse_spec, without_effect};
 use crate::dml;
 use crate::engine::Context;
@@ -35,23 +35,17 @@ impl Materialization {
     ) -> Result<Self> {
         let mut context = context.clone();
         context.reads_streams_whole = is_streaming;
+        let (mut definition, query) = (statement.definition.clone(), statement.query.clone());
+        let query = move_timed_rules(&mut context.session, table, &mut definition, query, &[])?;
         let mut planner = Planner::open(&context).await?;
-        let plan = context
-            .deadline
-            .bound(planner.query(&statement.query))
-            .await?;
+        let plan = context.deadline.bound(planner.query(&query)).await?;
         planner.check_no_stream()?;
         if planner.pinned.contains_key(table) {
             return Err(invalid(format!(
                 "materialized view {table} cannot read itself"
             )));
         }
-        let mut definition = statement.definition.clone();
-        let query = conform(
-            &mut definition,
-            &statement.query,
-            &*planner.result_schema(&plan)?,
-        )?;
+        let query = conform(&mut definition, &query, &*planner.result_schema(&plan)?)?;
         let stored = StoredView {
             view: View {
                 sql: query.to_sql(),

@@ -4,6 +4,7 @@
 //! permanent view in an empty table below `_views`.
 
 mod materialized;
+mod timed_rules;
 
 use std::collections::BTreeMap;
 
@@ -21,6 +22,7 @@ use crate::plan::Planner;
 use crate::session::{View, exists};
 use crate::syntax::statement::{Name, ViewDefinition};
 pub(crate) use materialized::{Materialization, create as materialize, refresh};
+pub(crate) use timed_rules::move_timed_rules;
 
 /// The table property that holds a [`StoredView`].
 pub(crate) const DEFINITION: &str = "view.definition";

@@ -1,7 +1,7 @@
 -- Expected rows follow Databricks' documentation.
 CREATE TABLE feed (id INT, town STRING, kind STRING, day STRING);
 INSERT INTO feed VALUES (1, 'Ely', 'put', '31.01.2024'), (1, 'Rye', 'put', '01.02.2024'), (2, 'Ayr', 'put', '01.01.2024'),
-  (3, NULL, 'put', '01.01.2024'), (-4, 'Wem', 'put', '01.01.2024');
+  (3, NULL, 'put', '01.01.2024'), (-4, 'Wem', 'put', '01.01.2024'), (5, 'Bow', 'put', '01.01.2999');
 
 -- COMMAND ----------
 
@@ -11,7 +11,8 @@ CREATE OR REFRESH MATERIALIZED VIEW ${names.current} (CONSTRAINT short EXPECT (l
 CLUSTER BY AUTO AS SELECT * FROM LIVE.towns WHERE __END_AT IS NULL;
 APPLY CHANGES INTO LIVE.towns FROM STREAM(LIVE.checked) KEYS (id) APPLY AS DELETE WHEN substr(kind, 0, 1) = "c"
 SEQUENCE BY to_date(day, 'dd.MM.yyyy') COLUMNS * EXCEPT (kind, day, _rescued_data) STORED AS SCD TYPE 2;
-CREATE INCREMENTAL LIVE TABLE towns (CONSTRAINT positive EXPECT (id > 0) ON VIOLATION DROP ROW)
+CREATE INCREMENTAL LIVE TABLE towns (CONSTRAINT positive EXPECT (id > 0) ON VIOLATION DROP ROW,
+  CONSTRAINT past EXPECT (to_date(day, 'dd.MM.yyyy') <= current_date()) ON VIOLATION DROP ROW)
 TBLPROPERTIES ('pipelines.reset.allowed' = false, delta.enableRowTracking = true);
 CREATE TEMPORARY STREAMING LIVE VIEW checked (CONSTRAINT `has a town` EXPECT (town IS NOT NULL) ON VIOLATION DROP ROW)
 AS SELECT DISTINCT * FROM STREAM(hop);

@@ -42,6 +42,7 @@ impl FileOptions {
         };
         let (known, decoder) = (self.columns.len(), Decoder::new(files, self)?);
         let (mut findings, mut header) = (Findings::default(), None);
+        let is_csv = (0..sampled).all(|file| decoder.format(file) == Some(FileFormat::Csv));
         // An invalid record is reported when it is read, unless it is why there are no columns.
         let mut validity = Ok(());
         for file in 0..sampled {
@@ -49,7 +50,7 @@ impl FileOptions {
             while let Some(decoded) = chunks.try_next().await? {
                 validity = validity.and_then(|()| decoded.batches.iter().try_for_each(check));
                 findings.merge(decoded.findings)?;
-                if header.is_none() && decoder.format(file) == Some(FileFormat::Csv) {
+                if is_csv && header.is_none() {
                     header = decoded.batches.iter().find_map(|batch| batch.origin.raw(0));
                 }
             }
@@ -81,7 +82,7 @@ impl FileOptions {
             return Ok(());
         }
         self.add_empty_columns(&findings, header.as_deref(), known);
-        if !self.infers_strings && is_text && (header.is_some() || self.infers_json_timestamps) {
+        if !self.infers_strings && is_text && (is_csv || self.infers_json_timestamps) {
             self.infer_times(files, sampled, known).await?;
         }
         Ok(())
