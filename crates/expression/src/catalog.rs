@@ -16,7 +16,10 @@ use datafusion_functions::datetime::planner::DatetimeFunctionPlanner;
 use datafusion_functions::unicode::planner::UnicodeFunctionPlanner;
 use datafusion_functions_nested::planner::{FieldAccessPlanner, NestedFunctionPlanner};
 use datafusion_sql::sqlparser::ast::{DataType as SqlType, TimezoneInfo};
+use tidegate_change::spec::Dialect;
 use tidegate_change::types;
+
+use crate::spark;
 
 /// Immutable by their own account, but not for us: their results change with the build.
 const REFUSED: [&str; 1] = ["version"];
@@ -56,6 +59,7 @@ static OPTIONS: LazyLock<Arc<ConfigOptions>> = LazyLock::new(Arc::default);
 /// The functions and types; holds no table and no variable.
 #[derive(Debug)]
 pub(crate) struct Catalog {
+    dialect: Dialect,
     planners: Vec<Arc<dyn ExprPlanner>>,
 }
 
@@ -67,16 +71,23 @@ impl Catalog {
             .map(|function| function.name())
     }
 
-    pub(crate) fn new() -> Self {
-        Self {
-            planners: vec![
-                Arc::new(CoreFunctionPlanner::default()),
-                Arc::new(NestedFunctionPlanner),
-                Arc::new(FieldAccessPlanner),
-                Arc::new(DatetimeFunctionPlanner),
-                Arc::new(UnicodeFunctionPlanner),
-            ],
+    /// DataFusion's function of this name.
+    pub(crate) fn function(name: &str) -> Option<&'static Arc<ScalarUDF>> {
+        FUNCTIONS.get(name)
+    }
+
+    pub(crate) fn new(dialect: Dialect) -> Self {
+        let mut planners: Vec<Arc<dyn ExprPlanner>> = vec![
+            Arc::new(CoreFunctionPlanner::default()),
+            Arc::new(NestedFunctionPlanner),
+            Arc::new(FieldAccessPlanner),
+            Arc::new(DatetimeFunctionPlanner),
+            Arc::new(UnicodeFunctionPlanner),
+        ];
+        if dialect == Dialect::Spark {
+            planners.insert(0, Arc::new(spark::Resolver));
         }
+        Self { dialect, planners }
     }
 
     /// The settings of planning and evaluation: DataFusion's defaults, never the environment's.
@@ -106,13 +117,16 @@ impl Catalog {
     }
 
     /// The function name nearest to an unknown one.
-    pub(crate) fn nearest_function(name: &str) -> Option<&'static str> {
+    pub(crate) fn nearest_function(dialect: Dialect, name: &str) -> Option<&'static str> {
+        let added = spark::function_names().filter(|_| dialect == Dialect::Spark);
         FUNCTIONS
             .keys()
+            .map(String::as_str)
+            .chain(added)
             .map(|known| {
                 (
                     strsim::damerau_levenshtein(known, &name.to_lowercase()),
-                    known.as_str(),
+                    known,
                 )
             })
             .filter(|(distance, known)| *distance <= known.len().div_ceil(3))
@@ -135,11 +149,13 @@ impl ContextProvider for Catalog {
     }
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
-        FUNCTIONS.get(name).map(Arc::clone)
+        spark::carrier(name).or_else(|| FUNCTIONS.get(name).map(Arc::clone))
     }
 
-    fn get_higher_order_meta(&self, _name: &str) -> Option<Arc<HigherOrderUDF>> {
-        None
+    fn get_higher_order_meta(&self, name: &str) -> Option<Arc<HigherOrderUDF>> {
+        let mut functions =
+            datafusion_functions_nested::all_default_higher_order_functions().into_iter();
+        functions.find(|function| self.dialect == Dialect::Spark && function.name() == name)
     }
 
     fn get_aggregate_meta(&self, _name: &str) -> Option<Arc<AggregateUDF>> {

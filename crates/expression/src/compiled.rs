@@ -20,11 +20,12 @@ use datafusion_expr::{Expr, ExprSchemable};
 use datafusion_optimizer::simplify_expressions::ExprSimplifier;
 use datafusion_physical_expr::{PhysicalExpr, create_physical_expr};
 use datafusion_sql::planner::{ParserOptions, PlannerContext, SqlToRel};
+use tidegate_change::spec::Dialect;
 use tidegate_change::{Code, Error, Result};
 
 use crate::catalog::{Catalog, GROWTH_MAX};
 use crate::parse::{self, Parsed, invalid, quoted};
-use crate::{expansion, microseconds, names, overflow};
+use crate::{expansion, microseconds, names, overflow, spark};
 
 /// Stack of the thread that plans a deep expression, bytes; only what is touched is used.
 const DEEP_STACK_BYTES: usize = 256 << 20;
@@ -44,26 +45,37 @@ pub struct Compiled {
 }
 
 impl Compiled {
+    /// Compiles an expression of the legacy dialect.
+    ///
+    /// # Errors
+    /// Those of [`Self::new_in`].
+    pub fn new(sql: &str, schema: &Schema) -> Result<Self> {
+        Self::new_in(Dialect::Legacy, sql, schema)
+    }
+
+    /// Compiles a condition of the legacy dialect.
+    ///
+    /// # Errors
+    /// Those of [`Self::condition_in`].
+    pub fn condition(sql: &str, schema: &Schema) -> Result<Self> {
+        Self::condition_in(Dialect::Legacy, sql, schema)
+    }
+
     /// Compiles an expression over the columns of a schema.
     ///
     /// # Errors
     /// `INVALID_EXPRESSION` with the place in the text, also for functions whose result is not a function
     /// of the row (`now()`, `random()`); `UNKNOWN_COLUMN` with a suggestion.
-    pub fn new(sql: &str, schema: &Schema) -> Result<Self> {
-        let mut parsed = parse::parse(sql)?;
-        let used = names::resolve(sql, &mut parsed.tree, schema)?;
-        let positions: Vec<usize> = used.into_iter().collect();
-        let input = schema
-            .project(&positions)
-            .map_err(|e| Error::internal("columns of an expression").with_source(e))?;
-        let input = Arc::new(input.with_metadata(Default::default()));
-        if parsed.operators <= parse::OPERATORS_SHALLOW {
-            return plan(sql, parsed, input);
+    pub fn new_in(dialect: Dialect, sql: &str, schema: &Schema) -> Result<Self> {
+        let parsed = parse::parse(dialect, sql)?;
+        // Spark's calls plan as several nested nodes each.
+        if dialect == Dialect::Legacy && parsed.operators <= parse::OPERATORS_SHALLOW {
+            return plan(dialect, sql, parsed, schema);
         }
         std::thread::scope(|scope| {
             let planning = std::thread::Builder::new()
                 .stack_size(DEEP_STACK_BYTES)
-                .spawn_scoped(scope, || plan(sql, parsed, input))
+                .spawn_scoped(scope, || plan(dialect, sql, parsed, schema))
                 .map_err(|e| {
                     Error::internal("failed to start the planning thread").with_source(e)
                 })?;
@@ -76,9 +88,9 @@ impl Compiled {
     /// Compiles a condition: an expression whose values are booleans.
     ///
     /// # Errors
-    /// Those of [`Self::new`], and `INVALID_EXPRESSION` when the type is another.
-    pub fn condition(sql: &str, schema: &Schema) -> Result<Self> {
-        let compiled = Self::new(sql, schema)?;
+    /// Those of [`Self::new_in`], and `INVALID_EXPRESSION` when the type is another.
+    pub fn condition_in(dialect: Dialect, sql: &str, schema: &Schema) -> Result<Self> {
+        let compiled = Self::new_in(dialect, sql, schema)?;
         match compiled.data_type {
             DataType::Boolean | DataType::Null => Ok(compiled),
             ref other => Err(invalid(
@@ -223,6 +235,9 @@ impl Compiled {
                 }
                 _ => "evaluation failed for a row",
             },
+            DataFusionError::External(cause) if cause.is::<Error>() => {
+                "a computed value is too large"
+            }
             _ => "evaluation failed for a row",
         };
         self.without_result(what)
@@ -251,17 +266,29 @@ pub struct FailedRow {
     pub error: Error,
 }
 
-fn plan(sql: &str, parsed: Parsed, input: SchemaRef) -> Result<Compiled> {
-    let refused = |error: DataFusionError| planning_refused(sql, &error);
+/// Resolves the names in a tree, and returns the columns that it uses.
+fn used_columns(
+    dialect: Dialect,
+    sql: &str,
+    parsed: &mut Parsed,
+    schema: &Schema,
+) -> Result<SchemaRef> {
+    if dialect == Dialect::Spark {
+        spark::syntax::lower(&mut parsed.tree).map_err(|error| invalid(sql, &error.to_string()))?;
+    }
+    let used = names::resolve(dialect, sql, &mut parsed.tree, schema)?;
     // Every column may be NULL here: a batch may lack it.
-    let fields: Vec<_> = input
-        .fields()
-        .iter()
-        .map(|f| f.as_ref().clone().with_nullable(true))
-        .collect();
-    let input = Arc::new(Schema::new(fields));
+    let fields = used
+        .into_iter()
+        .map(|position| schema.field(position).clone().with_nullable(true));
+    Ok(Arc::new(Schema::new(fields.collect::<Vec<_>>())))
+}
+
+fn plan(dialect: Dialect, sql: &str, mut parsed: Parsed, schema: &Schema) -> Result<Compiled> {
+    let refused = |error: DataFusionError| planning_refused(dialect, sql, &error);
+    let input = used_columns(dialect, sql, &mut parsed, schema)?;
     let schema = Arc::new(DFSchema::try_from(Arc::clone(&input)).map_err(refused)?);
-    let catalog = Catalog::new();
+    let catalog = Catalog::new(dialect);
     let options = ParserOptions::new()
         .with_enable_ident_normalization(false)
         .with_map_string_types_to_utf8view(false)
@@ -270,7 +297,9 @@ fn plan(sql: &str, parsed: Parsed, input: SchemaRef) -> Result<Compiled> {
         .sql_to_expr(parsed.tree, &schema, &mut PlannerContext::new())
         .map_err(refused)?;
     refuse_volatile(sql, &logical)?;
-    refuse_growth(sql, &logical)?;
+    if dialect == Dialect::Legacy {
+        refuse_growth(sql, &logical)?;
+    }
     expansion::expanded_size(&logical).map_err(refused)?;
 
     let context = SimplifyContext::builder()
@@ -296,7 +325,8 @@ fn plan(sql: &str, parsed: Parsed, input: SchemaRef) -> Result<Compiled> {
         simplified.cast_to(&plain, &schema).map_err(refused)?
     };
 
-    let physical = physical_of(&simplified, &schema).map_err(refused)?;
+    let guarded = spark::guard_constants(simplified).map_err(refused)?.data;
+    let physical = physical_of(&guarded, &schema).map_err(refused)?;
     Ok(Compiled {
         sql: sql.to_owned(),
         input,
@@ -337,7 +367,7 @@ fn refuse_volatile(sql: &str, logical: &Expr) -> Result<()> {
         }
         Ok(TreeNodeRecursion::Continue)
     });
-    walked.map_err(|e| planning_refused(sql, &e))?;
+    walked.map_err(|e| Error::internal("failed to walk an expression").with_source(e))?;
     match volatile {
         Some(name) => Err(invalid(
             sql,
@@ -360,7 +390,7 @@ fn refuse_growth(sql: &str, logical: &Expr) -> Result<()> {
         }
         Ok(TreeNodeRecursion::Continue)
     });
-    walked.map_err(|e| planning_refused(sql, &e))?;
+    walked.map_err(|e| Error::internal("failed to walk an expression").with_source(e))?;
     match grown {
         Some(name) => Err(invalid(
             sql,
@@ -371,11 +401,12 @@ fn refuse_growth(sql: &str, logical: &Expr) -> Result<()> {
 }
 
 /// Planning sees the text and the types, never rows, so its messages may be quoted.
-fn planning_refused(sql: &str, error: &DataFusionError) -> Error {
+fn planning_refused(dialect: Dialect, sql: &str, error: &DataFusionError) -> Error {
     let text = match error.find_root() {
         DataFusionError::Plan(text)
         | DataFusionError::NotImplemented(text)
         | DataFusionError::Execution(text) => text.clone(),
+        DataFusionError::External(cause) => cause.to_string(),
         other => other.strip_backtrace(),
     };
     let line = text
@@ -389,7 +420,7 @@ fn planning_refused(sql: &str, error: &DataFusionError) -> Error {
         .and_then(|rest| rest.split('\'').next())
     {
         let error = invalid(sql, &format!("function {name} is unknown"));
-        return match Catalog::nearest_function(name) {
+        return match Catalog::nearest_function(dialect, name) {
             Some(known) => error.with_hint(format!("did you mean {known:?}?")),
             None => error,
         };

@@ -4,7 +4,7 @@
 //! calls grow exponentially. `BETWEEN`, short `IN` lists and boolean `CASE` repeat operands too.
 
 use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion_common::{Result, plan_err};
+use datafusion_common::{Column, Result, plan_err};
 use datafusion_expr::Expr;
 
 /// Most nodes of a rewritten expression.
@@ -17,9 +17,17 @@ const INLINED_LIST_MAX: usize = 3;
 /// # Errors
 /// A planning error if it exceeds the limit.
 pub fn expanded_size(expression: &Expr) -> Result<usize> {
-    let (mut size, mut operand) = (1, 0);
+    inlined_size(expression, &|_| 1)
+}
+
+/// Like [`expanded_size`], if each column is replaced by a definition of the given size.
+///
+/// # Errors
+/// A planning error if it exceeds the limit.
+pub fn inlined_size(expression: &Expr, column: &dyn Fn(&Column) -> usize) -> Result<usize> {
+    let (mut size, mut operand) = (expression.try_as_col().map_or(1, column), 0);
     expression.apply_children(|child| {
-        size += expanded_size(child)? * copies(expression, operand);
+        size += inlined_size(child, column)? * copies(expression, operand);
         operand += 1;
         Ok(TreeNodeRecursion::Continue)
     })?;

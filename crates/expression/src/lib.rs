@@ -9,6 +9,9 @@
 //!   row alone are refused, because a replay must decide as the first try did;
 //! - `overflow` has arithmetic fail where it would wrap.
 //!
+//! These steps are all of the legacy dialect. For Spark's, [`spark`] also supplies the syntax, the types and the
+//! functions; SQL statements use the same module.
+//!
 //! DataFusion then coerces types, folds constants and plans. Only the columns that the expression uses
 //! are planned, so that the width of a table costs nothing. Rules: R-D1 (a condition that is NULL is
 //! false), R-CL1 (unknown names are refused).
@@ -20,9 +23,10 @@ mod microseconds;
 mod names;
 mod overflow;
 mod parse;
+pub mod spark;
 mod spec;
 
 pub use compiled::{Compiled, FailedRow, Verdicts};
-pub use expansion::expanded_size;
+pub use expansion::{expanded_size, inlined_size};
 pub use spec::check_conditions;
 pub use tidegate_change::{Error, Result};

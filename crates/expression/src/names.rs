@@ -7,15 +7,23 @@ use arrow::datatypes::{DataType, Fields, Schema};
 use datafusion_sql::sqlparser::ast::{
     AccessExpr, Expr, FunctionArguments, Ident, Query, Value, VisitMut, VisitorMut,
 };
+use tidegate_change::spec::Dialect;
 use tidegate_change::{Code, Error, Result};
 
 use crate::catalog::Catalog;
 use crate::parse::{invalid, quoted};
+use crate::spark::syntax::{AGGREGATE_CARRIER, LAMBDA_PREFIX};
 
 /// Replaces every name by the exact name of a column (or of a member below one), quoted, and returns
 /// the positions of the columns that are used.
-pub(crate) fn resolve(sql: &str, tree: &mut Expr, schema: &Schema) -> Result<BTreeSet<usize>> {
+pub(crate) fn resolve(
+    dialect: Dialect,
+    sql: &str,
+    tree: &mut Expr,
+    schema: &Schema,
+) -> Result<BTreeSet<usize>> {
     let mut resolver = Resolver {
+        dialect,
         sql,
         schema,
         used: BTreeSet::new(),
@@ -27,6 +35,7 @@ pub(crate) fn resolve(sql: &str, tree: &mut Expr, schema: &Schema) -> Result<BTr
 }
 
 struct Resolver<'a> {
+    dialect: Dialect,
     sql: &'a str,
     schema: &'a Schema,
     used: BTreeSet<usize>,
@@ -49,7 +58,13 @@ impl VisitorMut for Resolver<'_> {
 
 impl Resolver<'_> {
     fn rewrite(&mut self, expr: &mut Expr) -> Result<()> {
+        let is_spark = self.dialect == Dialect::Spark;
         match expr {
+            Expr::Identifier(ident) if is_spark && ident.value.starts_with(LAMBDA_PREFIX) => Ok(()),
+            Expr::Lambda(_) if is_spark => Ok(()),
+            Expr::Function(call) if is_spark && call.name.to_string() == AGGREGATE_CARRIER => {
+                Err(self.row_only("an aggregate function"))
+            }
             Expr::Identifier(ident) => self.column(ident).map(|_| ()),
             Expr::CompoundIdentifier(path) => self.path(path),
             Expr::CompoundFieldAccess { access_chain, .. } => {
@@ -122,6 +137,10 @@ impl Resolver<'_> {
         let mut parent = first.value.clone();
         for member in members {
             let DataType::Struct(fields) = data_type else {
+                // Spark also looks into arrays and maps.
+                if self.dialect == Dialect::Spark && data_type.is_nested() {
+                    break;
+                }
                 let what = format!(
                     "column {parent} is not a struct and has no field {}",
                     member.value
@@ -173,10 +192,13 @@ impl Resolver<'_> {
         );
         let error = Error::new(Code::UnknownColumn, message);
         if place == "unambiguous" {
-            return error.with_hint(format!(
-                "write \"{}\" in the exact case, in double quotes",
-                ident.value
-            ));
+            return error.with_hint(match self.dialect {
+                Dialect::Legacy => format!(
+                    "write \"{}\" in the exact case, in double quotes",
+                    ident.value
+                ),
+                Dialect::Spark => format!("write {} in the exact case", ident.value),
+            });
         }
         match nearest(fields, &ident.value) {
             Some(name) => error.with_hint(format!("did you mean {name:?}?")),

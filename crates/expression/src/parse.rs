@@ -1,11 +1,14 @@
 //! Text to syntax tree, within bounds that keep recursion over the tree shallow.
 
 use datafusion_sql::sqlparser::ast::Expr;
-use datafusion_sql::sqlparser::dialect::GenericDialect;
+use datafusion_sql::sqlparser::dialect::{Dialect as Grammar, GenericDialect};
 use datafusion_sql::sqlparser::keywords::Keyword;
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::{Token, Tokenizer};
+use tidegate_change::spec::Dialect;
 use tidegate_change::{Code, Error, Result};
+
+use crate::spark::syntax::{self, Databricks};
 
 /// Longest expression, bytes.
 const TEXT_BYTES_MAX: usize = 64 << 10;
@@ -26,15 +29,22 @@ pub(crate) struct Parsed {
 }
 
 /// Reads one expression.
-pub(crate) fn parse(sql: &str) -> Result<Parsed> {
+pub(crate) fn parse(dialect: Dialect, sql: &str) -> Result<Parsed> {
     if sql.len() > TEXT_BYTES_MAX {
         let message = format!("an expression of {} bytes is longer than 64 KiB", sql.len());
         return Err(Error::new(Code::InvalidExpression, message));
     }
-    let dialect = GenericDialect {};
-    let tokens = Tokenizer::new(&dialect, sql)
-        .tokenize_with_location()
-        .map_err(|e| invalid(sql, &e.to_string()))?;
+    let (grammar, tokens): (&dyn Grammar, _) = match dialect {
+        Dialect::Legacy => (
+            &GenericDialect,
+            Tokenizer::new(&GenericDialect, sql).tokenize_with_location(),
+        ),
+        Dialect::Spark => (&Databricks, syntax::tokenize(sql)),
+    };
+    let mut tokens = tokens.map_err(|e| invalid(sql, &e.to_string()))?;
+    if dialect == Dialect::Spark {
+        syntax::for_parser(&mut tokens);
+    }
     let operators = tokens.iter().filter(|t| is_operator(&t.token)).count();
     if operators > OPERATORS_MAX {
         let message =
@@ -46,7 +56,7 @@ pub(crate) fn parse(sql: &str) -> Result<Parsed> {
     if nesting(tokens.iter().map(|t| &t.token)) >= RECURSION_LIMIT {
         return Err(invalid(sql, "nested too deeply"));
     }
-    let mut parser = Parser::new(&dialect).with_tokens_with_locations(tokens);
+    let mut parser = Parser::new(grammar).with_tokens_with_locations(tokens);
     let tree = parser.parse_expr().map_err(|e| refused(sql, e))?;
     match parser.peek_token() {
         end if end.token == Token::EOF => Ok(Parsed { tree, operators }),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use datafusion::execution::memory_pool::FairSpillPool;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
-use datafusion::execution::{FunctionRegistry, SessionState, SessionStateBuilder};
+use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::prelude::SessionConfig;
 use futures::future::BoxFuture;
 use futures::{FutureExt, stream};
@@ -18,7 +18,6 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::error::from_datafusion;
-use crate::functions::FloatsWin;
 
 /// Planning recurses over the statement. Only the touched part of a stack uses memory.
 const STACK_BYTES: usize = 128 << 20;
@@ -73,15 +72,11 @@ pub(crate) fn session_state(memory_bytes: u64, spill: Option<PathBuf>) -> Result
     execution.time_zone = Some("UTC".to_owned());
     execution.sort_spill_reservation_bytes = execution.sort_spill_reservation_bytes.min(share);
     let runtime = runtime.build_arc().map_err(from_datafusion)?;
-    let mut state = SessionStateBuilder::new()
+    Ok(SessionStateBuilder::new()
         .with_config(config)
         .with_runtime_env(runtime)
         .with_default_features()
-        .build();
-    state
-        .register_function_rewrite(Arc::new(FloatsWin))
-        .map_err(from_datafusion)?;
-    Ok(state)
+        .build())
 }
 
 /// When a statement must end.

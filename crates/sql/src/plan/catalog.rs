@@ -11,17 +11,21 @@ use datafusion::common::{
 use datafusion::config::ConfigOptions;
 use datafusion::datasource::provider_as_source;
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::planner::{ContextProvider, ExprPlanner, TypePlanner};
+use datafusion::logical_expr::planner::{
+    ContextProvider, ExprPlanner, RelationPlanner, TypePlanner,
+};
 use datafusion::logical_expr::{
     AggregateUDF, Expr, HigherOrderUDF, LogicalPlan, ScalarUDF, TableSource, WindowUDF,
 };
 use datafusion::sql::planner::{NullOrdering, ParserOptions, PlannerContext, SqlToRel};
 use datafusion::sql::sqlparser::ast;
 use tidegate_change::{Error, Result};
+use tidegate_expression::spark::syntax::lower;
+use tidegate_expression::spark::{Resolver, carrier, function_names};
 
 use super::operators::SparkOperators;
 use crate::error::from_datafusion;
-use crate::functions::{Function, widened};
+use crate::functions::Function;
 use crate::syntax::types::arrow_type;
 
 pub(super) struct Catalog<'a> {
@@ -29,6 +33,7 @@ pub(super) struct Catalog<'a> {
     tables: HashMap<String, Arc<dyn TableProvider>>,
     parameters: &'a [ScalarValue],
     planners: Vec<Arc<dyn ExprPlanner>>,
+    operators: [Arc<dyn RelationPlanner>; 1],
 }
 
 impl<'a> Catalog<'a> {
@@ -38,12 +43,13 @@ impl<'a> Catalog<'a> {
         parameters: &'a [ScalarValue],
     ) -> Self {
         let mut planners = state.expr_planners().to_vec();
-        planners.insert(0, Arc::new(SparkOperators));
+        planners.insert(0, Arc::new(Resolver));
         Self {
             state,
             tables,
             parameters,
             planners,
+            operators: [Arc::new(SparkOperators)],
         }
     }
 
@@ -56,7 +62,8 @@ impl<'a> Catalog<'a> {
         SqlToRel::new_with_options(self, options)
     }
 
-    pub(super) fn subquery(&self, tree: ast::Expr) -> Result<LogicalPlan> {
+    pub(super) fn subquery(&self, mut tree: ast::Expr) -> Result<LogicalPlan> {
+        lower(&mut tree)?;
         let ast::Expr::Subquery(query) = tree else {
             return Err(Error::internal("expected a query"));
         };
@@ -65,7 +72,8 @@ impl<'a> Catalog<'a> {
             .map_err(from_datafusion)
     }
 
-    pub(super) fn expression(&self, tree: ast::Expr, schema: &DFSchema) -> Result<Expr> {
+    pub(super) fn expression(&self, mut tree: ast::Expr, schema: &DFSchema) -> Result<Expr> {
+        lower(&mut tree)?;
         self.planner()
             .sql_to_expr(tree, schema, &mut PlannerContext::new())
             .map_err(from_datafusion)
@@ -84,20 +92,20 @@ impl ContextProvider for Catalog<'_> {
         &self.planners
     }
 
+    fn get_relation_planners(&self) -> &[Arc<dyn RelationPlanner>] {
+        &self.operators
+    }
+
     fn get_type_planner(&self) -> Option<Arc<dyn TypePlanner>> {
         Some(Arc::new(TableTypes))
     }
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
-        match Function::named(name, self.parameters) {
-            Some(function) => Some(Arc::new(function.udf())),
-            None => self
-                .state
-                .scalar_functions()
-                .get(name)
-                .cloned()
-                .map(widened),
-        }
+        let parameter =
+            || Function::parameter(name, self.parameters).map(|function| Arc::new(function.udf()));
+        carrier(name)
+            .or_else(parameter)
+            .or_else(|| self.state.scalar_functions().get(name).cloned())
     }
 
     fn get_higher_order_meta(&self, name: &str) -> Option<Arc<HigherOrderUDF>> {
@@ -121,7 +129,13 @@ impl ContextProvider for Catalog<'_> {
     }
 
     fn udf_names(&self) -> Vec<String> {
-        self.state.scalar_functions().keys().cloned().collect()
+        let own = function_names().map(str::to_owned);
+        self.state
+            .scalar_functions()
+            .keys()
+            .cloned()
+            .chain(own)
+            .collect()
     }
 
     fn higher_order_function_names(&self) -> Vec<String> {

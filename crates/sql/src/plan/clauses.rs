@@ -34,7 +34,6 @@ pub(super) fn check_select(select: &Select) -> Result<()> {
     let clauses = [
         (select.into.is_some(), "SELECT INTO"),
         (select.top.is_some(), "TOP"),
-        (!select.lateral_views.is_empty(), "LATERAL VIEW"),
         (select.prewhere.is_some(), "PREWHERE"),
         (!select.connect_by.is_empty(), "CONNECT BY"),
         (!select.cluster_by.is_empty(), "CLUSTER BY in a query"),
@@ -59,6 +58,10 @@ pub(super) fn check_relation(relation: &TableFactor) -> Result<()> {
         TableFactor::Table { partitions, .. } if !partitions.is_empty() => "PARTITION",
         TableFactor::Table { .. }
         | TableFactor::Derived { .. }
+        | TableFactor::Function {
+            with_ordinality: false,
+            ..
+        }
         | TableFactor::NestedJoin { .. } => return Ok(()),
         TableFactor::Pivot { .. } => "PIVOT",
         TableFactor::Unpivot { .. } => "UNPIVOT",
@@ -77,7 +80,6 @@ pub(super) fn check_expression(expression: &Expr) -> Result<()> {
     };
     let clause = match expression {
         Expr::Collate { .. } => "COLLATE",
-        Expr::JsonAccess { .. } => "the : operator (use get_json_object or from_json)",
         Expr::Cast {
             format: Some(_), ..
         } => "FORMAT in CAST",

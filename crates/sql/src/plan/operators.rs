@@ -1,116 +1,285 @@
-//! Operators whose result differs between DataFusion and Spark, depending on the types of their operands.
+//! Relational operators whose rows or types differ between DataFusion and Spark: set operations, `VALUES` and
+//! lateral generators. `rewrite` gives them the forms that this planner recognizes.
 
-use arrow::datatypes::{DataType, Field};
-use datafusion::common::{Column, DFSchema, Result, ScalarValue, TableReference};
-use datafusion::functions::core::expr_fn::{get_field, greatest};
-use datafusion::logical_expr::planner::{
-    ExprPlanner, PlannerResult, RawBinaryExpr, RawFieldAccessExpr,
+use std::collections::HashSet;
+
+use arrow::datatypes::DataType;
+use datafusion::common::{
+    Column, DFSchema, NullHandling, Result, TableReference, UnnestOptions, plan_err,
 };
-use datafusion::logical_expr::{Expr, ExprSchemable, GetFieldAccess, cast, lit};
-use datafusion::sql::sqlparser::ast::BinaryOperator as Operator;
+use datafusion::functions::core::expr_fn::get_field;
+use datafusion::functions_window::expr_fn::row_number;
+use datafusion::logical_expr::planner::{
+    PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning,
+};
+use datafusion::logical_expr::{Expr, ExprFunctionExt, LogicalPlan, LogicalPlanBuilder, ident};
+use datafusion::sql::sqlparser::ast::{
+    FunctionArg, FunctionArgExpr, Query, SetExpr, SetOperator, SetQuantifier, TableFactor, Values,
+};
+use tidegate_expression::spark::Typed;
 
-use crate::functions::{Arithmetic, Function};
+use super::columns::unique;
+
+/// Starts the alias of a subquery that is a set operation or `VALUES`. The rest is the prefix of unnamed columns.
+pub(super) const ROWS: &str = "__rows_";
+/// Numbers equal rows, or holds a generator's rows.
+const SCRATCH: &str = "__scratch";
+
+type Context<'a> = &'a mut dyn RelationPlannerContext;
 
 #[derive(Debug)]
 pub(super) struct SparkOperators;
 
-impl ExprPlanner for SparkOperators {
-    fn plan_binary_op(
+impl RelationPlanner for SparkOperators {
+    fn plan_relation(
         &self,
-        raw: RawBinaryExpr,
-        schema: &DFSchema,
-    ) -> Result<PlannerResult<RawBinaryExpr>> {
-        if matches!(
-            raw.op,
-            Operator::And | Operator::Or | Operator::StringConcat
-        ) {
-            return Ok(PlannerResult::Original(raw));
-        }
-        // DataFusion reports an unknown column later, with its position.
-        let (Ok(a), Ok(b)) = (raw.left.get_type(schema), raw.right.get_type(schema)) else {
-            return Ok(PlannerResult::Original(raw));
-        };
-        let RawBinaryExpr { op, left, right } = raw;
-        let are_integers = a.is_integer() && b.is_integer();
-        let has_float = a.is_numeric() && b.is_numeric() && (a.is_floating() || b.is_floating());
-        let arithmetic = match op {
-            Operator::Plus if are_integers => Arithmetic::Add,
-            Operator::Minus if are_integers => Arithmetic::Subtract,
-            Operator::Multiply if are_integers => Arithmetic::Multiply,
-            Operator::MyIntegerDivide if are_integers => Arithmetic::IntegerDivide,
-            Operator::Divide if are_integers || has_float => Arithmetic::Divide,
-            _ => {
-                let (left, right) = (beside(left, &a, &b), beside(right, &b, &a));
-                return Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }));
+        relation: TableFactor,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<RelationPlanning> {
+        let plan = match relation {
+            TableFactor::Derived {
+                mut subquery,
+                alias: Some(alias),
+                ..
+            } if alias.name.value.starts_with(ROWS) => {
+                let empty = SetExpr::Values(Values {
+                    explicit_row: false,
+                    value_keyword: false,
+                    rows: Vec::new(),
+                });
+                let body = std::mem::replace(&mut *subquery.body, empty);
+                rows(body, &subquery, &alias.name.value[ROWS.len()..], context)?
             }
-        };
-        Ok(PlannerResult::Planned(
-            Function::Arithmetic(arithmetic).call(vec![left, right]),
-        ))
-    }
-
-    fn plan_field_access(
-        &self,
-        mut raw: RawFieldAccessExpr,
-        schema: &DFSchema,
-    ) -> Result<PlannerResult<RawFieldAccessExpr>> {
-        match (&mut raw.field_access, raw.expr.get_type(schema)) {
-            // Spark counts elements from 0.
-            (GetFieldAccess::ListIndex { key }, Ok(DataType::List(_))) => {
-                **key = greatest(vec![std::mem::take(key.as_mut()) + lit(1_i64), lit(0_i64)]);
+            generator @ TableFactor::Function { .. } => {
+                generate(LogicalPlanBuilder::empty(true).build()?, generator, context)?
             }
-            (
-                GetFieldAccess::NamedStructField {
-                    name: ScalarValue::Utf8(Some(name)),
-                },
-                Ok(parent),
-            ) => {
-                if let Some(field) = member(&parent, name) {
-                    name.clone_from(field.name());
+            TableFactor::NestedJoin {
+                mut table_with_joins,
+                alias,
+            } => {
+                let last = table_with_joins
+                    .joins
+                    .pop_if(|join| matches!(join.relation, TableFactor::Function { .. }));
+                let input = TableFactor::NestedJoin {
+                    table_with_joins,
+                    alias,
+                };
+                match last {
+                    Some(join) => generate(context.plan(input)?, join.relation, context)?,
+                    None => return Ok(RelationPlanning::Original(Box::new(input))),
                 }
             }
-            _ => {}
-        }
-        Ok(PlannerResult::Original(raw))
-    }
-
-    fn plan_compound_identifier(
-        &self,
-        field: &Field,
-        qualifier: Option<&TableReference>,
-        names: &[String],
-    ) -> Result<PlannerResult<Vec<Expr>>> {
-        let mut value = Expr::Column(Column::from((qualifier, field)));
-        let mut field = Some(field);
-        for name in names {
-            field = field.and_then(|parent| member(parent.data_type(), name));
-            value = get_field(value, field.map_or(name, Field::name).as_str());
-        }
-        Ok(PlannerResult::Planned(value))
+            other => return Ok(RelationPlanning::Original(Box::new(other))),
+        };
+        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(
+            plan, None,
+        ))))
     }
 }
 
-/// Converts an operand where DataFusion would choose a common type that loses range, or compare numbers as text.
-fn beside(value: Expr, own: &DataType, other: &DataType) -> Expr {
-    match (own, other) {
-        (DataType::Decimal128(..), _) if other.is_floating() => cast(value, DataType::Float64),
-        (DataType::Utf8 | DataType::Date32, DataType::Timestamp(..)) => cast(value, other.clone()),
-        (DataType::Utf8, _) if other.is_integer() => cast(value, DataType::Int64),
-        (DataType::Utf8, _) if other.is_floating() => cast(value, DataType::Float64),
-        _ => value,
+/// Whether [`SparkOperators`] plans this body of a query.
+pub(super) fn plans(body: &SetExpr) -> bool {
+    use SetQuantifier as Q;
+    matches!(
+        body,
+        SetExpr::Values(_)
+            | SetExpr::SetOperation {
+                set_quantifier: Q::All | Q::Distinct | Q::None,
+                ..
+            }
+    )
+}
+
+/// `shell` is a query without clauses.
+fn rows(body: SetExpr, shell: &Query, prefix: &str, context: Context<'_>) -> Result<LogicalPlan> {
+    let is_own = plans(&body);
+    match body {
+        SetExpr::Values(own) => values(own, prefix, context),
+        SetExpr::SetOperation {
+            left,
+            op,
+            set_quantifier,
+            right,
+        } if is_own => {
+            let (left, right) = (
+                rows(*left, shell, prefix, context)?,
+                rows(*right, shell, prefix, context)?,
+            );
+            combine(op, set_quantifier == SetQuantifier::All, left, right)
+        }
+        other => {
+            let subquery = Box::new(Query {
+                body: Box::new(other),
+                ..shell.clone()
+            });
+            context.plan(TableFactor::Derived {
+                lateral: false,
+                subquery,
+                alias: None,
+                sample: None,
+            })
+        }
     }
 }
 
-fn member<'a>(parent: &'a DataType, name: &str) -> Option<&'a Field> {
-    let DataType::Struct(fields) = parent else {
-        return None;
+/// Casts the cells of each column to their common type.
+fn unify(rows: &[Vec<Typed>]) -> Result<Vec<Vec<Expr>>> {
+    let width = rows.first().map_or(0, Vec::len);
+    if let Some(other) = rows.iter().find(|row| row.len() != width) {
+        return plan_err!(
+            "expected {width} columns in each row or query, found {}",
+            other.len()
+        );
+    }
+    let types = (0..width)
+        .map(|column| Typed::common(rows.iter().map(|row| &row[column])))
+        .collect::<Result<Vec<_>>>()?;
+    let convert = |row: &Vec<Typed>| {
+        row.iter()
+            .zip(&types)
+            .map(|(cell, to)| Ok(cell.to(to)?.expr))
+            .collect()
     };
-    let exact = fields.iter().find(|field| field.name() == name);
-    exact
-        .or_else(|| {
-            fields
-                .iter()
-                .find(|field| field.name().eq_ignore_ascii_case(name))
-        })
-        .map(AsRef::as_ref)
+    rows.iter().map(convert).collect()
+}
+
+fn values(values: Values, prefix: &str, context: Context<'_>) -> Result<LogicalPlan> {
+    let (mut rows, no_columns) = (Vec::new(), DFSchema::empty());
+    for row in values.rows {
+        let cells = row
+            .content
+            .into_iter()
+            .map(|cell| Typed::of(context.sql_to_expr(cell, &no_columns)?, &no_columns));
+        rows.push(cells.collect::<Result<_>>()?);
+    }
+    let plan = LogicalPlanBuilder::values(unify(&rows)?)?;
+    let columns = (1..)
+        .zip(plan.schema().columns())
+        .map(|(number, column)| Expr::Column(column).alias(format!("{prefix}{number}")));
+    plan.project(columns)?.build()
+}
+
+fn combine(
+    operator: SetOperator,
+    keeps_duplicates: bool,
+    left: LogicalPlan,
+    right: LogicalPlan,
+) -> Result<LogicalPlan> {
+    let typed = |side: &LogicalPlan| {
+        let columns = side.schema().columns().into_iter();
+        columns
+            .map(|column| Typed::of(Expr::Column(column), side.schema()))
+            .collect::<Result<Vec<_>>>()
+    };
+    let mut taken = HashSet::new();
+    let names: Vec<_> = left
+        .schema()
+        .fields()
+        .iter()
+        .map(|field| unique(field.name(), &mut taken))
+        .collect();
+    let mut converted = unify(&[typed(&left)?, typed(&right)?])?.into_iter();
+    let columns = || names.iter().map(ident).collect::<Vec<_>>();
+    let is_counted = keeps_duplicates && operator != SetOperator::Union;
+    let mut prepare = |side: LogicalPlan, alias: &str| {
+        let cells = converted
+            .next()
+            .into_iter()
+            .flatten()
+            .zip(&names)
+            .map(|(cell, name)| cell.alias(name));
+        let mut side = LogicalPlanBuilder::from(side).project(cells)?;
+        // With the copies of a row numbered, each copy on the right matches one on the left.
+        if is_counted {
+            side = side.window([row_number().partition_by(columns()).build()?.alias(SCRATCH)])?;
+        }
+        if operator == SetOperator::Union {
+            side.build()
+        } else {
+            side.alias(alias)?.build()
+        }
+    };
+    let (left, right) = (prepare(left, "__left")?, prepare(right, "__right")?);
+    let combined = match operator {
+        SetOperator::Union if keeps_duplicates => {
+            return LogicalPlanBuilder::from(left).union(right)?.build();
+        }
+        SetOperator::Union => {
+            return LogicalPlanBuilder::from(left)
+                .union_distinct(right)?
+                .build();
+        }
+        SetOperator::Intersect => LogicalPlanBuilder::intersect(left, right, keeps_duplicates)?,
+        SetOperator::Except | SetOperator::Minus => {
+            LogicalPlanBuilder::except(left, right, keeps_duplicates)?
+        }
+    };
+    LogicalPlanBuilder::from(combined)
+        .project(columns())?
+        .build()
+}
+
+/// Repeats each input row for the rows of `unnest(array of structs)` or `unnest_outer(…)`.
+fn generate(
+    input: LogicalPlan,
+    generator: TableFactor,
+    context: Context<'_>,
+) -> Result<LogicalPlan> {
+    let TableFactor::Function {
+        name,
+        mut args,
+        alias,
+        ..
+    } = generator
+    else {
+        return plan_err!("expected a generator");
+    };
+    let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(rows))) = args.pop() else {
+        return plan_err!("expected the rows of a generator");
+    };
+    let rows = context.sql_to_expr(rows, input.schema())?;
+    let kept: Vec<_> = input
+        .schema()
+        .columns()
+        .into_iter()
+        .map(Expr::Column)
+        .collect();
+    let nulls = if name.to_string().ends_with("outer") {
+        NullHandling::PreserveAndExpandEmpty
+    } else {
+        NullHandling::Drop
+    };
+    let plan = LogicalPlanBuilder::from(input)
+        .project(kept.iter().cloned().chain([rows.alias(SCRATCH)]))?
+        .unnest_column_with_options(
+            Column::from_name(SCRATCH),
+            UnnestOptions::new().with_null_handling(nulls),
+        )?;
+    let DataType::Struct(fields) = plan
+        .schema()
+        .field_with_unqualified_name(SCRATCH)?
+        .data_type()
+        .clone()
+    else {
+        return plan_err!("expected the rows of a generator");
+    };
+    let aliases = alias.as_ref().map_or(&[][..], |alias| &alias.columns);
+    if !aliases.is_empty() && aliases.len() != fields.len() {
+        return plan_err!(
+            "expected {} aliases for the generated columns, found {}",
+            fields.len(),
+            aliases.len()
+        );
+    }
+    let qualifier = alias
+        .as_ref()
+        .map(|alias| TableReference::bare(alias.name.value.to_ascii_lowercase()));
+    let generated = fields.iter().enumerate().map(|(index, field)| {
+        let name = aliases
+            .get(index)
+            .map_or_else(|| field.name(), |alias| &alias.name.value);
+        get_field(ident(SCRATCH), field.name().as_str())
+            .alias_qualified(qualifier.clone(), name.to_ascii_lowercase())
+    });
+    plan.project(kept.into_iter().chain(generated))?.build()
 }

@@ -5,20 +5,22 @@ use std::sync::Arc;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{DFSchema, ScalarValue};
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result as PlanResult, ScalarValue};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::physical_plan::{ExecutionPlan, displayable, execute_stream};
 use datafusion::sql::sqlparser::ast;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use serde_json::json;
 use tidegate_change::{Error, Result};
-use tidegate_expression::expanded_size;
+use tidegate_expression::spark::guard_constants;
 use tidegate_query::Rows;
 
 use super::Planner;
 use super::columns::unique;
+use super::size;
 use super::streams::outside_of_flow;
 use crate::error::{from_arrow, from_datafusion};
 use crate::functions::{convert, table_type};
@@ -30,9 +32,15 @@ impl Planner<'_> {
         plan: &'b LogicalPlan,
     ) -> BoxFuture<'b, Result<Arc<dyn ExecutionPlan>>> {
         Box::pin(async move {
-            check_size(plan)?;
+            size::check(plan)?;
+            let plan = self
+                .state
+                .optimize(plan)
+                .and_then(guarded)
+                .map_err(from_datafusion)?;
             self.state
-                .create_physical_plan(plan)
+                .query_planner()
+                .create_physical_plan(&plan, &*self.state)
                 .await
                 .map_err(from_datafusion)
         })
@@ -57,6 +65,7 @@ impl Planner<'_> {
 
     /// The plan with its final types: those of `UNION` and `CASE` are only known after type coercion.
     pub(crate) fn coerced(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
+        size::check(&plan)?;
         self.state
             .analyzer()
             .execute_and_check(plan, self.state.config_options(), |_, _| {})
@@ -129,10 +138,20 @@ impl Planner<'_> {
     }
 }
 
-/// Rejects expressions that grow exponentially when the optimizer rewrites them.
-fn check_size(plan: &LogicalPlan) -> Result<()> {
-    let check = |expression: &Expr| expanded_size(expression).map(|_| TreeNodeRecursion::Continue);
-    plan.apply_with_subqueries(|node| node.apply_expressions(check))
-        .map(drop)
-        .map_err(from_datafusion)
+/// Bounds the large constants that a projection or an aggregate would copy for each row.
+fn guarded(plan: LogicalPlan) -> PlanResult<LogicalPlan> {
+    let guarded = plan.transform_up_with_subqueries(|node| {
+        if !matches!(
+            node,
+            LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Filter(_)
+        ) {
+            return Ok(Transformed::no(node));
+        }
+        let names = NamePreserver::new(&node);
+        node.map_expressions(|expression| {
+            let name = names.save(&expression);
+            Ok(guard_constants(expression)?.update_data(|guarded| name.restore(guarded)))
+        })
+    });
+    Ok(guarded?.data)
 }

@@ -1,9 +1,9 @@
 //! A query or expression as tokens, which keep their positions and can be written back as text exactly.
 
 use datafusion::sql::sqlparser::ast::{Expr, Query};
-use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use tidegate_change::Result;
+use tidegate_expression::spark::syntax::for_parser;
 
 use super::cursor::Cursor;
 use super::lexer::tokenize;
@@ -36,17 +36,9 @@ impl Fragment {
         self.unquoted().whole(|parser| parser.parse_expr())
     }
 
-    /// Backticks do not make a name case-sensitive, whereas DataFusion only folds the case of unquoted names.
     fn unquoted(&self) -> Cursor {
         let mut tokens = self.0.clone();
-        for token in &mut tokens {
-            if let Token::Word(word) = &mut token.token
-                && !word.value.starts_with('@')
-                && word.quote_style.take().is_some()
-            {
-                word.keyword = Keyword::NoKeyword;
-            }
-        }
+        for_parser(&mut tokens);
         Cursor::new(tokens)
     }
 
@@ -72,6 +64,9 @@ impl Fragment {
     pub(crate) fn to_spec_sql(&self, column: &dyn Fn(&str) -> Option<String>) -> String {
         self.render(&|token| match token {
             Token::SingleQuotedString(text) => format!("'{}'", text.replace('\'', "''")),
+            Token::Word(word) if word.quote_style.is_none() && is_long(&word.value) => {
+                word.value.replace(['l', 'L'], "")
+            }
             Token::Word(word) => {
                 let name = column(&word.value).unwrap_or_else(|| word.value.clone());
                 match word.quote_style {
@@ -88,6 +83,12 @@ impl Fragment {
         parts.dedup_by(|a, b| a == " " && b == " ");
         parts.concat().trim().to_owned()
     }
+}
+
+/// Whether a word is a literal such as `10L`.
+fn is_long(word: &str) -> bool {
+    word.strip_suffix(['l', 'L'])
+        .is_some_and(|digits| digits.parse::<u64>().is_ok())
 }
 
 pub(crate) fn quote_name(name: &str) -> String {

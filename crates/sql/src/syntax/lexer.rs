@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 
 use datafusion::sql::sqlparser::keywords::{Keyword, RESERVED_FOR_TABLE_ALIAS};
-use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Whitespace};
 use tidegate_change::Result;
+use tidegate_expression::spark::syntax;
 
-use super::dialect::Databricks;
 use crate::error::{at, invalid};
 
 /// `STREAM(name)` and `STREAM name` become `__stream__.name`.
@@ -20,7 +20,7 @@ const CHAIN_TOKENS_MAX: usize = 2_000;
 const QUERIES_MAX: usize = 500;
 
 pub(super) fn raw_tokens(text: &str) -> Result<Vec<TokenWithSpan>> {
-    let tokens = Tokenizer::new(&Databricks, text).tokenize_with_location();
+    let tokens = syntax::tokenize(text);
     tokens.map_err(|error| at(error.location, invalid(error.message.to_lowercase())))
 }
 
@@ -46,9 +46,6 @@ pub(super) fn tokenize(text: &str, line_offset: u64) -> Result<Vec<TokenWithSpan
                 parameters += 1;
                 push(Token::Placeholder(format!("${parameters}")));
             }
-            Token::Word(word) if word.quote_style.is_none() && is_long(&word.value) => {
-                push(Token::Number(word.value.replace(['l', 'L'], ""), false));
-            }
             Token::LParen if take_history(&mut rest) => {
                 raw_tokens(&format!("(SELECT * FROM {HISTORY}."))?
                     .into_iter()
@@ -73,12 +70,6 @@ pub(super) fn tokenize(text: &str, line_offset: u64) -> Result<Vec<TokenWithSpan
 
 pub(super) fn is_word(token: &Token, word: &str) -> bool {
     matches!(token, Token::Word(own) if own.quote_style.is_none() && own.value.eq_ignore_ascii_case(word))
-}
-
-/// Whether a word is a literal such as `10L`.
-fn is_long(word: &str) -> bool {
-    word.strip_suffix(['l', 'L'])
-        .is_some_and(|digits| digits.parse::<u64>().is_ok())
 }
 
 /// Takes `DESCRIBE HISTORY`, up to the name that follows.

@@ -1,20 +1,30 @@
-//! The walks over a syntax tree. They share one visitor, because each visitor type compiles the whole grammar again.
+//! The two walks over a syntax tree. The first collects its relations. Once they are open, the second reshapes each
+//! `select` for DataFusion. They share one visitor, because each visitor type compiles the whole grammar again.
 
+mod generators;
+mod joins;
+mod select;
+mod wildcards;
+
+use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArg, Ident, ObjectName, Query, Select, Spanned, Statement, TableAlias,
+    Expr, FunctionArg, Ident, ObjectName, Query, Select, SetExpr, Spanned, Statement, TableAlias,
     TableFactor, TableVersion, Value, ValueWithSpan, VisitMut, VisitorMut, With,
 };
 use datafusion::sql::sqlparser::tokenizer::Location;
 use tidegate_change::{Error, Result};
 
 use super::catalog::Catalog;
-use super::{clauses, columns};
+use super::size::Expansion;
+use super::{clauses, columns, operators};
 use crate::error::{at, invalid, unsupported};
-use crate::functions::spark;
+use crate::functions::parameter;
 use crate::syntax::statement::Name;
 use crate::syntax::{Fragment, STREAM};
+pub(super) use generators::is_generator;
+use select::{Definitions, Probe};
 
 /// A table, view or table function in a `FROM` clause.
 pub(super) struct Relation {
@@ -34,28 +44,33 @@ pub(super) struct Found {
     pub(super) relations: Vec<Relation>,
     /// Column aliases, outermost first.
     pub(super) aliases: Vec<String>,
-    pub(super) has_struct_wildcards: bool,
+    pub(super) size: Expansion,
 }
 
 enum Walk<'a> {
     Collect {
         parameters: usize,
     },
-    ExpandStructs(&'a Catalog<'a>),
-    /// Replaces `$1`, `$2` and so on in the template of a function.
-    Substitute(Vec<Option<Expr>>),
+    Reshape {
+        catalog: &'a Catalog<'a>,
+        spellings: &'a HashMap<String, String>,
+    },
 }
 
 /// The CTEs of a query, and how many of them have been visited and are in scope.
 struct Scope {
     with: Option<With>,
     visited: usize,
+    /// What the names in its `ORDER BY` may stand for.
+    definitions: Definitions,
 }
 
 pub(super) struct Rewriter<'a> {
     walk: Walk<'a>,
     scopes: Vec<Scope>,
     found: Found,
+    /// Whether the statement calls a column of `VALUES` `column1`, as DataFusion does, instead of `col1`.
+    has_long_names: bool,
 }
 
 impl<'a> Rewriter<'a> {
@@ -63,15 +78,23 @@ impl<'a> Rewriter<'a> {
         Self::run(tree, Walk::Collect { parameters })
     }
 
-    pub(super) fn expand_structs(tree: &mut Expr, catalog: &'a Catalog<'a>) -> Result<Vec<String>> {
-        Ok(Self::run(tree, Walk::ExpandStructs(catalog))?.aliases)
+    /// Returns the names of the columns that it adds.
+    pub(super) fn reshape(
+        tree: &mut Expr,
+        catalog: &'a Catalog<'a>,
+        spellings: &'a HashMap<String, String>,
+    ) -> Result<Vec<String>> {
+        Ok(Self::run(tree, Walk::Reshape { catalog, spellings })?.aliases)
     }
 
     fn run(tree: &mut Expr, walk: Walk<'a>) -> Result<Found> {
+        let has_long_names = matches!(walk, Walk::Reshape { .. })
+            && columns::has_long_value_names(&tree.to_string());
         let mut rewriter = Self {
             walk,
             scopes: Vec::new(),
             found: Found::default(),
+            has_long_names,
         };
         match tree.visit(&mut rewriter) {
             ControlFlow::Continue(()) => Ok(rewriter.found),
@@ -107,9 +130,11 @@ impl<'a> Rewriter<'a> {
         matches!(name, [name] if ctes.any(|cte| cte.alias.name.value.eq_ignore_ascii_case(name)))
     }
 
-    fn relation(&mut self, factor: &mut TableFactor) -> Result<()> {
-        clauses::check_relation(factor)?;
-        if let TableFactor::Derived {
+    fn note_column_aliases(&mut self, factor: &TableFactor) {
+        if let TableFactor::Function {
+            alias: Some(alias), ..
+        }
+        | TableFactor::Derived {
             alias: Some(alias), ..
         }
         | TableFactor::Table {
@@ -120,6 +145,12 @@ impl<'a> Rewriter<'a> {
                 .aliases
                 .extend(alias.columns.iter().map(|column| column.name.value.clone()));
         }
+    }
+
+    fn relation(&mut self, factor: &mut TableFactor) -> Result<()> {
+        generators::recognize(factor);
+        clauses::check_relation(factor)?;
+        self.note_column_aliases(factor);
         let TableFactor::Table {
             name,
             alias,
@@ -141,6 +172,7 @@ impl<'a> Rewriter<'a> {
         parts.drain(..usize::from(is_stream));
         let is_plain = !is_stream && args.is_none() && version.is_none() && with_hints.is_empty();
         if args.is_none() && self.is_cte(&parts) {
+            self.found.size.cte(&parts.concat());
             return if is_plain {
                 Ok(())
             } else {
@@ -164,8 +196,10 @@ impl<'a> Rewriter<'a> {
                 self.found.relations.len()
             ))]);
         }
+        let key = name.to_string().to_ascii_lowercase();
+        self.found.size.relation(key.clone());
         self.found.relations.push(Relation {
-            key: name.to_string().to_ascii_lowercase(),
+            key,
             name: parts,
             start,
             is_stream,
@@ -176,40 +210,48 @@ impl<'a> Rewriter<'a> {
         Ok(())
     }
 
-    fn expression(&mut self, expression: &mut Expr) -> Result<()> {
-        if let Expr::Value(ValueWithSpan {
-            value: Value::Placeholder(name),
-            span,
-        }) = expression
-        {
-            let index = name
-                .strip_prefix('$')
-                .and_then(|number| number.parse::<usize>().ok()?.checked_sub(1));
-            let value = index.and_then(|index| match &mut self.walk {
-                Walk::Substitute(arguments) => arguments.get_mut(index)?.take(),
-                Walk::Collect { parameters } if index < *parameters => {
-                    Some(spark::parameter(index))
-                }
-                _ => None,
-            });
-            *expression = value.ok_or_else(|| {
-                at(
-                    span.start,
-                    invalid(format!("parameter {name} has no value")),
-                )
-            })?;
+    fn bind(&self, expression: &mut Expr) -> Result<()> {
+        let (
+            Expr::Value(ValueWithSpan {
+                value: Value::Placeholder(name),
+                span,
+            }),
+            Walk::Collect { parameters },
+        ) = (&*expression, &self.walk)
+        else {
+            return Ok(());
+        };
+        let index = name
+            .strip_prefix('$')
+            .and_then(|number| number.parse::<usize>().ok()?.checked_sub(1));
+        let index = index.filter(|index| index < parameters);
+        *expression = parameter(index.ok_or_else(|| {
+            at(
+                span.start,
+                invalid(format!("parameter {name} has no value")),
+            )
+        })?);
+        Ok(())
+    }
+
+    /// Moves a set operation or `VALUES` into the subquery that `operators` plans.
+    fn delegate(&self, query: &mut Query) -> Result<()> {
+        if self.collects() || !operators::plans(&query.body) {
             return Ok(());
         }
-        spark::rewrite_cast(expression);
-        if self.collects()
-            && let Some((template, arguments)) = spark::rewrite(expression)?
+        let prefix = if self.has_long_names { "column" } else { "col" };
+        let mut outer = Fragment::of(&format!(
+            "SELECT * FROM (SELECT 1) {}{prefix}",
+            operators::ROWS
+        ))?
+        .query()?;
+        if let SetExpr::Select(select) = outer.body.as_mut()
+            && let Some(TableFactor::Derived { subquery, .. }) =
+                select.from.first_mut().map(|table| &mut table.relation)
         {
-            *expression = Fragment::of(&template)?.expression()?;
-            Self::run(
-                expression,
-                Walk::Substitute(arguments.into_iter().map(Some).collect()),
-            )?;
+            std::mem::swap(&mut subquery.body, &mut query.body);
         }
+        query.body = outer.body;
         Ok(())
     }
 }
@@ -232,19 +274,26 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn pre_visit_query(&mut self, query: &mut Query) -> Step {
+        self.found.size.enter(query);
         self.scopes.push(Scope {
             with: query.with.clone(),
             visited: 0,
+            definitions: Definitions::new(),
         });
         step(clauses::check_query(query))
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> Step {
-        self.scopes.pop();
+        self.found.size.leave();
+        if let Some(scope) = self.scopes.pop() {
+            select::define_order(query, scope.definitions);
+        }
+        step(self.delegate(query))?;
         // The CTEs are the first subqueries of their query.
         if let Some(Scope {
             with: Some(with),
             visited,
+            ..
         }) = self.scopes.last_mut()
             && let Some(cte) = with.cte_tables.get_mut(*visited)
         {
@@ -255,22 +304,31 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> Step {
+        self.found.size.select();
         if self.collects() {
             self.found.aliases.extend(columns::name_items(select));
-            self.found.has_struct_wildcards |= select
-                .projection
-                .iter()
-                .any(|item| columns::struct_path(item, &select.from).is_some());
         }
         step(clauses::check_select(select))
     }
 
     fn post_visit_select(&mut self, select: &mut Select) -> Step {
-        let Walk::ExpandStructs(catalog) = self.walk else {
+        let Walk::Reshape { catalog, spellings } = self.walk else {
             return step(Ok(()));
         };
-        let names = columns::expand_structs(select, self.visible_ctes().as_ref(), catalog);
-        step(names.map(|names| self.found.aliases.extend(names)))
+        let reshaped = select::reshape(
+            select,
+            &Probe {
+                catalog,
+                with: &|| self.visible_ctes(),
+                spellings,
+            },
+        );
+        step(reshaped.map(|(names, definitions)| {
+            self.found.aliases.extend(names);
+            if let Some(scope) = self.scopes.last_mut() {
+                scope.definitions = definitions;
+            }
+        }))
     }
 
     fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> Step {
@@ -282,24 +340,10 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn pre_visit_expr(&mut self, expression: &mut Expr) -> Step {
-        if let Expr::Struct { values, .. } = expression {
-            for (number, value) in (1..)
-                .zip(values)
-                .filter(|(_, value)| !matches!(value, Expr::Named { .. }))
-            {
-                let name = columns::own_name(value)
-                    .cloned()
-                    .unwrap_or_else(|| Ident::new(format!("col{number}")));
-                *value = Expr::Named {
-                    expr: Box::new(value.clone()),
-                    name,
-                };
-            }
-        }
         step(clauses::check_expression(expression))
     }
 
     fn post_visit_expr(&mut self, expression: &mut Expr) -> Step {
-        step(self.expression(expression))
+        step(self.bind(expression))
     }
 }

@@ -1,0 +1,167 @@
+//! `from_json` and `to_json`.
+
+use arrow::datatypes::DataType;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use datafusion_common::Result;
+
+use super::{Json, is_integer, separate, write_float, write_name, write_string};
+use crate::spark::cast::{self, text};
+use crate::spark::time::{SECOND, pattern};
+use crate::spark::types::map_parts;
+use crate::spark::value::Value;
+
+/// Spark's permissive mode: a field that does not fit is NULL, and a malformed struct has only NULL fields.
+pub(in crate::spark) fn from_json(text: &str, to: &DataType) -> Value {
+    let value = Json::parse(text).and_then(|json| match (json, to) {
+        (object @ Json::Object(_), DataType::List(item))
+            if matches!(item.data_type(), DataType::Struct(_)) =>
+        {
+            typed(&Json::Array(vec![object]), to)
+        }
+        (json, _) => typed(&json, to).filter(|value| !value.is_null()),
+    });
+    match to {
+        DataType::Struct(_) if !text.trim().is_empty() => {
+            value.unwrap_or_else(|| Value::Struct(Vec::new()))
+        }
+        _ => value.into(),
+    }
+}
+
+/// None if the value does not fit the type.
+fn typed(json: &Json<'_>, to: &DataType) -> Option<Value> {
+    match (json, to) {
+        (Json::Null, _) => Some(Value::Null),
+        (_, DataType::Utf8) => Some(json.to_text().into()),
+        (Json::Bool(flag), DataType::Boolean) => Some((*flag).into()),
+        (Json::Number(digits), DataType::Timestamp(_, Some(_))) if is_integer(digits) => digits
+            .parse::<i64>()
+            .ok()?
+            .checked_mul(SECOND)
+            .map(Value::Timestamp),
+        (Json::Number(digits), _) if to.is_numeric() => cast::parse(digits, to)?.fit(to).ok(),
+        (Json::Text(text), DataType::Binary) => STANDARD.decode(text).ok().map(Value::Bytes),
+        (Json::Text(text), DataType::Decimal128(..)) => {
+            cast::parse(&text.replace(',', ""), to)?.fit(to).ok()
+        }
+        (Json::Text(text), DataType::Float32 | DataType::Float64) => {
+            let is_special = [
+                "NaN",
+                "Infinity",
+                "+Infinity",
+                "-Infinity",
+                "INF",
+                "+INF",
+                "-INF",
+            ]
+            .contains(&text.as_str());
+            cast::parse(text, to).filter(|_| is_special)
+        }
+        (Json::Text(text), DataType::Date32 | DataType::Timestamp(..)) => {
+            cast::parse(text.trim(), to)
+        }
+        (Json::Array(items), DataType::List(item)) => items
+            .iter()
+            .map(|json| typed(json, item.data_type()))
+            .collect(),
+        (Json::Object(members), DataType::Struct(fields)) => {
+            let values = fields.iter().map(|field| {
+                let mut named = members
+                    .iter()
+                    .rev()
+                    .filter(|(name, _)| name == field.name());
+                named
+                    .find_map(|(_, member)| typed(member, field.data_type()))
+                    .unwrap_or_default()
+            });
+            Some(Value::Struct(values.collect()))
+        }
+        (Json::Object(members), _) => {
+            let (_, values) = map_parts(to)?;
+            let entries = members
+                .iter()
+                .map(|(name, member)| Some((name.as_str().into(), typed(member, values)?)));
+            entries.collect::<Option<_>>().map(Value::Map)
+        }
+        _ => None,
+    }
+}
+
+pub(in crate::spark) fn to_json(
+    value: &Value,
+    data_type: &DataType,
+    keeps_nulls: bool,
+) -> Result<Value> {
+    let mut writer = Writer {
+        out: String::new(),
+        keeps_nulls,
+    };
+    writer.write(value, data_type)?;
+    Ok(writer.out.into())
+}
+
+struct Writer {
+    out: String,
+    keeps_nulls: bool,
+}
+
+impl Writer {
+    fn write(&mut self, value: &Value, data_type: &DataType) -> Result<()> {
+        let out = &mut self.out;
+        match (value, data_type) {
+            (Value::Null | Value::Bool(_) | Value::Int(_), _) => {
+                out.push_str(&text::of(value, data_type)?)
+            }
+            (Value::Float(_) | Value::Double(_), _) => {
+                write_float(&text::of(value, data_type)?, out)
+            }
+            (Value::Decimal(unscaled, scale), _) => {
+                out.push_str(&text::scientific_decimal(*unscaled, *scale))
+            }
+            (Value::Bytes(bytes), _) => write_string(&STANDARD.encode(bytes), out),
+            (Value::Timestamp(micros), DataType::Timestamp(_, zone)) => {
+                let zone = if zone.is_some() { "Z" } else { "" };
+                write_string(
+                    &(pattern::format(*micros, "yyyy-MM-dd'T'HH:mm:ss.SSS")? + zone),
+                    out,
+                );
+            }
+            (Value::List(items), DataType::List(item)) => {
+                out.push('[');
+                for value in items {
+                    separate(&mut self.out);
+                    self.write(value, item.data_type())?;
+                }
+                self.out.push(']');
+            }
+            (Value::Struct(items), DataType::Struct(fields)) => {
+                out.push('{');
+                for (value, field) in items.iter().zip(fields) {
+                    if self.keeps_nulls || !value.is_null() {
+                        write_name(field.name(), &mut self.out);
+                        self.write(value, field.data_type())?;
+                    }
+                }
+                self.out.push('}');
+            }
+            (Value::Map(entries), _) => {
+                let (keys, values) = map_parts(data_type).unwrap_or((data_type, data_type));
+                out.push('{');
+                for (key, value) in entries {
+                    // Spark writes the internal number of a date or timestamp key.
+                    let name = if keys.is_temporal() {
+                        key.int().to_string()
+                    } else {
+                        text::of(key, keys)?
+                    };
+                    write_name(&name, &mut self.out);
+                    self.write(value, values)?;
+                }
+                self.out.push('}');
+            }
+            _ => write_string(&text::of(value, data_type)?, out),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,22 @@
+//! Spark SQL's expressions, in ANSI mode and in UTC. Queries, conditions and expectations all use them.
+//!
+//! - `syntax` parses text, and lowers each operator and call to a form that DataFusion hands to `resolve`.
+//! - `resolve` applies Spark's rules for `types`: it picks one of the `functions`, and casts the arguments.
+//! - `kernel` evaluates a resolved call over `value`s, within limits on their size.
+//! - `cast`, `time` and `json` are the conversions that several functions share.
+
+mod cache;
+mod cast;
+mod functions;
+mod json;
+mod kernel;
+mod resolve;
+pub mod syntax;
+mod time;
+mod types;
+mod value;
+
+pub use cast::{CastMode, convert};
+pub use kernel::guard_constants;
+pub use resolve::{Resolver, Typed, carrier, function_names};
+pub use types::{common_type, table_type};

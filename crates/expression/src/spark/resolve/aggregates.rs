@@ -1,0 +1,319 @@
+//! Aggregate and window functions, composed of DataFusion's.
+
+use std::sync::Arc;
+
+use arrow::datatypes::DataType;
+use datafusion_common::{DFSchema, Result, ScalarValue};
+use datafusion_expr::expr::{AggregateFunction, NullTreatment};
+use datafusion_expr::{
+    AggregateUDF, Expr, ExprSchemable, WindowFunctionDefinition, cast, lit, try_cast, when,
+};
+use datafusion_functions_aggregate::{
+    array_agg, average, bool_and_or, count, first_last, min_max, sum,
+};
+
+use super::nested::member;
+use super::numeric::number;
+use super::{Typed, call, mismatch};
+use crate::spark::cast::CastMode;
+use crate::spark::types::{bounded_decimal, digits};
+use crate::spark::value::build;
+
+const NAMES: [&str; 23] = [
+    "sum",
+    "try_sum",
+    "avg",
+    "mean",
+    "count_if",
+    "max_by",
+    "min_by",
+    "collect_list",
+    "array_agg",
+    "collect_set",
+    "listagg",
+    "string_agg",
+    "median",
+    "percentile",
+    "percentile_approx",
+    "approx_percentile",
+    "bool_and",
+    "every",
+    "bool_or",
+    "any",
+    "some",
+    "min",
+    "max",
+];
+
+pub(in crate::spark) fn is_aggregate(name: &str) -> bool {
+    NAMES.contains(&name)
+}
+
+/// A call's `DISTINCT`, `FILTER`, `ORDER BY` and `OVER` clauses.
+struct Clauses<'a> {
+    whole: Expr,
+    schema: &'a DFSchema,
+}
+
+impl Clauses<'_> {
+    /// Another aggregate function with the same clauses.
+    fn apply(&self, function: Arc<AggregateUDF>, value: &Typed) -> Result<Typed> {
+        let (mut whole, arguments) = (self.whole.clone(), vec![value.expr.clone()]);
+        match &mut whole {
+            Expr::AggregateFunction(own) => {
+                let takes_nulls = function.supports_null_handling_clause();
+                own.params.null_treatment = own.params.null_treatment.filter(|_| takes_nulls);
+                (own.func, own.params.args) = (function, arguments);
+            }
+            Expr::WindowFunction(own) => {
+                (own.fun, own.params.args) =
+                    (WindowFunctionDefinition::AggregateUDF(function), arguments)
+            }
+            _ => {}
+        }
+        let data_type = whole.get_type(self.schema)?;
+        match data_type {
+            DataType::Decimal256(..) => Ok(Typed::new(whole, data_type)),
+            _ => Typed::of(whole, self.schema),
+        }
+    }
+
+    fn aggregate(&mut self) -> Option<&mut AggregateFunction> {
+        if let Expr::AggregateFunction(own) = &mut self.whole {
+            Some(own)
+        } else {
+            None
+        }
+    }
+
+    /// The values that are not NULL, as an array.
+    fn collect(&self, value: &Typed) -> Result<Typed> {
+        call(
+            "__collected",
+            &[self.apply(array_agg::array_agg_udaf(), value)?],
+        )
+    }
+
+    /// DataFusion's sums wrap, so exact numbers are added in a decimal that cannot overflow.
+    fn sum(&self, value: &Typed, mode: CastMode) -> Result<Typed> {
+        let value = number(value)?;
+        let Some((precision, scale)) = digits(&value.data_type) else {
+            return self.apply(sum::sum_udaf(), &value.to(&DataType::Float64)?);
+        };
+        let result = if value.data_type.is_integer() {
+            DataType::Int64
+        } else {
+            bounded_decimal(precision + 10, scale)
+        };
+        let wide = if precision > 28 {
+            DataType::Decimal256(60, scale as i8)
+        } else {
+            bounded_decimal(precision, scale)
+        };
+        let total = self.apply(sum::sum_udaf(), &value.natively(&wide))?;
+        Ok(match mode {
+            CastMode::Try => Typed::new(try_cast(total.expr, result.clone()), result),
+            _ => total.natively(&result),
+        })
+    }
+
+    fn average(&self, value: &Typed) -> Result<Typed> {
+        let DataType::Decimal128(precision, scale) = value.data_type else {
+            return self.apply(average::avg_udaf(), &value.implicitly(&DataType::Float64)?);
+        };
+        let mean = call(
+            "/",
+            &[
+                self.sum(value, CastMode::Strict)?,
+                self.apply(count::count_udaf(), value)?,
+            ],
+        )?;
+        mean.to(&bounded_decimal(
+            i32::from(precision) + 4,
+            i32::from(scale) + 4,
+        ))
+    }
+
+    /// `max_by` and `min_by`, which ignore rows whose key is NULL.
+    fn extreme(mut self, value: &Typed, key: &Typed, is_least: bool) -> Result<Typed> {
+        let has_key = key.expr.clone().is_not_null();
+        if let Some(own) = self.aggregate() {
+            own.params.order_by = vec![key.expr.clone().sort(is_least, false)];
+            own.params.filter = Some(Box::new(
+                own.params
+                    .filter
+                    .take()
+                    .into_iter()
+                    .fold(has_key, |both, filter| both.and(*filter)),
+            ));
+            return self.apply(first_last::first_value_udaf(), value);
+        }
+        let pair = call(
+            "named_struct",
+            &[
+                Typed::literal("key"),
+                key.clone(),
+                Typed::literal("value"),
+                value.clone(),
+            ],
+        )?;
+        let pair = Typed::new(when(has_key, pair.expr).end()?, pair.data_type);
+        member(
+            &self.apply(
+                if is_least {
+                    min_max::min_udaf()
+                } else {
+                    min_max::max_udaf()
+                },
+                &pair,
+            )?,
+            "value",
+        )
+    }
+
+    /// Counts the rows in which no value is NULL.
+    fn count_rows(&self, values: &[Typed]) -> Result<Typed> {
+        let fields = values
+            .iter()
+            .enumerate()
+            .flat_map(|(index, value)| [Typed::literal(index.to_string()), value.clone()]);
+        let row = call("named_struct", &fields.collect::<Vec<_>>())?;
+        let is_complete = values.iter().fold(lit(true), |all, value| {
+            all.and(value.expr.clone().is_not_null())
+        });
+        self.apply(
+            count::count_udaf(),
+            &Typed::new(when(is_complete, row.expr).end()?, row.data_type),
+        )
+    }
+}
+
+pub(super) fn resolve(name: &str, whole: &Expr, schema: &DFSchema) -> Result<Expr> {
+    let arguments = match whole {
+        Expr::AggregateFunction(own) => Typed::all(&own.params.args, schema)?,
+        Expr::WindowFunction(own) => Typed::all(&own.params.args, schema)?,
+        _ => Vec::new(),
+    };
+    let clauses = Clauses {
+        whole: whole.clone(),
+        schema,
+    };
+    let resolved = match (name, arguments.as_slice()) {
+        ("sum", [value]) => clauses.sum(value, CastMode::Strict),
+        ("try_sum", [value]) => clauses.sum(value, CastMode::Try),
+        ("avg" | "mean", [value]) => clauses.average(value),
+        ("min", [value]) => clauses.apply(min_max::min_udaf(), value),
+        ("max", [value]) => clauses.apply(min_max::max_udaf(), value),
+        ("count", [_, _, ..]) => clauses.count_rows(&arguments),
+        ("count_if", [condition]) => {
+            let counted = when(condition.implicitly(&DataType::Boolean)?.expr, lit(1)).end()?;
+            clauses.apply(count::count_udaf(), &Typed::new(counted, DataType::Int32))
+        }
+        ("bool_and" | "every", [value]) => clauses.apply(
+            bool_and_or::bool_and_udaf(),
+            &value.implicitly(&DataType::Boolean)?,
+        ),
+        ("bool_or" | "any" | "some", [value]) => clauses.apply(
+            bool_and_or::bool_or_udaf(),
+            &value.implicitly(&DataType::Boolean)?,
+        ),
+        ("max_by" | "min_by", [value, key]) => clauses.extreme(value, key, name == "min_by"),
+        _ if is_aggregate(name) => from_collected(name, &arguments, clauses),
+        _ => return adapt(name, whole.clone(), &arguments),
+    };
+    Ok(resolved?.expr)
+}
+
+/// The aggregates that are computed from an array of all values.
+fn from_collected(name: &str, arguments: &[Typed], mut clauses: Clauses<'_>) -> Result<Typed> {
+    match (name, arguments) {
+        ("collect_list" | "array_agg", [value]) => clauses.collect(value),
+        ("collect_set", [value]) => {
+            if let Some(own) = clauses.aggregate() {
+                (own.params.distinct, own.params.null_treatment) =
+                    (true, Some(NullTreatment::IgnoreNulls));
+            }
+            call("array_distinct", &[clauses.collect(value)?])
+        }
+        ("listagg" | "string_agg", [value, separator @ ..]) if separator.len() < 2 => {
+            let separator = call("coalesce", &[separator, &[Typed::literal("")]].concat())?;
+            let parts = clauses.collect(&value.implicitly(&DataType::Utf8)?)?;
+            let has_parts = call(
+                ">",
+                &[
+                    call("size", std::slice::from_ref(&parts))?,
+                    Typed::literal(0),
+                ],
+            )?;
+            call(
+                "if",
+                &[
+                    has_parts,
+                    call("array_join", &[parts, separator])?,
+                    Typed::literal(ScalarValue::Null),
+                ],
+            )
+        }
+        ("median", [value]) => call(
+            "__percentile",
+            &[
+                clauses.collect(&value.implicitly(&DataType::Float64)?)?,
+                Typed::literal(0.5),
+            ],
+        ),
+        ("percentile", [value, rank]) => call(
+            "__percentile",
+            &[
+                clauses.collect(&value.implicitly(&DataType::Float64)?)?,
+                rank.clone(),
+            ],
+        ),
+        ("percentile_approx" | "approx_percentile", [value, rank] | [value, rank, _]) => {
+            let value = if value.data_type == DataType::Utf8 {
+                number(value)?
+            } else {
+                value.clone()
+            };
+            call(
+                "__discrete_percentile",
+                &[clauses.collect(&value)?, rank.clone()],
+            )
+        }
+        _ => Err(mismatch(name, arguments)),
+    }
+}
+
+/// Gives one of DataFusion's functions Spark's argument and result types.
+fn adapt(name: &str, mut whole: Expr, arguments: &[Typed]) -> Result<Expr> {
+    let is_statistic = ["stddev", "var", "corr", "covar_", "regr_"]
+        .iter()
+        .any(|prefix| name.starts_with(prefix));
+    let own = match &mut whole {
+        Expr::AggregateFunction(own) => &mut own.params.args,
+        Expr::WindowFunction(own) => &mut own.params.args,
+        _ => return Ok(whole),
+    };
+    match (name, arguments) {
+        ("lead" | "lag", [value, _, default]) => {
+            // DataFusion takes the default only as a literal of the value's type.
+            let default = default.to(&value.data_type)?.constant()?;
+            let default = ScalarValue::try_from_array(&build(&[&default], &value.data_type)?, 0)?;
+            (own[0], own[2]) = (value.expr.clone(), lit(default));
+        }
+        ("lead" | "lag" | "first_value" | "last_value" | "nth_value", [value, ..]) => {
+            own[0] = value.expr.clone()
+        }
+        ("percentile_cont", [value, ..]) => own[0] = value.implicitly(&DataType::Float64)?.expr,
+        _ if is_statistic => {
+            *own = arguments
+                .iter()
+                .map(|value| Ok(value.implicitly(&DataType::Float64)?.expr))
+                .collect::<Result<_>>()?
+        }
+        ("row_number" | "rank" | "dense_rank" | "ntile", _) => {
+            return Ok(cast(whole, DataType::Int32));
+        }
+        _ => {}
+    }
+    Ok(whole)
+}

@@ -1,0 +1,351 @@
+//! Functions that build or take apart structs, maps, arrays and JSON, and the rows of generators.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, StructArray};
+use arrow::datatypes::{DataType, Field, Fields};
+use datafusion_common::{DataFusionError, Result, plan_datafusion_err, plan_err};
+use datafusion_functions::core::expr_fn::get_field;
+use tidegate_change::types::{list_of, map_of};
+
+use super::{Typed, call, mismatch, native};
+use crate::spark::functions::collections;
+use crate::spark::json::convert::{from_json, to_json};
+use crate::spark::json::path::member_text;
+use crate::spark::kernel::{Body, Row};
+use crate::spark::syntax::parse_schema;
+use crate::spark::types::{display, is_datetime, is_interval, map_parts, struct_of};
+use crate::spark::value::Value;
+
+pub(super) const NAMES: &str = "named_struct map map_entries map_from_entries __arrays_zip sequence \
+    concat_ws from_json to_json __explode __posexplode __inline __json_tuple __column";
+
+pub(super) fn resolve(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> {
+    let kernel = |body: Body, result: DataType| Typed::kernel(name, body, arguments, result);
+    Ok(Some(match (name, arguments) {
+        ("__access", [parent, key]) => match &parent.data_type {
+            DataType::Struct(_) => member(parent, &key.constant_text()?)?,
+            DataType::List(item)
+                if item.data_type().is_nested() && key.data_type == DataType::Utf8 =>
+            {
+                member(parent, &key.constant_text()?)?
+            }
+            _ => call("__index", arguments)?,
+        },
+        ("named_struct", [_, _, ..]) if arguments.len().is_multiple_of(2) => {
+            let to = named_fields(arguments, &|value| Some(value.data_type.clone()))?;
+            let values: Vec<_> = arguments.iter().skip(1).step_by(2).cloned().collect();
+            Typed::kernel(
+                &format!("struct<{to}>"),
+                Body::Columns(to_struct),
+                &values,
+                to,
+            )
+        }
+        ("__arrays_zip", _) => {
+            let fields = named_fields(arguments, &|array| element(&array.data_type).cloned())?;
+            let arrays: Vec<_> = arguments.iter().skip(1).step_by(2).cloned().collect();
+            Typed::kernel(
+                &format!("arrays_zip<{fields}>"),
+                Body::Strict(collections::zip),
+                &arrays,
+                list_of(fields),
+            )
+        }
+        ("map", _) if arguments.len().is_multiple_of(2) => {
+            let every_other = |first: usize| {
+                call(
+                    "array",
+                    &arguments
+                        .iter()
+                        .skip(first)
+                        .step_by(2)
+                        .cloned()
+                        .collect::<Vec<_>>(),
+                )
+            };
+            call("map_from_arrays", &[every_other(0)?, every_other(1)?])?
+        }
+        ("map_entries", [map]) if let Some((key, value)) = map_parts(&map.data_type) => kernel(
+            Body::Strict(collections::entries),
+            list_of(struct_of([("key", key.clone()), ("value", value.clone())])),
+        ),
+        ("map_from_entries", [array])
+            if let Some([key, value]) =
+                element_fields(&array.data_type).map(|fields| &fields[..]) =>
+        {
+            kernel(
+                Body::Strict(from_entries),
+                map_of(key.data_type().clone(), value.data_type().clone()),
+            )
+        }
+        ("sequence", [_, _] | [_, _, _]) => sequence(arguments)?,
+        _ => return serialization(name, arguments),
+    }))
+}
+
+/// The functions that turn nested values into text or hashes, and back.
+fn serialization(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> {
+    Ok(Some(match (name, arguments) {
+        ("concat_ws", [_, ..]) => {
+            let text = |part: &Typed| match part.data_type {
+                DataType::List(_) => part.implicitly(&list_of(DataType::Utf8)),
+                _ => part.implicitly(&DataType::Utf8),
+            };
+            let parts = arguments.iter().map(text).collect::<Result<Vec<_>>>()?;
+            Typed::kernel(
+                name,
+                Body::Nullable(collections::join_all),
+                &parts,
+                DataType::Utf8,
+            )
+        }
+        ("hash" | "xxhash64", _) if arguments.iter().any(|value| has_map(&value.data_type)) => {
+            return plan_err!(
+                "{name} does not accept maps, because equal maps can differ in their order"
+            );
+        }
+        // Spark takes a position where DataFusion takes flags.
+        ("regexp_replace", [_, _, _, flags]) if flags.data_type == DataType::Utf8 => {
+            native::call(name, arguments)?
+        }
+        ("from_json", [text, schema, options @ ..]) if options.len() < 2 => {
+            option(options, "mode", &["PERMISSIVE"])?;
+            let to = parse_schema(&schema.constant_text()?)
+                .map_err(|error| DataFusionError::External(Box::new(error)))?;
+            let body = Body::Strict(|a| Ok(from_json(a[0].text(), &a.result)));
+            Typed::kernel(
+                &format!("from_json<{to}>"),
+                body,
+                &[text.implicitly(&DataType::Utf8)?],
+                to,
+            )
+        }
+        ("to_json", [value, options @ ..]) if options.len() < 2 => {
+            let keeps_nulls =
+                Typed::literal(option(options, "ignoreNullFields", &["true", "false"])? == 1);
+            let body = Body::Strict(|a| to_json(&a[0], &a.types[0], a[1].is_true()));
+            Typed::kernel(name, body, &[value.clone(), keeps_nulls], DataType::Utf8)
+        }
+        _ => return generator(name, arguments),
+    }))
+}
+
+fn has_map(data_type: &DataType) -> bool {
+    match data_type {
+        DataType::List(item) => has_map(item.data_type()),
+        DataType::Struct(fields) => fields.iter().any(|field| has_map(field.data_type())),
+        other => map_parts(other).is_some(),
+    }
+}
+
+fn element(data_type: &DataType) -> Option<&DataType> {
+    if let DataType::List(item) = data_type {
+        Some(item.data_type())
+    } else {
+        None
+    }
+}
+
+fn element_fields(data_type: &DataType) -> Option<&Fields> {
+    if let DataType::Struct(fields) = element(data_type)? {
+        Some(fields)
+    } else {
+        None
+    }
+}
+
+/// The struct type of alternating names and values.
+fn named_fields(
+    arguments: &[Typed],
+    type_of: &dyn Fn(&Typed) -> Option<DataType>,
+) -> Result<DataType> {
+    let fields = arguments.as_chunks::<2>().0.iter().map(|[name, value]| {
+        let data_type = type_of(value).ok_or_else(|| {
+            plan_datafusion_err!("expected an array, found {}", display(&value.data_type))
+        })?;
+        Ok(Field::new(name.constant_text()?, data_type, true))
+    });
+    Ok(DataType::Struct(fields.collect::<Result<_>>()?))
+}
+
+fn to_struct(columns: &[ArrayRef], to: &DataType) -> Result<ArrayRef> {
+    let DataType::Struct(fields) = to else {
+        return plan_err!("expected a struct, found {}", display(to));
+    };
+    Ok(Arc::new(StructArray::try_new(
+        fields.clone(),
+        columns.to_vec(),
+        None,
+    )?))
+}
+
+fn from_entries(a: &Row) -> Result<Value> {
+    let entries = a[0].items().iter().map(|entry| {
+        Some((
+            entry.items().first()?.clone(),
+            entry.items().get(1)?.clone(),
+        ))
+    });
+    entries
+        .collect::<Option<_>>()
+        .map_or(Ok(Value::Null), collections::map_of)
+}
+
+/// The index of the value of the one JSON option that is supported. The first value is the default.
+fn option(options: &[Typed], name: &str, values: &[&str]) -> Result<usize> {
+    let (options, mut chosen) = (
+        options
+            .first()
+            .map(Typed::constant)
+            .transpose()?
+            .unwrap_or_default(),
+        0,
+    );
+    for (key, value) in options.entries() {
+        let known = values
+            .iter()
+            .position(|own| own.eq_ignore_ascii_case(value.text()))
+            .filter(|_| key.text().eq_ignore_ascii_case(name));
+        chosen = known.ok_or_else(|| {
+            plan_datafusion_err!(
+                "the JSON option {} = {} is not supported",
+                key.text(),
+                value.text()
+            )
+        })?;
+    }
+    Ok(chosen)
+}
+
+fn sequence(arguments: &[Typed]) -> Result<Typed> {
+    let has_interval = arguments
+        .get(2)
+        .is_some_and(|step| is_interval(&step.data_type));
+    let bounds = &arguments[..if has_interval { 2 } else { arguments.len() }];
+    let common = Typed::common(bounds)?;
+    if !(is_datetime(&common) || (common.is_integer() && !has_interval)) {
+        return Err(mismatch("sequence", arguments));
+    }
+    let converted = bounds
+        .iter()
+        .map(|bound| bound.to(&common))
+        .chain(arguments[bounds.len()..].iter().cloned().map(Ok));
+    let converted = converted.collect::<Result<Vec<_>>>()?;
+    Ok(Typed::kernel(
+        "sequence",
+        Body::Strict(collections::sequence),
+        &converted,
+        list_of(common),
+    ))
+}
+
+/// `parent.name`: a struct's field, that field of each element of an array, or a map's value.
+pub(super) fn member(parent: &Typed, name: &str) -> Result<Typed> {
+    let fields = match &parent.data_type {
+        DataType::Struct(fields) => fields,
+        DataType::Map(..) => return call("__index", &[parent.clone(), Typed::literal(name)]),
+        other => element_fields(other)
+            .ok_or_else(|| plan_datafusion_err!("{} has no field {name}", display(other)))?,
+    };
+    let exact = fields.iter().position(|field| field.name() == name);
+    let Some(index) = exact.or_else(|| {
+        fields
+            .iter()
+            .position(|field| field.name().eq_ignore_ascii_case(name))
+    }) else {
+        return plan_err!("{} has no field {name}", display(&parent.data_type));
+    };
+    let data_type = fields[index].data_type().clone();
+    if let DataType::Struct(_) = parent.data_type {
+        return Ok(Typed::new(
+            get_field(parent.expr.clone(), fields[index].name().as_str()),
+            data_type,
+        ));
+    }
+    let body = Body::Strict(|a| {
+        Ok(a[0]
+            .items()
+            .iter()
+            .map(|item| item.items().get(a[1].int() as usize).cloned())
+            .collect())
+    });
+    Ok(Typed::kernel(
+        "fields",
+        body,
+        &[parent.clone(), Typed::literal(index as i32)],
+        list_of(data_type),
+    ))
+}
+
+/// A generator such as `explode` gives an array with one struct for each row, which the query unnests.
+fn generator(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> {
+    Ok(Some(match (name, arguments) {
+        ("__explode" | "__posexplode", [source]) => {
+            let mut columns = match (element(&source.data_type), map_parts(&source.data_type)) {
+                (Some(item), _) => vec![("col", item.clone())],
+                (_, Some((key, value))) => vec![("key", key.clone()), ("value", value.clone())],
+                _ => return Err(mismatch(name, arguments)),
+            };
+            let is_numbered = name == "__posexplode";
+            columns.splice(0..0, is_numbered.then_some(("pos", DataType::Int32)));
+            Typed::kernel(
+                name,
+                Body::Strict(explode),
+                &[source.clone(), Typed::literal(is_numbered)],
+                list_of(struct_of(columns)),
+            )
+        }
+        ("__inline", [array]) if element_fields(&array.data_type).is_some() => array.clone(),
+        ("__json_tuple", [_, _, ..]) => {
+            let texts = arguments
+                .iter()
+                .map(|text| text.implicitly(&DataType::Utf8))
+                .collect::<Result<Vec<_>>>()?;
+            let columns = (1..texts.len())
+                .map(|number| Field::new(format!("c{}", number - 1), DataType::Utf8, true));
+            let body = Body::Nullable(|a| {
+                let members = a[1..]
+                    .iter()
+                    .map(|name| member_text(a[0].text(), name.text()).into());
+                Ok(Value::List(vec![Value::Struct(members.collect())]))
+            });
+            Typed::kernel(
+                name,
+                body,
+                &texts,
+                list_of(DataType::Struct(columns.collect())),
+            )
+        }
+        // One column of a generated row, and how many the query has names for.
+        ("__column", [row, index, count]) => match &row.data_type {
+            DataType::Struct(fields) if fields.len() as i64 == count.constant()?.int() => {
+                let field = fields
+                    .get(index.constant()?.int() as usize)
+                    .ok_or_else(|| mismatch(name, arguments))?;
+                member(row, field.name())?
+            }
+            other => {
+                return plan_err!(
+                    "expected one alias for each generated column of {}",
+                    display(other)
+                );
+            }
+        },
+        _ => return Ok(None),
+    }))
+}
+
+fn explode(a: &Row) -> Result<Value> {
+    let items = a[0].items().iter().map(|item| vec![item.clone()]);
+    let rows = items.chain(
+        a[0].entries()
+            .iter()
+            .map(|(key, value)| vec![key.clone(), value.clone()]),
+    );
+    let rows = rows.enumerate().map(|(position, mut columns)| {
+        columns.splice(0..0, a[1].is_true().then(|| position.into()));
+        Value::Struct(columns)
+    });
+    Ok(rows.collect())
+}
