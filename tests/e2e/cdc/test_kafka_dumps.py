@@ -241,3 +241,10 @@ def test_a_tombstone_warns_if_the_table_has_only_a_resync(cli):
     cli.create(spec(sequence_by="_source_offset"))
     cli.apply("t", [record(0, 1, postgres("r", 1, "a", 1))], "--snapshot-position", "1")
     assert "TOMBSTONE_SKIPPED" in warnings(cli.apply("t", [record(3, 1)]))
+
+
+def test_a_late_dump_restores_a_key_after_its_tombstone(cli):
+    cli.create(spec())
+    cli.apply("t", [record(0, 1, postgres("c", 1, "a", 1)), record(2, 1), record(9, 2, postgres("c", 2, "b", 9))])
+    assert warnings(cli.apply("t", [record(5, 1, postgres("c", 1, "again", 5))])) == []
+    assert values(cli) == {1: "again", 2: "b"}

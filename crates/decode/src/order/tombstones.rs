@@ -1,8 +1,9 @@
 //! Turns lone Kafka tombstones into deletes, or into warnings where their table or position is uncertain.
 //!
-//! A delete is ordered directly before the next change in its partition. Without one, it is ordered after all known
-//! changes, which is too late if the connector is resending or the partition lags. So its key gets a [`Floor`], above
-//! which the key's following changes are raised until the partition has passed it.
+//! A delete is ordered directly after the earlier changes of its partition or, if the row may have come from elsewhere,
+//! directly before the next one. Without a next change, it is ordered after all known changes, which is too late if
+//! the connector is resending or the partition lags. So its key gets a [`Floor`], above which the key's following
+//! changes are raised until the partition has passed it.
 
 use std::collections::BTreeMap;
 
@@ -68,10 +69,14 @@ pub(super) struct Applied {
 
 impl Applied {
     /// Whether a batch that starts with this change may lose to a tombstone before it, or beat one after it.
-    fn is_contradicted(&self, (offset, position): &(i64, OwnedPosition)) -> bool {
+    /// `is_late` tells that higher offsets have arrived before.
+    fn is_contradicted(&self, (offset, position): &(i64, OwnedPosition), is_late: bool) -> bool {
         match *offset < self.latest.0 {
             true => *position > self.latest.1,
-            false => self.has_dropped_floors && *position <= self.latest.1,
+            false => {
+                let is_unprotected = self.has_dropped_floors || (is_late && self.floors.is_empty());
+                is_unprotected && *position <= self.latest.1
+            }
         }
     }
 }
@@ -146,8 +151,9 @@ impl Partitions {
             topic.has_foreign_rows |= self.has_untracked || stored.iter().any(is_other);
             for run in runs {
                 run.is_unordered = is_unordered;
-                if batch.get(&run.topic, run.partition).is_some() {
-                    let decisions = topic.resolve(run, warnings);
+                if let Some(read) = batch.get(&run.topic, run.partition) {
+                    let is_late = read.offset < run.offset;
+                    let decisions = topic.resolve(run, is_late, warnings);
                     if !decisions.deletes.is_empty() || !decisions.floors.is_empty() {
                         let partitions = tombstones.0.entry(run.topic.clone()).or_default();
                         partitions.insert(run.partition, decisions);
@@ -170,6 +176,8 @@ struct Topic<'a> {
     is_shared: bool,
     /// Whether the table has rows that did not come from its known records.
     has_foreign_rows: bool,
+    /// Whether it has several partitions.
+    is_partitioned: bool,
     table: Option<(String, String)>,
     /// In any partition. Keys move between partitions when some are added.
     highest: Option<OwnedPosition>,
@@ -187,15 +195,18 @@ impl<'a> Topic<'a> {
         let cleared = prior.truncate.zip(highest);
         let cleared = cleared.map(|(sequence, like)| like.parse_like(sequence));
         let resynced = cleared.clone().flatten();
+        let resynced = resynced.filter(|own| Some(own) > truncated);
         Self {
             spec,
             is_own: runs.iter().any(|run| run.has_own_changes),
             is_shared: runs.iter().any(|run| run.has_other_tables),
-            has_foreign_rows: prior.truncate.is_some(),
+            has_foreign_rows: prior.truncate.is_some()
+                && (truncated.is_none() || resynced.is_some()),
+            is_partitioned: runs.len() > 1,
             table: runs.iter().find_map(|run| run.table.clone()),
             highest: highest.cloned(),
             truncated: truncated.cloned(),
-            resynced: resynced.filter(|own| Some(own) > truncated),
+            resynced,
             has_opaque_resync: cleared == Some(None),
         }
     }
@@ -218,15 +229,21 @@ impl<'a> Topic<'a> {
     }
 
     /// Turns the orphans of a run into deletes and warnings.
-    fn resolve(&self, run: &mut PartitionRun, warnings: &mut Vec<Warning>) -> Decisions {
+    fn resolve(
+        &self,
+        run: &mut PartitionRun,
+        is_late: bool,
+        warnings: &mut Vec<Warning>,
+    ) -> Decisions {
         let mut decisions = Decisions {
             truncated: self.truncated.clone(),
             ..Decisions::default()
         };
         let first = run.first.take();
         if let Some(applied) = &mut run.applied {
-            decisions.floors = std::mem::take(&mut applied.floors);
-            if let Some((offset, _)) = first.filter(|first| applied.is_contradicted(first)) {
+            decisions.floors.clone_from(&applied.floors);
+            let first = first.filter(|first| applied.is_contradicted(first, is_late));
+            if let Some((offset, _)) = first {
                 let place = format!("{}/{} offset {offset}", run.topic, run.partition);
                 warnings.push(Warning::new("MISORDERED", MISORDERED).at(place));
                 // The topic may have been recreated, and then every batch would warn.
@@ -261,7 +278,9 @@ impl<'a> Topic<'a> {
 
     fn may_have_row(&self, orphan: &Orphan) -> bool {
         let is_selected = self.is_own || (orphan.may_be_selected && !self.is_shared);
-        is_selected && (self.is_own || self.has_foreign_rows)
+        let may_follow_change =
+            orphan.after.is_some() || self.is_partitioned || self.spec.sequence_by.is_some();
+        is_selected && ((self.is_own && may_follow_change) || self.has_foreign_rows)
     }
 
     /// Why a tombstone cannot be applied.
@@ -297,7 +316,8 @@ impl<'a> Topic<'a> {
         let floor = floors.get(&orphan.key).map(|floor| floor.at(offset));
         // A next change that is not above the earlier ones was resent.
         if let Some(next) = orphan.before.as_ref().filter(|next| Some(*next) > own) {
-            let is_tight = self.has_history() && own >= self.resynced.as_ref();
+            let may_have_moved = self.is_partitioned && !self.has_history();
+            let is_tight = own.is_some() && own >= self.resynced.as_ref() && !may_have_moved;
             let highest = (!is_tight).then(|| next.lowered());
             return lowest.max(highest).max(floor);
         }
