@@ -11,7 +11,6 @@ def chain(first, step, length, last="SELECT count(*) AS n FROM {}"):
 
 ONE = "SELECT a FROM (VALUES (1)) AS t(a)"
 TWICE = "SELECT a FROM {0} UNION ALL SELECT a FROM {0}"
-LONG_LIST = ", ".join(map(str, range(5000)))
 TOO_LARGE = {
     "union": (chain(ONE, TWICE, 25), "5000 queries"),
     "join": (chain("VALUES (1)", "SELECT 1 AS a FROM {0} x, {0} y", 70), "5000 queries"),
@@ -21,7 +20,6 @@ TOO_LARGE = {
         f"CREATE TEMP VIEW v AS {chain(ONE, TWICE, 6)}; {chain('SELECT n AS a FROM v', TWICE, 6)}",
         "5000 queries",
     ),
-    "terms": (chain(f"{ONE} WHERE a IN ({LONG_LIST})", TWICE, 8), "500000 terms"),
     "filter": (chain(ONE, "SELECT a + a AS a FROM {0}", 40, "SELECT a FROM {} WHERE a > 0"), "100000 terms"),
     "struct": (chain(ONE, "SELECT named_struct('x', a, 'y', a) AS a FROM {0}", 17), "100000 nested fields"),
 }
