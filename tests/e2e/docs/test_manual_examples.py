@@ -4,7 +4,7 @@ import pytest
 from transcript import follow
 
 WALKTHROUGHS = [["README.md", "docs/table-format.md"], ["docs/getting-started.md"], ["docs/python.md"]]
-WALKTHROUGHS += [["docs/warnings.md"]]
+WALKTHROUGHS += [["docs/warnings.md"], ["docs/expectations.md"], ["docs/python-pipelines.md"]]
 
 
 @pytest.mark.parametrize("pages", WALKTHROUGHS, ids="+".join)

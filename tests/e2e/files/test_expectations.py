@@ -68,7 +68,7 @@ def test_rules_are_checked_and_can_change_but_the_dialect_cannot(cli):
     assert "declared twice" in alter(expectations=[rule("a", "true"), rule("A", "true")])
     assert "expectation broken" in alter(expectations=[rule("broken", "total >")])
     assert "dialect cannot change" in alter(dialect="legacy")
-    assert "expectations" in cli.fails("table", "alter", "t", "--drop-column", "total")
+    assert "expectations" in cli.fails("table", "alter", "t", "--drop-column", "total", code=2)
     assert "error" not in alter(expectations=[])
     cli.run("rejects", "replay", "t")
     assert totals(cli) == {1: 1, 2: -2}

@@ -2,7 +2,7 @@
 
 from ._connection import Connection, connect
 from ._errors import TidegateError, TidegateWarning
-from ._results import Batch, BatchResult, BatchWarning, TableInfo
+from ._results import Batch, BatchResult, BatchWarning, ExpectationCounts, TableInfo
 from ._statements import col, expr, struct
 
 __all__ = [
@@ -10,6 +10,7 @@ __all__ = [
     "BatchResult",
     "BatchWarning",
     "Connection",
+    "ExpectationCounts",
     "TableInfo",
     "TidegateError",
     "TidegateWarning",

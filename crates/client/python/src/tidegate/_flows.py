@@ -9,6 +9,7 @@ from . import _statements
 from ._client import Client, SnapshotVersion
 from ._cluster import Cluster
 from ._errors import TidegateError
+from ._statements import Constraint
 from ._upload import Data, Rows, StrPath
 
 NextSnapshot: TypeAlias = Callable[[Any], tuple[Data, SnapshotVersion] | None]
@@ -34,8 +35,13 @@ class FlowClient(Client):
         cluster_by: Sequence[str] | None = None,
         path: str | None = None,
         schema: str | None = None,
+        private: bool = False,
+        expect_all: Mapping[str, str] | None = None,
+        expect_all_or_drop: Mapping[str, str] | None = None,
+        expect_all_or_fail: Mapping[str, str] | None = None,
     ) -> None:
         """Declares the options of a flow's target. The first flow creates the table. `schema` is a SQL column list."""
+        rules = {"": expect_all, "DROP ROW": expect_all_or_drop, "FAIL UPDATE": expect_all_or_fail}
         options = {
             "comment": comment,
             "table_properties": table_properties,
@@ -43,6 +49,8 @@ class FlowClient(Client):
             "cluster_by": _names("cluster_by", cluster_by),
             "path": path,
             "schema": schema,
+            "private": private,
+            "constraints": [Constraint(*rule, action) for action, own in rules.items() for rule in (own or {}).items()],
         }
         self._streaming_tables[name] = {option: value for option, value in options.items() if value}
 
@@ -115,18 +123,16 @@ class FlowClient(Client):
         returns the next `(data, version)`, or None if there is none.
         """
         _reject(depends_on=depends_on)
-        spec = {
-            **_target(target, keys, stored_as_scd_type),
-            **_selection("track_history_", track_history_column_list, track_history_except_column_list),
-            "mode": "snapshot",
-        }
+        spec = snapshot_spec(
+            target, keys, stored_as_scd_type, track_history_column_list, track_history_except_column_list
+        )
         if isinstance(source, str | os.PathLike):
             self._run_on_server(name or target, source, spec, once)
             return
         if not callable(source):
             raise TypeError(f"source: expected a name, a path or a function, found {type(source).__name__}")
         _reject(**{"once with a function as source": once})
-        latest = self._latest_snapshot_version(target)
+        latest = self.latest_snapshot_version(target)
         while (snapshot := source(latest)) is not None:
             data, version = snapshot
             self._ensure_table(spec, snapshot_version_type=_version_type(version))
@@ -140,22 +146,30 @@ class FlowClient(Client):
     apply_changes = create_auto_cdc_flow
     apply_changes_from_snapshot = create_auto_cdc_from_snapshot_flow
 
+    def streaming_table_statement(self, name: str) -> str:
+        """Returns the SQL that declares a table with the options of `create_streaming_table`."""
+        declared = (options for own, options in self._streaming_tables.items() if own.lower() == name.lower())
+        return _statements.create_dataset("STREAMING TABLE", name, next(declared, {}))
+
     def _run_on_server(self, name: str, source: StrPath, spec: dict[str, Any], once: bool) -> None:
-        table = _statements.create_streaming_table(spec["name"], self._streaming_tables.get(spec["name"], {}))
+        table = self.streaming_table_statement(spec["name"])
         self.sql(f"{table};\n{_statements.create_flow(name, _statements.relation(source), spec, once)}")
 
     def _ensure_table(self, spec: dict[str, Any], **on_create: str) -> None:
-        options = self._streaming_tables.get(spec["name"], {})
+        options = dict(self._streaming_tables.get(spec["name"], {}))
+        rules = [_expectation(rule) for rule in options.pop("constraints", ())]
         _reject(**{f"{option} with Python data as source": True for option in options if option not in _SPEC_FIELDS})
         declared = {_SPEC_FIELDS[option]: value for option, value in options.items()}
-        self.create_table({**spec, **declared, **on_create}, exist_ok=True)
+        declared |= {"expectations": rules} if rules else {}
+        self.create_table({**spec, **declared, "dialect": "spark", **on_create}, exist_ok=True)
         stored = self.describe(spec["name"]).spec
         declared.pop("location", None)
         if changed := [field for field, value in (spec | declared).items() if stored.get(field) != value]:
             message = f"table {spec['name']} already exists with different settings: {', '.join(changed)}"
             raise TidegateError("INVALID_ALTER", message, "use another target, or drop the table and reload it")
 
-    def _latest_snapshot_version(self, target: str) -> Any:
+    def latest_snapshot_version(self, target: str) -> Any:
+        """Returns the version of the last snapshot that a table received, or None."""
         try:
             table = self.describe(target)
         except TidegateError as error:
@@ -168,6 +182,25 @@ class FlowClient(Client):
             case "timestamp" | "timestamp_ntz", str(text):
                 return datetime.fromisoformat(text.replace("Z", "+00:00"))
         return table.watermark
+
+
+def snapshot_spec(
+    target: str,
+    keys: Sequence[str],
+    stored_as_scd_type: int | str = "1",
+    track_history_column_list: Sequence[str] | None = None,
+    track_history_except_column_list: Sequence[str] | None = None,
+) -> dict[str, Any]:
+    return {
+        **_target(target, keys, stored_as_scd_type),
+        **_selection("track_history_", track_history_column_list, track_history_except_column_list),
+        "mode": "snapshot",
+    }
+
+
+def _expectation(rule: Constraint) -> dict[str, str]:
+    action = {"": "warn", "DROP ROW": "drop", "FAIL UPDATE": "fail"}[rule.action]
+    return {"name": rule.name, "expect": rule.condition, "on_violation": action}
 
 
 def _reject(**arguments: object) -> None:

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Any, Literal
 
 from ._errors import TidegateError
@@ -21,6 +21,14 @@ class BatchWarning:
     def __str__(self) -> str:
         where = ", ".join(filter(None, [self.column and f"column {self.column}", self.position]))
         return f"{self.code}: {self.message}" + (f" ({where})" if where else "")
+
+
+@dataclass(frozen=True)
+class ExpectationCounts:
+    """The rows that one expectation tested."""
+
+    passed: int
+    failed: int
 
 
 @dataclass(frozen=True)
@@ -54,6 +62,7 @@ class BatchResult:
     seconds: float
     other: dict[str, int]
     warnings: list[BatchWarning]
+    expectations: dict[str, ExpectationCounts] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -86,8 +95,10 @@ def result_from_json(result: Mapping[str, Any]) -> BatchResult:
         BatchWarning(item["code"], item["message"], item["column"] or None, item["position"] or None, item["count"])
         for item in result.get("warnings", ())
     ]
-    values = {"other": {}, **result, "warnings": warnings}
-    return BatchResult(**{field.name: values[field.name] for field in fields(BatchResult)})
+    rules = result.get("expectations", {}).items()
+    expectations = {rule: ExpectationCounts(counts["passed"], counts["failed"]) for rule, counts in rules}
+    values = {"other": {}, **result, "warnings": warnings, "expectations": expectations}
+    return BatchResult(**{own.name: values[own.name] for own in fields(BatchResult)})
 
 
 def batch_from_message(batch: Any) -> Batch:
@@ -100,6 +111,7 @@ def batch_from_message(batch: Any) -> Batch:
             watermark=json.loads(values["watermark"] or "null"),
             offsets=dict(values["offsets"]),
             other=dict(values["other"]),
+            expectations={rule: _fields(counts) for rule, counts in values.get("expectations", {}).items()},
             seconds=values["elapsed"].ToNanoseconds() / 1e9,
             warnings=map(_fields, values.get("warnings", ())),
         )

@@ -3,7 +3,19 @@
 import os
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
+
+
+class Sql(str):
+    """Text that is already SQL, where a name is expected otherwise."""
+
+
+class Constraint(NamedTuple):
+    """An expectation. `action` is empty, `DROP ROW` or `FAIL UPDATE`."""
+
+    name: str
+    condition: str
+    action: str
 
 
 def col(name: str) -> str:
@@ -25,8 +37,12 @@ def identifier(name: str) -> str:
     return "`" + name.replace("`", "``") + "`"
 
 
+def name_parts(name: str) -> list[str]:
+    return [part.strip("`") for part in name.split(".")]
+
+
 def qualified(name: str) -> str:
-    return ".".join(identifier(part.strip("`")) for part in name.split("."))
+    return ".".join(map(identifier, name_parts(name)))
 
 
 def literal(text: str) -> str:
@@ -39,7 +55,7 @@ def column_list(names: Sequence[str]) -> str:
 
 def relation(source: str | os.PathLike[str]) -> str:
     """A table function call, a path or URL, or the name of a table or view."""
-    if isinstance(source, str) and re.match(r"\w+\(", source):
+    if isinstance(source, str) and (isinstance(source, Sql) or re.match(r"\w+\(", source)):
         return source
     if isinstance(source, str) and "/" not in source:
         return qualified(source)
@@ -47,10 +63,18 @@ def relation(source: str | os.PathLike[str]) -> str:
     return f"read_files({literal(location if '://' in location else os.path.abspath(location))})"
 
 
-def create_streaming_table(name: str, options: Mapping[str, Any]) -> str:
-    clauses = [f"CREATE OR REFRESH STREAMING TABLE {qualified(name)}"]
-    if "schema" in options:
-        clauses.append(f"({options['schema']})")
+def column_definitions(schema: str | None, constraints: Sequence[Constraint]) -> str:
+    items = [f"{schema}\n"] if schema else []
+    for name, condition, action in constraints:
+        items.append(f"CONSTRAINT {identifier(name)} EXPECT ({condition}){action and ' ON VIOLATION '}{action}")
+    return f"({', '.join(items)})" if items else ""
+
+
+def create_dataset(kind: str, name: str, options: Mapping[str, Any]) -> str:
+    """`kind` is `STREAMING TABLE` or `MATERIALIZED VIEW`."""
+    clauses = [f"CREATE OR REFRESH {'PRIVATE ' if options.get('private') else ''}{kind} {qualified(name)}"]
+    if columns := column_definitions(options.get("schema"), options.get("constraints", ())):
+        clauses.append(columns)
     for option, keyword in (("partition_cols", "PARTITIONED BY"), ("cluster_by", "CLUSTER BY")):
         if option in options:
             clauses.append(f"{keyword} {column_list(options[option])}")
@@ -58,16 +82,17 @@ def create_streaming_table(name: str, options: Mapping[str, Any]) -> str:
         if option in options:
             clauses.append(f"{keyword} {literal(options[option])}")
     if "table_properties" in options:
-        pairs = (f"{literal(key)} = {literal(value)}" for key, value in options["table_properties"].items())
+        pairs = (f"{literal(key)} = {literal(str(value))}" for key, value in options["table_properties"].items())
         clauses.append(f"TBLPROPERTIES ({', '.join(pairs)})")
     return "\n".join(clauses)
 
 
-def create_flow(name: str, source: str, spec: Mapping[str, Any], once: bool) -> str:
-    """`spec` holds the flow's arguments as the fields of a table spec."""
+def create_flow(name: str, source: str, spec: Mapping[str, Any], once: bool, version: str | None = None) -> str:
+    """`spec` holds the flow's arguments as the fields of a table spec. `version` is that of a snapshot, in SQL."""
     clauses = [f"CREATE FLOW {qualified(name)} AS AUTO CDC {'ONCE ' if once else ''}INTO {qualified(spec['name'])}"]
     if spec["mode"] == "snapshot":
         clauses.append(f"FROM SNAPSHOT (SELECT * FROM {source})")
+        clauses += [f"WITH VERSION (SELECT {version})"] if version else []
     else:
         clauses.append(f"FROM {source}" if once else f"FROM STREAM({source})")
     clauses.append(f"KEYS {column_list(spec['keys'])}")
@@ -95,4 +120,6 @@ def create_flow(name: str, source: str, spec: Mapping[str, Any], once: bool) -> 
 
 
 def _sequence(columns: str | Sequence[str]) -> str:
+    if isinstance(columns, Sql):
+        return columns
     return identifier(columns) if isinstance(columns, str) else f"STRUCT{column_list(columns)}"

@@ -1,0 +1,77 @@
+"""Writes sqlframe's columns as Spark SQL."""
+
+from collections.abc import Sequence
+from datetime import date, datetime, timezone
+from typing import Any
+
+from sqlframe.base.column import Column
+from sqlglot import ErrorLevel, exp
+from sqlglot.dialects.databricks import Databricks
+from sqlglot.dialects.dialect import NormalizationStrategy
+
+from .._statements import Sql, literal
+
+
+class Verbatim(Databricks):
+    """Keeps the spelling of names, since the server resolves them without regard to case."""
+
+    NORMALIZATION_STRATEGY = NormalizationStrategy.CASE_SENSITIVE
+
+
+def sql(expression: Any) -> str:
+    return str(expression.sql(dialect=Verbatim, identify=True, unsupported_level=ErrorLevel.RAISE, comments=False))
+
+
+def text(condition: Any) -> str:
+    """SQL text as it is, or that of a column."""
+    if isinstance(condition, str):
+        return condition
+    if not isinstance(condition, Column):
+        raise TypeError(f"expected SQL text or a Column, found {type(condition).__name__}")
+    return sql(condition.column_expression)
+
+
+def name(column: Any) -> str:
+    if isinstance(column, str):
+        return column.strip("`")
+    if not isinstance(column, Column) or not _is_name(column.expression):
+        raise TypeError(f"expected a column name, found {text(column)}")
+    return str(column.expression.name)
+
+
+def sequence(value: Any) -> str | Sequence[str]:
+    """The `sequence_by` argument for the client: a name, names, or an expression."""
+    if isinstance(value, list | tuple):
+        return [name(column) for column in value]
+    if isinstance(value, str):
+        return name(value) if "(" not in value else Sql(value)
+    expression = value.column_expression
+    if isinstance(expression, exp.Struct):
+        fields = [own.expression if isinstance(own, exp.PropertyEQ) else own for own in expression.expressions]
+        if all(map(_is_name, fields)):
+            return Sql(f"STRUCT({', '.join(map(sql, fields))})")
+    return str(expression.name) if _is_name(expression) else Sql(sql(expression))
+
+
+def version_literal(version: object) -> str:
+    if isinstance(version, datetime):
+        return f"TIMESTAMP {literal(version.isoformat(' '))}"
+    if isinstance(version, date):
+        return f"DATE {literal(version.isoformat())}"
+    if isinstance(version, str):
+        return literal(version)
+    if isinstance(version, int):
+        return f"CAST({version} AS BIGINT)"
+    raise TypeError(f"snapshot version: expected an int, str, date or datetime, found {type(version).__name__}")
+
+
+def is_later(version: Any, other: Any) -> bool:
+    """Compares snapshot versions. A time without a zone is UTC."""
+    a, b = (
+        own.replace(tzinfo=own.tzinfo or timezone.utc) if isinstance(own, datetime) else own for own in (version, other)
+    )
+    return bool(a > b)
+
+
+def _is_name(expression: Any) -> bool:
+    return isinstance(expression, exp.Column) and not expression.table

@@ -1,0 +1,140 @@
+"""`python -m tidegate.pipelines` runs Databricks pipeline files."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import tidegate
+
+HERE = Path(__file__).parent
+
+
+@pytest.fixture
+def pipeline(cli):
+    def run(*arguments, code=0):
+        paths = f"{Path(tidegate.__file__).parents[1]}:{HERE}"
+        env = cli.env | {"PYTHONPATH": paths, "TIDEGATE_BINARY": cli.binary}
+        command = [sys.executable, "-m", "tidegate.pipelines", *arguments]
+        done = subprocess.run(command, cwd=cli.cwd, env=env, capture_output=True, text=True)
+        assert done.returncode == code, done.stderr
+        return done
+
+    return run
+
+
+def rows(cli, query):
+    return [tuple(row.values()) for row in cli.json("sql", query)]
+
+
+def test_dataframes_give_the_results_of_pyspark(cli, pipeline):
+    script = "import json, dlt, dataframe_cases\nprint(json.dumps(dataframe_cases.results(spark)))\n"
+    cli.write("cases.py", script + "dlt.view(lambda: spark.range(1), name='v')\n")
+    assert json.loads(pipeline("cases.py").stdout) == json.loads((HERE / "dataframe_results.json").read_text())
+
+
+GOLD = """
+import dlt
+
+@dlt.table(comment="Customers by town")
+def towns():
+    return spark.sql("SELECT town, count(*) AS n FROM LIVE.customers WHERE __END_AT IS NULL GROUP BY town")
+"""
+
+SILVER = """
+from pyspark import pipelines as dp
+from pyspark.sql.functions import *
+
+dp.create_streaming_table("customers", expect_all_or_drop={"not_three": "id <> 3"})
+dp.create_auto_cdc_flow(
+    "customers", "clean", [col("id")], struct("seq", "file"),
+    apply_as_deletes=col("op") == "D", except_column_list=["op", "_rescued_data"], stored_as_scd_type=2,
+)
+
+@dp.expect_or_drop("has_id", col("id").isNotNull())
+@dp.temporary_view
+def clean():
+    return spark.readStream.table("shop.raw").withColumn("town", upper("town"))
+
+@dp.table(name="raw", table_properties={"quality": "bronze"})
+def bronze():
+    reader = spark.readStream.format("cloudFiles").option("cloudFiles.format", "json")
+    files = reader.option("cloudFiles.inferColumnTypes", True).load(spark.conf.get("source"))
+    return files.withColumn("n", lit(1)).withColumn("file", col("_metadata.file_name")).drop("n")
+"""
+
+
+def test_a_pipeline_in_several_files_runs_incrementally(cli, pipeline):
+    def change(id, seq, town, op="U"):
+        return dict(id=id, seq=seq, town=town, op=op)
+
+    cli.write("code/a_gold.py", GOLD)
+    cli.write("code/b_silver.py", SILVER)
+    cli.write("in/1.json", [change(1, 1, "ely"), change(2, 1, "ely"), change(3, 1, "ely"), change(None, 1, "rye")])
+    arguments = "code", "--conf", "source=in", "--schema", "shop"
+    pipeline(*arguments)
+    cli.write("in/2.json", [change(1, 2, "rye"), change(2, 2, None, "D"), change(4, 1, "rye")])
+    pipeline(*arguments)
+    assert rows(cli, "SELECT file, count(*) FROM shop.raw GROUP BY 1 ORDER BY 1") == [("1.json", 4), ("2.json", 3)]
+    assert rows(cli, "SELECT id, town FROM shop.customers ORDER BY 1, 2") == [
+        (1, "ELY"),
+        (1, "RYE"),
+        (2, "ELY"),
+        (4, "RYE"),
+    ]
+    assert rows(cli, "SELECT * FROM shop.towns") == [("RYE", 2)]
+
+
+FEED_AND_SNAPSHOTS = """
+import dlt
+from pyspark.sql.functions import expr
+
+@dlt.view
+def feed():
+    return spark.readStream.option("readChangeFeed", "true").option("startingVersion", 0).table("stock")
+
+dlt.create_streaming_table("copy")
+dlt.apply_changes(target="copy", source="feed", keys=["id"], sequence_by="_commit_version",
+                  apply_as_deletes=expr("_change_type = 'delete'"))
+
+def next_snapshot(latest):
+    later = [int(file.name[0]) for file in dbutils.fs.ls("exports") if int(file.name[0]) > (latest or 0)]
+    return (spark.read.option("header", True).csv(f"exports/{later[0]}.csv"), later[0]) if later else None
+
+dlt.create_streaming_table("prices", comment="From exports")
+dlt.apply_changes_from_snapshot(target="prices", source=next_snapshot, keys=["sku"], stored_as_scd_type=2)
+
+dlt.create_streaming_table("seeds")
+
+@dlt.append_flow(target="seeds", once=True)
+def seed():
+    return spark.createDataFrame([(1, "a")], "id INT, name STRING")
+"""
+
+
+def test_change_feeds_snapshot_functions_and_append_flows(cli, pipeline):
+    cli.run("sql", "CREATE TABLE stock (id INT PRIMARY KEY, n INT); INSERT INTO stock VALUES (1, 1), (2, 2)")
+    cli.write("p.py", FEED_AND_SNAPSHOTS)
+    cli.write("exports/1.csv", "sku,price\na,05\nb,7\n")
+    pipeline("p.py")
+    cli.run("sql", "DELETE FROM stock WHERE id = 2; UPDATE stock SET n = 9")
+    cli.write("exports/3.csv", "sku,price\na,6\n")
+    pipeline("p.py")
+    assert rows(cli, "SELECT id, n FROM copy") == [(1, 9)]
+    assert rows(cli, "SELECT * FROM prices ORDER BY 1, 2") == [("a", "05", 1, 3), ("a", "6", 3, None), ("b", "7", 1, 3)]
+    assert rows(cli, "SELECT * FROM seeds") == [(1, "a")]
+
+
+@pytest.mark.parametrize(
+    ("body", "message"),
+    [
+        ("return spark.range(1).select(F.udf(len)('id'))", "UNSUPPORTED]: p.py line 5: udf is not supported"),
+        ("return spark.range(1).withColumn('f', F.input_file_name())", "p.py line 3: "),
+        ("return dlt.read('t')", "p.py line 5: datasets read each other in a cycle: t -> t"),
+    ],
+)
+def test_what_cannot_be_translated_is_an_error_with_its_line(cli, pipeline, body, message):
+    cli.write("p.py", f"import dlt\nfrom pyspark.sql import functions as F\n@dlt.table\ndef t():\n    {body}\n")
+    assert message in pipeline("p.py", code=1).stderr
+    assert cli.json("table", "list") == []
