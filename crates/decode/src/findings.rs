@@ -82,6 +82,9 @@ pub struct Findings {
     /// The columns that the first upsert had no field for.
     #[serde(default)]
     pub(crate) lacking_first: Option<BTreeSet<String>>,
+    /// The columns that a DMS change file lacks.
+    #[serde(default)]
+    pub(crate) unlisted: BTreeSet<String>,
     /// The first default that a schema gave to each field.
     #[serde(default)]
     pub(crate) defaults: BTreeMap<String, FieldDefault>,
@@ -100,6 +103,7 @@ impl Findings {
         merge_fields(&mut self.widened, other.widened);
         merge_fields(&mut self.grown, other.grown);
         self.lacking.extend(other.lacking);
+        self.unlisted.extend(other.unlisted);
         self.lacking_first = self.lacking_first.take().or(other.lacking_first);
         for (name, default) in other.defaults {
             self.defaults.entry(name).or_insert(default);

@@ -122,6 +122,12 @@ impl Tabular {
         findings
             .fields
             .retain(|field| !plan.change.is_control(&field.name));
+        if plan.change.source.format == SourceFormat::Dms
+            && dms::is_change_file(&chunk.name)
+            && matches!(chunk.content, Content::Csv { .. } | Content::Parquet { .. })
+        {
+            findings.unlisted.clone_from(&findings.lacking);
+        }
         let file = StreamFile::new(&chunk.name);
         let mut reader = Reader {
             plan,

@@ -1,10 +1,12 @@
 //! Reads the schema change records of Debezium, Maxwell and Canal.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::spec::ColumnChange;
 
-use super::definition::Fill;
+use super::definition::{Fill, Retyped};
 use super::statement::{self, TableChange};
 use crate::findings::FoundAt;
 use crate::names::same_name;
@@ -67,7 +69,12 @@ impl Announcements {
         let snapshot = record.source.get("snapshot");
         let is_snapshot =
             snapshot.is_some_and(|own| !own.is_null() && own != "false" && own != false);
-        for (change, name) in effects.tables.iter().filter(|_| !is_snapshot) {
+        let column = |name: &String| plan.names.get(name).copied();
+        let key: BTreeSet<_> = effects.key.iter().map(column).collect();
+        let keeps_key =
+            plan.keys.is_empty() || key == plan.keys.iter().copied().map(Some).collect();
+        let matters = |change| !is_snapshot && (change != TableChange::Key || !keeps_key);
+        for (change, name) in effects.tables.iter().filter(|own| matters(own.0)) {
             let name: Vec<&str> = name.iter().map(String::as_str).collect();
             let origin = record.origin(plan, &name);
             self.tables
@@ -81,6 +88,14 @@ impl Announcements {
         let Some(origin) = names.find_map(|name| record.origin(plan, &[name])) else {
             return;
         };
+        let converts = |(name, retyped): &(String, Retyped)| {
+            let stored = column(name).and_then(|at| plan.columns.get(at));
+            stored.is_some_and(|own| retyped.may_convert(&own.data_type))
+        };
+        if effects.retyped.iter().any(converts) {
+            self.tables
+                .push((TableChange::Converted, origin.clone(), at.clone()));
+        }
         let statement = Some(record.digest());
         let columns = effects.columns.into_iter();
         self.columns.extend(columns.map(|(change, fill)| Announced {

@@ -1,4 +1,4 @@
-//! The value that `ADD COLUMN` gives to existing rows.
+//! What a column definition in `ADD` or `MODIFY` does to existing rows.
 
 use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,45 @@ enum Family {
     Integer,
     Text,
     Other,
+}
+
+/// The new type of a column.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Retyped(Family);
+
+impl Retyped {
+    /// Reads what follows a column's name. None for a type that neither rounds nor converts.
+    pub(super) fn of(definition: Tokens<'_>) -> Option<Self> {
+        let starts = |words: &str| { definition }.take(words);
+        let rounding = [
+            "decimal",
+            "numeric",
+            "number",
+            "float",
+            "date",
+            "datetime",
+            "timestamp",
+            "time",
+        ];
+        let families = [
+            (&INTEGERS[..], Family::Integer),
+            (&TEXTS[..], Family::Text),
+            (&rounding[..], Family::Other),
+        ];
+        let found = families
+            .into_iter()
+            .find(|(names, _)| names.iter().any(|name| starts(name)));
+        found.map(|(_, family)| Self(family))
+    }
+
+    /// Whether the source may have changed the values that a column of this type has.
+    pub(super) fn may_convert(self, stored: &DataType) -> bool {
+        match self.0 {
+            Family::Integer => !stored.is_integer(),
+            Family::Text => *stored != DataType::Utf8,
+            Family::Other => true,
+        }
+    }
 }
 
 /// A value other than NULL in the rows that predate a column.

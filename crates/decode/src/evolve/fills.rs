@@ -14,7 +14,7 @@ impl Findings {
     /// The added columns whose value the rows of this table should have, and do not.
     fn open_fills<'a>(&'a self, spec: &ResolvedSpec) -> Vec<(&'a Announced, &'a Fill)> {
         let is_open = |own: &&Announced| {
-            let name = &own.change.name;
+            let name = current_name(spec, own);
             match spec.find_column(name) {
                 // Rows that are as old as the column have values of their own.
                 Some(known) => {
@@ -25,7 +25,6 @@ impl Findings {
                     spec.spec.schema_evolution != SchemaEvolution::None
                         && !spec.columns.is_empty()
                         && !spec.is_dropped(name)
-                        && !spec.former_names().any(|(old, _)| same_name(old, name))
                 }
             }
         };
@@ -38,7 +37,7 @@ impl Findings {
     /// Makes those values defaults where they are certain. A column that no event has shown yet is added `since`.
     pub(super) fn adopt_fills(&self, next: &mut ResolvedSpec, since: u32) -> Result<()> {
         for (own, fill) in self.open_fills(next) {
-            let (name, source) = (&own.change.name, &next.spec.source);
+            let (name, source) = (&current_name(next, own).to_owned(), &next.spec.source);
             let is_certain = match &own.origin {
                 Origin::Only => true,
                 Origin::OneOfSeveral => false,
@@ -75,7 +74,17 @@ impl Findings {
     /// The warnings for the values that did not become defaults.
     pub(super) fn fill_warnings(&self, spec: &ResolvedSpec) -> Vec<Warning> {
         let open = self.open_fills(spec).into_iter();
-        open.map(|(own, _)| warnings::not_filled(spec, &own.change.name).at(own.at.to_string()))
-            .collect()
+        open.map(|(own, _)| {
+            warnings::not_filled(spec, current_name(spec, own)).at(own.at.to_string())
+        })
+        .collect()
     }
+}
+
+/// The name that an added column has after any later rename.
+fn current_name<'a>(spec: &'a ResolvedSpec, own: &'a Announced) -> &'a str {
+    let renamed = spec
+        .former_names()
+        .find(|(old, _)| same_name(old, &own.change.name));
+    renamed.map_or(&own.change.name, |(_, new)| new)
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::{ChangeKind, ColumnChange};
 
-use super::definition::Fill;
+use super::definition::{Fill, Retyped};
 use super::tokens::{Token, Tokens, split_list, tokenize};
 
 /// Words after `DROP` that start something other than a column.
@@ -33,6 +33,10 @@ pub(super) enum TableChange {
     Truncated,
     /// Partitions were truncated, dropped or exchanged.
     Partitions,
+    /// The primary key was dropped or replaced.
+    Key,
+    /// A column got a type that may have changed its values.
+    Converted,
 }
 
 /// A column change, with the value that an added column has in existing rows.
@@ -44,6 +48,10 @@ pub(super) struct Effects {
     pub columns: Vec<ColumnClause>,
     /// With the parts of the table's name. A dropped database is its name and `*`.
     pub tables: Vec<(TableChange, Vec<String>)>,
+    /// The columns of an added primary key.
+    pub key: Vec<String>,
+    /// Columns that were defined again, with their new definitions.
+    pub retyped: Vec<(String, Retyped)>,
 }
 
 pub(super) fn effects(sql: &str) -> Effects {
@@ -56,6 +64,9 @@ pub(super) fn effects(sql: &str) -> Effects {
 
 impl Effects {
     fn add_statement(&mut self, mut tokens: Tokens<'_>) -> Option<()> {
+        if tokens.take("set statement") {
+            tokens.skip_past("for");
+        }
         if tokens.take("alter") {
             return self.add_alter(tokens);
         }
@@ -95,6 +106,11 @@ impl Effects {
             tokens.name()?;
         }
         for clause in split_list(tokens) {
+            if self.add_key(clause) {
+                self.add_table(TableChange::Key, &table);
+                continue;
+            }
+            self.add_retyped(clause);
             let Some((change, other)) = table_change(clause) else {
                 self.columns.extend(changes_of(clause).unwrap_or_default());
                 continue;
@@ -103,6 +119,25 @@ impl Effects {
             other.iter().for_each(|name| self.add_table(change, name));
         }
         Some(())
+    }
+
+    /// Whether a clause drops or adds the primary key.
+    fn add_key(&mut self, mut clause: Tokens<'_>) -> bool {
+        let is_added = clause.take("add primary key")
+            || (clause.take("add constraint") && clause.skip_past("primary key"));
+        if is_added {
+            let names = clause.items().into_iter().filter_map(|mut own| own.name());
+            self.key.extend(names.map(str::to_owned));
+        }
+        is_added || clause.take("drop primary key")
+    }
+
+    fn add_retyped(&mut self, mut clause: Tokens<'_>) {
+        if clause.take("modify column") || clause.take("modify") {
+            let retyped = |mut own: Tokens<'_>| Some((own.name()?.to_owned(), Retyped::of(own)?));
+            self.retyped
+                .extend(clause.items().into_iter().filter_map(retyped));
+        }
     }
 
     fn add_table(&mut self, change: TableChange, name: &[&str]) {
@@ -218,6 +253,8 @@ mod tests {
                 "-a Renamed:t Renamed:u",
             ),
             ("TRUNCATE t", "Truncated:t"),
+            ("ALTER TABLE t DROP PRIMARY KEY", "Key:t"),
+            ("SET STATEMENT x=1 FOR ALTER TABLE t DROP a", "-a"),
             ("ALTER TABLE t TRUNCATE PARTITION p0, p1", "Partitions:t"),
             ("ALTER TABLE t DROP PARTITION p0", "Partitions:t"),
             (
@@ -232,7 +269,7 @@ mod tests {
     #[test]
     fn other_statements_change_nothing() {
         for sql in [
-            "ALTER TABLE t DROP PRIMARY KEY, DROP INDEX a, DROP FOREIGN KEY b, ADD KEY a (a, b)",
+            "ALTER TABLE t DROP INDEX a, DROP FOREIGN KEY b, ADD KEY a (a, b)",
             "ALTER TABLE t CHANGE a a int COMMENT 'it''s \\', drop b'",
             "ALTER TABLE t ALTER COLUMN a DROP DEFAULT",
             "ALTER TABLE t RENAME INDEX a TO b, CONVERT TO CHARACTER SET utf8mb4",

@@ -55,7 +55,9 @@ impl Findings {
         for from in vanished.filter(|name| self.lacking.contains(*name)) {
             warnings.extend(appeared.iter().map(|to| possible_rename(after, from, to)));
             // Other formats may omit a column that the source still has.
-            if appeared.is_empty() && after.spec.source.format == SourceFormat::Debezium {
+            let is_complete =
+                after.spec.source.format == SourceFormat::Debezium || self.unlisted.contains(from);
+            if appeared.is_empty() && is_complete {
                 warnings.push(possible_drop(after, from));
             }
         }
@@ -227,6 +229,14 @@ pub(super) fn table_changed(change: TableChange) -> Warning {
         TableChange::Truncated => {
             "the source table was truncated, and its rows remain here unless the connector sends truncate events; set \
              skipped.operations=none, and resync with a snapshot"
+        }
+        TableChange::Key => {
+            "the source table's primary key changed, so rows that share this table's `keys` replace each other; create \
+             a table with the new key, and snapshot the source again"
+        }
+        TableChange::Converted => {
+            "the source changed a column's type, which sends no row events; if that rounded or converted values, \
+             resync with a snapshot"
         }
         TableChange::Partitions => {
             "partitions of the source table were truncated, dropped or exchanged, which sends no row events; resync \
