@@ -11,7 +11,10 @@ def chain(first, step, length, last="SELECT count(*) AS n FROM {}"):
 
 ONE = "SELECT a FROM (VALUES (1)) AS t(a)"
 TWICE = "SELECT a FROM {0} UNION ALL SELECT a FROM {0}"
+MANY_COLUMNS = ", ".join(f"a + {n}" for n in range(26))
 TOO_LARGE = {
+    "cube": (f"SELECT count(*) FROM ({ONE}) GROUP BY CUBE ({MANY_COLUMNS})", "4096 grouping sets"),
+    "cube and column": (f"SELECT count(*) FROM ({ONE}) GROUP BY a, CUBE ({MANY_COLUMNS})", "4096 grouping sets"),
     "union": (chain(ONE, TWICE, 25), "5000 queries"),
     "join": (chain("VALUES (1)", "SELECT 1 AS a FROM {0} x, {0} y", 70), "5000 queries"),
     "subquery": (chain(ONE, "SELECT (SELECT max(a) FROM {0}) AS a FROM {0}", 25), "5000 queries"),

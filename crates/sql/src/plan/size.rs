@@ -10,7 +10,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, Result as PlanResult, plan_err};
 use datafusion::logical_expr::{Expr, LogicalPlan};
-use datafusion::sql::sqlparser::ast::Query;
+use datafusion::sql::sqlparser::ast::{self, GroupByExpr, GroupByWithModifier, Query, SetExpr};
 use tidegate_change::Result;
 use tidegate_expression::inlined_size;
 
@@ -19,8 +19,12 @@ use crate::error::{from_datafusion, invalid};
 
 /// Queries and relations of a statement, counting each use of a CTE or a view.
 const QUERIES_MAX: usize = 5_000;
+/// SQL text in the second and later copies of CTEs. Planning walks every copy, for each column that it resolves.
+const COPIED_BYTES_MAX: usize = 2 << 20;
 /// Columns and expression terms in the second and later copies of CTEs.
 const COPIED_TERMS_MAX: usize = 500_000;
+/// Grouping sets of one `GROUP BY`. Each input row is aggregated once for every set.
+const GROUPING_SETS_MAX: usize = 4_096;
 /// Fields in the type of one column.
 const NESTED_FIELDS_MAX: usize = 100_000;
 
@@ -28,6 +32,7 @@ const NESTED_FIELDS_MAX: usize = 100_000;
 #[derive(Clone, Default)]
 struct Count {
     selects: usize,
+    text_bytes: usize,
     /// How often each relation is read, by its key.
     relations: HashMap<String, usize>,
 }
@@ -35,6 +40,7 @@ struct Count {
 impl Count {
     fn add(&mut self, other: &Self) {
         self.selects = self.selects.saturating_add(other.selects);
+        self.text_bytes = self.text_bytes.saturating_add(other.text_bytes);
         for (key, uses) in &other.relations {
             let own = self.relations.entry(key.clone()).or_default();
             *own = own.saturating_add(*uses);
@@ -57,15 +63,28 @@ pub(super) struct Expansion {
     open: Vec<Frame>,
     /// The CTEs, which are planned even if nothing uses them, and the outermost queries.
     finished: Vec<Count>,
+    /// The text that was counted, with each query taken once.
+    written_bytes: usize,
+    /// The most grouping sets in any `GROUP BY`.
+    grouping_sets: usize,
 }
 
 impl Expansion {
     pub(super) fn enter(&mut self, query: &Query) {
+        self.grouping_sets = self.grouping_sets.max(grouping_sets_in(&query.body));
         let ctes = query.with.iter().flat_map(|with| &with.cte_tables);
         self.open.push(Frame {
             cte_names: ctes.map(|cte| cte.alias.name.value.clone()).collect(),
             ..Frame::default()
         });
+        if self.open.iter().any(|frame| !frame.cte_names.is_empty()) {
+            let text_bytes = query.body.to_string().len();
+            self.written_bytes += text_bytes;
+            self.add(&Count {
+                text_bytes,
+                ..Count::default()
+            });
+        }
     }
 
     pub(super) fn leave(&mut self) {
@@ -89,8 +108,8 @@ impl Expansion {
 
     pub(super) fn relation(&mut self, key: String) {
         self.add(&Count {
-            selects: 0,
             relations: HashMap::from([(key, 1)]),
+            ..Count::default()
         });
     }
 
@@ -112,6 +131,12 @@ impl Expansion {
 
     /// Rejects a statement that is too large, given its opened relations.
     pub(super) fn check(&self, relations: &HashMap<String, Provider>) -> Result<()> {
+        if self.grouping_sets > GROUPING_SETS_MAX {
+            let message = format!(
+                "GROUP BY expands to more than the limit of {GROUPING_SETS_MAX} grouping sets"
+            );
+            return Err(invalid(message).with_hint("list the sets that you need in GROUPING SETS"));
+        }
         let mut sizes = HashMap::new();
         for (key, relation) in relations {
             let view = relation.get_logical_plan();
@@ -123,18 +148,56 @@ impl Expansion {
                 .map(|(key, uses)| uses.saturating_mul(sizes.get(key).copied().unwrap_or(1)))
                 .fold(count.selects, usize::saturating_add)
         };
-        if self
-            .finished
-            .iter()
-            .all(|count| total(count) <= QUERIES_MAX)
-        {
+        let bytes_max = self.written_bytes + COPIED_BYTES_MAX;
+        let counts = || self.finished.iter();
+        let limit = if counts().any(|count| total(count) > QUERIES_MAX) {
+            format!("{QUERIES_MAX} queries")
+        } else if counts().any(|count| count.text_bytes > bytes_max) {
+            format!("{} MiB of repeated SQL", COPIED_BYTES_MAX >> 20)
+        } else {
             return Ok(());
-        }
+        };
         let message = format!(
-            "the statement is too large: its nested CTEs and views expand to more than the limit of {QUERIES_MAX} queries"
+            "the statement is too large: its nested CTEs and views expand to more than the limit of {limit}"
         );
         Err(invalid(message).with_hint("store a CTE or view that is used repeatedly in a table"))
     }
+}
+
+/// The most grouping sets in a select of this body. Subqueries are visited separately.
+fn grouping_sets_in(body: &SetExpr) -> usize {
+    match body {
+        SetExpr::SetOperation { left, right, .. } => {
+            grouping_sets_in(left).max(grouping_sets_in(right))
+        }
+        SetExpr::Select(select) => match &select.group_by {
+            GroupByExpr::Expressions(items, modifiers) => {
+                let modified = modifiers.iter().map(|modifier| match modifier {
+                    GroupByWithModifier::Cube => subsets(items.len()),
+                    GroupByWithModifier::Rollup => items.len() + 1,
+                    GroupByWithModifier::GroupingSets(sets) => grouping_sets(sets),
+                    GroupByWithModifier::Totals => 1,
+                });
+                let factors = items.iter().map(grouping_sets).chain(modified);
+                factors.fold(1, usize::saturating_mul)
+            }
+            GroupByExpr::All(_) => 1,
+        },
+        _ => 1,
+    }
+}
+
+fn grouping_sets(item: &ast::Expr) -> usize {
+    match item {
+        ast::Expr::Cube(columns) => subsets(columns.len()),
+        ast::Expr::Rollup(columns) => columns.len() + 1,
+        ast::Expr::GroupingSets(sets) => sets.len().max(1),
+        _ => 1,
+    }
+}
+
+fn subsets(columns: usize) -> usize {
+    2_usize.saturating_pow(u32::try_from(columns).unwrap_or(u32::MAX))
 }
 
 fn queries_in(plan: &LogicalPlan) -> Result<usize> {
