@@ -49,6 +49,7 @@ impl Row {
 }
 
 pub(super) type RowFunction = fn(&Row) -> Result<Value>;
+pub(super) type ColumnFunction = fn(&[ArrayRef], &DataType) -> Result<ArrayRef>;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Body {
@@ -59,7 +60,7 @@ pub(super) enum Body {
     /// Also called for NULL arguments.
     Nullable(RowFunction),
     /// Works on whole arrays, and receives the result type.
-    Columns(fn(&[ArrayRef], &DataType) -> Result<ArrayRef>),
+    Columns(ColumnFunction),
 }
 
 #[derive(Debug)]

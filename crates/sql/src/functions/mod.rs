@@ -1,6 +1,8 @@
 //! The functions that statements add to plans: casts to the types of columns, and parameters. Spark's functions are
 //! in [`tidegate_expression::spark`].
 
+mod outer_joins;
+
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
@@ -15,6 +17,7 @@ use tidegate_expression::spark::{self, CastMode};
 
 use crate::error::to_datafusion;
 use crate::syntax::types::sql_name;
+pub(crate) use outer_joins::hide_padded_constants;
 
 /// Starts the name of a parameter's function; its index follows.
 const PARAMETER: &str = "parameter:";

@@ -6,6 +6,7 @@ use datafusion::sql::sqlparser::ast::{
     Expr, Ident, Select, SelectItem, TableFactor, TableWithJoins,
 };
 use tidegate_change::Result;
+use tidegate_change::types::parse_type;
 use tidegate_expression::spark::syntax::{as_call, own_name};
 
 use super::rewrite::is_generator;
@@ -19,6 +20,16 @@ pub(super) fn unique(name: &str, taken: &mut HashSet<String>) -> String {
         candidate = format!("{name}_{number}");
     }
     candidate
+}
+
+/// The name that Spark gives to a selected expression, if it is not its text.
+fn derived_name(expression: &Expr) -> Option<&str> {
+    match as_call(expression) {
+        Some((name, _)) if name == "window" => Some("window"),
+        // A cast such as `int(code)` keeps the name.
+        Some((name, arguments)) if parse_type(&name).is_ok() => own_name(arguments.first()?),
+        _ => own_name(expression),
+    }
 }
 
 /// Gives computed and repeated columns an alias, and returns all aliases.
@@ -45,14 +56,9 @@ pub(super) fn name_items(select: &mut Select) -> Vec<String> {
         if let SelectItem::UnnamedExpr(expr) = item
             && !is_generator(expr)
         {
-            let is_window = as_call(expr).is_some_and(|(name, _)| name == "window");
-            let text = if is_window {
-                "window".to_owned()
-            } else {
-                expr.to_string()
-            };
+            let text = expr.to_string();
             if !is_column(expr) || !selected.insert(text.to_ascii_lowercase()) {
-                let name = unique(own_name(expr).unwrap_or(&text), &mut taken);
+                let name = unique(derived_name(expr).unwrap_or(&text), &mut taken);
                 *item = SelectItem::ExprWithAlias {
                     expr: expr.clone(),
                     alias: Ident::new(name),

@@ -23,7 +23,7 @@ use super::columns::unique;
 use super::size;
 use super::streams::outside_of_flow;
 use crate::error::{from_arrow, from_datafusion};
-use crate::functions::{convert, table_type};
+use crate::functions::{convert, hide_padded_constants, table_type};
 use crate::outcome::rows_of;
 
 impl Planner<'_> {
@@ -37,6 +37,7 @@ impl Planner<'_> {
                 .state
                 .optimize(plan)
                 .and_then(guarded)
+                .and_then(hide_padded_constants)
                 .map_err(from_datafusion)?;
             self.state
                 .query_planner()

@@ -114,11 +114,11 @@ pub(super) const FUNCTIONS: &[Definition] = &[
     }),
     strict(
         "unix_timestamp|to_unix_timestamp(timestamp, string?) bigint",
-        |a| Ok(a[0].int().div_euclid(SECOND).into()),
+        |a| Ok((a[0].int() / SECOND).into()),
     ),
     strict(
         "unix_timestamp|to_unix_timestamp(string, string) bigint",
-        |a| Ok(parse(a, true)?.int().div_euclid(SECOND).into()),
+        |a| Ok((parse(a, true)?.int() / SECOND).into()),
     ),
     strict("unix_seconds(timestamp) bigint", |a| {
         Ok(a[0].int().div_euclid(SECOND).into())

@@ -250,6 +250,8 @@ fn replace(a: &Row, position: i64) -> Result<Value> {
         return Ok(whole.into());
     };
     let (mut out, text, mut copied) = (whole[..start].to_owned(), &whole[start..], 0);
+    let check_copies = |count: usize| check_bytes(count.saturating_mul(a[2].text().len()));
+    check_copies(text.len() + 1).or_else(|_| check_copies(pattern.matches(text).count()))?;
     for found in pattern.matches(text) {
         out.push_str(&text[copied..found.start]);
         expand(a[2].text(), &found, &mut out)?;

@@ -16,6 +16,8 @@ use super::nested::member;
 use super::numeric::number;
 use super::{Typed, call, mismatch};
 use crate::spark::cast::CastMode;
+use crate::spark::functions::numbers::divide;
+use crate::spark::kernel::Body;
 use crate::spark::types::{bounded_decimal, digits};
 use crate::spark::value::build;
 
@@ -58,7 +60,12 @@ struct Clauses<'a> {
 impl Clauses<'_> {
     /// Another aggregate function with the same clauses.
     fn apply(&self, function: Arc<AggregateUDF>, value: &Typed) -> Result<Typed> {
-        let (mut whole, arguments) = (self.whole.clone(), vec![value.expr.clone()]);
+        // The name of an aggregate omits a cast of its argument, and must differ from that of one without it.
+        let argument = match &value.expr {
+            cast @ Expr::Cast(_) => cast.clone().alias(cast.to_string()),
+            other => other.clone(),
+        };
+        let (mut whole, arguments) = (self.whole.clone(), vec![argument]);
         match &mut whole {
             Expr::AggregateFunction(own) => {
                 let takes_nulls = function.supports_null_handling_clause();
@@ -121,24 +128,19 @@ impl Clauses<'_> {
         let DataType::Decimal128(precision, scale) = value.data_type else {
             return self.apply(average::avg_udaf(), &value.implicitly(&DataType::Float64)?);
         };
-        let mean = call(
-            "/",
-            &[
-                self.sum(value, CastMode::Strict)?,
-                self.apply(count::count_udaf(), value)?,
-            ],
-        )?;
-        mean.to(&bounded_decimal(
-            i32::from(precision) + 4,
-            i32::from(scale) + 4,
-        ))
+        let parts = [
+            self.sum(value, CastMode::Strict)?,
+            self.apply(count::count_udaf(), value)?,
+        ];
+        let result = bounded_decimal(i32::from(precision) + 4, i32::from(scale) + 4);
+        Ok(Typed::kernel("mean", Body::Strict(divide), &parts, result))
     }
 
     /// `max_by` and `min_by`, which ignore rows whose key is NULL.
     fn extreme(mut self, value: &Typed, key: &Typed, is_least: bool) -> Result<Typed> {
         let has_key = key.expr.clone().is_not_null();
         if let Some(own) = self.aggregate() {
-            own.params.order_by = vec![key.expr.clone().sort(is_least, false)];
+            own.params.order_by = vec![key.expr.clone().sort(is_least, is_least)];
             own.params.filter = Some(Box::new(
                 own.params
                     .filter

@@ -48,16 +48,18 @@ pub(super) fn resolve(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> 
         ("__number", [digits, kind]) => {
             number_literal(&digits.constant_text()?, &kind.constant_text()?)?
         }
-        ("__cast", [value, to]) => value.to(&named_type(&to.constant_text()?)?)?,
-        ("__try_cast", [value, to]) => {
-            value.cast(&named_type(&to.constant_text()?)?, CastMode::Try)?
+        ("__cast", [value, to]) => {
+            value.explicitly(&named_type(&to.constant_text()?)?, CastMode::Strict)?
         }
-        ("decimal", [value]) => value.to(&DataType::Decimal128(10, 0))?,
+        ("__try_cast", [value, to]) => {
+            value.explicitly(&named_type(&to.constant_text()?)?, CastMode::Try)?
+        }
+        ("decimal", [value]) => value.explicitly(&DataType::Decimal128(10, 0), CastMode::Strict)?,
         (
             "string" | "boolean" | "tinyint" | "smallint" | "int" | "bigint" | "float" | "double"
             | "binary" | "date" | "timestamp",
             [value],
-        ) => value.to(&named_type(name)?)?,
+        ) => value.explicitly(&named_type(name)?, CastMode::Strict)?,
         ("typeof", [value]) => Typed::literal(display(&value.data_type)),
         ("__boolean", [value]) => value.implicitly(&DataType::Boolean)?,
         ("not", [value]) => Typed::boolean(Expr::Not(Box::new(truth(value)?))),

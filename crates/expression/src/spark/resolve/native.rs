@@ -9,7 +9,7 @@ use datafusion_expr::{Expr, ExprSchemable};
 
 use super::{Typed, mismatch};
 use crate::catalog::Catalog;
-use crate::spark::kernel::{Body, Kernel, by_row};
+use crate::spark::kernel::{Body, ColumnFunction, Kernel, by_row};
 use crate::spark::time::DAY;
 use crate::spark::types::working_type;
 use crate::spark::value::Value;
@@ -45,7 +45,7 @@ pub(super) fn bounded(whole: &Expr, schema: &DFSchema) -> Result<Expr> {
     let Expr::ScalarFunction(call) = &mut whole else {
         return Ok(whole);
     };
-    let check: Option<fn(&[ArrayRef], &DataType) -> Result<ArrayRef>> = match call.name() {
+    let check: Option<ColumnFunction> = match call.name() {
         "range" | "generate_series" => Some(|arrays, _| check_each(arrays, series_length)),
         "array_resize" => Some(|arrays, _| {
             check_each(arrays, |a| {

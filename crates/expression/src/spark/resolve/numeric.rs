@@ -4,7 +4,7 @@ use arrow::compute::kernels::numeric;
 use arrow::datatypes::DataType;
 use bigdecimal::RoundingMode;
 use datafusion_common::{Result, ScalarValue};
-use datafusion_expr::{Expr, Operator, binary_expr};
+use datafusion_expr::Expr;
 
 use super::{Typed, call, datetimes, mismatch};
 use crate::spark::functions::numbers;
@@ -191,19 +191,14 @@ fn bitwise(name: &str, operands: &[Typed]) -> Result<Typed> {
         .ok()
         .filter(DataType::is_integer)
         .ok_or_else(|| mismatch(name, operands))?;
-    let operator = match name {
-        "&" => Operator::BitwiseAnd,
-        "|" => Operator::BitwiseOr,
-        _ => Operator::BitwiseXor,
+    // DataFusion's operators are simplified without regard to NULL: `n ^ n` becomes 0.
+    let body = match name {
+        "&" => Body::Strict(|a| Ok((a[0].int() & a[1].int()).into())),
+        "|" => Body::Strict(|a| Ok((a[0].int() | a[1].int()).into())),
+        _ => Body::Strict(|a| Ok((a[0].int() ^ a[1].int()).into())),
     };
-    Ok(Typed::new(
-        binary_expr(
-            operands[0].to(&common)?.expr,
-            operator,
-            operands[1].to(&common)?.expr,
-        ),
-        common,
-    ))
+    let converted = [operands[0].to(&common)?, operands[1].to(&common)?];
+    Ok(Typed::kernel(name, body, &converted, common))
 }
 
 fn round(name: &str, value: &Typed, scale: Option<&Typed>) -> Result<Typed> {

@@ -142,6 +142,17 @@ impl Typed {
         })
     }
 
+    /// A cast that the statement asks for. DataFusion leaves its own casts out of the names that identify expressions.
+    pub(super) fn explicitly(&self, to: &DataType, mode: CastMode) -> Result<Self> {
+        let converted = self.cast(to, mode)?;
+        let is_unnamed = self.data_type != *to && matches!(converted.expr, Expr::Cast(_));
+        Ok(if is_unnamed {
+            self.converted("cast", CastMode::Strict, to)
+        } else {
+            converted
+        })
+    }
+
     /// DataFusion's own cast.
     pub(super) fn natively(&self, to: &DataType) -> Self {
         Self::new(cast(self.expr.clone(), to.clone()), to.clone())

@@ -170,9 +170,19 @@ fn prepare(expression: &mut Expr) {
             };
             *expression = call(name, arguments);
         }
+        Expr::Interval(interval) => quote_count(&mut interval.value),
         Expr::Lambda(lambda) => rename_parameters(lambda),
         Expr::Function(_) => prepare_call(expression),
         _ => {}
+    }
+}
+
+/// In a window frame, DataFusion takes the count of an interval only as a string.
+fn quote_count(count: &mut Expr) {
+    if let Expr::Value(literal) = count
+        && let Value::Number(digits, _) = &mut literal.value
+    {
+        literal.value = Value::SingleQuotedString(std::mem::take(digits));
     }
 }
 

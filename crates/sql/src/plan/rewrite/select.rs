@@ -224,14 +224,19 @@ fn rename_repeated(items: &mut [SelectItem]) {
     }
 }
 
-/// Applies a `SELECT`'s definitions to the names in `ORDER BY` that are not selected.
+/// Applies a `SELECT`'s definitions to `ORDER BY`, where a selected column of the same name wins.
 pub(super) fn define_order(query: &mut Query, mut definitions: Definitions) {
     if let (SetExpr::Select(select), Some(OrderByKind::Expressions(keys))) = (
         &*query.body,
         query.order_by.as_mut().map(|order| &mut order.kind),
     ) {
-        for name in select.projection.iter().filter_map(name_of) {
-            definitions.remove(&name.to_ascii_lowercase());
+        for item in &select.projection {
+            let name = name_of(item).unwrap_or_default().to_ascii_lowercase();
+            if definitions.remove(&name).is_some()
+                && let SelectItem::UnnamedExpr(column) = item
+            {
+                definitions.insert(name, column.clone());
+            }
         }
         keys.iter_mut()
             .for_each(|key| define(&mut key.expr, &definitions, &select.from));

@@ -41,6 +41,22 @@ fn exceptions(options: &mut WildcardAdditionalOptions) -> Vec<String> {
         .collect()
 }
 
+/// Removes the columns after `EXCEPT`. A name there may be qualified, as in `t.c`.
+fn without(mut columns: Vec<(String, Expr)>, excepted: &[String]) -> Result<Vec<(String, Expr)>> {
+    let is_named = |own: &String, (name, value): &(String, Expr)| {
+        own.eq_ignore_ascii_case(name) || own.eq_ignore_ascii_case(&value.to_string())
+    };
+    if let Some(unknown) = excepted
+        .iter()
+        .find(|own| !columns.iter().any(|column| is_named(own, column)))
+    {
+        let known: Vec<_> = columns.into_iter().map(|(name, _)| name).collect();
+        return Err(unknown_column(unknown, &known));
+    }
+    columns.retain(|column| !excepted.iter().any(|own| is_named(own, column)));
+    Ok(columns)
+}
+
 /// Returns the names of the selected struct fields.
 pub(super) fn expand(
     select: &mut Select,
@@ -57,10 +73,11 @@ pub(super) fn expand(
     let mut names = Vec::new();
     for mut own in std::mem::take(&mut select.projection) {
         let (path, excepted) = match &mut own {
-            SelectItem::Wildcard(options) => (
-                Some(Vec::new()).filter(|_| !merged.is_empty()),
-                exceptions(options),
-            ),
+            SelectItem::Wildcard(options) => {
+                let excepted = exceptions(options);
+                let is_own = !merged.is_empty() || excepted.iter().any(|name| name.contains('.'));
+                (is_own.then(Vec::new), excepted)
+            }
             SelectItem::QualifiedWildcard(
                 SelectItemQualifiedWildcardKind::ObjectName(name),
                 options,
@@ -75,15 +92,7 @@ pub(super) fn expand(
             select.projection.push(own);
             continue;
         };
-        let mut columns = wildcards.columns(&path)?;
-        let known: Vec<_> = columns
-            .iter()
-            .map(|(name, _)| name.to_ascii_lowercase())
-            .collect();
-        if let Some(unknown) = excepted.iter().find(|name| !known.contains(name)) {
-            return Err(unknown_column(unknown, &known));
-        }
-        columns.retain(|(name, _)| !excepted.contains(&name.to_ascii_lowercase()));
+        let columns = without(wildcards.columns(&path)?, &excepted)?;
         for (name, value) in columns {
             select.projection.push(item(value, &name, &select.from));
             names.extend(Some(name).filter(|_| !path.is_empty()));
