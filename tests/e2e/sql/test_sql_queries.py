@@ -1,59 +1,9 @@
-"""Expressions, time travel, files, and which files a scan reads."""
+"""Complex statements, time travel, files, and which files a scan reads."""
 
 import shutil
 from pathlib import Path
 
 import pyarrow.parquet
-
-EXPRESSIONS = {
-    "7 / 2": 3.5,
-    "7 DIV 2 + 1": 4,
-    "0.1 + 0.2 = 0.3": True,
-    "double('1e30') > 0.5": True,
-    "coalesce(double('1e30'), 0.5)": 1e30,
-    "string(CASE WHEN false THEN 1 ELSE 0.10 END * 3)": "0.30",
-    "'10' > 9": True,
-    "NULL <=> NULL": True,
-    "concat('a', NULL)": None,
-    "concat('a', 1, 'b')": "a1b",
-    "if(1 == 2, 'a', 'b')": "b",
-    "substr('abcde', -3, 2) || substring('abc', 0, 1)": "cda",
-    "regexp_replace('a1b2', '\\\\d', '')": "ab",
-    "'abc' RLIKE 'b'": True,
-    "ltrim('x', 'xxa')": "a",
-    "array(5, 6)[1] + size(array(1))": 7,
-    "struct(1 AS Id, 2)": {"Id": 1, "col2": 2},
-    "try_cast('x' AS INT)": None,
-    "string(cast(86400.5 AS TIMESTAMP))": "1970-01-02 00:00:00.5",
-    "unix_timestamp(timestamp_millis(10999))": 10,
-    "from_unixtime(60)": "1970-01-01 00:01:00",
-    "date_format(to_timestamp('31/01/2025 13:05', 'dd/MM/yyyy HH:mm') + INTERVAL 1 DAY, 'yyyyMMdd-HH')": "20250201-13",
-    "datediff(date_add('2024-02-28', 2), to_date('2024-02-01'))": 29,
-    "CASE WHEN false THEN 0.0 ELSE 1e-30 END": 1e-30,
-    "1e30 IN (0.5, 1.5)": False,
-    "1e300 / 10L > 1e298": True,
-    "year(nvl(timestamp(NULL), '9999-12-31'))": 9999,
-    "extract(DOW FROM DATE '2025-01-05')": 1,
-    "left(sha2('abc', 256), 8)": "ba7816bf",
-    "split('a|b', '\\\\|')": ["a", "b"],
-    "(SELECT first(nullif(id, 0), true) FROM range(2))": 1,
-    "year('2025-03-04')": 2025,
-    "current_timestamp() < TIMESTAMP '9999-12-31'": True,
-    """from_json('{"a": "x", "b": [1], "c": 2}', 'a INT, b ARRAY<INT>')""": {"a": None, "b": [1]},
-    """from_json('{"Ab": 1}', 'STRUCT<Ab: INT>').ab""": 1,
-    """get_json_object('{"a": [{"b": "c"}]}', '$.a[0].b')""": "c",
-    "to_json(named_struct('a', 1))": '{"a":1}',
-    "(SELECT max_by(id, -id) + count_if(id > 1) FROM range(1, 4))": 3,
-    "(SELECT collect_list(nullif(id, 0)) FROM range(2))": [1],
-    "(SELECT sum(n) FROM (SELECT explode(array(1, 2)) n))": 3,
-}
-
-
-def test_expressions_follow_spark(cli):
-    (row,) = cli.json("sql", "SELECT " + ",\n".join(f"{text} AS c{n}" for n, text in enumerate(EXPRESSIONS)))
-    assert dict(zip(EXPRESSIONS, row.values(), strict=True)) == EXPRESSIONS
-    for failing in ["9223372036854775807 + id", "1 / (id - 1)", "cast(id * 300 AS TINYINT)"]:
-        assert "INVALID_VALUE" in cli.fails("sql", f"SELECT {failing} FROM range(2)")
 
 
 def test_complex_statements_run_or_fail_cleanly(cli):

@@ -1,0 +1,64 @@
+"""Expressions and queries against the answers recorded from Spark, in statements and in specs."""
+
+import json
+
+import pytest
+from spark_cases import EXPRESSIONS, QUERIES, RECORDED, TABLE, differences, load
+
+
+def test_answers_are_those_of_spark(cli):
+    def run(sql):
+        done = cli.run("sql", "-o", "jsonl", stdin=sql, code=None)
+        assert done.returncode in (0, 1, 2) and "INTERNAL" not in done.stderr, done.stderr
+        return None if done.returncode else [list(json.loads(row).values()) for row in done.stdout.split("\n") if row]
+
+    answers = load(RECORDED)
+    assert {*EXPRESSIONS, *QUERIES} <= {answer.get("expression") or answer["query"] for answer in answers}
+    cli.run("sql", stdin=f"CREATE TABLE t AS {TABLE}")
+    assert list(differences(run, answers)) == []
+
+
+@pytest.mark.parametrize(("dialect", "kept"), [({"dialect": "spark"}, [1]), ({}, [2])])
+def test_the_dialect_decides_what_a_condition_means(cli, dialect, kept):
+    condition = "substr(op, 0, 1) = 'D' OR qty / 10 = 0"
+    cli.create({"name": "t", "keys": ["id"], "sequence_by": "id", "apply_as_deletes": condition, **dialect})
+    cli.apply("t", [{"id": 1, "op": "UPDATE", "qty": 7}, {"id": 2, "op": "DELETE", "qty": 10}])
+    assert [row["id"] for row in cli.rows("t")] == kept
+
+
+def test_json_paths_and_the_forms_of_datafusion(cli):
+    body = """'{"Kind": "put", "new": {"id": 4, "tags": ["a", "b"], "none": null}}'"""
+    expected = {
+        "'k' || body:kind": "kput",
+        "body:['kind']": None,
+        "body:new.id::int + 1": 5,
+        "body:new.tags[1]": "b",
+        "body:new.tags[*]": '["a","b"]',
+        "body:new.none": None,
+        "double(trunc(1.55e0, 1))": 1.5,
+        "to_char(DATE '2024-02-03', '%d') || to_char(DATE '2024-02-03', 'MM')": "0302",
+        "array_prepend(1, make_array(2))": [1, 2],
+        "regexp_replace('aA', 'a', '', 'gi')": "",
+        "(SELECT column1 FROM VALUES (3))": 3,
+    }
+    cells = ", ".join(f"{text} AS c{n}" for n, text in enumerate(expected))
+    (row,) = cli.json("sql", f"SELECT {cells} FROM (SELECT {body} AS body)")
+    assert dict(zip(expected, row.values(), strict=True)) == expected
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT size(array_repeat(1, 1000000000))",
+        "SELECT size(sequence(1, 1000000000))",
+        "SELECT size(generate_series(1, 1000000000))",
+        "SELECT length(lpad('x', 2000000000, 'ab'))",
+        "SELECT length(replace(space(100000), ' ', space(100000)))",
+        "SELECT length(regexp_replace(space(3000), ' ', space(1000000)))",
+        "SELECT max(repeat('x', 1000000 + id)) FROM range(10000)",
+        "SELECT id, repeat('x', 1000000) FROM range(10000)",
+        "WITH a AS (SELECT space(40000000 + id) AS s FROM range(1)) SELECT length(s || s) FROM a",
+    ],
+)
+def test_values_are_bounded(cli, query):
+    assert "RESOURCE_EXHAUSTED" in cli.run("sql", query, code=None).stderr
