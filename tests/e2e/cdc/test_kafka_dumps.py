@@ -248,3 +248,10 @@ def test_a_late_dump_restores_a_key_after_its_tombstone(cli):
     cli.apply("t", [record(0, 1, postgres("c", 1, "a", 1)), record(2, 1), record(9, 2, postgres("c", 2, "b", 9))])
     assert warnings(cli.apply("t", [record(5, 1, postgres("c", 1, "again", 5))])) == []
     assert values(cli) == {1: "again", 2: "b"}
+
+
+def test_a_tombstone_in_a_late_dump_warns(cli):
+    cli.create(spec())
+    cli.apply("t", [record(0, 1, postgres("c", 1, "a", 1))])
+    cli.apply("t", [record(5, 2, postgres("c", 2, "b", 9))])
+    assert "TOMBSTONE_SKIPPED" in warnings(cli.apply("t", [record(3, 1)]))

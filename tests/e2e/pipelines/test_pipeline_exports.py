@@ -114,3 +114,19 @@ def test_an_export_of_zero_bytes_is_empty_until_it_is_written(cli):
         assert (error["code"], name in error["message"]) == ("INVALID_RECORD", True)
         cut.unlink()
     assert (cli.rows("t"), late(cli)) == ([{"id": 2, "v": "b"}], [])
+
+
+@pytest.mark.parametrize(
+    "first, second, code",
+    [
+        ("x_20260301_0900", "x_20260301_1700", "AMBIGUOUS_EXPORT"),
+        ("region=us/20260301", "region=eu/20260302", "AMBIGUOUS_EXPORT"),
+        ("20260301", "20260301", "LATE_EXPORT"),
+    ],
+)
+def test_an_export_that_may_mean_something_else_warns(cli, first, second, code):
+    cli.write(f"in/{first}.jsonl", [{"id": 1, "v": "a"}])
+    once(cli, exports(cli))
+    cli.write(f"in/{second}.jsonl", "" if first == second else [{"id": 2, "v": "b"}])
+    once(cli, exports(cli))
+    assert code in [own["code"] for own in cli.json("table", "describe", "t")["warnings"]]

@@ -196,3 +196,16 @@ def test_a_large_source_finds_new_and_rewritten_files(cli, background, eventuall
     cli.write("rewritten", "id,v\n1,2\n").rename(first)
     eventually(lambda: rows(cli, "a") == [{"id": 1, "v": 2}, {"id": 2, "v": 1}])
     assert events_applied(cli, "a") == 3
+
+
+@pytest.mark.parametrize("format, code", [("flat", "FILE_MOVED"), ("dms", "RESNAPSHOT")])
+def test_an_applied_file_that_is_moved_or_emptied_warns(cli, format, code):
+    entry = {"match": "a"} | ({"mode": "append"} if format == "flat" else {"keys": ["id"]})
+    file = pipeline(cli, LANDING | {"format": format}, [entry])
+    path = cli.write("in/a/LOAD00000001.csv", "id,v\n1,1\n")
+    once(cli, file)
+    if format == "flat":
+        cli.write(f"in/a/archive/{path.name}", path.read_text())
+    path.write_text("")
+    once(cli, file)
+    assert code in [own["code"] for own in cli.json("table", "describe", "a")["warnings"]]

@@ -4,6 +4,7 @@
 //! collect those bounds here, and `tombstones` turns them into deletes.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +49,17 @@ enum LastChange {
     Other,
 }
 
+/// Gaps that a partition remembers.
+const GAPS_MAX: usize = 8;
+
+/// Offsets between two inputs, which a late one may still bring.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Gap {
+    offsets: Range<i64>,
+    /// The change before it.
+    after: LastChange,
+}
+
 /// What consecutive records of one partition show.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -59,6 +71,12 @@ pub(crate) struct PartitionRun {
     pub(super) highest: Option<OwnedPosition>,
     last_change: LastChange,
     pub(super) has_own_changes: bool,
+    /// The offset of the first record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    start: Option<i64>,
+    /// The latest ones. A tombstone in a gap is late, whereas one at any other low offset is a replay.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    gaps: Vec<Gap>,
     /// The source table of the first change, after its schema or database.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) table: Option<(String, String)>,
@@ -86,6 +104,7 @@ pub(crate) struct PartitionRun {
 impl PartitionRun {
     /// Notes a change of any table. `key` computes the digest of the record's key.
     pub(crate) fn add_change(&mut self, offset: i64, is_delete: bool, key: impl FnOnce() -> u64) {
+        self.start.get_or_insert(offset);
         self.is_unordered |= offset < self.offset;
         self.offset = self.offset.max(offset);
         if !is_delete && self.orphans.is_empty() {
@@ -144,6 +163,7 @@ impl PartitionRun {
 
     /// Notes a tombstone. One that is below an earlier record was seen before, or is out of order.
     pub(crate) fn add_tombstone(&mut self, offset: i64, orphan: Option<Orphan>) {
+        self.start.get_or_insert(offset);
         if let Some(mut orphan) = orphan.filter(|_| offset > self.offset) {
             orphan.after.clone_from(&self.highest);
             orphan.is_leading = self.last_change == LastChange::None;
@@ -151,6 +171,28 @@ impl PartitionRun {
             self.orphans.insert(offset, orphan);
         }
         self.offset = self.offset.max(offset);
+    }
+
+    fn note_gaps(&mut self, next: &Self) {
+        let Some(start) = next.start else { return };
+        self.start = Some(self.start.map_or(start, |own| own.min(start)));
+        for gap in &mut self.gaps {
+            if (start..=next.offset).contains(&gap.offsets.start) {
+                gap.offsets.start = next.offset.saturating_add(1);
+                gap.after = next.last_change;
+            }
+        }
+        self.gaps.push(Gap {
+            offsets: self.offset.saturating_add(1)..start,
+            after: self.last_change,
+        });
+        let later = next
+            .gaps
+            .iter()
+            .filter(|gap| gap.offsets.start > start.max(self.offset));
+        self.gaps.extend(later.cloned());
+        self.gaps.retain(|gap| !gap.offsets.is_empty());
+        self.gaps.drain(..self.gaps.len().saturating_sub(GAPS_MAX));
     }
 
     /// Appends records that arrived later. They may repeat these, or have lower offsets.
@@ -169,6 +211,14 @@ impl PartitionRun {
         if let Some((offset, position)) = &next.first {
             self.bound_orphans(*offset, position);
         }
+        let is_unseen = |offset: &i64, key: u64| {
+            let mut gaps = self.gaps.iter();
+            gaps.any(|gap| gap.offsets.contains(offset) && gap.after != LastChange::Delete(key))
+        };
+        let leading = next.orphans.iter().filter(|(_, own)| own.is_leading);
+        let unseen = leading.filter(|(offset, own)| is_unseen(offset, own.key));
+        let unseen: Vec<i64> = unseen.map(|(offset, _)| *offset).collect();
+        self.note_gaps(&next);
         for (offset, mut orphan) in next.orphans {
             orphan.is_late |= offset <= self.offset;
             if offset > self.offset {
@@ -176,7 +226,7 @@ impl PartitionRun {
                     continue;
                 }
                 orphan.after = orphan.after.max(self.highest.clone());
-            } else if orphan.is_leading {
+            } else if orphan.is_leading && !unseen.contains(&offset) {
                 continue;
             }
             self.orphans.insert(offset, orphan);

@@ -278,8 +278,10 @@ impl<'a> Topic<'a> {
 
     fn may_have_row(&self, orphan: &Orphan) -> bool {
         let is_selected = self.is_own || (orphan.may_be_selected && !self.is_shared);
-        let may_follow_change =
-            orphan.after.is_some() || self.is_partitioned || self.spec.sequence_by.is_some();
+        let may_follow_change = orphan.after.is_some()
+            || orphan.is_late
+            || self.is_partitioned
+            || self.spec.sequence_by.is_some();
         is_selected && ((self.is_own && may_follow_change) || self.has_foreign_rows)
     }
 

@@ -182,8 +182,11 @@ impl FileSource<'_> {
         self.commit(deliveries).await
     }
 
-    /// Warns if a file continues a line that the table has applied. Returns the ledger entries for its ending.
+    /// Warns if a file repeats or continues one that the table has applied. Returns the ledger entries for its ending.
     async fn note_ending(&mut self, table: &str, pending: &Pending) -> Result<Vec<String>> {
+        if let Some(warning) = self.suspect_move(table, pending) {
+            self.session.warn(Some(table), warning).await?;
+        }
         let (host, ledger) = (&self.session.host, self.ledgers.get(table));
         match ending::compare(host, ledger, pending).await {
             Ok((entries, warning)) => {

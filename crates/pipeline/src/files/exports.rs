@@ -9,11 +9,11 @@ use tidegate_change::{Code, Digest, Error, Result, Snapshot, Warning};
 use tidegate_decode::FileFormat;
 
 use super::listing::Landed;
-use super::{FileSource, LEDGER, Pending};
+use super::{FileSource, LEDGER, Pending, suspicions};
 use crate::host::blocking;
 use crate::routing::names_its_table;
 use crate::session::Delivery;
-use crate::spec::{Export, ExportNames};
+use crate::spec::{Export, ExportNames, Target};
 
 /// The position that holds the rank of a table's latest export.
 const LATEST: &str = "export";
@@ -173,8 +173,55 @@ impl FileSource<'_> {
             let tables = self.session.route(&file.directory());
             tables.iter().any(|own| own == table)
         });
-        self.plan_export(table, export, [earlier, new], entries)
-            .await
+        let warnings = self.suspect_export(table, grouping, &export, [&earlier, &new]);
+        let next = self
+            .plan_export(table, export, [earlier, new], entries)
+            .await?;
+        for warning in warnings
+            .into_iter()
+            .filter(|_| matches!(next, Next::Apply(_)))
+        {
+            self.session.warn(Some(table), warning).await?;
+        }
+        Ok(next)
+    }
+
+    fn suspect_export(
+        &self,
+        table: &str,
+        grouping: &Grouping,
+        export: &Export,
+        parts: [&[Landed]; 2],
+    ) -> Vec<Warning> {
+        let parts: Vec<_> = parts
+            .into_iter()
+            .flatten()
+            .map(|file| file.name.as_str())
+            .collect();
+        let latest = self.session.position(table, LATEST);
+        let is_previous = |file: &&Landed| {
+            let is_own = |target: &Target| target.name == table;
+            grouping
+                .export(file)
+                .is_ok_and(|own| Some(own.rank) == latest && own.scope.is_none())
+                && self
+                    .session
+                    .spec
+                    .targets(&file.directory())
+                    .iter()
+                    .any(is_own)
+        };
+        let previous = self
+            .applied
+            .iter()
+            .filter(|file| file.name.contains('='))
+            .filter(is_previous);
+        let previous: Vec<_> = previous.map(|file| file.name.as_str()).collect();
+        let times = suspicions::of_times(&export.version, &parts);
+        times
+            .into_iter()
+            .chain(suspicions::of_partitions(&previous, &parts))
+            .collect()
     }
 
     /// An export is applied again with its late parts, if it is the latest and its earlier parts are still there.
@@ -192,7 +239,7 @@ impl FileSource<'_> {
         let is_intact = recorded.is_none_or(|parts| parts == parts_of(earlier.iter()));
         let latest = self.session.position(table, LATEST);
         let is_empty = new.iter().all(|file| file.bytes == 0);
-        if is_empty && (recorded.is_some() || !earlier.is_empty()) {
+        if is_empty && is_intact && (recorded.is_some() || !earlier.is_empty()) {
             return Ok(self.skip(table, entries));
         }
         if Some(export.rank) < latest || !is_intact {

@@ -11,6 +11,7 @@ mod ledger;
 mod listing;
 mod split;
 mod survey;
+mod suspicions;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};

@@ -43,8 +43,12 @@ impl FileSource<'_> {
         };
         let names: Option<HashSet<_>> =
             whole.map(|_| files.iter().map(|file| name_hash(&file.name)).collect());
+        let is_dms = spec.format == SourceFormat::Dms;
+        let is_emptied = |file: &&Landed| is_dms && file.bytes == 0 && is_load_file(&file.name);
+        let emptied = files.iter().filter(is_emptied).cloned().collect();
         self.observe_all(files).await;
         self.save_progress().await?;
+        self.suspect_reloads(emptied).await?;
         if let Some(names) = names {
             for ledger in self.ledgers.values_mut().chain([&mut self.scanned]) {
                 ledger.note_listed(&names);

@@ -1,0 +1,106 @@
+//! Warns where the names of files suggest that they mean something else than what is applied.
+
+use std::collections::BTreeSet;
+
+use tidegate_change::{Result, Warning};
+
+use super::listing::Landed;
+use super::{FileSource, Pending};
+
+/// A warning if the parts of one export have different times of day after their date, which has eight digits.
+pub(super) fn of_times(version: &str, parts: &[&str]) -> Option<Warning> {
+    let date: String = version
+        .chars()
+        .filter(char::is_ascii_digit)
+        .take(8)
+        .collect();
+    let times: BTreeSet<_> = parts
+        .iter()
+        .filter_map(|name| time_after(name, &date))
+        .collect();
+    // Part numbers start with zeros.
+    if date.len() < 8 || times.len() < 2 || times.first()?.starts_with("00") {
+        return None;
+    }
+    let message = "files of one date have different times, but were applied as parts of one export; if each is \
+                   a full export, use snapshot_version_type timestamp and times such as T0900 or _090000";
+    Some(Warning::new("AMBIGUOUS_EXPORT", message).at(*parts.last()?))
+}
+
+fn time_after(name: &str, date: &str) -> Option<String> {
+    let runs: Vec<_> = name
+        .split(|c: char| !c.is_ascii_digit())
+        .filter(|run| !run.is_empty())
+        .collect();
+    let rest = (0..runs.len()).find_map(|at| match &runs[at..] {
+        [whole, rest @ ..] if *whole == date => Some(rest),
+        [year, month, day, rest @ ..] if [*year, *month, *day].concat() == date => Some(rest),
+        _ => None,
+    })?;
+    let time = match rest {
+        [time, ..] if matches!(time.len(), 4 | 6) => (*time).to_owned(),
+        [hour, minute, ..] if hour.len() == 2 && minute.len() == 2 => [*hour, *minute].concat(),
+        _ => return None,
+    };
+    (&time[..2] < "24" && &time[2..4] < "60").then_some(time)
+}
+
+/// A warning if an export without a scope lacks a partition directory of the previous one.
+pub(super) fn of_partitions(previous: &[&str], parts: &[&str]) -> Option<Warning> {
+    let present: BTreeSet<_> = parts.iter().flat_map(|name| partitions(name)).collect();
+    let mut earlier = previous.iter().flat_map(|name| partitions(name));
+    let lacking = earlier.find(|own| !present.contains(own))?;
+    let message = "an export lacks a partition directory of the previous one, so its rows were deleted; if \
+                   partitions are exported separately, set scope_by and export them again";
+    Some(Warning::new("AMBIGUOUS_EXPORT", message).at(lacking))
+}
+
+/// The `column=value` directories that are not part of a date.
+fn partitions(name: &str) -> impl Iterator<Item = &str> {
+    name.rsplit('/').skip(1).filter(|part| {
+        part.split_once('=').is_some_and(|(column, value)| {
+            let is_dated = value.bytes().take(4).filter(u8::is_ascii_digit).count() == 4;
+            !is_dated && !["month", "day", "hour", "minute", "version", "run"].contains(&column)
+        })
+    })
+}
+
+impl FileSource<'_> {
+    /// A warning if the table has applied the same file one directory higher, as before it was archived.
+    pub(super) fn suspect_move(&self, table: &str, pending: &Pending) -> Option<Warning> {
+        let (ledger, digest) = (self.ledgers.get(table)?, pending.digest.as_ref()?);
+        let parts: Vec<_> = pending.file.name.split('/').collect();
+        let is_origin = |at: usize| {
+            let name = [&parts[..at], &parts[at + 1..]].concat().join("/");
+            !parts[at].contains('=') && ledger.contains(&format!("{name}\t\t{digest}"))
+        };
+        let message = "a file was moved into a subdirectory of the source and applied again, which duplicates the \
+                       rows of an append table; archive outside source.path, or in a directory that starts with `_`";
+        let warning = || Warning::new("FILE_MOVED", message).at(&*pending.file.name);
+        (0..parts.len() - 1).any(is_origin).then(warning)
+    }
+
+    /// Warns of empty DMS load files that had rows when they were applied.
+    pub(super) async fn suspect_reloads(&mut self, emptied: Vec<Landed>) -> Result<()> {
+        for file in emptied {
+            let (prefix, entry) = (
+                format!("{}\t\t", file.name),
+                format!("{}\temptied\t{}", file.name, file.stamp),
+            );
+            for target in self.session.spec.targets(&file.directory()) {
+                let ledger = self.ledgers.get_mut(&target.name);
+                let Some(ledger) = ledger
+                    .filter(|own| own.last_with_prefix(&prefix).is_some() && !own.contains(&entry))
+                else {
+                    continue;
+                };
+                ledger.defer(vec![entry.clone()]);
+                let message = "an applied full load was replaced by an empty one, which deletes no rows; resync \
+                               the table with --snapshot-position";
+                let warning = Warning::new("RESNAPSHOT", message).at(&*file.name);
+                self.session.warn(Some(&target.name), warning).await?;
+            }
+        }
+        Ok(())
+    }
+}
