@@ -173,7 +173,7 @@ impl<'a> Specifier<'a> {
         match () {
             () if self.flags.contains('-') => text.push_str(&" ".repeat(missing)),
             () if is_number && self.flags.contains('0') => {
-                text.insert_str(text.starts_with(['-', '+']).into(), &"0".repeat(missing))
+                text.insert_str(text.starts_with(['-', '+']).into(), &"0".repeat(missing));
             }
             () => text.insert_str(0, &" ".repeat(missing)),
         }

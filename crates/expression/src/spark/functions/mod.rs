@@ -131,7 +131,7 @@ impl Pattern {
             (Self::Exact(expected), _) => accepts(own, expected).then_some(())?,
             (Self::Variable(index), _) => variables[*index] = common_type(&variables[*index], own)?,
             (Self::Array(pattern), DataType::List(item)) => {
-                pattern.bind(item.data_type(), variables, accepts)?
+                pattern.bind(item.data_type(), variables, accepts)?;
             }
             (Self::Array(_), _) => return None,
             (Self::Map(key, value), _) => {

@@ -186,10 +186,10 @@ fn translate(pattern: &str) -> Option<String> {
             '~' if classes > 0 => out.push_str("\\~"),
             '-' if classes > 0 && (out.ends_with(']') || out.ends_with('-')) => out.push_str("\\-"),
             '.' if classes == 0 && !has_flag('s') => {
-                out.push_str("[^\\n\\r\\x{85}\\x{2028}\\x{2029}]")
+                out.push_str("[^\\n\\r\\x{85}\\x{2028}\\x{2029}]");
             }
             '$' if classes == 0 && rest.is_empty() && !has_flag('m') => {
-                out.push_str(&format!("(?<{FINAL_BREAK}>\\r\\n|\\n|\\r)?\\z"))
+                out.push_str(&format!("(?<{FINAL_BREAK}>\\r\\n|\\n|\\r)?\\z"));
             }
             _ => out.push(next),
         }

@@ -111,13 +111,13 @@ impl Writer {
         let out = &mut self.out;
         match (value, data_type) {
             (Value::Null | Value::Bool(_) | Value::Int(_), _) => {
-                out.push_str(&text::of(value, data_type)?)
+                out.push_str(&text::of(value, data_type)?);
             }
             (Value::Float(_) | Value::Double(_), _) => {
-                write_float(&text::of(value, data_type)?, out)
+                write_float(&text::of(value, data_type)?, out);
             }
             (Value::Decimal(unscaled, scale), _) => {
-                out.push_str(&text::scientific_decimal(*unscaled, *scale))
+                out.push_str(&text::scientific_decimal(*unscaled, *scale));
             }
             (Value::Bytes(bytes), _) => write_string(&STANDARD.encode(bytes), out),
             (Value::Timestamp(micros), DataType::Timestamp(_, zone)) => {

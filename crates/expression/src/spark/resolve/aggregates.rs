@@ -74,7 +74,7 @@ impl Clauses<'_> {
             }
             Expr::WindowFunction(own) => {
                 (own.fun, own.params.args) =
-                    (WindowFunctionDefinition::AggregateUDF(function), arguments)
+                    (WindowFunctionDefinition::AggregateUDF(function), arguments);
             }
             _ => {}
         }
@@ -303,14 +303,14 @@ fn adapt(name: &str, mut whole: Expr, arguments: &[Typed]) -> Result<Expr> {
             (own[0], own[2]) = (value.expr.clone(), lit(default));
         }
         ("lead" | "lag" | "first_value" | "last_value" | "nth_value", [value, ..]) => {
-            own[0] = value.expr.clone()
+            own[0] = value.expr.clone();
         }
         ("percentile_cont", [value, ..]) => own[0] = value.implicitly(&DataType::Float64)?.expr,
         _ if is_statistic => {
             *own = arguments
                 .iter()
                 .map(|value| Ok(value.implicitly(&DataType::Float64)?.expr))
-                .collect::<Result<_>>()?
+                .collect::<Result<_>>()?;
         }
         ("row_number" | "rank" | "dense_rank" | "ntile", _) => {
             return Ok(cast(whole, DataType::Int32));

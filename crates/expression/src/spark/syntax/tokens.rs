@@ -34,7 +34,7 @@ pub fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
                 }
             }
             Token::Word(word) if word.quote_style.is_some() => {
-                word.value = word.value.replace("``", "`")
+                word.value = word.value.replace("``", "`");
             }
             _ => {}
         }
@@ -102,7 +102,7 @@ pub fn for_parser(tokens: &mut [TokenWithSpan]) {
     for TokenWithSpan { token, .. } in tokens {
         match token {
             Token::DoubleQuotedString(text) => {
-                *token = Token::SingleQuotedString(std::mem::take(text))
+                *token = Token::SingleQuotedString(std::mem::take(text));
             }
             Token::Number(digits, true) => *token = Token::Number(format!("{digits}L"), false),
             Token::Word(word)

@@ -242,10 +242,10 @@ impl Parsed {
         for (index, item) in items.iter().enumerate() {
             match item {
                 Item::Literal(character) => {
-                    take(rest, character.encode_utf8(&mut [0; 4])).then_some(())?
+                    take(rest, character.encode_utf8(&mut [0; 4])).then_some(())?;
                 }
                 Item::Field(letter, count) => {
-                    self.field(*letter, *count, reserved_digits(&items[index + 1..]), rest)?
+                    self.field(*letter, *count, reserved_digits(&items[index + 1..]), rest)?;
                 }
                 Item::Optional(inner) => {
                     let (mut attempt, mut after) = (*self, *rest);

@@ -132,7 +132,7 @@ impl Wildcards<'_> {
                 (Some(name), _)
                     if !table.is_some_and(|table| table.eq_ignore_ascii_case(&name.value)) => {}
                 (None, Some(join)) if join.inputs.first() == Some(&column) => {
-                    columns.extend(join.outputs.iter().cloned())
+                    columns.extend(join.outputs.iter().cloned());
                 }
                 (None, Some(_)) => {}
                 _ => columns.push((column.name.clone(), reference(&column))),
