@@ -50,8 +50,9 @@ impl LegacyCalendar {
             let mut releases = ["1.6.", "1.7.", "1.8.", "1.10."].iter();
             releases.any(|own| writer.starts_with(&format!("parquet-mr version {own}")))
         });
-        let release =
-            release.or_else(|| entry("sql.parquet.row.metadata").and(is_early.then_some((2, 0))));
+        let release = release.or_else(|| {
+            (is_early && entry("sql.parquet.row.metadata").is_some()).then_some((2, 0))
+        });
         let is_legacy =
             |mark, fixed_in| entry(mark).is_some() || release.is_some_and(|own| own < fixed_in);
         let (int96, others) = (

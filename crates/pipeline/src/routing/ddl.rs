@@ -71,6 +71,11 @@ pub(super) fn named_tables(format: SourceFormat, record: &Members<'_>) -> Option
         paths.push(vec!["*".to_owned()]);
     }
     paths.extend(renamed(&words).cloned());
+    Some(qualified(qualifiers, &paths))
+}
+
+/// Completes each path with the database and schema of the record.
+fn qualified(qualifiers: [Option<String>; 2], paths: &[Vec<String>]) -> BTreeSet<String> {
     let qualifiers: Vec<_> = qualifiers
         .into_iter()
         .flatten()
@@ -86,7 +91,7 @@ pub(super) fn named_tables(format: SourceFormat, record: &Members<'_>) -> Option
             .collect();
         parts.join(".")
     };
-    Some(paths.iter().map(qualify).collect())
+    paths.iter().map(qualify).collect()
 }
 
 /// The keywords and names of a statement, each as its dotted parts without quotes.

@@ -33,7 +33,7 @@ impl Rig {
         let directory = TempDir::new().unwrap();
         let embedded = Box::pin(Embedded::open(directory.path(), OpenOptions::default())).await;
         // Creates the directory of the status files, as every run does.
-        crate::status::mark_running(directory.path(), "p").unwrap();
+        crate::local::mark_running(directory.path(), "p").unwrap();
         Self {
             log: FakeLog::default(),
             host: Host::embedded(Arc::new(embedded.unwrap())),
