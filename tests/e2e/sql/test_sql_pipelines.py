@@ -37,7 +37,8 @@ def test_the_types_of_inferred_columns(cli):
     script = """DESCRIBE QUERY SELECT * FROM read_files('in', format => 'csv', dateFormat => 'dd/MM/yyyy');
         DESCRIBE QUERY SELECT id, day FROM cloud_files('in', 'csv', map('cloudFiles.schemaHints', 'day DATE'))"""
     types = ["bigint", "string", "date", "timestamp", "date", "string", "string", "date"]
-    assert [row["data_type"] for row in cli.json("sql", script)] == types
+    lines = cli.run("sql", script, "-o", "jsonl").stdout.splitlines()
+    assert [json.loads(line)["data_type"] for line in lines] == types
     assert cli.json("sql", "SELECT id FROM read_files('in') ORDER BY at") == [{"id": 1}, {"id": 2}]
 
 
@@ -78,8 +79,9 @@ def test_a_directory_of_scripts_is_one_pipeline(any_cli):
 def test_a_failing_replacement_keeps_the_table(cli):
     replace = "CREATE TABLE t AS SELECT 'a' AS v; CREATE OR REPLACE TABLE t AS SELECT CAST(v AS INT) AS n FROM t"
     assert "INVALID_VALUE" in cli.fails("sql", replace)
-    script = "CREATE OR REPLACE TABLE t AS SELECT *, 1 AS n FROM t; SELECT * FROM t@v1; SELECT * FROM t"
-    assert [row["v"] for row in cli.json("sql", script)] == ["a", "a"]
+    script = "CREATE OR REPLACE TABLE t AS SELECT *, 1 AS n FROM t; SELECT * FROM t@v1"
+    assert [row["v"] for row in cli.json("sql", script)] == ["a"]
+    assert cli.rows("t") == [{"v": "a", "n": 1}]
 
 
 def test_check_lists_every_problem_and_writes_nothing(cli):

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::DataType;
 use datafusion::catalog::TableFunctionArgs;
 use datafusion::common::ScalarValue;
 use datafusion::datasource::ViewTable;
@@ -266,7 +267,12 @@ impl Planner<'_> {
             .table_functions()
             .get("range")
             .ok_or_else(|| unsupported("range"))?;
-        let bounds: Vec<_> = bounds.into_iter().map(lit).collect();
+        let widened = |bound: ScalarValue| match bound.data_type().is_integer() {
+            true => bound.cast_to(&DataType::Int64).map(lit),
+            false => Ok(lit(bound)),
+        };
+        let bounds: Result<Vec<_>, _> = bounds.into_iter().map(widened).collect();
+        let bounds = bounds.map_err(from_datafusion)?;
         let numbers = range
             .create_table_provider_with_args(TableFunctionArgs::new(&bounds, self.state.as_ref()));
         let numbers = scan_of("range".into(), numbers.map_err(from_datafusion)?)?;

@@ -138,6 +138,24 @@ impl<'a> Tokens<'a> {
         Some(end)
     }
 
+    /// sqlparser allows no dots in `* EXCEPT (...)`, so each qualified name becomes one quoted name.
+    fn qualified_exceptions(&self, star: usize) -> Vec<(usize, usize, String)> {
+        let starts = (star + 3..self.closing(star + 2))
+            .filter(|own| matches!(self.before(*own), Token::LParen | Token::Comma));
+        let edit = |start| {
+            let (mut name, end) = self.name(start);
+            let is_qualified = name.len() > 1;
+            if is_qualified
+                && *self.before(star) == Token::Period
+                && self.is_name(star.wrapping_sub(2), &name[0])
+            {
+                name.remove(0);
+            }
+            is_qualified.then(|| (start, end - start, super::quote_name(&name.join("."))))
+        };
+        starts.filter_map(edit).collect()
+    }
+
     /// The name in `IDENTIFIER('a' || 'b')`.
     fn constant_name(&self, open: usize) -> Result<String> {
         let parts = (open + 1..self.closing(open)).map(|own| match self.get(own) {
@@ -153,13 +171,15 @@ impl<'a> Tokens<'a> {
     }
 }
 
-/// Resolves `IDENTIFIER(...)` and removes `WATERMARK` clauses. A watermark only bounds the state that Spark keeps, and
-/// flows keep theirs in the table.
+/// Resolves `IDENTIFIER(...)` and qualified exceptions, and removes `WATERMARK` clauses. A watermark only bounds
+/// the state that Spark keeps, and flows keep theirs in the table.
 pub(super) fn simplified(statement: &[TokenWithSpan]) -> Result<Fragment> {
     let (tokens, mut edits) = (Tokens::of(statement), Vec::new());
     for position in 0..tokens.len() {
         if let Some(end) = tokens.watermark_end(position) {
             edits.push((position, end - position, " ".to_owned()));
+        } else if *tokens.get(position) == Token::Mul && tokens.is_at(position + 1, "EXCEPT (") {
+            edits.extend(tokens.qualified_exceptions(position));
         } else if tokens.is_at(position, "IDENTIFIER (")
             && matches!(tokens.get(position + 2), Token::SingleQuotedString(_))
         {
