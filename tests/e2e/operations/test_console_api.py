@@ -22,7 +22,7 @@ def get(rig, node, path, caller="admin"):
 
 
 def states(rig, node, caller="admin"):
-    return {table["name"]: table["state"] for table in get(rig, node, "tables", caller)["tables"]}
+    return {table["name"]: table["condition"] for table in get(rig, node, "tables", caller)["tables"]}
 
 
 def test_a_stuck_table_shows_everywhere_and_an_operator_can_act(rig, cli, eventually):

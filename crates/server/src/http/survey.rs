@@ -156,7 +156,7 @@ impl<'a> Survey<'a> {
                 }
                 // A pipeline reports its own failed batches.
                 TableStatus::Active if feeds.is_empty() => {
-                    found.extend(self.failed_batch(id, state))
+                    found.extend(self.failed_batch(id, state));
                 }
                 TableStatus::Active => {}
             }

@@ -151,10 +151,20 @@ fn status(survey: &Survey<'_>, name: &str, stored: Vec<Problem>) -> Value {
     let pipelines = survey.feeds(name).into_iter().map(
         |(pipeline, target)| json!({"name": pipeline.name, "lag_seconds": target.lag_seconds}),
     );
+    // `state` and `error` describe the table itself; `condition` includes its pipelines and warnings.
+    let (state, error) = match worst(&problems) {
+        own @ (Condition::Quarantined | Condition::Unreadable) => {
+            let cause = problems.iter().find(|problem| problem.state == own);
+            (own, cause.map(|problem| &problem.message))
+        }
+        Condition::Dropping => (Condition::Dropping, None),
+        _ => (Condition::Active, None),
+    };
     json!({
         "name": name,
-        "state": worst(&problems),
-        "error": problems.first().map(|problem| &problem.message),
+        "state": state,
+        "error": error,
+        "condition": worst(&problems),
         "problems": problems,
         "pipelines": pipelines.collect::<Vec<_>>(),
         "commits": [],

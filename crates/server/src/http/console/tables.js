@@ -44,7 +44,7 @@ function tableGrid(tables, range, now, session) {
     );
   const columns = [
     ["Name", (table) => link(table.name, "tables", table.name)],
-    ["State", (table) => html("span", { title: table.error }, badge(table.state))],
+    ["State", (table) => html("span", { title: table.problems[0]?.message }, badge(table.condition))],
     ["Pipeline", (table) => pipelinesOf(table, session)],
     ["Lag", lagOf, "number"],
     ["Last batch", (table) => ago(table.last_batch_ms, now)],
@@ -58,7 +58,7 @@ function tableGrid(tables, range, now, session) {
     ["Size", (table) => bytes(table.bytes), "number"],
     ["Version", (table) => count(table.version), "number"],
   ];
-  const worstFirst = tables.toSorted((a, b) => rank(a.state) - rank(b.state));
+  const worstFirst = tables.toSorted((a, b) => rank(a.condition) - rank(b.condition));
   return tables.length ? grid(columns, worstFirst) : empty("No table matches the filter.");
 }
 
@@ -191,7 +191,7 @@ export function tablePage(page, name, chosenTab, version) {
     const writers = table.pipelines.length > 0 && [" · pipeline ", pipelinesOf(table, context.session)];
     fill(
       overview,
-      heading([name, badge(table.state)], [table.location, writers]),
+      heading([name, badge(table.condition)], [table.location, writers]),
       problemList(problems, context),
       stats({
         Rows: count(table.rows),
