@@ -14,7 +14,12 @@ public class Client {
           + " price DECIMAL(8, 2), stock INT, sold BOOLEAN, day DATE, seen TIMESTAMP, weight DOUBLE)");
       parameters(connection);
       metadata(connection.getMetaData());
+    } catch (Throwable error) {
+      // The driver's threads would keep the process alive.
+      error.printStackTrace();
+      System.exit(1);
     }
+    System.exit(0);
   }
 
   static void parameters(Connection connection) throws SQLException {
@@ -31,11 +36,13 @@ public class Client {
       insert.addBatch();
     }
     insert.executeBatch();
+    insert.close();
 
     PreparedStatement update = connection.prepareStatement("UPDATE items SET price = price + ? WHERE id = ?");
     update.setBigDecimal(1, new BigDecimal("2.50"));
     update.setLong(2, 1);
     expect(1, update.executeUpdate());
+    update.close();
 
     PreparedStatement select = connection.prepareStatement(
         "SELECT name, day, seen FROM items WHERE id = ? AND stock BETWEEN ? AND ? AND name LIKE ? LIMIT ?");
@@ -53,6 +60,7 @@ public class Client {
       expect(Timestamp.valueOf("2025-02-03 04:05:06"), rows.getTimestamp("seen"));
       expect(false, rows.next());
     }
+    select.close();
   }
 
   static void metadata(DatabaseMetaData metadata) throws Exception {
@@ -84,10 +92,13 @@ public class Client {
     while (rows.next()) {
       values.add(rows.getString(name));
     }
+    rows.close();
     return values.stream().sorted().toList();
   }
 
   static void expect(Object expected, Object found) {
-    assert expected.equals(found) : "expected " + expected + ", found " + found;
+    if (!expected.equals(found)) {
+      throw new AssertionError("expected " + expected + ", found " + found);
+    }
   }
 }

@@ -5,7 +5,7 @@ from pathlib import Path
 
 def test_the_driver_binds_parameters_and_reads_metadata(serve):
     node = serve()
-    options = ["-ea", "-XX:TieredStopAtLevel=1", "-Duser.timezone=UTC", "--add-opens=java.base/java.nio=ALL-UNNAMED"]
+    options = ["-XX:TieredStopAtLevel=1", "-Duser.timezone=UTC", "--add-opens=java.base/java.nio=ALL-UNNAMED"]
     program = ["-cp", os.environ["JDBC_DRIVER"], Path(__file__).with_name("Client.java"), str(node.port)]
     done = subprocess.run(["java", *options, *program], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr[-6000:]

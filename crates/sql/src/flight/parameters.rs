@@ -3,7 +3,7 @@
 //! A parameter has the type of its cast, or of the column that it is compared with or written to. Otherwise it is a
 //! string. The types are advice to the client: a statement runs with whatever types the client sends.
 
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use datafusion::sql::sqlparser::dialect::DatabricksDialect;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use tidegate_change::{Result, types};
@@ -85,7 +85,7 @@ impl Tokens {
                 .or_else(|| self.inserted(at, tables));
             Field::new(
                 format!("${number}"),
-                data_type.unwrap_or(DataType::Utf8),
+                data_type.map_or(DataType::Utf8, bindable),
                 true,
             )
         });
@@ -180,6 +180,14 @@ impl Tokens {
         named
             .chain(tables)
             .find_map(|(_, columns)| type_of(columns, self.near(at, 0)))
+    }
+}
+
+/// The JDBC driver 18 writes milliseconds into a timestamp parameter of any unit.
+fn bindable(data_type: DataType) -> DataType {
+    match data_type {
+        DataType::Timestamp(_, zone) => DataType::Timestamp(TimeUnit::Millisecond, zone),
+        other => other,
     }
 }
 

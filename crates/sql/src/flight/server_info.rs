@@ -62,7 +62,7 @@ const FALSE: [SqlInfo; 17] = [
 const CASE_INSENSITIVE: i32 = SqlSupportedCaseSensitivity::SqlCaseSensitivityCaseInsensitive as i32;
 
 /// Enumerations, and masks with a bit for each value of one.
-const NUMBERS: [(SqlInfo, i32); 20] = [
+const NUMBERS: [(SqlInfo, i32); 19] = [
     (
         SqlInfo::FlightSqlServerTransaction,
         SqlSupportedTransaction::None as i32,
@@ -87,7 +87,6 @@ const NUMBERS: [(SqlInfo, i32); 20] = [
     (SqlInfo::SqlSupportedSubqueries, 0b111),
     // UNION and UNION ALL.
     (SqlInfo::SqlSupportedUnions, 0b11),
-    (SqlInfo::SqlDefaultTransactionIsolation, 0),
     (SqlInfo::SqlSupportedTransactionsIsolationLevels, 0b1),
     // Forward only, and read only.
     (SqlInfo::SqlSupportedResultSetTypes, 0b10),
@@ -124,6 +123,8 @@ pub(super) fn sql_info(wanted: Vec<u32>) -> Result<RecordBatch> {
         SqlInfo::SqlSupportsConvert,
         BTreeMap::<i32, Vec<i32>>::new(),
     );
+    // None. JDBC reads this one as a long.
+    info.append(SqlInfo::SqlDefaultTransactionIsolation, 0_i64);
     // Zero means that there is no fixed limit.
     let limits = SqlInfo::SqlMaxBinaryLiteralLength as u32..=SqlInfo::SqlMaxUsernameLength as u32;
     for key in limits.filter(|key| *key != SqlInfo::SqlMaxRowSizeIncludesBlobs as u32) {
