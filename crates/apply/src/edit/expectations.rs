@@ -53,7 +53,7 @@ impl Checks {
                     .into_iter()
                     .for_each(|own| self.warnings.push(own)),
                 OnViolation::Drop => {
-                    kept = Some(kept.as_ref().unwrap_or(&all) & &!&violations.rows)
+                    kept = Some(kept.as_ref().unwrap_or(&all) & &!&violations.rows);
                 }
                 OnViolation::Quarantine | OnViolation::Fail => {
                     let message = format!("a row {}", violations.describe(first));

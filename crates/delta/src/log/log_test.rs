@@ -96,7 +96,9 @@ impl Fixture {
     /// Removed files, with the name of a deletion vector cut to its prefix.
     async fn removed(&self, after_ms: Option<i64>) -> Vec<String> {
         let mut paths = BTreeSet::new();
-        let mut note = |path: &str| drop(paths.insert(path.chars().take(15).collect()));
+        let mut note = |path: &str| {
+            paths.insert(path.chars().take(15).collect());
+        };
         self.log
             .visit_removed_files(None, after_ms, &mut note)
             .await

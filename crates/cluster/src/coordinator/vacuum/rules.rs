@@ -154,7 +154,7 @@ async fn removed_by_others(log: &DeltaLog, own: Closed, last: TableVersion) -> R
         for action in commit.iter().flat_map(|commit| &commit.actions) {
             match action {
                 Action::Remove(remove) => {
-                    remove.to_add().named_files().for_each(|path| note(&path))
+                    remove.to_add().named_files().for_each(|path| note(&path));
                 }
                 Action::Cdc(cdc) => path::decode(&cdc.path).iter().for_each(|path| note(path)),
                 _ => {}

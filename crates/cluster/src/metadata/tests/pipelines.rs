@@ -138,7 +138,7 @@ fn a_recurring_error_keeps_its_start_time_and_displaces_no_other_event() {
     let mut machine = Machine::new();
     let (epoch, _) = machine.begin_pipeline();
     let seek = event(1, PipelineEventKind::Seek);
-    machine.change(save(epoch).with(vec![seek.clone(), seek.clone()]));
+    machine.change(save(epoch).with(vec![seek.clone(), seek]));
     let errors = (2..200).map(|time| event(time, PipelineEventKind::Error));
     machine.change(save(epoch).with(errors.collect()));
     let recovered = vec![event(200, PipelineEventKind::Recovered)];

@@ -78,7 +78,7 @@ impl RemoveRows {
             .filter_map(move |row| {
                 let vector = vectors
                     .filter(|vectors| vectors.is_valid(row))
-                    .and(storages.zip(places));
+                    .and_then(|_| storages.zip(places));
                 Some(RemoveRow {
                     position: row,
                     path: paths?.value(row),

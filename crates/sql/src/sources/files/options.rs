@@ -156,10 +156,10 @@ impl FileOptions {
             ("nullvalue", _) => source("null_value", json!(value)),
             ("escape", "\"" | "\\") => source("escape", json!(value)),
             ("skiprows", _) if let Ok(rows) = value.parse::<u64>() => {
-                source("skip_rows", json!(rows))
+                source("skip_rows", json!(rows));
             }
             ("infercolumntypes", word @ ("true" | "false")) => {
-                self.infers_strings = word == "false"
+                self.infers_strings = word == "false";
             }
             ("inferschema", "false") | ("primitivesasstring", "true") => self.infers_strings = true,
             ("infertimestamp", word) => self.infers_json_timestamps = word == "true",
