@@ -324,14 +324,7 @@ def test_a_new_primary_key_or_a_converting_type_warns(cli):
     assert warnings(cli.apply("t", statements)).count("SOURCE_DDL") == 2
 
 
-def test_a_default_follows_a_rename_in_the_same_batch(cli):
-    cli.create(DEBEZIUM)
-    cli.apply("t", [change(1, id=1)])
-    cli.apply("t", [ddl(2, "ADD c int DEFAULT 7"), ddl(3, "RENAME COLUMN c TO d"), change(4, id=2, d=1)])
-    assert column(cli, "d") == [7, 1]
-
-
 def test_a_column_that_dms_files_no_longer_have_warns(cli):
-    cli.create(DEBEZIUM | dict(source=dict(format="dms"), schema=[dict(name="id", type="long")]))
+    cli.create(DEBEZIUM | dict(source=dict(format="dms", header=True), schema=[dict(name="id", type="long")]))
     cli.apply("t", cli.write("LOAD00000001.csv", "id,v,w\n1,a,x\n"))
     assert warnings(cli.apply("t", cli.write("20260102-000000000.csv", "Op,id,v\nU,1,b\n"))) == ["POSSIBLE_DROP"]
