@@ -32,8 +32,6 @@ impl Rig {
     pub(super) async fn new() -> Self {
         let directory = TempDir::new().unwrap();
         let embedded = Box::pin(Embedded::open(directory.path(), OpenOptions::default())).await;
-        // Creates the directory of the status files, as every run does.
-        crate::local::mark_running(directory.path(), "p").unwrap();
         Self {
             log: FakeLog::default(),
             host: Host::embedded(Arc::new(embedded.unwrap())),
@@ -63,6 +61,8 @@ impl Rig {
             ..RunOptions::default()
         };
         let spec = PipelineSpec::from_yaml(&file.to_string()).unwrap();
+        // Creates the directory of the status files, as every run does.
+        crate::local::mark_running(&self.host, &spec).unwrap();
         let session = Box::pin(Session::claim(self.host.clone(), spec, options));
         session.await.unwrap()
     }
