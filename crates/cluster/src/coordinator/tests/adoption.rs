@@ -58,8 +58,8 @@ async fn a_foreign_file_is_found_without_the_commit_that_brought_it() {
         ..AddFile::default()
     });
     snapshot = snapshot.advance(TableVersion(2), &[add]).unwrap();
-    lake.log().write_checkpoint(&snapshot, 5_000).await.unwrap();
     put_commit(&lake.store, 2, VACUUM).await;
+    lake.log().write_checkpoint(&snapshot, 5_000).await.unwrap();
     for version in [0, 1] {
         let commit = lake
             .log()
