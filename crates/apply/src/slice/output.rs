@@ -79,7 +79,7 @@ async fn write_all(
         });
     }
     let placed = output.write_rows(table, files, &rows).await;
-    // Nothing of a failed attempt goes on.
+    // No task of a failed attempt may keep running.
     let state = writing.join_next().await;
     placed?;
     if let Some(state) = state {

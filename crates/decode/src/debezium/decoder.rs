@@ -1,4 +1,4 @@
-//! Reads lines, and tells what kind of record each is.
+//! Reads lines and classifies each record.
 
 use std::borrow::Cow;
 

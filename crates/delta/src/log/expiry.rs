@@ -151,7 +151,7 @@ fn is_redundant(previous: &Checkpoint, checkpoint: &Checkpoint) -> bool {
         && previous.version.0 / span == checkpoint.version.0 / span
 }
 
-/// A redundant checkpoint goes once its successor is at or below `settled`.
+/// A redundant checkpoint is deleted once its successor is at or below `settled`.
 fn plan(listing: Listing, kept: TableVersion, settled: TableVersion) -> LogCleanup {
     let Listing {
         mut commits,

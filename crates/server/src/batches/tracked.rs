@@ -20,7 +20,7 @@ pub(crate) struct Tracked<'a> {
 }
 
 impl<'a> Tracked<'a> {
-    /// Lists the batch as queued. If it is already listed, whoever listed it also ends the record.
+    /// Lists the batch as queued. If it is already listed, the caller that listed it records its result.
     pub(crate) fn new(embedded: &'a Embedded, request: &mut BatchRequest) -> Self {
         let table = request.table_id.clone().filter(|_| !request.dry_run);
         let record = table.and_then(|table| {
