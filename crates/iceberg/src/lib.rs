@@ -1,0 +1,1 @@
+//! Iceberg v2 metadata for a Delta table.
