@@ -94,3 +94,11 @@ def test_a_delete_of_a_later_transaction_removes_the_key(cli):
     cli.create(spec())
     cli.apply("t", ROWS + move(5, 1, 2, "a") + move(6, 2, 3, "a", commit=900_000))
     assert (values(cli), lasting(cli)) == ({3: "a"}, set())
+
+
+def test_an_arrival_that_follows_the_displaced_rows_delete_warns(cli):
+    cli.create(spec())
+    first, second = move(10, 1, 2, "a"), move(11, 2, 3, "b")
+    for batch in [ROWS, second, first]:
+        cli.apply("t", batch)
+    assert lasting(cli) == {"UNRESOLVED_VALUES"}

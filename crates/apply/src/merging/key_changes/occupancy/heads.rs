@@ -29,6 +29,7 @@ pub(super) async fn read(table: &TableView, places: &[RecordPlace]) -> Result<Ve
     let names = sequences.iter().copied();
     let data = projection(table, names.chain(presence_column(&table.layout)));
     let state = projection(table, [hidden::SEQUENCE].into_iter());
+    let latest_commit_ms = table.progress.source.latest_commit_ms();
     let mut heads = vec![None; places.len()];
     for (rows, indices) in history::read_places(table, places, (&data, &state)).await? {
         let is_visible = indices.first().is_some_and(|at| places[*at].is_visible);
@@ -37,7 +38,11 @@ pub(super) async fn read(table: &TableView, places: &[RecordPlace]) -> Result<Ve
         let latest = latest(table, &rows, &sequences)?;
         for (row, (at, sequence)) in indices.into_iter().zip(latest).enumerate() {
             let has_row = has_rows.as_ref().is_some_and(|own| own.value(row));
-            heads[at] = sequence.map(|sequence| Head { sequence, has_row });
+            heads[at] = sequence.map(|sequence| Head {
+                sequence,
+                has_row,
+                latest_commit_ms,
+            });
         }
     }
     Ok(heads)

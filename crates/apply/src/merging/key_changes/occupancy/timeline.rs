@@ -37,6 +37,20 @@ pub(super) struct KeyEvent {
 pub(super) struct Head {
     pub sequence: SequenceBytes,
     pub has_row: bool,
+    /// The commit time of the table's latest transaction, in milliseconds.
+    pub latest_commit_ms: Option<i64>,
+}
+
+impl Head {
+    /// Whether a late arrival belongs to the transaction of the stored delete, which may then have meant a displaced row.
+    fn may_have_displaced(&self, events: &[KeyEvent]) -> bool {
+        let mut earlier = events.iter().filter(|own| own.sequence <= self.sequence);
+        let is_in_transaction = |last: &KeyEvent| {
+            last.step == Step::Arrival
+                && (last.commit_time).is_some_and(|time| Some(time / 1000) == self.latest_commit_ms)
+        };
+        !self.has_row && earlier.next_back().is_some_and(is_in_transaction)
+    }
 }
 
 /// Why a later batch must look at a key.
@@ -79,6 +93,8 @@ pub(super) fn follow(
         keeps_rows,
         arrival: None,
     };
+    walk.verdict.is_undetermined =
+        watch.is_none() && head.is_some_and(|head| head.may_have_displaced(events));
     walk.verdict.watch = watch.filter(|watch| walk.review(watch, events));
     for event in &events[events.partition_point(is_late)..] {
         walk.take(event);
@@ -207,6 +223,21 @@ mod tests {
     }
 
     #[test]
+    fn an_arrival_after_the_delete_of_its_transaction_is_undetermined() {
+        let head = Head {
+            sequence: SequenceBytes([2].into()),
+            has_row: false,
+            latest_commit_ms: Some(5_000),
+        };
+        for (late, is_undetermined) in
+            [("a5", true), ("a4", false), ("a5 d5", false), ("u5", false)]
+        {
+            let verdict = follow(Some(&head), None, &events(late, 1), false);
+            assert_eq!(verdict.is_undetermined, is_undetermined, "{late}");
+        }
+    }
+
+    #[test]
     fn late_events_settle_a_watch() {
         for (first, late, is_undetermined) in [
             ("u0 a1", "u0 d0", false),
@@ -217,6 +248,7 @@ mod tests {
             let head = Head {
                 sequence: SequenceBytes([11].into()),
                 has_row: true,
+                latest_commit_ms: None,
             };
             let late = events(late, if first == "u0 a1" { 9 } else { 1 });
             let verdict = follow(Some(&head), watch, &late, false);
