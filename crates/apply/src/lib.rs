@@ -72,6 +72,7 @@ pub mod phases {
     pub use crate::writing::feed_decision::{FeedDecision, FeedOutline, decide_feed};
 }
 
+pub use deliveries::identity::keep_record_identity;
 pub use engine::{check_supported, execute};
 pub use foreign::{ForeignCounts, ForeignWork, Integration, integrate};
 pub use limits::Limits;

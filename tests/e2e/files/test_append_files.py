@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.parquet as pq
+import pytest
 
 SPEC = {"name": "t", "mode": "append", "schema": [{"name": "n", "type": "integer"}], "on_invalid": "quarantine"}
 
@@ -56,3 +57,30 @@ def test_a_file_must_match_some_column(cli):
     pq.write_table(pa.table({"other": [1]}), cli.cwd / "a.parquet")
     for path in ["a.parquet", cli.write("b.csv", "1,2\n3,4\n"), cli.write("c.jsonl", [{"other": 1}])]:
         assert "matches a column" in cli.fails("apply", "t", path)
+
+
+def test_a_corrected_file_warns_and_an_unrelated_or_extended_one_does_not(cli):
+    cli.create(SPEC)
+    for files, expected in [([[1, 2, 3], [1, 2, 3, 4], [7, 8], [1, 2, 3]], []), ([[0, 1, 2, 3]], ["FILE_NAME_REUSED"])]:
+        for file in files:
+            deliver(cli, file)
+        assert [own["code"] for own in cli.json("table", "describe", "t")["warnings"]] == expected
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "before", "after"),
+    [
+        ("timestamp", 1_700_000_000, {"encoding": "epoch_seconds"}, {"encoding": "epoch_millis"}),
+        ("date", "01/02/2026", {"format": "%d/%m/%Y"}, {"format": "%m/%d/%Y"}),
+        ("integer", None, {"default": 1}, {"default": 2}),
+    ],
+)
+def test_a_redelivery_is_recognized_after_a_column_is_decoded_differently(cli, kind, value, before, after):
+    def spec(options):
+        return SPEC | {"schema": [*SPEC["schema"], {"name": "c", "type": kind} | options]}
+
+    cli.create(spec(before))
+    path = cli.write("a.jsonl", [{"n": 1} | ({"c": value} if value else {})])
+    assert cli.apply("t", path)["inserted"] == 1
+    cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(spec(after)))
+    assert cli.apply("t", path, "--batch-id", "again")["inserted"] == 0

@@ -8,6 +8,32 @@ use tidegate_change::position::FileKey;
 /// Most ranges kept for a file. The last one absorbs all later gaps.
 const RANGES_MAX: usize = 16;
 
+/// Records in a [`Sample`].
+const SAMPLE_SIZE: usize = 3;
+
+/// The least hashes of a file's records, ascending. Files that have most records in common share one of them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Sample(Vec<u64>);
+
+impl Sample {
+    fn add(&mut self, hash: u64) {
+        if let Err(at) = self.0.binary_search(&hash)
+            && at < SAMPLE_SIZE
+        {
+            self.0.insert(at, hash);
+            self.0.truncate(SAMPLE_SIZE);
+        }
+    }
+
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        self.0.iter().any(|hash| other.0.contains(hash))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
 /// Half-open ranges of record numbers, ascending. The gaps are records that were rejected or skipped.
 pub(super) type Ranges = Vec<(u64, u64)>;
 
@@ -17,6 +43,8 @@ pub(crate) struct Fingerprint {
     pub(super) ranges: Ranges,
     /// The checksum of the records from each cut to the next.
     sums: BTreeMap<u64, u64>,
+    #[serde(default)]
+    pub(super) sample: Sample,
 }
 
 impl Fingerprint {
@@ -24,6 +52,7 @@ impl Fingerprint {
     pub(super) fn add(&mut self, key: &FileKey<'_>, cuts: Option<&BTreeSet<u64>>) {
         let cut = cuts.and_then(|cuts| cuts.range(..=key.record).next_back());
         self.add_sum(cut.copied().unwrap_or(0), key.checksum());
+        self.sample.add(key.digest);
         extend(&mut self.ranges, (key.record, key.record + 1));
     }
 
@@ -31,6 +60,9 @@ impl Fingerprint {
     pub(crate) fn merge(&mut self, next: Self) {
         for range in next.ranges {
             extend(&mut self.ranges, range);
+        }
+        for hash in next.sample.0 {
+            self.sample.add(hash);
         }
         for (cut, sum) in next.sums {
             self.add_sum(cut, sum);

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::fingerprint::{Fingerprint, Ranges, end_of};
+use super::fingerprint::{Fingerprint, Ranges, Sample, end_of};
 
 /// Most files remembered for a name. A salt derives from the content, so an exact copy of a forgotten file still
 /// gets the same keys, unless that file extended another.
@@ -34,6 +34,8 @@ struct Delivery {
     /// Whether a longer file already continues this one under its last salt.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     extended: bool,
+    #[serde(default, skip_serializing_if = "Sample::is_empty")]
+    sample: Sample,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -70,6 +72,19 @@ impl History {
             .iter()
             .flat_map(|file| &file.records)
             .flat_map(|(start, end)| [*start, *end])
+    }
+
+    /// Whether a file repeats records of an earlier one without being a copy or an extension of any, as a corrected
+    /// file does.
+    pub(super) fn is_revised_by(&self, file: &Fingerprint) -> bool {
+        let is_contained = |earlier: &Delivery| file.sum(&earlier.records) == earlier.sum;
+        let is_known = |earlier: &Delivery| {
+            (is_contained(earlier) && end_of(&earlier.records) == file.end())
+                || file.sum(&earlier.records) == 0
+        };
+        let is_revised =
+            |earlier: &Delivery| !is_contained(earlier) && earlier.sample.overlaps(&file.sample);
+        !self.files.iter().any(is_known) && self.files.iter().any(is_revised)
     }
 
     /// Records a file and returns its salts; None if it cannot be compared, and stays unsalted.
@@ -111,6 +126,7 @@ impl History {
             sum,
             salts: salts.clone(),
             extended: false,
+            sample: file.sample.clone(),
         });
         Some(salts)
     }

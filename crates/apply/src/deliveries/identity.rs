@@ -1,16 +1,19 @@
-//! Keeps the identity of an append table's records when columns are dropped, merged or given a default (R-K7).
+//! Keeps the identity of an append table's records when columns are dropped, merged or decoded differently (R-K7).
 //!
 //! A record is identified by its decoded values. After such a change it is therefore decoded a second time, with the
-//! columns that were removed and without the later defaults.
+//! columns that were removed and with the first declaration of the others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use tidegate_change::Result;
 use tidegate_change::spec::layout::ResolvedColumn;
-use tidegate_change::spec::{ChangeKind, ColumnChange, ResolvedSpec};
+use tidegate_change::spec::{ChangeKind, ColumnChange, ColumnSpec, ResolvedSpec, TableMode};
+use tidegate_delta::TableSnapshot;
+use tidegate_delta::actions::{Action, DomainMetadata};
 
 /// The domain that holds a table's [`FormerColumns`].
-pub(crate) const DOMAIN: &str = "tidegate.former_columns";
+pub(super) const DOMAIN: &str = "tidegate.former_columns";
 
 /// How the columns that identify records differ from the table's.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -20,11 +23,33 @@ pub(crate) struct FormerColumns {
     removed: Vec<(ResolvedColumn, bool)>,
     /// The first names of the columns that got a default after the table had rows.
     filled: BTreeSet<String>,
+    /// By first name: the declarations of the columns whose encoding, format, scale or default changed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    redeclared: BTreeMap<String, ColumnSpec>,
+}
+
+/// The action that keeps the identity of an append table's records across a change of its spec, if one is needed.
+///
+/// # Errors
+/// `CORRUPT` if the table's record of earlier changes is invalid.
+pub fn keep_record_identity(
+    snapshot: &TableSnapshot,
+    before: &ResolvedSpec,
+    after: &ResolvedSpec,
+) -> Result<Option<Action>> {
+    if before.spec.mode != TableMode::Append || snapshot.files.is_empty() {
+        return Ok(None);
+    }
+    let stored: FormerColumns = snapshot.domain(DOMAIN)?;
+    let mut former = stored.clone();
+    former.add(before, after);
+    let domain = (former != stored).then(|| DomainMetadata::of(DOMAIN, &former));
+    Ok(domain.transpose()?.map(Action::Domain))
 }
 
 impl FormerColumns {
     /// Records a change of spec.
-    pub(crate) fn add(&mut self, before: &ResolvedSpec, after: &ResolvedSpec) {
+    fn add(&mut self, before: &ResolvedSpec, after: &ResolvedSpec) {
         let changes = after.column_changes.get(before.column_changes.len()..);
         let (changes, all) = (
             renames(changes.unwrap_or_default()),
@@ -35,6 +60,12 @@ impl FormerColumns {
             let name = ColumnChange::follow(&changes, &own.column.name);
             let name = name.unwrap_or(&own.column.name);
             had_default.extend(own.column.default.as_ref().map(|_| name));
+            if (after.column(name)).is_some_and(|new| decodes_differently(&own.column, &new.column))
+            {
+                let first_name = ColumnChange::original_name(&all, name).to_owned();
+                let known = self.redeclared.entry(first_name);
+                known.or_insert_with(|| own.column.clone());
+            }
             if after.column(name).is_none() {
                 let mut removed = own.clone();
                 name.clone_into(&mut removed.column.name);
@@ -69,12 +100,25 @@ impl FormerColumns {
         }
         for column in spec.columns.iter_mut().map(|own| &mut own.column) {
             let name = ColumnChange::original_name(&spec.column_changes, &column.name);
-            if self.filled.contains(name) {
+            let is_filled = self.filled.contains(name);
+            if let Some(first) = self.redeclared.get(name) {
+                *column = ColumnSpec {
+                    name: column.name.clone(),
+                    ..first.clone()
+                };
+            }
+            if is_filled {
                 column.default = None;
             }
         }
         Some(spec)
     }
+}
+
+/// A first default is left to [`FormerColumns::filled`].
+fn decodes_differently(old: &ColumnSpec, new: &ColumnSpec) -> bool {
+    (&old.encoding, &old.format, &old.scale) != (&new.encoding, &new.format, &new.scale)
+        || (old.default.is_some() && old.default != new.default)
 }
 
 fn renames(changes: &[ColumnChange]) -> Vec<ColumnChange> {

@@ -131,6 +131,12 @@ impl Deliveries {
             for cut in history.cuts() {
                 next.cuts.entry(*name).or_default().insert(cut);
             }
+            if history.is_revised_by(file) {
+                warnings.push(Warning::new(
+                    "FILE_NAME_REUSED",
+                    "a file has the name and some of the records of an earlier one, but is neither a copy nor an extension, so they were appended again; if it is a correction, restore the table to the version before the earlier file",
+                ));
+            }
             match history.admit(file) {
                 Some(salts) if salts.is_empty() => {}
                 Some(salts) => _ = next.salts.insert(*source, salts),

@@ -21,7 +21,7 @@ use tidegate_index::OpenIndexes;
 
 use self::columns::ColumnPlan;
 use self::versions::EqualVersions;
-use crate::deliveries::identity::{self, FormerColumns};
+use crate::deliveries::identity::keep_record_identity;
 use crate::index_rebuild;
 use crate::limits::Limits;
 use crate::read::settle::Settled;
@@ -48,7 +48,7 @@ pub struct Reshape {
     snapshot: Arc<TableSnapshot>,
     plan: ColumnPlan,
     /// What identifies the records of an append table afterwards.
-    former_columns: Option<FormerColumns>,
+    identity: Option<Action>,
 }
 
 /// Where and as what a [`Reshape`] writes.
@@ -120,16 +120,10 @@ impl Reshape {
             return Err(Error::new(Code::Unsupported, message)
                 .with_hint("copy the rows into a new table with CREATE TABLE … AS SELECT"));
         }
-        let mut former_columns = None;
-        if plan.before.position.is_some() {
-            let former: &mut FormerColumns =
-                former_columns.insert(snapshot.domain(identity::DOMAIN)?);
-            former.add(before, after);
-        }
         Ok(Some(Self {
             snapshot: Arc::clone(snapshot),
             plan,
-            former_columns,
+            identity: keep_record_identity(snapshot, before, after)?,
         }))
     }
 
@@ -154,12 +148,7 @@ impl Reshape {
             .warning()
             .into_iter()
             .for_each(|own| warnings.push(own));
-        if let Some(former) = &self.former_columns {
-            actions.push(Action::Domain(DomainMetadata::of(
-                identity::DOMAIN,
-                former,
-            )?));
-        }
+        actions.extend(self.identity.clone());
         if self.plan.changes_states() {
             let mut files = Vec::new();
             for state in &table.states.files {

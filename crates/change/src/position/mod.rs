@@ -86,8 +86,9 @@ pub struct FileKey<'a> {
     pub name: &'a [u8],
     /// The record's number, from 0.
     pub record: u64,
+    /// A hash of the record's values.
+    pub digest: u64,
     place: &'a [u8],
-    digest: u64,
 }
 
 impl<'a> FileKey<'a> {

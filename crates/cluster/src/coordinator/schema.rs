@@ -2,7 +2,7 @@
 
 use futures::TryStreamExt;
 use object_store::ObjectStore;
-use tidegate_apply::Reshape;
+use tidegate_apply::{Reshape, keep_record_identity};
 use tidegate_change::spec::{ResolvedSpec, TableSpec, alter};
 use tidegate_change::{Code, Error, Kind, Result, TableVersion};
 use tidegate_delta::actions::Action;
@@ -140,7 +140,8 @@ impl Coordinator {
             let (head, warnings) = ((id, &*table, &*snapshot), &mut Vec::new());
             return Box::pin(self.commit_reshape(head, &reshape, warnings)).await;
         }
-        let actions = TableDefinition::evolve(&resolved, &snapshot)?.changes_from(&snapshot);
+        let mut actions = TableDefinition::evolve(&resolved, &snapshot)?.changes_from(&snapshot);
+        actions.extend(keep_record_identity(&snapshot, &stored, &resolved)?);
         if actions.is_empty() {
             return Ok(Some(head));
         }
