@@ -5,6 +5,7 @@ mod ddl;
 pub(crate) mod defaults;
 mod definition;
 mod fills;
+pub(crate) mod memory;
 mod statement;
 mod tokens;
 mod warnings;
@@ -68,7 +69,7 @@ pub fn evolve(
             grow_column(&mut next, field)?;
         }
         defaults::adopt(&mut next, spec, findings, first);
-        findings.adopt_fills(&mut next, since)?;
+        findings.adopt_fills(&mut next, since, first)?;
     }
     if policy == SchemaEvolution::WidenTypes {
         for field in &findings.widened {

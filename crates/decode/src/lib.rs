@@ -44,7 +44,9 @@ pub use cdc::{
     is_transaction_file,
 };
 pub use chunk::{Chunk, Chunks, open, open_path};
+pub use evolve::announced::compact_ddl;
 pub use evolve::evolve;
+pub use evolve::memory::{BatchRows, DdlMemory};
 pub use findings::{Findings, FoundAt, SeenField};
 pub use input::{FileFormat, Input};
 pub use lines::{json_lines, transaction_records};

@@ -173,3 +173,14 @@ def test_rejected_scoped_snapshots_change_nothing(cli):
         done = cli.run("apply", "t", cli.write("bad.jsonl", content), *flags, code=None)
         assert done.returncode != 0 and message in done.stderr
     assert cli.rows("t") == rows("eeeuuuuuu")
+
+
+def test_a_key_that_two_scopes_have_warns(cli):
+    cli.create(spec())
+    for content, version, region, codes in [
+        ("ee", 1, "e", []),
+        ("--u", 1, "u", []),
+        ("ee", 2, "e", []),
+        ("u-u", 2, "u", ["SCOPE_CHANGED"]),
+    ]:
+        assert [own["code"] for own in cli.apply("t", rows(content), *scoped(version, region))["warnings"]] == codes

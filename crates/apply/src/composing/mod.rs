@@ -141,6 +141,9 @@ impl Composer {
             let scope = self.plan.settled.snapshot_scope.as_deref();
             let missing = missing::Missing::new(means, sequence, scope)?;
             missing.check_fraction(&output.seen).await?;
+            if let Some(warning) = missing.check_moves(&output.seen).await? {
+                self.plan.settled.counts.warnings.push(warning);
+            }
             if table.resolved.spec.mode == TableMode::Snapshot {
                 return Box::pin(missing.delete(output)).await;
             }
@@ -207,7 +210,7 @@ impl Composer {
             )?));
         }
         let mut settled = self.plan.settled;
-        actions.extend(settled.deliveries.drain(..).map(Action::Domain));
+        actions.extend(settled.domains.drain(..).map(Action::Domain));
         caveats::report_reader_features(&table.snapshot, &actions, &mut settled.counts.warnings);
         let output = &mut self.merged.output;
         let counters = &mut output.counters;

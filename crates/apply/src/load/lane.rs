@@ -248,7 +248,7 @@ fn merges_alike(expected: &Settled, found: &Settled) -> bool {
         truncates,
         snapshot_scope: _,
         evolved: _,
-        deliveries: _,
+        domains: _,
         carried: _,
         counts: _,
         source: _,

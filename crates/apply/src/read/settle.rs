@@ -8,12 +8,13 @@ use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::{ResolvedSpec, TableLayout, TableMode};
 use tidegate_change::{Error, Result};
-use tidegate_decode::{Findings, Observed, SourceState, evolve};
+use tidegate_decode::{BatchRows, DdlMemory, Findings, Observed, SourceState, evolve};
+use tidegate_delta::actions::DomainMetadata;
 
 use super::mismatch::explained;
 use crate::classify::{Classifier, nanoseconds};
 use crate::deliveries::{Comparison, Fingerprint};
-use crate::read::spec::{ReadCounts, ReadSpec};
+use crate::read::spec::{DDL_DOMAIN, ReadCounts, ReadSpec};
 use crate::read::summary::{ReadSummary, RefusedEvent};
 use crate::reject::refusal;
 
@@ -45,9 +46,9 @@ pub struct Settled {
     /// Whether the events set columns that are added later to NULL (R-N5).
     #[serde(default)]
     pub authors_future_columns: bool,
-    /// The file histories to commit; only the coordinator needs them.
+    /// The file histories and remembered schema changes to commit; only the coordinator needs them.
     #[serde(skip)]
-    pub deliveries: Vec<tidegate_delta::actions::DomainMetadata>,
+    pub domains: Vec<DomainMetadata>,
     /// Which payload columns some source carries, in table order (R-N5).
     pub carried: Vec<bool>,
     /// Whether the batch or the table's journal has key changes that carry values (R-K6). Their keys lie in
@@ -81,6 +82,11 @@ pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settle
         all.merge(summary)?;
     }
     let hint = all.format_hint.take();
+    let rows = BatchRows {
+        is_table_unwritten: spec.is_unwritten,
+        has_events: all.events > 0,
+    };
+    let ddl = findings.recall_ddl(&spec.ddl, rows);
     let evolved = match findings.follow_ddl(&spec.resolved, spec.order.latest_commit_ms()) {
         Some(followed) => Some(followed),
         None => evolve(&spec.resolved, &findings, spec.first)
@@ -109,7 +115,17 @@ pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settle
     for warning in advance.warnings.into_iter().chain(columns) {
         all.warnings.push(warning);
     }
-    conclude(spec, all, advance.state, &findings, files).map_err(|e| explained(e, || hint))
+    let mut settlement =
+        conclude(spec, all, advance.state, &findings, files).map_err(|e| explained(e, || hint))?;
+    if let Settlement::Settled(settled) = &mut settlement
+        && ddl != spec.ddl
+    {
+        settled.domains.push(match ddl == DdlMemory::default() {
+            true => DomainMetadata::unset(DDL_DOMAIN),
+            false => DomainMetadata::of(DDL_DOMAIN, &ddl)?,
+        });
+    }
+    Ok(settlement)
 }
 
 /// Settles a round that changed neither the columns nor the order.
@@ -149,7 +165,7 @@ fn conclude(
     if let Some(event) = &all.refused {
         return Err(refused(&resolved.spec.name, event));
     }
-    let deliveries = match spec.deliveries.compare(files, &mut all.warnings)? {
+    let domains = match spec.deliveries.compare(files, &mut all.warnings)? {
         Comparison::ReadAgain(deliveries) => {
             let spec = spec.clone();
             return read_again(ReadSpec { deliveries, ..spec });
@@ -164,7 +180,7 @@ fn conclude(
         evolved: spec.evolved,
         authors_future_columns: !findings.has_fixed_fields
             && resolved.spec.json_authors_future_columns(),
-        deliveries,
+        domains,
         carried: all.carried,
         carries: all.has_open_changes || spec.has_key_changes,
         truncates: all.truncates,

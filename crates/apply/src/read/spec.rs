@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::{ResolvedSpec, TableLayout};
 use tidegate_change::{ExpectationReport, Warnings};
+use tidegate_decode::DdlMemory;
 use tidegate_delta::TableSnapshot;
 
 use super::order::ReadOrder;
@@ -12,6 +13,9 @@ use crate::deliveries::Deliveries;
 use crate::merging::key_changes::journal::Journal;
 use crate::table::progress;
 use crate::work::Work;
+
+/// The domain that holds a table's [`DdlMemory`].
+pub(super) const DDL_DOMAIN: &str = "tidegate.source_ddl";
 
 /// How the sources of a batch are read; the same for all of them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -36,6 +40,9 @@ pub struct ReadSpec {
     pub(crate) has_key_changes: bool,
     #[serde(default)]
     pub(crate) deliveries: Deliveries,
+    /// Only the node that settles needs it.
+    #[serde(skip)]
+    pub(crate) ddl: DdlMemory,
     /// How often they were read before.
     pub round: u32,
     /// The table's latest event time before the batch, in microseconds.
@@ -59,6 +66,7 @@ impl ReadSpec {
     pub async fn of(work: &Work) -> tidegate_change::Result<Self> {
         Ok(Self {
             deliveries: Deliveries::load(work).await?,
+            ddl: work.snapshot.domain(DDL_DOMAIN)?,
             has_key_changes: Journal::of(&work.snapshot)?.has_changes(),
             ..Self::new(work.resolved.clone(), &work.snapshot).for_batch(work)?
         })
@@ -80,6 +88,7 @@ impl ReadSpec {
             stored: (!first).then(|| Box::new(resolved.clone())),
             has_key_changes: false,
             deliveries: Deliveries::default(),
+            ddl: DdlMemory::default(),
             resolved,
             first,
             snapshot: None,

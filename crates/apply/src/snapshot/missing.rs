@@ -4,7 +4,7 @@ use arrow::array::{AsArray, BooleanArray, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::filter_record_batch;
 use tidegate_change::sequence::SequenceBytes;
-use tidegate_change::{Code, Error, Result, hidden};
+use tidegate_change::{Code, Error, Result, Warning, hidden};
 use tidegate_delta::data::{ReadOptions, read_file};
 use tidegate_merge::snapshot::{presence_column, present};
 use tidegate_merge::{EventKind, Events, PayloadColumn};
@@ -123,6 +123,35 @@ impl<'a> Missing<'a> {
         );
         Err(Error::new(Code::TooManyDeletes, message)
         .with_hint("check that the export is complete, or raise max_delete_fraction with `tidegate table alter`"))
+    }
+
+    /// Warns of the snapshot's keys whose stored rows belong to another scope (R-P8). Both scopes may still have them.
+    ///
+    /// # Errors
+    /// Storage failures.
+    pub(crate) async fn check_moves(&self, seen: &DeadRows) -> Result<Option<Warning>> {
+        if self.scope.columns().is_empty() {
+            return Ok(None);
+        }
+        let (table, mut moved) = (&self.means.table, 0);
+        let options = ReadOptions::live(projection(table, self.columns()));
+        let files: Vec<_> = table.snapshot.files.iter().collect();
+        for file in files {
+            let seen = seen.of(&file.path)?.positions;
+            if seen.is_empty() {
+                continue;
+            }
+            let mut stream = read_file(&table.root, &table.schema, file, &options).await?;
+            while let Some(batch) = stream.next_batch().await? {
+                let outside = !&self.scope.contains(&batch.rows)?;
+                let outside = &outside & &present(&table.layout, &batch.rows)?;
+                let is_seen = |row: &usize| seen.contains(u64::from(batch.positions[*row]));
+                moved += outside.set_indices().filter(is_seen).count() as u64;
+            }
+        }
+        let message = "the snapshot has keys that belonged to another scope, and replaced those rows; unless they \
+                       moved, create the table with the scope's columns in `keys`";
+        Ok((moved > 0).then(|| Warning::new("SCOPE_CHANGED", message).times(moved)))
     }
 
     /// Applies a delete at the snapshot's version to every unseen row of its scope (R-P1, R-P8).

@@ -1,6 +1,6 @@
 //! Reads the schema change records of Debezium, Maxwell and Canal.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -16,9 +16,24 @@ use crate::plan::DecodePlan;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Announcements {
     pub(super) columns: Vec<Announced>,
-    pub(super) tables: Vec<(TableChange, Origin, FoundAt)>,
+    pub(super) tables: Vec<AnnouncedTable>,
     /// Whether the stream also has truncate events.
     pub(crate) has_truncates: bool,
+    /// When earlier batches saw columns dropped or renamed. Only the node that settles has it.
+    #[serde(skip)]
+    pub(super) removed: BTreeMap<String, i64>,
+    /// Whether more changes wait for the table's first rows than it remembers.
+    #[serde(skip)]
+    pub(super) has_overflowed: bool,
+}
+
+/// A change to a table as a whole that the source announced.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct AnnouncedTable {
+    pub change: TableChange,
+    pub origin: Origin,
+    pub time_ms: Option<i64>,
+    pub at: FoundAt,
 }
 
 /// A column change that the source announced.
@@ -44,6 +59,8 @@ pub(super) enum Origin {
 /// A schema change record of any format.
 struct DdlRecord<'a> {
     sql: &'a str,
+    /// The message without its wrappers.
+    message: &'a Value,
     /// Debezium's `source`, or else the message.
     source: &'a Value,
     /// The source table that a pipeline delivered the record for; empty if it does not say.
@@ -59,16 +76,18 @@ impl Announcements {
 
     /// Adds the changes in a line, unless they belong to another table.
     pub(crate) fn add(&mut self, plan: &DecodePlan, line: &str, at: &FoundAt) {
-        let levels = std::iter::successors(serde_json::from_str(line).ok(), wrapped);
-        let levels: Vec<Value> = levels.collect();
+        let levels = levels(line);
         let Some(record) = DdlRecord::find(&levels) else {
             return;
         };
         let effects = statement::effects(record.sql);
-        // A snapshot describes each table by dropping and creating it.
-        let snapshot = record.source.get("snapshot");
-        let is_snapshot =
-            snapshot.is_some_and(|own| !own.is_null() && own != "false" && own != false);
+        let (is_snapshot, time_ms) = (record.is_snapshot(), record.time().and_then(Value::as_i64));
+        let table_change = |change, origin| AnnouncedTable {
+            change,
+            origin,
+            time_ms,
+            at: at.clone(),
+        };
         let column = |name: &String| plan.names.get(name).copied();
         let key: BTreeSet<_> = effects.key.iter().map(column).collect();
         let keeps_key =
@@ -78,7 +97,7 @@ impl Announcements {
             let name: Vec<&str> = name.iter().map(String::as_str).collect();
             let origin = record.origin(plan, &name);
             self.tables
-                .extend(origin.map(|own| (*change, own, at.clone())));
+                .extend(origin.map(|own| table_change(*change, own)));
         }
         // After a rename, Debezium lists both names.
         let mut names = record
@@ -94,7 +113,7 @@ impl Announcements {
         };
         if effects.retyped.iter().any(converts) {
             self.tables
-                .push((TableChange::Converted, origin.clone(), at.clone()));
+                .push(table_change(TableChange::Converted, origin.clone()));
         }
         let statement = Some(record.digest());
         let columns = effects.columns.into_iter();
@@ -105,10 +124,32 @@ impl Announcements {
             },
             fill,
             origin: origin.clone(),
-            time_ms: record.time().and_then(Value::as_i64),
+            time_ms,
             at: at.clone(),
         }));
     }
+}
+
+/// A schema change record without its wrappers and table definitions; None unless it changes columns or rows.
+#[must_use]
+pub fn compact_ddl(line: &str) -> Option<String> {
+    let levels = levels(line);
+    let record = DdlRecord::find(&levels).filter(|own| !own.is_snapshot())?;
+    let effects = statement::effects(record.sql);
+    if effects.columns.is_empty() && effects.tables.is_empty() && effects.retyped.is_empty() {
+        return None;
+    }
+    let mut members = record.message.as_object()?.clone();
+    members.retain(|name, _| !["tableChanges", "def", "old"].contains(&name.as_str()));
+    let outer = levels.first()?.as_object()?.iter();
+    let routing = outer.filter(|(name, _)| name.starts_with("routed"));
+    members.extend(routing.map(|(name, value)| (name.clone(), value.clone())));
+    Some(Value::Object(members).to_string())
+}
+
+/// A line and what it wraps, outermost first.
+fn levels(line: &str) -> Vec<Value> {
+    std::iter::successors(serde_json::from_str(line).ok(), wrapped).collect()
 }
 
 /// The value of a dumped record, or the payload next to a schema.
@@ -121,18 +162,25 @@ fn wrapped(outer: &Value) -> Option<Value> {
 
 impl<'a> DdlRecord<'a> {
     fn find(levels: &'a [Value]) -> Option<Self> {
-        let (sql, source) = levels.iter().find_map(|own| match own.get("ddl") {
-            Some(sql) => Some((sql.as_str()?, own.get("source")?)),
-            None => Some((own.get("sql")?.as_str()?, own)),
+        let (sql, message, source) = levels.iter().find_map(|own| match own.get("ddl") {
+            Some(sql) => Some((sql.as_str()?, own, own.get("source")?)),
+            None => Some((own.get("sql")?.as_str()?, own, own)),
         })?;
         let outer = levels.first()?;
         let table = outer.get("routed_table").and_then(Value::as_str);
         let is_routed = outer.get("routed") == Some(&Value::Bool(true));
         Some(Self {
             sql,
+            message,
             source,
             routed: is_routed.then(|| table.unwrap_or_default()),
         })
+    }
+
+    /// A snapshot describes each table by dropping and creating it.
+    fn is_snapshot(&self) -> bool {
+        let snapshot = self.source.get("snapshot");
+        snapshot.is_some_and(|own| !own.is_null() && own != "false" && own != false)
     }
 
     fn text(&self, name: &str) -> Option<&'a str> {

@@ -42,8 +42,8 @@ impl Findings {
     pub(super) fn table_warnings(&self) -> impl Iterator<Item = Warning> {
         let is_applied = |change| change == TableChange::Truncated && self.ddl.has_truncates;
         let all = self.ddl.tables.iter();
-        all.filter(move |(change, origin, _)| self.may_own(origin) && !is_applied(*change))
-            .map(|(change, _, at)| warnings::table_changed(*change).at(at.to_string()))
+        all.filter(move |own| self.may_own(&own.origin) && !is_applied(own.change))
+            .map(|own| warnings::table_changed(own.change).at(own.at.to_string()))
     }
 
     /// Applies what can be followed safely, and warns of the rest.
@@ -60,6 +60,10 @@ impl Findings {
             let Some(change) = pending(&next, &own.change) else {
                 continue;
             };
+            let later = all.get(position + 1..).unwrap_or_default();
+            if change.kind == ChangeKind::Added && self.is_superseded(&next, own, later) {
+                continue;
+            }
             let (name, exists) = (&change.name, next.column(&change.name).is_some());
             let mut others = all.iter().enumerate();
             let is_reused = others.any(|(at, other)| {

@@ -12,14 +12,19 @@ use crate::names::same_name;
 
 impl Findings {
     /// The added columns whose value the rows of this table should have, and do not.
-    fn open_fills<'a>(&'a self, spec: &ResolvedSpec) -> Vec<(&'a Announced, &'a Fill)> {
+    /// In the `first` batch that includes columns which every event has, because older events may still arrive.
+    fn open_fills<'a>(
+        &'a self,
+        spec: &ResolvedSpec,
+        first: bool,
+    ) -> Vec<(&'a Announced, &'a Fill)> {
         let is_open = |own: &&Announced| {
             let name = current_name(spec, own);
             match spec.find_column(name) {
                 // Rows that are as old as the column have values of their own.
                 Some(known) => {
                     known.column.default.is_none()
-                        && (known.since > 0 || self.lacking.contains(&known.column.name))
+                        && (first || known.since > 0 || self.lacking.contains(&known.column.name))
                 }
                 None => {
                     spec.spec.schema_evolution != SchemaEvolution::None
@@ -35,8 +40,13 @@ impl Findings {
     }
 
     /// Makes those values defaults where they are certain. A column that no event has shown yet is added `since`.
-    pub(super) fn adopt_fills(&self, next: &mut ResolvedSpec, since: u32) -> Result<()> {
-        for (own, fill) in self.open_fills(next) {
+    pub(super) fn adopt_fills(
+        &self,
+        next: &mut ResolvedSpec,
+        since: u32,
+        first: bool,
+    ) -> Result<()> {
+        for (own, fill) in self.open_fills(next, first) {
             let (name, source) = (&current_name(next, own).to_owned(), &next.spec.source);
             let is_certain = match &own.origin {
                 Origin::Only => true,
@@ -73,7 +83,7 @@ impl Findings {
 
     /// The warnings for the values that did not become defaults.
     pub(super) fn fill_warnings(&self, spec: &ResolvedSpec) -> Vec<Warning> {
-        let open = self.open_fills(spec).into_iter();
+        let open = self.open_fills(spec, false).into_iter();
         open.map(|(own, _)| {
             warnings::not_filled(spec, current_name(spec, own)).at(own.at.to_string())
         })

@@ -25,6 +25,7 @@ impl Findings {
             false => self.walk_ddl(after, latest_ms).1,
         };
         warnings.extend(self.table_warnings().chain(self.fill_warnings(after)));
+        warnings.extend(self.memory_warnings(after));
         let Some(before) = before else {
             warnings.extend(self.renames_within(after));
             return warnings;
@@ -249,6 +250,18 @@ pub(super) fn table_changed(change: TableChange) -> Warning {
 pub(super) fn refused(change: &ColumnChange, error: &Error) -> Warning {
     let (what, hint) = (described(change), error.hint().unwrap_or_default());
     Warning::new(NOT_APPLIED, format!("{what}, but {error}; {hint}"))
+}
+
+pub(super) fn predates_reuse() -> Warning {
+    let message = "events arrived that are older than the source's reuse of this name, so rows may have the earlier \
+                   column's values under it; unless this is a replay, take a new snapshot";
+    Warning::new(NOT_APPLIED, message)
+}
+
+pub(super) fn too_many_waiting() -> Warning {
+    let message = "too many column changes arrived before the table's first rows, so some were skipped; if older \
+                   rows arrive, take a new snapshot";
+    Warning::new(NOT_APPLIED, message)
 }
 
 pub(super) fn name_reused() -> Warning {

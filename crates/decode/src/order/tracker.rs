@@ -43,6 +43,9 @@ pub struct Observed {
     pub(super) overtaken: Option<FoundAt>,
     #[serde(default)]
     pub(super) dated: Dated,
+    /// The earliest commit time of any event.
+    #[serde(default)]
+    pub(crate) earliest_ms: Option<i64>,
 }
 
 impl Observed {
@@ -53,6 +56,7 @@ impl Observed {
             Span::extend(&mut self.span, span);
         }
         self.has_exact_table |= next.has_exact_table;
+        self.add_time(next.earliest_ms);
         self.full_load_ms = self.full_load_ms.max(next.full_load_ms);
         self.loads.extend(&next.loads);
         self.segments.extend(&next.segments);
@@ -64,6 +68,10 @@ impl Observed {
         }
         self.deliveries.extend(next.deliveries);
         self.partitions.extend(next.partitions);
+    }
+
+    fn add_time(&mut self, time_ms: Option<i64>) {
+        self.earliest_ms = self.earliest_ms.into_iter().chain(time_ms).min();
     }
 
     fn add_snapshot(
@@ -170,6 +178,7 @@ impl<'p> Tracker<'p> {
     where
         'p: 'a,
     {
+        self.observed.add_time(entry.time_ms());
         let mut position = self.log_position(entry, place);
         if entry.role == Role::Change && entry.kind.can_share() && position.is_known() {
             let delivery = self.delivery(entry, place, digests());
