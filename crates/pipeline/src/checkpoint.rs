@@ -25,6 +25,9 @@ pub(crate) struct Checkpoint {
     /// Files: the source tables of each Kafka topic in the dumps, for records that name none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) dumped_topics: BTreeMap<String, BTreeSet<String>>,
+    /// The schema change records of source tables that have sent no rows yet.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) early_ddl: BTreeMap<String, Vec<String>>,
     /// Unacknowledged warnings that belong to no single table.
     #[serde(skip_serializing_if = "LastingWarnings::is_empty")]
     pub(crate) warnings: LastingWarnings,

@@ -240,3 +240,16 @@ def test_every_statement_reaches_each_table_that_it_names(cli, db, feed):
         source = db.change(names, 9, None)[1]["source"]
         report = feed("shop.schema", (None, {"source": source, "ddl": sql}))
         assert {table: own["batches"] for table, own in report.items()} == {t: int(t in tables) for t in "ab"}
+
+
+def test_schema_changes_wait_for_the_first_rows_of_their_table(cli, db, feed):
+    def ddl(table, sql):
+        return {"databaseName": "shop"}, {"source": db.change(table, 9, None)[1]["source"], "ddl": sql}
+
+    old_rows = [db.change(table, 1, 7) for table in "ab"]
+    changes = [ddl("a", "ALTER TABLE a ADD n int DEFAULT 5"), *(ddl(name, f"TRUNCATE TABLE {name}") for name in "bc")]
+    assert feed("shop.schema", *changes) == {}
+    for table, record in zip("abc", [*old_rows, db.change("c", 1, 7)], strict=True):
+        feed(f"shop.{table}", record)
+    assert cli.rows("a") == [{"id": 1, "v": 7, "n": 5}]
+    assert [codes(cli, table) for table in "abc"] == [[], ["SOURCE_DDL"], []]

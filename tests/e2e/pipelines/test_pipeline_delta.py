@@ -141,3 +141,15 @@ def test_a_key_stays_while_the_source_has_a_row_of_it(cli, is_batched):
     assert cli.rows("copy") == [{"id": 1, "v": 11}, {"id": 2, "v": 20}]
     ends = {row["v"]: row["__END_AT"] and row["__END_AT"]["_commit_version"] for row in cli.rows("history")}
     assert ends == {10: 1, 11: None, 20: None, 21: 3 if is_batched else 2, 30: 2, 40: 1, 41: 3}
+
+
+@pytest.mark.parametrize(("first", "second", "count"), [([1, 2], [3], 0), ([1, 2], [2, 3], 1), ([1, 1], [3], 1)])
+def test_a_mirror_warns_when_its_source_has_two_rows_of_a_key(cli, first, second, count):
+    source = cli.cwd / "source"
+    file = pipeline(cli, {"delta": str(source)}, [{"name": "t", "keys": ["id"]}])
+    for version, keys in enumerate([first, second]):
+        rows = pyarrow.table({"id": keys, "v": [version] * len(keys)})
+        write_deltalake(source, rows, mode="append", configuration=FEED)
+        once(cli, file)
+    found = [(own["code"], own["count"]) for own in cli.json("table", "describe", "t")["warnings"]]
+    assert found == [("DUPLICATE_SOURCE_KEY", count)] * count

@@ -130,3 +130,19 @@ def test_an_export_that_may_mean_something_else_warns(cli, first, second, code):
     cli.write(f"in/{second}.jsonl", "" if first == second else [{"id": 2, "v": "b"}])
     once(cli, exports(cli))
     assert code in [own["code"] for own in cli.json("table", "describe", "t")["warnings"]]
+
+
+def test_an_export_with_only_a_marker_warns_until_it_gets_a_file(cli):
+    file = exports(cli)
+    for name, content in [("01/_SUCCESS", ""), ("01/a.csv", "id,v\n1,a\n"), ("02/_SUCCESS", "{}")]:
+        cli.write(f"in/2026-03-{name}", content)
+    once(cli, file)
+    (warning,) = cli.json("table", "describe", "t")["warnings"]
+    assert (warning["code"], len(cli.rows("t"))) == ("AMBIGUOUS_EXPORT", 1)
+    assert "2026-03-02/_SUCCESS" in str(warning)
+    cli.run("table", "acknowledge", "t")
+    cli.write("in/2026-03-02/a.csv", "id,v\n")
+    (cli.cwd / "in/2026-03-01/a.csv").unlink()
+    once(cli, file)
+    assert [own["code"] for own in cli.json("table", "describe", "t")["warnings"]] == ["EMPTY_SNAPSHOT"]
+    assert cli.rows("t") == []

@@ -21,6 +21,9 @@ use super::duplicates::Balance;
 use super::origin::Origin;
 use crate::staging::{StagedRows, failed};
 
+/// The change types that remove a row.
+pub(super) const REMOVALS: [&str; 2] = ["delete", "update_preimage"];
+
 /// Drops the feed's columns, except those that a flat table keeps by renaming them.
 pub(super) fn without_feed_columns(rows: Rows, spec: &TableSpec) -> Result<Rows> {
     let is_kept = |name: &String| {
@@ -75,7 +78,7 @@ pub(super) async fn stage_net(
     let mut file = tempfile::tempfile_in(directory).map_err(failed)?;
     let mut removals = StreamWriter::try_new_buffered(&file, &schema).map_err(failed)?;
     while let Some(batch) = rows.next_batch().await? {
-        let is_removal = has_type(&batch, &["delete", "update_preimage"])?;
+        let is_removal = has_type(&batch, &REMOVALS)?;
         let removed = filter_record_batch(&batch, &is_removal).map_err(failed)?;
         removals.write(&removed).map_err(failed)?;
         let upserts = not(&is_removal)
@@ -136,7 +139,7 @@ fn deletes(removals: &RecordBatch, balance: &Balance) -> Result<RecordBatch, Arr
     RecordBatch::try_new(schema, columns)
 }
 
-fn has_type(batch: &RecordBatch, types: &[&str]) -> Result<BooleanArray> {
+pub(super) fn has_type(batch: &RecordBatch, types: &[&str]) -> Result<BooleanArray> {
     let column = batch
         .column_by_name(CHANGE_TYPE)
         .and_then(|column| column.as_string_opt::<i32>());

@@ -6,6 +6,7 @@ mod duplicates;
 mod engine;
 mod events;
 mod foreign;
+mod growth;
 mod origin;
 mod own;
 mod variant;
@@ -28,6 +29,7 @@ use crate::discover::Inventory;
 use crate::host::{Host, TransformInput};
 use crate::session::{Delivery, Session};
 use crate::staging::stage;
+use growth::Growth;
 use origin::Origin;
 
 /// Prefix of the position that holds the next version; the source table's id follows.
@@ -43,6 +45,8 @@ struct Step {
     delivery: Option<Delivery>,
     next: u64,
     events: u64,
+    /// Set if the table mirrors the source's rows.
+    growth: Option<Growth>,
 }
 
 /// The name that `match` and `{table}` see.
@@ -89,6 +93,7 @@ async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result
     }
     let tables = session.route(source_name(source));
     let (mut deliveries, mut steps) = (BTreeMap::new(), BTreeMap::new());
+    let mut mirrors = Vec::new();
     for table in tables
         .iter()
         .filter(|table| session.is_due(table))
@@ -99,6 +104,7 @@ async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result
             Ok(Some(step)) => {
                 let is_empty = step.delivery.is_none();
                 steps.insert(table, (step.next, step.events, is_empty));
+                mirrors.extend(step.growth.map(|own| (table, own, session.counters(table))));
                 deliveries.extend(step.delivery.map(|delivery| (table.clone(), delivery)));
             }
             Err(error) if error.code() == Code::Cancelled => return Err(error),
@@ -119,6 +125,12 @@ async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result
         }
     }
     let committed = session.commit(deliveries).await?;
+    mirrors.retain(|(table, ..)| committed.contains(*table));
+    for (table, growth, before) in mirrors {
+        if let Some(warning) = growth.warning(&before, &session.counters(table)) {
+            session.warn(Some(table), warning).await?;
+        }
+    }
     let mut has_advanced = false;
     for table in &tables {
         let step = steps.get(table).copied();
@@ -226,6 +238,8 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
                 .await?
         }
     };
+    // A snapshot says nothing about growth if the table has rows from elsewhere.
+    let is_comparable = first.is_some() || session.stored(table).is_none();
     session.ensure_table(table, &origin.keys).await?;
     let (next, schema) = (last + 1, Arc::clone(rows.schema()));
     // A version that alters columns starts its range. It is committed even without rows, so that it is followed once.
@@ -248,6 +262,7 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
             delivery: None,
             next,
             events: 0,
+            growth: None,
         }));
     }
     let rows = match batch {
@@ -258,7 +273,7 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
     let name = format!("{}@{}-{last}", session.spec.name(), first.unwrap_or(0));
     let feed = first.map(|_| (origin, last));
     let staging = stage_events(session, table, rows, feed, &name, scratch.path());
-    let (file, events) = Box::pin(staging).await?;
+    let (file, events, growth) = Box::pin(staging).await?;
     drop(turn);
     for warning in origin.take_warnings() {
         session.warn(Some(table), warning).await?;
@@ -274,6 +289,7 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
         delivery: (events > 0 || is_altered).then_some(delivery),
         next,
         events,
+        growth: growth.filter(|_| is_comparable),
     }))
 }
 
@@ -285,9 +301,13 @@ async fn stage_events(
     feed: Option<(&Origin, u64)>,
     name: &str,
     directory: &Path,
-) -> Result<(SourceFile, u64)> {
+) -> Result<(SourceFile, u64, Option<Growth>)> {
     let (_, spec) = session.host.sink.latest(table).await?;
     let is_flat = spec.source.format != SourceFormat::Delta;
+    let growth = Growth::of_mirror(&spec).filter(|_| session.transform_of(table).is_none());
+    if let Some(growth) = &growth {
+        rows = growth.count(rows);
+    }
     if let Some(sql) = session.transform_of(table) {
         rows = session
             .host
@@ -296,7 +316,7 @@ async fn stage_events(
     } else if is_flat && !spec.source.columns.contains_key(CHANGE_TYPE) {
         rows = events::inserts_only(rows);
     }
-    if is_flat {
+    let (file, events) = if is_flat {
         stage(events::without_feed_columns(rows, &spec)?, name, directory).await
     } else if let Some(feed) = feed.filter(|_| spec.mode != TableMode::Append) {
         events::stage_net(rows, &spec, feed, directory)
@@ -304,5 +324,6 @@ async fn stage_events(
             .finish(name)
     } else {
         stage(rows, name, directory).await
-    }
+    }?;
+    Ok((file, events, growth))
 }

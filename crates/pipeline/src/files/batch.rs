@@ -128,6 +128,7 @@ impl FileSource<'_> {
             for (table, _) in self.needs(pending) {
                 self.load_ledger(&table).await?;
             }
+            self.hold_early_ddl(&parts).await?;
             for (table, source) in self
                 .needs(pending)
                 .into_iter()
@@ -161,6 +162,26 @@ impl FileSource<'_> {
             return Ok(());
         }
         self.commit_planned(planned).await
+    }
+
+    /// Keeps the schema changes of source tables that have no target yet.
+    async fn hold_early_ddl(&mut self, parts: &BTreeMap<String, Part>) -> Result<()> {
+        for (source, part) in parts {
+            let lines = match &part.file.input {
+                _ if !self.session.is_early_ddl(source) => continue,
+                SourceInput::Bytes(bytes) => bytes.to_vec(),
+                SourceInput::Path(spilled) => {
+                    std::fs::read(spilled).map_err(|e| Error::io(spilled.display(), e))?
+                }
+                SourceInput::Shared(_) | SourceInput::Object(_) => {
+                    return Err(Error::internal(
+                        "schema changes were not split from their file",
+                    ));
+                }
+            };
+            self.session.hold_ddl(source, &lines).await?;
+        }
+        Ok(())
     }
 
     /// `planned` has each table's delivery with its ledger entries.

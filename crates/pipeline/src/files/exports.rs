@@ -86,6 +86,44 @@ impl FileSource<'_> {
         files
     }
 
+    /// Warns of completed exports without a data file. They may be empty or incomplete, so they delete nothing.
+    pub(super) async fn suspect_empty_exports(&mut self, markers: Vec<Landed>) -> Result<()> {
+        let settle_ms = i64::try_from(self.session.spec.settle.as_millis()).unwrap_or(i64::MAX);
+        for marker in markers {
+            let age_ms = self.session.host.now_ms() - marker.modified_ms;
+            // An upload in name order sends the marker first.
+            if age_ms < settle_ms && !self.session.options.once {
+                continue;
+            }
+            let (source, entry) = (marker.directory(), format!("{}\tlone\t", marker.name));
+            for target in self.session.spec.targets(&source) {
+                let table = target.name;
+                let Some(ledger) = self.ledgers.get(&table) else {
+                    continue;
+                };
+                if ledger.contains(&entry) {
+                    continue;
+                }
+                let grouping = self.grouping(&table, &source).await.ok().flatten();
+                let export = grouping.and_then(|own| own.export(&marker).ok());
+                let latest = self.session.position(&table, LATEST);
+                let is_new = export.is_some_and(|export| {
+                    let ledger = self.ledgers.get(&table);
+                    let applied = ledger.and_then(|own| own.last_with_prefix(&prefix_of(&export)));
+                    Some(export.rank) >= latest && applied.is_none()
+                });
+                if is_new {
+                    let message = "an export has only a _SUCCESS file, so the table kept its rows; if the source is \
+                                   empty, add an empty JSON file or a CSV header to it";
+                    let warning = Warning::new("AMBIGUOUS_EXPORT", message).at(&*marker.name);
+                    self.session.warn(Some(&table), warning).await?;
+                }
+                self.skip(&table, vec![entry.clone()]);
+            }
+        }
+        Ok(())
+    }
+
     /// Whether a directory feeds a snapshot table.
     pub(super) async fn has_exports(&mut self, source: &str) -> bool {
         !self.groupings(source).await.is_empty()
@@ -232,8 +270,7 @@ impl FileSource<'_> {
         [earlier, mut new]: [Vec<Landed>; 2],
         mut entries: Vec<String>,
     ) -> Result<Next> {
-        let scope = export.scope.as_deref().unwrap_or_default();
-        let prefix = format!("\texport\t{}\t{scope}\t", export.rank);
+        let prefix = prefix_of(&export);
         let ledger = self.ledgers.get(table);
         let recorded = ledger.and_then(|ledger| ledger.last_with_prefix(&prefix));
         let is_intact = recorded.is_none_or(|parts| parts == parts_of(earlier.iter()));
@@ -317,6 +354,12 @@ enum Next {
     Wait,
     Skip,
     Apply(Box<Delivery>),
+}
+
+/// Begins the ledger entries that record an applied export.
+fn prefix_of(export: &Export) -> String {
+    let scope = export.scope.as_deref().unwrap_or_default();
+    format!("\texport\t{}\t{scope}\t", export.rank)
 }
 
 /// Identifies a set of files by their names. A larger set sorts later.

@@ -51,12 +51,14 @@ enum Location {
     Object(ObjectVersion),
 }
 
-/// The data files of the sources, each source in name order.
-pub(super) async fn list(
-    host: &Host,
-    spec: &PipelineSpec,
-    sources: &[String],
-) -> Result<Vec<Landed>> {
+/// What the sources hold, each source in name order.
+pub(super) struct Listing {
+    pub(super) files: Vec<Landed>,
+    /// The `_SUCCESS` files with which Spark and Hadoop end a directory.
+    pub(super) markers: Vec<Landed>,
+}
+
+pub(super) async fn list(host: &Host, spec: &PipelineSpec, sources: &[String]) -> Result<Listing> {
     let mut files = Vec::new();
     for source in sources {
         if Address::is_one(source) {
@@ -64,7 +66,7 @@ pub(super) async fn list(
                 .sink
                 .options()
                 .stores
-                .list(&host.sink.source_address(source)?)
+                .list_with(&host.sink.source_address(source)?, is_marker)
                 .await?;
             files.extend(
                 objects
@@ -93,8 +95,14 @@ pub(super) async fn list(
             }
         }
     }
+    let markers = files.extract_if(.., |file| is_marker(&file.name)).collect();
     super::dms_layout::flatten_partitions(spec, &mut files);
-    Ok(files)
+    Ok(Listing { files, markers })
+}
+
+fn is_marker(name: &str) -> bool {
+    let directory = name.strip_suffix("/_SUCCESS");
+    directory.is_some_and(|directory| is_data_file(&format!("{directory}/file")))
 }
 
 pub(crate) fn local_path(source: &str) -> &Path {
@@ -122,7 +130,7 @@ fn list_local(root: &Path) -> Result<Vec<Landed>> {
             return Err(Error::new(Code::InvalidArgument, message)
                 .with_hint("check for a symbolic link loop"));
         }
-        match visit(&path, name, &mut open) {
+        match visit(&path, name, &mut open, is_marker) {
             Ok(file) => files.extend(file),
             // Renamed or archived since its directory was read.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -133,11 +141,12 @@ fn list_local(root: &Path) -> Result<Vec<Landed>> {
     Ok(files)
 }
 
-/// Returns a file, or adds a directory's entries to `open`.
+/// Returns a file, or adds a directory's entries to `open`: those that may hold data, and those that `is_wanted` accepts.
 pub(super) fn visit(
     path: &Path,
     name: String,
     open: &mut Vec<(PathBuf, String)>,
+    is_wanted: fn(&str) -> bool,
 ) -> io::Result<Option<Landed>> {
     if let Some(stamp) = FileStamp::of(path)? {
         return Ok(Some(Landed::local(path, name, stamp)));
@@ -153,7 +162,7 @@ pub(super) fn visit(
         } else {
             child.clone()
         };
-        if is_data_file(&probe) && !is_temporary(&child) {
+        if (is_data_file(&probe) && !is_temporary(&child)) || is_wanted(&probe) {
             open.push((entry.path(), child));
         }
     }

@@ -134,8 +134,8 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
 pub(crate) async fn measure(session: &mut Session, paths: &[String]) -> Result<()> {
     let mut source = FileSource::new(session).await?;
     source.refresh().await?;
-    let files = listing::list(&source.session.host, &source.session.spec, paths).await?;
-    source.observe_all(files).await;
+    let listed = listing::list(&source.session.host, &source.session.spec, paths).await?;
+    source.observe_all(listed.files).await;
     source.count_pending().await.map(drop)
 }
 
@@ -146,7 +146,10 @@ pub(crate) async fn inventory(
     paths: &[String],
 ) -> Result<Inventory> {
     let mut inventory = Inventory::default();
-    let (files, mut topics) = (listing::list(host, spec, paths).await?, TopicTables::new());
+    let (files, mut topics) = (
+        listing::list(host, spec, paths).await?.files,
+        TopicTables::new(),
+    );
     for landed in files.into_iter().filter(|file| file.bytes > 0) {
         if !is_mixed(spec, &landed.name) {
             inventory.add(&landed.directory(), Vec::new(), None);

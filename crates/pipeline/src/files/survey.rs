@@ -9,10 +9,10 @@ use tidegate_change::spec::SourceFormat;
 use tidegate_decode::is_load_file;
 use tidegate_delta::DeltaLog;
 
-use super::FileSource;
 use super::ledger::name_hash;
-use super::listing::{self, Landed};
+use super::listing::{self, Landed, Listing};
 use super::watch::Watch;
+use super::{FileSource, suspicions};
 
 /// With more unsettled files than this, a full listing is cheaper than asking for each.
 const UNSETTLED_MAX: usize = 1000;
@@ -31,7 +31,7 @@ impl FileSource<'_> {
         }
         let (host, spec) = (&self.session.host, &self.session.spec);
         let started_ms = host.now_ms();
-        let files = listing::list(host, spec, paths).await?;
+        let Listing { files, markers } = listing::list(host, spec, paths).await?;
         // Other sources on the command line say nothing about the files that they leave out.
         let whole = spec
             .base
@@ -41,14 +41,17 @@ impl FileSource<'_> {
             Some(source) => Watch::after(host, source, &files, spec.trigger.interval, started_ms)?,
             None => None,
         };
+        let listed = files.iter().chain(&markers);
         let names: Option<HashSet<_>> =
-            whole.map(|_| files.iter().map(|file| name_hash(&file.name)).collect());
+            whole.map(|_| listed.map(|file| name_hash(&file.name)).collect());
+        let lone_markers = suspicions::lone_markers(markers, &files);
         let is_dms = spec.format == SourceFormat::Dms;
         let is_emptied = |file: &&Landed| is_dms && file.bytes == 0 && is_load_file(&file.name);
         let emptied = files.iter().filter(is_emptied).cloned().collect();
         self.observe_all(files).await;
         self.save_progress().await?;
         self.suspect_reloads(emptied).await?;
+        self.suspect_empty_exports(lone_markers).await?;
         if let Some(names) = names {
             for ledger in self.ledgers.values_mut().chain([&mut self.scanned]) {
                 ledger.note_listed(&names);

@@ -1,6 +1,6 @@
 //! Warns where the names of files suggest that they mean something else than what is applied.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use tidegate_change::{Result, Warning};
 
@@ -63,6 +63,22 @@ fn partitions(name: &str) -> impl Iterator<Item = &str> {
             !is_dated && !["month", "day", "hour", "minute", "version", "run"].contains(&column)
         })
     })
+}
+
+/// The markers whose directories have no data file at any depth.
+pub(super) fn lone_markers(mut markers: Vec<Landed>, files: &[Landed]) -> Vec<Landed> {
+    if markers.is_empty() {
+        return markers;
+    }
+    let names = files.iter().map(|file| file.name.as_str());
+    let occupied: HashSet<&str> = names
+        .flat_map(|name| name.match_indices('/').map(|(at, _)| &name[..at]))
+        .collect();
+    markers.retain(|own| {
+        let parent = own.name.rsplit_once('/');
+        parent.is_some_and(|(directory, _)| !occupied.contains(directory))
+    });
+    markers
 }
 
 impl FileSource<'_> {

@@ -214,7 +214,7 @@ impl Directories {
         let mut files = Vec::new();
         while let Some((path, name)) = open.pop() {
             let mut entries = Vec::new();
-            match visit(&path, name.clone(), &mut entries) {
+            match visit(&path, name.clone(), &mut entries, |_| false) {
                 Ok(Some(file)) => files.push(file),
                 Ok(None) if name.matches('/').count() < DEPTH_MAX => {
                     entries.retain(|(own, _)| {
@@ -295,7 +295,7 @@ mod tests {
             let path = root.path().join(name);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(&path, "x").unwrap();
-            visit(&path, name.to_owned(), &mut Vec::new())
+            visit(&path, name.to_owned(), &mut Vec::new(), |_| false)
                 .unwrap()
                 .unwrap()
         };

@@ -40,6 +40,13 @@ impl Driver<'_> {
         }
         for (partition, read) in &batch.partitions {
             self.note_waiting(partition, read);
+            for (source, events) in &read.sources {
+                if self.session.is_early_ddl(source)
+                    && let Some((_, lines)) = events.starting_at(0)
+                {
+                    self.session.hold_ddl(source, &lines).await?;
+                }
+            }
         }
         let mut plan = Plan::of(self.session, batch, |_, _, _| Some(0));
         plan.deliveries

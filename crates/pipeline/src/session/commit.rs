@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tempfile::TempDir;
 use tidegate_apply::SourceFile;
-use tidegate_change::{BatchId, Code, Digest, Error, Result, Snapshot};
+use tidegate_change::{BatchId, Code, Counters, Digest, Error, Result, Snapshot};
 use tidegate_cluster::metadata::{BatchKey, OffsetRange, PIPELINE_PREFIX, ProducerSequence};
 use tidegate_server::TableBatch;
 
@@ -67,6 +67,7 @@ impl Session {
                 Err(error) => self.fail(&table, &error),
             }
         }
+        self.release_ddl();
         if !results.is_empty() {
             self.notify(Event::Committed(&results));
         }
@@ -76,6 +77,12 @@ impl Session {
                 .insert(result.table.clone(), TableReport::after(earlier, result));
         }
         Ok(committed)
+    }
+
+    /// The sums of a table's batches in this run.
+    pub(crate) fn counters(&self, table: &str) -> Counters {
+        let report = self.reports.get(table);
+        report.map(|own| own.result.counters).unwrap_or_default()
     }
 
     /// Whether an error only says that the run was stopped.
@@ -108,6 +115,9 @@ impl Session {
                 .await?;
             let scratch = delivery.staged.insert(self.host.scratch()?);
             sources = vec![staging::stage(rows, &id, scratch.path()).await?.0];
+        }
+        if self.transform_of(table).is_none() {
+            sources.extend(self.held_ddl(table));
         }
         let positions = delivery
             .positions

@@ -3,6 +3,7 @@
 //! A source repeats four steps: [`Session::refresh`], read, [`Session::commit`], [`Session::save`].
 
 mod commit;
+mod early_ddl;
 mod history;
 mod targets;
 mod warnings;

@@ -29,6 +29,18 @@ impl RemoteStores {
     /// # Errors
     /// A storage error.
     pub async fn list(&self, address: &Address) -> Result<Vec<ListedObject>> {
+        self.list_with(address, |_| false).await
+    }
+
+    /// As [`Self::list`], with the other objects whose names `is_wanted` accepts.
+    ///
+    /// # Errors
+    /// A storage error.
+    pub async fn list_with(
+        &self,
+        address: &Address,
+        is_wanted: fn(&str) -> bool,
+    ) -> Result<Vec<ListedObject>> {
         let store = self.open(address)?;
         let listed = |name: String, object: ObjectMeta| ListedObject {
             name,
@@ -67,7 +79,7 @@ impl RemoteStores {
             // A folder object is empty, and is listed without its trailing slash.
             let is_folder =
                 object.size == 0 && tidegate_decode::FileFormat::from_name(&name).is_none();
-            if !name.is_empty() && !is_folder && is_data_file(&name) {
+            if (!name.is_empty() && !is_folder && is_data_file(&name)) || is_wanted(&name) {
                 objects.push(listed(name, object));
             }
         }
