@@ -89,6 +89,8 @@ codes! {
     TooManyDeletes = "TOO_MANY_DELETES", Invalid;
     /// The source's positions restarted.
     SourceReset = "SOURCE_RESET", Invalid;
+    /// A source database lacks a setting or a grant.
+    SourceNotReady = "SOURCE_NOT_READY", Invalid;
     /// A second initial snapshot without `source.on_resnapshot`.
     Resnapshot = "RESNAPSHOT", Invalid;
     /// A batch would quarantine more events than the spec allows.

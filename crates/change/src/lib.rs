@@ -14,6 +14,7 @@
 //! Nothing here does I/O. Sources: the rules R-… are those of the project's semantics, quoted by id.
 
 pub mod cache_budget;
+pub mod capture;
 pub mod clock;
 pub mod digits;
 mod error;

@@ -220,7 +220,9 @@ pub(crate) enum Command {
     /// List, show, wait for and cancel batches.
     #[command(subcommand)]
     Batch(batch::Noun),
-    /// Keep many tables in sync with Kafka, a landing zone or a Delta table.
+    /// Copy the tables of a PostgreSQL database, and keep them in sync.
+    Mirror(crate::commands::pipeline::Mirror),
+    /// Keep many tables in sync with Kafka, PostgreSQL, a landing zone or a Delta table.
     #[command(subcommand)]
     Pipeline(crate::commands::pipeline::Noun),
     /// Run a server node.

@@ -80,6 +80,9 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
             Command::Recover => commands::recovery::recover(context).await,
             Command::Vacuum(arguments) => commands::maintenance::vacuum(context, arguments).await,
             Command::Verify(arguments) => commands::maintenance::verify(context, arguments).await,
+            Command::Mirror(arguments) => {
+                Box::pin(commands::pipeline::mirror(context, arguments)).await
+            }
             Command::Pipeline(noun) => Box::pin(commands::pipeline::run(context, noun)).await,
             Command::Batch(noun) => commands::batch::run(context, noun).await,
             Command::Cluster(noun) => commands::cluster::run(context, noun).await,

@@ -287,7 +287,8 @@ fn envelope_of(format: SourceFormat) -> Envelope {
         SourceFormat::Flat
         | SourceFormat::Dms
         | SourceFormat::SqlServerCdc
-        | SourceFormat::Delta => Envelope::Flat,
+        | SourceFormat::Delta
+        | SourceFormat::Postgres => Envelope::Flat,
         SourceFormat::Debezium
         | SourceFormat::DebeziumFlat
         | SourceFormat::Envelope

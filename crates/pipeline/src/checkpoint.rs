@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{Digest, Error, LastingWarnings, Result};
 use tidegate_cluster::metadata::TableId;
 
+use crate::postgres::Capture;
 use crate::report::Failure;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -20,6 +21,8 @@ pub(crate) struct Checkpoint {
     pub(crate) sources: BTreeSet<String>,
     pub(crate) tables: BTreeMap<String, TableProgress>,
     pub(crate) topics: BTreeMap<String, TopicProgress>,
+    #[serde(skip_serializing_if = "Capture::is_unused")]
+    pub(crate) postgres: Capture,
     /// The ledger of mixed files that all their tables have committed.
     pub(crate) ledger: Option<i64>,
     /// Files: the source tables of each Kafka topic in the dumps, for records that name none.

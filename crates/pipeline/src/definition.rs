@@ -3,6 +3,7 @@
 use serde_json::Value;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::PipelineRecord;
+use tidegate_postgres::Address;
 use tidegate_server::config::SecretPlace;
 use url::Url;
 
@@ -50,8 +51,11 @@ fn mask(name: &str, value: &mut Value) {
     }
 }
 
-/// A URL with its password and query masked, if it has either.
+/// A URL with its password and query masked, if it has either. The parameters of a database URL are known, and stay.
 fn masked_url(text: &str) -> Option<String> {
+    if let Ok(address) = Address::parse(text) {
+        return Some(address.public_url().to_owned());
+    }
     let mut url = Url::parse(text).ok().filter(Url::has_host)?;
     let (has_password, has_query) = (url.password().is_some(), url.query().is_some());
     if has_password {

@@ -1,8 +1,8 @@
-//! Pipelines: continuous ingestion from Kafka, directories and Delta tables into many tables.
+//! Pipelines: continuous ingestion from Kafka, PostgreSQL, directories and Delta tables into many tables.
 //!
 //! - `spec` parses the pipeline file, and `routing` finds the table of a record.
-//! - `kafka`, `files` and `delta` are the sources. Each cuts batches and hands them to a `session`, which creates
-//!   tables and commits rows together with source positions, under a fenced epoch.
+//! - `kafka`, `postgres`, `files` and `delta` are the sources. Each cuts batches and hands them to a `session`, which
+//!   creates tables and commits rows together with source positions, under a fenced epoch.
 //! - `log` drives sources that are ordered logs, such as `kafka`, and `seek` moves positions in them.
 //! - `checkpoint` is the pipeline's own progress, and `history` its events. `status`, `report` and `local` present
 //!   them.
@@ -21,6 +21,7 @@ mod local;
 mod log;
 mod manage;
 mod node;
+mod postgres;
 mod report;
 mod routing;
 mod run;
@@ -38,8 +39,9 @@ pub use host::{Host, TransformInput, Transformer};
 pub use local::{local_definition, local_events, local_pipelines};
 pub use manage::{create, create_caught_up, names, remove};
 pub use node::install;
+pub use postgres::RECOPY;
 pub use report::{Failure, Report, TableReport};
 pub use run::{Event, Observer, RunOptions, run, run_once};
 pub use seek::seek;
-pub use spec::PipelineSpec;
+pub use spec::{MirrorFile, PipelineSpec};
 pub use warnings::{acknowledge, add_table_warnings};

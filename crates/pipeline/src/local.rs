@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use tidegate_change::{Error, Result};
-use tidegate_cluster::metadata::PipelineHistory;
+use tidegate_cluster::metadata::{PipelineHistory, PipelineRecord};
 use tidegate_rpc::v1;
 
 use crate::checkpoint::Checkpoint;
@@ -145,6 +145,15 @@ pub fn local_pipelines(data: &Path, now_ms: i64) -> Result<Vec<v1::Pipeline>> {
 pub fn local_events(data: &Path, name: &str) -> Result<Vec<v1::PipelineEvent>> {
     require_known(data, name)?;
     Ok(history::messages(&read_history(data, name)?))
+}
+
+/// A pipeline's stored file, or else that of its last local run.
+pub(crate) fn spec_of(host: &Host, name: &str, record: &PipelineRecord) -> Result<PipelineSpec> {
+    let local = || local_definition(host.sink.tables().directory(), name);
+    match &record.definition {
+        Some(text) => PipelineSpec::from_yaml(text),
+        None => PipelineSpec::from_yaml(&local()?.to_string()),
+    }
 }
 
 /// The file of a pipeline's last run in a local data directory, without secrets.

@@ -7,6 +7,7 @@ use tidegate_server::stores::Address;
 use crate::delta::is_location;
 use crate::files::local_path;
 use crate::host::Host;
+use crate::postgres::Release;
 use crate::report::{Failure, Report};
 use crate::run::run_once;
 use crate::spec::{PipelineSpec, Source};
@@ -112,13 +113,19 @@ pub async fn names(host: &Host) -> Result<Vec<String>> {
     Ok(host.sink.state().await?.pipelines.keys().cloned().collect())
 }
 
-/// Stops and removes a pipeline. Its tables keep their rows and positions.
+/// Stops and removes a pipeline, with its replication slot if it has one. Its tables keep their rows and positions.
 ///
 /// # Errors
-/// `NOT_FOUND`.
+/// `NOT_FOUND`, or an error of the source database, which says whether the pipeline was removed.
 pub async fn remove(host: &Host, name: &str) -> Result<()> {
+    let record = host.sink.state().await?.pipelines.get(name).cloned();
+    let release = Box::pin(Release::prepare(host, name, &record.unwrap_or_default())).await?;
     host.sink.change(name, PipelineChange::Drop).await?;
-    local::withdraw(host.sink.tables().directory(), name)
+    local::withdraw(host.sink.tables().directory(), name)?;
+    match release {
+        Some(release) => Box::pin(release.finish(name)).await,
+        None => Ok(()),
+    }
 }
 
 /// Rejects a source that may not be read, before anything about it is stored. It need not exist yet.
@@ -127,7 +134,7 @@ pub(crate) fn check_source(host: &Host, spec: &PipelineSpec) -> Result<()> {
         Source::Unspecified => return Err(Source::missing()),
         Source::Files(paths) => paths.as_slice(),
         Source::Delta(table) if is_location(table) => std::slice::from_ref(table),
-        Source::Delta(_) | Source::Kafka(_) => &[],
+        Source::Delta(_) | Source::Kafka(_) | Source::Postgres(_) => &[],
     };
     for location in locations {
         if Address::is_one(location)

@@ -13,7 +13,7 @@ use crate::host::{Host, backoff};
 use crate::report::{Failure, Report};
 use crate::session::Session;
 use crate::spec::{PipelineSpec, Source};
-use crate::{delta, files, kafka, local};
+use crate::{delta, files, kafka, local, postgres};
 
 /// Progress of a run.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +24,8 @@ pub enum Event<'a> {
     Failed(&'a Failure),
     /// Input was left for later.
     Notice(&'a str),
+    /// A step of a long operation, such as a copy.
+    Progress(&'a str),
     /// A lasting warning was raised outside a batch.
     Warned(&'a str),
 }
@@ -98,6 +100,7 @@ async fn own(mut host: Host, spec: PipelineSpec, options: RunOptions) -> Result<
         let outcome = match &source {
             Source::Unspecified => Err(Source::missing()),
             Source::Kafka(spec) => kafka::run(&mut session, spec).boxed().await,
+            Source::Postgres(spec) => postgres::run(&mut session, spec).boxed().await,
             Source::Files(paths) => files::run(&mut session, paths).boxed().await,
             Source::Delta(table) => delta::run(&mut session, table).boxed().await,
         };

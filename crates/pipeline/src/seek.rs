@@ -6,6 +6,7 @@ use tidegate_rpc::v1;
 
 use crate::host::Host;
 use crate::kafka::Kafka;
+use crate::postgres::{self, RECOPY};
 use crate::run::RunOptions;
 use crate::session::Session;
 use crate::spec::{PipelineSpec, Source};
@@ -23,12 +24,21 @@ pub async fn seek(
 ) -> Result<Vec<v1::PipelineMove>> {
     let name = &request.name;
     let known = record(host, name).await?;
-    let spec = spec_of(request, &known)?;
-    let Source::Kafka(kafka) = &spec.source else {
-        let message = format!("pipeline {name}: only a Kafka source has positions to move");
-        return Err(Error::new(Code::Unsupported, message));
+    let spec = spec_of(host, request, &known)?;
+    // None for PostgreSQL, whose only move is a new copy.
+    let kafka = match &spec.source {
+        Source::Postgres(_) => None,
+        _ if request.to == RECOPY => {
+            let message = format!("pipeline {name}: only a PostgreSQL source can be copied again");
+            return Err(Error::new(Code::Unsupported, message));
+        }
+        Source::Kafka(kafka) => Some(Kafka::connect(host, &spec, kafka)?),
+        _ => {
+            let message = format!("pipeline {name}: only a Kafka source has positions to move");
+            return Err(Error::new(Code::Unsupported, message));
+        }
     };
-    let kafka = Kafka::connect(host, &spec, kafka)?;
+    let kafka = kafka.as_ref();
     // Planned first, so that an invalid request disturbs nothing.
     let plan = v1::SeekPipelineRequest {
         dry_run: true,
@@ -36,14 +46,14 @@ pub async fn seek(
     };
     let mut session = Session::of(host.clone(), spec.clone(), RunOptions::default(), &known)?;
     session.is_read_only = true;
-    let moves = Box::pin(log::seek(&mut session, &kafka, &plan)).await?;
+    let moves = Box::pin(execute(&mut session, kafka, &plan, by)).await?;
     if request.dry_run {
         return Ok(moves);
     }
     if known.definition.is_none() {
         let _running = local::mark_running(host, &spec)?;
         let mut session = Session::claim(host.clone(), spec, RunOptions::default()).await?;
-        return Box::pin(execute(&mut session, &kafka, request, by)).await;
+        return Box::pin(execute(&mut session, kafka, request, by)).await;
     }
     // Pausing fences the owner, and leaves an epoch that nobody else holds.
     host.sink
@@ -56,7 +66,7 @@ pub async fn seek(
             return Err(Error::new(Code::Fenced, message));
         }
         let mut session = Session::of(host.clone(), spec, RunOptions::default(), &paused)?;
-        execute(&mut session, &kafka, request, by).await
+        execute(&mut session, kafka, request, by).await
     };
     let moved = Box::pin(moved).await;
     // An operator may have paused it meanwhile.
@@ -69,10 +79,14 @@ pub async fn seek(
 
 async fn execute(
     session: &mut Session,
-    kafka: &Kafka,
+    kafka: Option<&Kafka>,
     request: &v1::SeekPipelineRequest,
     by: Option<&str>,
 ) -> Result<Vec<v1::PipelineMove>> {
+    let Some(kafka) = kafka else {
+        let moves = postgres::recopy(session, request, by)?;
+        return session.save().await.map(|()| moves);
+    };
     let moves = Box::pin(log::seek(session, kafka, request)).await?;
     session.note(history::seek(session.host.now_ms(), request, &moves, by));
     session.save_events().await?;
@@ -85,7 +99,11 @@ async fn record(host: &Host, name: &str) -> Result<PipelineRecord> {
     Ok(record.unwrap_or_default())
 }
 
-fn spec_of(request: &v1::SeekPipelineRequest, record: &PipelineRecord) -> Result<PipelineSpec> {
+fn spec_of(
+    host: &Host,
+    request: &v1::SeekPipelineRequest,
+    record: &PipelineRecord,
+) -> Result<PipelineSpec> {
     let name = &request.name;
     let spec = match (&record.definition, &request.spec) {
         (Some(text), None) | (None, Some(text)) => PipelineSpec::from_yaml(text)?,
@@ -94,6 +112,7 @@ fn spec_of(request: &v1::SeekPipelineRequest, record: &PipelineRecord) -> Result
             let error = Error::new(Code::InvalidArgument, message);
             return Err(error.with_hint("give its name instead of a file"));
         }
+        (None, None) if request.to == RECOPY => local::spec_of(host, name, record)?,
         (None, None) => {
             let message = format!("pipeline {name}: it is not stored in a cluster");
             return Err(Error::new(Code::NotFound, message).with_hint("give its file with -f"));

@@ -1,1 +1,30 @@
-//! A PostgreSQL source.
+//! Reads a PostgreSQL database: its catalog, its rows and its log. The `pipeline` crate commits what is read.
+//!
+//! - `wire` connects and runs queries.
+//! - `catalog` describes tables, checks settings and grants, and decides how a schema change is followed.
+//! - `replication` manages the slot and its publications, and spools `pgoutput` messages.
+//! - `rows` turns copied rows and spooled changes into files of typed events.
+//! - `visibility` decides when a copy may start, and which transactions it contains.
+
+mod catalog;
+mod lsn;
+mod replication;
+mod rows;
+#[cfg(test)]
+mod samples;
+mod visibility;
+mod wire;
+
+pub use catalog::ddl::{Former, Verdict, compare};
+pub use catalog::preflight::{Preflight, Problem, table_problems, table_warnings};
+pub use catalog::shape::{Identity, Shape};
+pub use catalog::{Table, describe, is_new_partition, list};
+pub use lsn::Lsn;
+pub use replication::slot::{Retention, Slot};
+pub use replication::stream::{Spool, Stream};
+pub use rows::changes::{Changes, Relations, Route, translate};
+pub use rows::copy::{Chunk, CopyPlan, TableCopy};
+pub use rows::events::Staged;
+pub use rows::values::json_value;
+pub use visibility::{Barrier, Snapshot, await_visible, mark};
+pub use wire::{Address, Connection};

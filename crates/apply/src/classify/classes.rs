@@ -213,7 +213,7 @@ impl Classifier {
                 "select __$start_lsn and __$seqval from the change table, or set sequence_by"
             }
             SourceFormat::Delta => "include the change feed's _commit_version, or set sequence_by",
-            SourceFormat::Flat => "set sequence_by",
+            SourceFormat::Flat | SourceFormat::Postgres => "set sequence_by",
         })
     }
 

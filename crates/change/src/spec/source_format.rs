@@ -38,6 +38,9 @@ pub enum SourceFormat {
     /// The change feed of a Delta table.
     #[serde(rename = "delta")]
     Delta,
+    /// Changes that a pipeline captures from PostgreSQL.
+    #[serde(rename = "postgres")]
+    Postgres,
 }
 
 impl SourceFormat {
@@ -54,7 +57,8 @@ impl SourceFormat {
             | Self::Canal
             | Self::GoldenGate
             | Self::SqlServerCdc
-            | Self::Delta => true,
+            | Self::Delta
+            | Self::Postgres => true,
         }
     }
 }

@@ -4,6 +4,7 @@
 //! events are rows with control columns (`tabular`) are read as `flat` and then interpreted.
 
 mod before_image;
+mod captured;
 mod change_table;
 mod detect;
 mod dms;

@@ -16,7 +16,7 @@ use tidegate_change::{Code, Error, Result, SourceBatch, Warning};
 
 use super::change_table::{self, HexPlans};
 use super::object::Object;
-use super::{before_image, dms, flattened, parse_micros};
+use super::{before_image, captured, dms, flattened, parse_micros};
 use crate::chunk::{Chunk, Content};
 use crate::column::Column;
 use crate::debezium::{Record, SourceBlock, Tables, envelope_value, plain};
@@ -56,6 +56,7 @@ impl Tabular {
             SourceFormat::DebeziumFlat => flattened::control_columns(),
             SourceFormat::SqlServerCdc => change_table::COLUMNS.map(str::to_owned).into(),
             SourceFormat::Delta => FEED_COLUMNS.map(str::to_owned).into(),
+            SourceFormat::Postgres => Vec::new(),
             _ => return Ok(None),
         };
         let mut flat = spec.clone();
@@ -84,6 +85,9 @@ impl Tabular {
             .into_iter()
             .map(|name| Ok((name.clone(), add_control(&mut flat, &name)?)));
         let controls = controls.collect::<Result<_>>()?;
+        if source.format == SourceFormat::Postgres {
+            captured::add_controls(&mut flat)?;
+        }
         let hex = match source.format {
             SourceFormat::SqlServerCdc => HexPlans::new(&flat)?,
             _ => None,
@@ -103,6 +107,9 @@ impl Tabular {
     }
 
     pub(crate) fn decode(&self, plan: &DecodePlan, chunk: &Chunk) -> Result<Decoded> {
+        if plan.change.source.format == SourceFormat::Postgres {
+            return captured::interpret(plan, self.flat.decode(chunk)?);
+        }
         let mut tables = Tables::new(&plan.change);
         let hex = self.hex.as_ref().and_then(|hex| hex.of(chunk));
         let flat = hex.unwrap_or(&self.flat);
@@ -475,7 +482,7 @@ fn failed(error: arrow::error::ArrowError) -> Error {
     Error::internal("failed to replace control columns").with_source(error)
 }
 
-fn invalid(batch: &SourceBatch, row: usize, detail: &str) -> InvalidEvent {
+pub(super) fn invalid(batch: &SourceBatch, row: usize, detail: &str) -> InvalidEvent {
     InvalidEvent {
         code: Code::InvalidRecord,
         file: Arc::clone(&batch.origin.file),

@@ -30,6 +30,7 @@ pub(crate) use self::event::{Cell, Event};
 use self::fault::Fault;
 pub(crate) use self::fault::INVALID_ENCODING;
 pub(crate) use self::keep::keep;
+pub(crate) use self::notes::SET_TO_NULL;
 use self::notes::Tally;
 pub use self::notes::{NANOSECONDS, SEQUENCE_TRUNCATED};
 use self::old_keys::is_unnamed;

@@ -15,12 +15,11 @@ pub const SEQUENCE_TRUNCATED: &str = "SEQUENCE_TRUNCATED";
 /// The decoded column, and the sequence member, with the nanoseconds that a sequence timestamp lost.
 pub const NANOSECONDS: &str = "__tidegate_nanos";
 
+pub(crate) const SET_TO_NULL: &str =
+    "a value that the type cannot represent was set to NULL; see on_unrepresentable";
+
 const WARNINGS: [(Notes, &str, &str); 3] = [
-    (
-        Notes::SET_TO_NULL,
-        "SET_TO_NULL",
-        "a value that the type cannot represent was set to NULL; see on_unrepresentable",
-    ),
+    (Notes::SET_TO_NULL, "SET_TO_NULL", SET_TO_NULL),
     (
         Notes::TRUNCATED,
         "PRECISION_TRUNCATED",

@@ -334,6 +334,7 @@ impl Session {
             (None, Event::Notice(text) | Event::Warned(text)) => {
                 tracing::warn!(pipeline = self.spec.name(), "{text}");
             }
+            (None, Event::Progress(text)) => tracing::info!(pipeline = self.spec.name(), "{text}"),
             (None, Event::Committed(_)) => {}
         }
     }

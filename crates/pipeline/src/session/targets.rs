@@ -75,6 +75,13 @@ impl Session {
         self.targets.get(table)?.transform.as_deref()
     }
 
+    /// Notes that the source dropped its own target, so that it is created again without a rewind.
+    pub(crate) fn forget_table(&mut self, table: &str) {
+        self.stored.remove(table);
+        let progress = self.progress(table);
+        (progress.id, progress.batch) = (None, 0);
+    }
+
     /// Creates a target table, or alters it if its settings in the pipeline file changed.
     pub(crate) async fn ensure_table(&mut self, table: &str, source_keys: &[String]) -> Result<()> {
         if let Some(source) = self.collisions.get(table) {

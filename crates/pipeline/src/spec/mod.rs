@@ -2,6 +2,7 @@
 
 mod exports;
 mod kafka;
+mod postgres;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,8 @@ use tidegate_decode::FileFormat;
 
 pub(crate) use exports::{Export, ExportNames};
 pub(crate) use kafka::{KafkaSpec, RegistrySpec, Start, is_secret, resolve};
+pub use postgres::MirrorFile;
+pub(crate) use postgres::PostgresSpec;
 pub(crate) use rules::{Target, pattern};
 
 use rules::{Fields, Rule};
@@ -38,6 +41,8 @@ pub struct PipelineSpec {
     pub(crate) settle: Duration,
     /// The first version of a Delta source to read, instead of its snapshot.
     pub(crate) starting_version: Option<u64>,
+    /// Whether versions of a Delta source that update or delete rows are left out.
+    pub(crate) skip_change_commits: bool,
     pub(crate) trigger: Trigger,
     defaults: Fields,
     rules: Vec<Rule>,
@@ -49,6 +54,7 @@ pub(crate) enum Source {
     /// The file leaves it to the command line.
     Unspecified,
     Kafka(Box<KafkaSpec>),
+    Postgres(Box<PostgresSpec>),
     Files(Vec<String>),
     Delta(String),
 }
@@ -91,9 +97,13 @@ struct Document {
 struct SourceSection {
     format: Option<SourceFormat>,
     kafka: Option<Box<KafkaSpec>>,
+    postgres: Option<Box<PostgresSpec>>,
+    mysql: Option<serde::de::IgnoredAny>,
     path: Option<String>,
     delta: Option<String>,
     starting_version: Option<u64>,
+    #[serde(default)]
+    skip_change_commits: bool,
     file_format: Option<String>,
     #[serde(default = "default_settle", deserialize_with = "duration")]
     settle: Duration,
@@ -128,14 +138,19 @@ impl PipelineSpec {
         let json: serde_json::Value = yaml::read("the pipeline file", Code::InvalidSpec, text)?;
         let section = document.source;
         let base = section.path.clone();
-        let (source, format) = match (section.kafka, section.path, section.delta) {
-            (None, None, None) => (Source::Unspecified, SourceFormat::Flat),
-            (Some(kafka), None, None) => (Source::Kafka(kafka), SourceFormat::Flat),
-            (None, Some(path), None) => (Source::Files(vec![path]), SourceFormat::Flat),
-            (None, None, Some(table)) => (Source::Delta(table), SourceFormat::Delta),
+        if section.mysql.is_some() {
+            return Err(tidegate_postgres::Address::mysql_refusal());
+        }
+        let sections = (section.kafka, section.postgres, section.path, section.delta);
+        let (source, format) = match sections {
+            (None, None, None, None) => (Source::Unspecified, SourceFormat::Flat),
+            (Some(kafka), None, None, None) => (Source::Kafka(kafka), SourceFormat::Flat),
+            (None, Some(own), None, None) => (Source::Postgres(own), SourceFormat::Postgres),
+            (None, None, Some(path), None) => (Source::Files(vec![path]), SourceFormat::Flat),
+            (None, None, None, Some(table)) => (Source::Delta(table), SourceFormat::Delta),
             _ => {
                 return Err(invalid(
-                    "source: expected only one of kafka, path and delta",
+                    "source: expected only one of kafka, postgres, path and delta",
                 ));
             }
         };
@@ -152,6 +167,7 @@ impl PipelineSpec {
                 .transpose()?,
             settle: section.settle,
             starting_version: section.starting_version,
+            skip_change_commits: section.skip_change_commits,
             trigger: document.trigger,
             defaults: document.defaults,
             rules: document
@@ -179,6 +195,10 @@ impl PipelineSpec {
             self.format == SourceFormat::Delta || matches!(self.source, Source::Delta(_));
         self.source = match sources {
             [] => return Ok(self),
+            _ if self.reads_database() => {
+                let message = "files cannot replace source.postgres";
+                return Err(Error::new(Code::InvalidArgument, message));
+            }
             [table] if is_delta => Source::Delta(table.clone()),
             _ if is_delta => {
                 let message = format!("expected one Delta table, found {} sources", sources.len());
@@ -211,6 +231,13 @@ impl PipelineSpec {
                     "source.format: expected delta or flat for a Delta table, found {format}"
                 )));
             }
+            (Source::Postgres(postgres), SourceFormat::Postgres) => postgres.validate()?,
+            (Source::Postgres(_), _) => {
+                return Err(invalid("source.format cannot be used with source.postgres"));
+            }
+            (_, SourceFormat::Postgres) => {
+                return Err(invalid("source.format: postgres requires source.postgres"));
+            }
             (Source::Kafka(_) | Source::Files(_), SourceFormat::Delta) => {
                 return Err(invalid("source.format: delta requires source.delta"));
             }
@@ -227,6 +254,7 @@ impl Source {
         match self {
             Self::Unspecified => String::new(),
             Self::Kafka(kafka) => format!("kafka {}", kafka.topics.join(", ")),
+            Self::Postgres(postgres) => postgres.describe(),
             Self::Files(paths) => match paths.as_slice() {
                 [path] => format!("path {path}"),
                 _ => format!("{} paths", paths.len()),
@@ -236,7 +264,7 @@ impl Source {
     }
 
     pub(crate) fn missing() -> Error {
-        invalid("source: expected one of kafka, path and delta")
+        invalid("source: expected one of kafka, postgres, path and delta")
             .with_hint("add one to the file, or pass files to `pipeline apply`")
     }
 }

@@ -161,6 +161,12 @@ impl PipelineSpec {
                 options.insert("format".into(), json!(SourceFormat::Flat));
             }
         }
+        if self.format == SourceFormat::Postgres {
+            // A copy replaces older rows by a truncate, also in an SCD type 2 table.
+            fields
+                .entry("on_truncate")
+                .or_insert_with(|| json!("apply"));
+        }
         let derived_from = (name != rule.name).then(|| source.to_owned());
         Target {
             name,
@@ -188,6 +194,9 @@ impl PipelineSpec {
                 ));
             }
             let spec = parse(&self.target(rule, "database.schema.table", None).fields)?;
+            if self.reads_database() {
+                super::postgres::check_table(&spec)?;
+            }
             let reads_exports = matches!(self.source, Source::Files(_) | Source::Unspecified)
                 && !names_its_table(self.format)
                 && spec.mode == TableMode::Snapshot;

@@ -1,6 +1,7 @@
 //! `tidegate pipeline`
 
 mod history;
+mod mirror;
 mod output;
 mod running;
 mod seek;
@@ -15,6 +16,7 @@ use tidegate_client::v1;
 use tidegate_pipeline::{Failure, Host, PipelineSpec};
 use tidegate_server::extension::{Extensions, NodeHandle};
 
+pub(crate) use mirror::{Mirror, mirror};
 pub(crate) use running::apply_feed;
 
 use super::warnings;
@@ -34,7 +36,7 @@ pub(crate) enum Noun {
     },
     /// Apply files to the pipeline's tables, skipping those that were applied before.
     Apply(Input),
-    /// Check a pipeline file and, with sources, the tables that it would create for them.
+    /// Check a pipeline file, its source database and, with sources, the tables that it would create for them.
     Validate(Input),
     /// List the tables in the source, with their keys and targets.
     Discover(Input),
@@ -73,7 +75,9 @@ pub(crate) enum Noun {
     },
     /// Move the positions of tables in a Kafka source, to accept a gap or to skip or repeat records.
     Seek(seek::Seek),
-    /// Remove a pipeline, keeping its tables.
+    /// Copy the tables of a PostgreSQL source again.
+    Recopy(mirror::Recopy),
+    /// Remove a pipeline and its replication slot, keeping its tables.
     Drop(Name),
 }
 
@@ -150,6 +154,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         }
         Noun::Acknowledge { name, codes } => return acknowledge(context, &name.name, &codes).await,
         Noun::Seek(seek) => return Box::pin(seek::run(context, seek)).await,
+        Noun::Recopy(recopy) => return Box::pin(mirror::recopy(context, recopy)).await,
         Noun::List => return output::list(context, list(context).await?),
         Noun::Drop(Name { name }) => return remove(context, &name).await,
         Noun::Create { file, replace } => {
@@ -239,7 +244,7 @@ async fn discover(
 
 async fn validate(context: &Context, input: &Input) -> Result<()> {
     let text = input.file.read()?;
-    if !input.sources.is_empty() {
+    if !input.sources.is_empty() || PipelineSpec::from_yaml(&text)?.reads_database() {
         let routes = discover(context, &text, &input.sources).await?;
         if let Some(error) = routes.iter().find_map(|route| route.error.clone()) {
             output::routes(context, routes)?;

@@ -259,7 +259,7 @@ pub(super) fn progress(event: Event<'_>) {
     let lines = match event {
         Event::Failed(failure) => vec![error_text(failure.clone())],
         Event::Notice(text) => vec![format!("warning: {text}")],
-        Event::Warned(text) => vec![text.to_owned()],
+        Event::Warned(text) | Event::Progress(text) => vec![text.to_owned()],
         Event::Committed(results) => {
             let mut total = Counters::default();
             results

@@ -18,7 +18,19 @@ pub(super) async fn run(
     sources: &[String],
     once: bool,
 ) -> Result<()> {
-    let report = execute(context, text, sources, once, true).await?;
+    let spec = PipelineSpec::from_yaml(text)?.with_sources(sources)?;
+    run_spec(context, text, spec, sources, once).await
+}
+
+/// A cluster gets the text and the sources, and a local run the spec that stands for them.
+pub(super) async fn run_spec(
+    context: &Context,
+    text: &str,
+    spec: PipelineSpec,
+    sources: &[String],
+    once: bool,
+) -> Result<()> {
+    let report = execute(context, text, spec, sources, once, true).await?;
     if report.tables.is_empty() {
         context.say("no source table has matched yet; `tidegate pipeline discover` lists them");
     }
@@ -70,7 +82,9 @@ pub(crate) async fn apply_feed(
     }
     let table = &request.table;
     let spec = json!({"name": format!("apply.{table}"), "source": {"format": "delta"}, "tables": [{"name": table}]});
-    let mut report = execute(context, &spec.to_string(), &request.sources, true, false).await?;
+    let text = spec.to_string();
+    let spec = PipelineSpec::from_yaml(&text)?.with_sources(&request.sources)?;
+    let mut report = execute(context, &text, spec, &request.sources, true, false).await?;
     report.check()?;
     let applied = report
         .tables
@@ -94,6 +108,7 @@ pub(super) fn absolute(sources: &[String]) -> Vec<String> {
 async fn execute(
     context: &Context,
     text: &str,
+    spec: PipelineSpec,
     sources: &[String],
     once: bool,
     shows_progress: bool,
@@ -112,7 +127,6 @@ async fn execute(
         }
         return Ok(report);
     }
-    let spec = PipelineSpec::from_yaml(text)?.with_sources(sources)?;
     let host = local_host(context).await?;
     let failed = |e| Error::io("signal handlers", e);
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;

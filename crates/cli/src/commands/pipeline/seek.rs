@@ -64,17 +64,7 @@ pub(super) async fn run(context: &Context, seek: Seek) -> Result<()> {
         partition: seek.partition,
         dry_run: seek.dry_run,
     };
-    let moves = match context.cluster() {
-        Some(client) => client.seek_pipeline(&request).await?,
-        None => {
-            Box::pin(tidegate_pipeline::seek(
-                &local_host(context).await?,
-                &request,
-                Some(Caller::unrestricted().name()),
-            ))
-            .await?
-        }
-    };
+    let moves = send(context, &request).await?;
     let line = |step: v1::PipelineMove| {
         let both = step.to_offset.zip(step.from_offset);
         let distance = both.map(|(to, from)| to - from);
@@ -103,4 +93,15 @@ pub(super) async fn run(context: &Context, seek: Seek) -> Result<()> {
         context.say("dry run: nothing was moved");
     }
     Ok(())
+}
+
+pub(super) async fn send(
+    context: &Context,
+    request: &v1::SeekPipelineRequest,
+) -> Result<Vec<v1::PipelineMove>> {
+    if let Some(client) = context.cluster() {
+        return client.seek_pipeline(request).await;
+    }
+    let (host, caller) = (local_host(context).await?, Caller::unrestricted());
+    Box::pin(tidegate_pipeline::seek(&host, request, Some(caller.name()))).await
 }

@@ -1,0 +1,88 @@
+//! `tidegate mirror` and `tidegate pipeline recopy`
+
+use std::io::Write;
+
+use clap::Args;
+use serde_json::json;
+use tidegate_change::{Code, Error, Result};
+use tidegate_client::v1;
+use tidegate_pipeline::{MirrorFile, RECOPY};
+
+use super::{output, running, seek};
+use crate::context::Context;
+use crate::render;
+
+/// Arguments of `mirror`.
+#[derive(Args)]
+pub(crate) struct Mirror {
+    /// postgres://USER:PASSWORD@HOST:PORT/DATABASE, or env:NAME or file:PATH for a URL stored there.
+    url: String,
+    /// Tables to mirror, as schema.table patterns. A name without a schema is in public.
+    #[arg(
+        long,
+        value_name = "PATTERN",
+        value_delimiter = ',',
+        default_value = "public.*"
+    )]
+    tables: Vec<String>,
+    /// Name of the pipeline, and namespace of its tables. Defaults to the database's name.
+    #[arg(long)]
+    name: Option<String>,
+    /// Stop when the tables have caught up.
+    #[arg(long)]
+    once: bool,
+    /// Print the pipeline file instead of running it.
+    #[arg(long, conflicts_with = "once")]
+    print: bool,
+}
+
+impl std::fmt::Debug for Mirror {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Mirror").finish_non_exhaustive()
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Recopy {
+    /// Pipeline name.
+    name: String,
+    /// Copy only this table. Without it, the replication slot is replaced too.
+    #[arg(long)]
+    table: Option<String>,
+}
+
+pub(crate) async fn mirror(context: &Context, arguments: Mirror) -> Result<()> {
+    let file = MirrorFile::new(&arguments.url, arguments.name.as_deref(), &arguments.tables)?;
+    if arguments.print {
+        let mut output = context.output();
+        let written = output.write_all(file.text.as_bytes());
+        return (written.and_then(|()| output.flush())).map_err(|e| Error::io("stdout", e));
+    }
+    match context.cluster() {
+        Some(_) if file.has_password() => {
+            let message = "a password in the URL cannot be sent to a cluster";
+            Err(Error::new(Code::InvalidArgument, message)
+                .with_hint("put the URL in a variable here and on every node, and pass env:NAME"))
+        }
+        Some(client) if !arguments.once => {
+            output::status(context, client.create_pipeline(&file.text, false).await?)
+        }
+        _ => running::run_spec(context, &file.text, file.spec()?, &[], arguments.once).await,
+    }
+}
+
+pub(super) async fn recopy(context: &Context, arguments: Recopy) -> Result<()> {
+    let request = v1::SeekPipelineRequest {
+        name: arguments.name,
+        to: RECOPY.to_owned(),
+        table: arguments.table,
+        ..v1::SeekPipelineRequest::default()
+    };
+    let moves = seek::send(context, &request).await?.into_iter();
+    let lines: Vec<_> = moves
+        .map(|own| json!({"table": own.table, "source": own.topic}))
+        .collect();
+    render::objects(context, &lines, &["table", "source"])?;
+    context.say("these tables are copied again when the pipeline runs");
+    Ok(())
+}

@@ -1,0 +1,321 @@
+//! Starts copies and runs them in the background.
+//!
+//! A copy needs every earlier transaction to be visible, and every later one to be in the stream. So the table is
+//! published; a barrier waits for the transactions that may have written to it before; the stream passes the end of the
+//! log after that; and the transactions that it delivered meanwhile become visible. The copy starts at its position then.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidegate_change::spec::ScdType;
+use tidegate_change::{Error, Result};
+use tidegate_postgres::{
+    Barrier, Chunk, CopyPlan, Identity, Lsn, Problem, Shape, Table, TableCopy, await_visible, mark,
+    table_problems, table_warnings,
+};
+use tokio::sync::{Notify, mpsc};
+use tokio::task::JoinSet;
+
+use super::driver::Driver;
+use super::state::{CopyProgress, Mirror};
+use super::target;
+use crate::run::Event;
+
+/// Each copy uses one connection.
+const RUNNING_MAX: usize = 4;
+const BARRIER_POLL: Duration = Duration::from_millis(100);
+/// A wait that lasts longer is reported, and polled less often.
+const SLOW_WAIT: Duration = Duration::from_secs(5);
+
+/// A published table that waits for its copy.
+struct Waiting {
+    /// Any change to it restarts the wait, so that all events after the copy's start have these columns.
+    shape: Shape,
+    barrier: Barrier,
+    /// The end of the log after the barrier had passed.
+    until: Option<Lsn>,
+}
+
+struct Running {
+    chunks: mpsc::Receiver<Result<Chunk>>,
+    /// Dropping it stops the copy.
+    _task: JoinSet<()>,
+}
+
+#[derive(Default)]
+pub(super) struct Copies {
+    waiting: BTreeMap<String, Waiting>,
+    running: BTreeMap<String, Running>,
+    has_chunk: Arc<Notify>,
+    /// Streamed transactions that may not be visible yet.
+    unseen: Vec<u32>,
+    /// When the last barrier was raised, and whether the wait for it was reported.
+    raised: (Duration, bool),
+}
+
+impl Copies {
+    pub(super) fn cancel(&mut self, table: &str) {
+        self.waiting.remove(table);
+        self.running.remove(table);
+    }
+
+    /// Whether a copy would start if its wait were over.
+    pub(super) fn is_starting(&self) -> bool {
+        !self.waiting.is_empty() && self.running.len() < RUNNING_MAX
+    }
+
+    pub(super) fn note_transactions(&mut self, xids: &mut Vec<u32>) {
+        match self.waiting.is_empty() {
+            true => self.unseen.clear(),
+            false => self.unseen.append(xids),
+        }
+    }
+
+    pub(super) fn poll_interval(&self, now: Duration) -> Duration {
+        match self.is_starting() {
+            true if now < self.raised.0 + SLOW_WAIT => BARRIER_POLL,
+            true => Duration::from_secs(1),
+            false => Duration::MAX,
+        }
+    }
+
+    /// The next position that a copy waits for.
+    pub(super) fn awaited(&self, position: Lsn) -> Option<Lsn> {
+        let positions = self.waiting.values().filter_map(|own| own.until);
+        positions.filter(|until| *until > position).min()
+    }
+
+    /// Waits until a chunk may be ready.
+    pub(super) async fn ready(&self) {
+        if self.running.values().all(|own| own.chunks.is_empty()) {
+            self.has_chunk.notified().await;
+        }
+    }
+
+    /// Reads one chunk ahead of the one that is being committed.
+    fn spawn(&mut self, table: &str, mut copy: TableCopy) {
+        let ((sender, chunks), has_chunk) = (mpsc::channel(1), Arc::clone(&self.has_chunk));
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            while let Ok(permit) = sender.reserve().await {
+                let chunk = copy.next_chunk().await;
+                let continues = chunk.as_ref().is_ok_and(|chunk| !chunk.is_last);
+                permit.send(chunk);
+                has_chunk.notify_one();
+                if !continues {
+                    break;
+                }
+            }
+            copy.close().await;
+        });
+        let running = Running {
+            chunks,
+            _task: task,
+        };
+        self.running.insert(table.to_owned(), running);
+    }
+}
+
+impl Driver<'_> {
+    /// The chunks that are ready, by table.
+    pub(super) fn take_chunks(&mut self) -> BTreeMap<String, Result<Chunk>> {
+        let mirrors = &self.session.checkpoint.postgres.tables;
+        let running = &mut self.copies.running;
+        running.retain(|table, _| mirrors.contains_key(table));
+        let chunks = running.iter_mut().filter_map(|(table, running)| {
+            let chunk = match running.chunks.try_recv() {
+                Err(mpsc::error::TryRecvError::Empty) => return None,
+                chunk => chunk.unwrap_or_else(|_| Err(Error::internal("a copy panicked"))),
+            };
+            Some((table.clone(), chunk))
+        });
+        chunks.collect()
+    }
+
+    /// Ends a copy whose chunk was not committed. One by key ranges resumes later.
+    pub(super) fn interrupt_copy(&mut self, table: &str) {
+        self.copies.cancel(table);
+        if (self.mirrors().get(table)).is_some_and(Mirror::is_copying_exactly) {
+            self.forget(table);
+        }
+    }
+
+    /// Moves each table that needs a copy towards it. Returns whether any copy started.
+    pub(super) async fn advance_copies(&mut self) -> Result<bool> {
+        let (session, sources) = (&self.session, &self.sources);
+        let is_wanted = |table: &String| sources.contains_key(table) && session.is_due(table);
+        self.copies.waiting.retain(|table, _| is_wanted(table));
+        let tables: Vec<_> = sources
+            .keys()
+            .filter(|own| is_wanted(own))
+            .cloned()
+            .collect();
+        self.publish(&tables).await?;
+        let may_start = self.pass_barriers().await?;
+        let mut has_started = false;
+        for table in &tables {
+            if self.copies.running.len() >= RUNNING_MAX {
+                break;
+            }
+            let until = self.copies.waiting.get(table).and_then(|own| own.until);
+            let is_ready = may_start && until.is_some_and(|at| at <= self.stream.position);
+            let is_paused = !self.copies.running.contains_key(table)
+                && (self.mirrors().get(table)).is_some_and(|own| own.copy.is_some());
+            let Some(source) = self.sources.get(table).filter(|_| is_ready || is_paused) else {
+                continue;
+            };
+            has_started = true;
+            if let Err(error) = Box::pin(self.start_copy(table, source.clone())).await {
+                self.interrupt_copy(table);
+                self.fail(table, error).await?;
+            }
+        }
+        Ok(has_started)
+    }
+
+    /// Publishes the tables that need a copy, and raises a barrier for them.
+    async fn publish(&mut self, tables: &[String]) -> Result<()> {
+        let (mut new, mut published) = (Vec::new(), Vec::new());
+        for table in tables {
+            let waiting = self.copies.waiting.get(table).map(|own| &own.shape);
+            let Some(source) = self.sources.get(table).filter(|source| {
+                !self.mirrors().contains_key(table) && waiting != Some(&source.shape)
+            }) else {
+                continue;
+            };
+            let mut outcome = Problem::check(&table_problems(source));
+            if outcome.is_ok() && !source.is_published() && !published.contains(&source.shape.oid) {
+                let slot = &self.session.checkpoint.postgres.slot;
+                outcome = slot.publish(&mut self.connection, source).await;
+                published.extend(outcome.is_ok().then_some(source.shape.oid));
+            }
+            match outcome {
+                Ok(()) => new.push(table),
+                Err(error) => self.fail(table, error).await?,
+            }
+        }
+        if new.is_empty() {
+            return Ok(());
+        }
+        if !published.is_empty() {
+            Box::pin(self.read_catalog()).await?;
+        }
+        let barrier = Barrier::raise(&mut self.connection).await?;
+        self.copies.raised = (self.session.host.elapsed(), false);
+        for table in new {
+            if let Some(source) = self.sources.get(table).filter(|own| own.is_published()) {
+                let waiting = Waiting {
+                    shape: source.shape.clone(),
+                    barrier,
+                    until: None,
+                };
+                self.copies.waiting.insert(table.clone(), waiting);
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes the barriers that have passed. Returns whether every streamed transaction is visible.
+    async fn pass_barriers(&mut self) -> Result<bool> {
+        let (copies, connection) = (&mut self.copies, &mut self.connection);
+        let mut held: Vec<_> = copies.waiting.values_mut().collect();
+        held.retain(|own| own.until.is_none());
+        if !held.is_empty() {
+            let horizon = Barrier::horizon(connection).await?;
+            let (passed, blocked): (Vec<_>, Vec<_>) =
+                held.into_iter().partition(|own| own.barrier < horizon);
+            if !passed.is_empty() {
+                let until = Some(mark(connection).await?);
+                passed.into_iter().for_each(|own| own.until = until);
+            }
+            let is_slow = self.session.host.elapsed() > copies.raised.0 + SLOW_WAIT;
+            if let Some(first) = blocked.first().filter(|_| is_slow && !copies.raised.1) {
+                let blockers = first.barrier.blockers(connection).await?;
+                let text = format!("a copy waits for open transactions to end: {blockers}");
+                self.session.notify(Event::Notice(&text));
+                copies.raised.1 = true;
+            }
+        }
+        await_visible(connection, &mut copies.unseen).await
+    }
+
+    /// Starts a table's copy, or resumes it.
+    async fn start_copy(&mut self, table: &str, source: Table) -> Result<()> {
+        let is_new = self.copies.waiting.remove(table).is_some();
+        let mut is_exact = false;
+        if is_new {
+            let (spec, replaces) = target::prepare(self.session, table, &source.shape).await?;
+            for warning in table_warnings(&source) {
+                self.session.warn(Some(table), warning).await?;
+            }
+            is_exact = !source.shape.has_key() || spec.stored_as_scd_type != ScdType::One;
+            let mirror = self.new_mirror(table, &source, replaces);
+            let mirrors = &mut self.session.checkpoint.postgres.tables;
+            mirrors.insert(table.to_owned(), mirror);
+        }
+        let Some((epoch, Some(progress))) =
+            (self.mirrors().get(table)).map(|own| (own.epoch, own.copy.clone()))
+        else {
+            return Ok(());
+        };
+        let verb = if is_new {
+            "copying"
+        } else {
+            "resuming the copy of"
+        };
+        self.tell(table, &format!("{verb} {}", source.shape.source()));
+        let plan = CopyPlan {
+            table: source,
+            epoch,
+            start: progress.start,
+            time_micros: progress.time_ms.saturating_mul(1000),
+            is_exact,
+            cursor: progress.cursor,
+            ordinal: self.next_version(table),
+            replaces: progress.replaces,
+            rows_max: self.session.spec.trigger.max_events.get(),
+            directory: self.scratch.path().to_owned(),
+        };
+        let mut copy = TableCopy::open(&self.address, plan)
+            .await
+            .inspect_err(|_| {
+                if is_new {
+                    self.session.checkpoint.postgres.tables.remove(table);
+                }
+            })?;
+        if let Some(mirror) = self.mirror_mut(table) {
+            mirror.snapshot = copy.snapshot.take();
+        }
+        self.copies.spawn(table, copy);
+        Ok(())
+    }
+
+    /// Versions never repeat, even after a restore.
+    fn next_version(&self, table: &str) -> i64 {
+        let stored = self.session.stored(table);
+        stored.map_or(0, |state| state.next_version().0.cast_signed())
+    }
+
+    fn new_mirror(&self, table: &str, source: &Table, replaces: bool) -> Mirror {
+        let start = self.stream.position;
+        let is_unidentified = source.shape.identity == Identity::None;
+        Mirror {
+            shape: source.shape.clone(),
+            former: None,
+            epoch: self.next_version(table),
+            next: start,
+            copy: Some(CopyProgress {
+                start,
+                time_ms: self.session.host.now_ms(),
+                replaces,
+                cursor: None,
+                rows: 0,
+            }),
+            snapshot: None,
+            complete: start,
+            modifications: is_unidentified.then_some(source.modifications),
+            gone: None,
+        }
+    }
+}

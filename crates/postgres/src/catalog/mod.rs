@@ -1,0 +1,202 @@
+//! Reads the definitions of tables. The log has no DDL, so a change is found by comparing them.
+
+pub(crate) mod ddl;
+pub(crate) mod preflight;
+pub(crate) mod shape;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+use tidegate_change::{Code, Result};
+
+use crate::Slot;
+use crate::rows::values::array_elements;
+use crate::wire::{Connection, cell, literal};
+use preflight::Access;
+use shape::{Column, Identity, Shape};
+
+/// A source table as it is now.
+#[derive(Clone, Debug)]
+pub struct Table {
+    /// Its definition.
+    pub shape: Shape,
+    /// The planner's estimate of its rows.
+    pub rows: u64,
+    /// The updates and deletes that the server's statistics have counted.
+    pub modifications: u64,
+    /// By column number: the value in rows that are older than the column. None if partitions have their own.
+    pub(crate) missing: BTreeMap<i16, Option<String>>,
+    /// Generated columns that the log lacks.
+    pub(crate) omitted: Vec<String>,
+    /// The schemas with the comparison operators of the key's types.
+    pub(crate) key_schemas: BTreeSet<String>,
+    /// Those of our publications that have it.
+    pub(crate) publications: Vec<String>,
+    pub(crate) access: Access,
+}
+
+#[derive(Deserialize)]
+struct Attribute {
+    column: Column,
+    type_schema: String,
+    is_omitted: bool,
+    /// An array of one element.
+    missing: Option<String>,
+}
+
+/// A row of `tables.sql`.
+#[derive(Deserialize)]
+struct Description {
+    oid: u32,
+    schema: String,
+    name: String,
+    is_partitioned: bool,
+    last_number: i16,
+    attributes: Vec<Attribute>,
+    files: BTreeMap<u32, u32>,
+    identity: char,
+    leaf_identities: String,
+    key: Vec<i16>,
+    missing_in_partitions: Vec<String>,
+    memberships: Vec<(String, u32)>,
+    rows: u64,
+    modifications: u64,
+    server_version: u32,
+    access: Access,
+}
+
+impl Description {
+    /// Errs towards [`Identity::None`], because publishing updates without a usable identity makes them fail.
+    fn identity(&self) -> Identity {
+        let mut omitted = self.attributes.iter().filter(|own| own.is_omitted);
+        let has_full = self.identity == 'f' || self.leaf_identities.contains('f');
+        if has_full && self.server_version >= 180_000 && omitted.clone().next().is_some() {
+            return Identity::None;
+        }
+        let logs_key =
+            |leaf| !self.is_partitioned || leaf == 'f' || (leaf == 'd' && self.identity != 'i');
+        if !self.key.is_empty()
+            && self.identity != 'n'
+            && self.leaf_identities.chars().all(logs_key)
+            && !omitted.any(|own| self.key.contains(&own.column.number))
+        {
+            Identity::Key(self.key.clone())
+        } else if self.leaf_identities == "f" {
+            Identity::Full
+        } else {
+            Identity::None
+        }
+    }
+
+    fn into_table(self, slot: &Slot) -> Table {
+        let identity = self.identity();
+        let publication = slot.publication(&identity);
+        let (omitted, kept): (Vec<_>, Vec<_>) =
+            self.attributes.into_iter().partition(|own| own.is_omitted);
+        let mut missing = BTreeMap::new();
+        for Attribute {
+            column,
+            missing: text,
+            ..
+        } in &kept
+        {
+            if text.is_some() || self.missing_in_partitions.contains(&column.name) {
+                let elements = text.as_deref().and_then(array_elements);
+                let value = elements.and_then(|mut own| own.pop().filter(|_| own.is_empty())?);
+                missing.insert(column.number, value.map(Into::into));
+            }
+        }
+        let keys = kept.iter().filter(|a| self.key.contains(&a.column.number));
+        let membership = self.memberships.iter().find(|own| own.0 == publication);
+        Table {
+            key_schemas: keys.map(|own| own.type_schema.clone()).collect(),
+            shape: Shape {
+                oid: self.oid,
+                schema: self.schema,
+                name: self.name,
+                is_partitioned: self.is_partitioned,
+                identity,
+                columns: kept.into_iter().map(|own| own.column).collect(),
+                last_number: self.last_number,
+                files: self.files,
+                membership: membership.map(|(_, oid)| *oid),
+            },
+            rows: self.rows,
+            modifications: self.modifications,
+            missing,
+            omitted: omitted.into_iter().map(|own| own.column.name).collect(),
+            publications: self.memberships.into_iter().map(|own| own.0).collect(),
+            access: self.access,
+        }
+    }
+}
+
+impl Table {
+    /// Makes queries compare keys as `ORDER BY` does, also if an extension defines their type.
+    pub(crate) fn search_path(&self) -> String {
+        let schemas: String = self.key_schemas.iter().flat_map(|s| [", ", s]).collect();
+        format!("SET LOCAL search_path = pg_catalog{schemas}")
+    }
+
+    /// Whether the log has its changes. It lacks those of unlogged tables and foreign partitions.
+    #[must_use]
+    pub fn is_logged(&self) -> bool {
+        self.access.is_logged
+    }
+}
+
+/// The OID and the `schema.table` name of each user table. Partitions belong to their root.
+///
+/// # Errors
+/// Those of the connection.
+pub async fn list(connection: &mut Connection) -> Result<Vec<(u32, String)>> {
+    let sql = "SELECT c.oid, nspname || '.' || relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
+        WHERE relkind IN ('r', 'p') AND NOT relispartition AND relpersistence <> 't' AND c.oid >= 16384 \
+        AND nspname <> 'information_schema' ORDER BY 2";
+    let rows = connection.query(sql).await?;
+    let tables = rows.iter().map(|row| Ok((cell(row, 0)?, cell(row, 1)?)));
+    tables.collect()
+}
+
+/// Describes those of the tables that still exist.
+///
+/// # Errors
+/// Those of the connection.
+pub async fn describe(
+    connection: &mut Connection,
+    slot: &Slot,
+    oids: &[u32],
+) -> Result<Vec<Table>> {
+    let oids: Vec<_> = oids.iter().map(u32::to_string).collect();
+    let publications = slot.publications().map(|name| literal(&name));
+    let sql = include_str!("tables.sql")
+        .replace("{tables}", &format!("'{{{}}}'::oid[]", oids.join(",")))
+        .replace("{publications}", &publications.join(", "));
+    let found: Vec<Description> = connection.objects(&sql).await?;
+    Ok(found.into_iter().map(|own| own.into_table(slot)).collect())
+}
+
+/// Whether a partition was empty when it joined its table. Rows that it brought along are not in the stream.
+///
+/// # Errors
+/// Those of the connection.
+pub async fn is_new_partition(connection: &mut Connection, oid: u32) -> Result<bool> {
+    let sql = format!(
+        "SELECT c.oid::regclass, i.xmin, pg_relation_size(c.oid) = 0, i.xmin = t.xmin FROM pg_class c \
+         JOIN pg_inherits i ON inhrelid = c.oid JOIN pg_type t ON t.oid = reltype WHERE c.oid = {oid}"
+    );
+    let Some(row) = connection.query(&sql).await?.pop() else {
+        return Ok(false);
+    };
+    let (name, xid) = (cell::<String>(&row, 0)?, cell::<u32>(&row, 1)?);
+    let (is_empty, was_created) = (cell::<char>(&row, 2)? == 't', cell::<char>(&row, 3)? == 't');
+    if is_empty || !was_created {
+        return Ok(is_empty);
+    }
+    // One transaction may have created, filled and attached it.
+    let sql = format!("SELECT 1 FROM {name} WHERE xmin = '{xid}'::xid LIMIT 1");
+    match connection.query(&sql).await {
+        Err(error) if error.code() == Code::PermissionDenied => Ok(false),
+        rows => Ok(rows?.is_empty()),
+    }
+}

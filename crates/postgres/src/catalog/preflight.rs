@@ -1,0 +1,267 @@
+//! Checks settings and grants without changing anything, and gives the SQL that fixes each problem.
+
+use serde::Deserialize;
+use tidegate_change::{Code, Error, Result, Warning};
+
+use super::Table;
+use super::shape::Identity;
+use crate::Slot;
+use crate::wire::{Connection, cell, literal, malformed};
+
+const SETTINGS: &str = "SELECT quote_ident(current_user) AS role, quote_ident(current_database()) AS database, \
+    current_setting('wal_level') AS wal_level, pg_is_in_recovery() AS is_standby, \
+    current_setting('max_replication_slots')::int AS slots_max, (SELECT count(*) FROM pg_replication_slots) AS slots, \
+    current_setting('max_wal_senders')::int AS senders_max, (SELECT count(*) FROM pg_stat_replication) AS senders, \
+    current_setting('max_slot_wal_keep_size') <> '-1' AS limits_wal, \
+    has_database_privilege(current_database(), 'CREATE') AS may_create, \
+    (SELECT oid FROM pg_roles WHERE rolname = 'rds_replication') IS NOT NULL AS is_rds, \
+    EXISTS (SELECT FROM pg_roles WHERE (rolname = current_user AND (rolsuper OR rolreplication)) \
+        OR (rolname = 'rds_replication' AND pg_has_role(oid, 'MEMBER'))) AS may_replicate, \
+    ARRAY(SELECT slot_name FROM pg_replication_slots WHERE NOT active AND slot_name LIKE 'tidegate\\_%' \
+        AND database = current_database()) AS idle_slots";
+/// Problems that an error spells out; the SQL covers all.
+const LISTED_MAX: usize = 12;
+
+/// What the role may do with a table. Names are quoted for SQL.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(crate) struct Access {
+    role: String,
+    owner: String,
+    schema: String,
+    table: String,
+    is_owner: bool,
+    is_owner_superuser: bool,
+    may_use_schema: bool,
+    may_select: bool,
+    has_row_security: bool,
+    pub(super) is_logged: bool,
+}
+
+/// Something that prevents mirroring.
+#[derive(Debug)]
+pub struct Problem {
+    message: String,
+    fix: String,
+}
+
+impl Problem {
+    fn when(holds: bool, message: impl Into<String>, fix: impl Into<String>) -> Option<Self> {
+        holds.then(|| Self {
+            message: message.into(),
+            fix: fix.into(),
+        })
+    }
+
+    /// Fails with all problems at once.
+    ///
+    /// # Errors
+    /// `SOURCE_NOT_READY` if there is any.
+    pub fn check(problems: &[Self]) -> Result<()> {
+        if problems.is_empty() {
+            return Ok(());
+        }
+        let (mut messages, mut fixes) = (Vec::new(), Vec::new());
+        for Self { message, fix } in problems {
+            for (list, text) in [(&mut messages, message), (&mut fixes, fix)] {
+                if !list.contains(text) && !text.is_empty() {
+                    list.push(text.clone());
+                }
+            }
+        }
+        let more = messages.len().saturating_sub(LISTED_MAX);
+        messages.truncate(LISTED_MAX);
+        messages.extend((more > 0).then(|| format!("and {more} more")));
+        let error = Error::new(Code::SourceNotReady, messages.join("; "));
+        Err(match fixes.is_empty() {
+            true => error,
+            false => error.with_hint(format!("run as an administrator: {}", fixes.join(" "))),
+        })
+    }
+}
+
+/// The server's settings and the role's attributes.
+#[derive(Debug, Deserialize)]
+pub struct Preflight {
+    role: String,
+    database: String,
+    wal_level: String,
+    is_standby: bool,
+    slots_max: u32,
+    slots: u32,
+    senders_max: u32,
+    senders: u32,
+    limits_wal: bool,
+    may_create: bool,
+    is_rds: bool,
+    may_replicate: bool,
+    idle_slots: Vec<String>,
+}
+
+impl Preflight {
+    /// Reads the settings.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` before PostgreSQL 15, or an error of the connection.
+    pub async fn read(connection: &mut Connection) -> Result<Self> {
+        let version = cell::<u32>(&connection.row("SHOW server_version_num").await?, 0)? / 10_000;
+        if version < 15 {
+            let message = format!("expected PostgreSQL 15 or later, found {version}");
+            return Err(Error::new(Code::Unsupported, message));
+        }
+        let settings = connection.objects(SETTINGS).await?.pop();
+        settings.ok_or_else(|| malformed("query result"))
+    }
+
+    /// What prevents mirroring any table. `is_new` also checks that a slot and publications can be created.
+    #[must_use]
+    pub fn problems(&self, is_new: bool) -> Vec<Problem> {
+        let Self { role, database, .. } = self;
+        let raise = |setting: &str, limit: u32, is_used_up: bool| {
+            Problem::when(
+                is_new && is_used_up,
+                format!("{setting} is used up, and raising it needs a restart of the server"),
+                format!("ALTER SYSTEM SET {setting} = {};", limit + 4),
+            )
+        };
+        let (level, grant) = match self.is_rds {
+            true => (
+                "/* set rds.logical_replication = 1 in the parameter group */",
+                format!("GRANT rds_replication TO {role};"),
+            ),
+            false => (
+                "ALTER SYSTEM SET wal_level = logical;",
+                format!("ALTER ROLE {role} REPLICATION;"),
+            ),
+        };
+        let problems = [
+            Problem::when(self.is_standby, "expected the primary, found a standby", ""),
+            Problem::when(
+                self.wal_level != "logical",
+                format!(
+                    "wal_level is {}, and changing it to logical needs a restart of the server",
+                    self.wal_level
+                ),
+                level,
+            ),
+            raise(
+                "max_replication_slots",
+                self.slots_max,
+                self.slots >= self.slots_max,
+            ),
+            raise(
+                "max_wal_senders",
+                self.senders_max,
+                self.senders >= self.senders_max,
+            ),
+            Problem::when(
+                !self.may_replicate,
+                format!("role {role} may not replicate"),
+                grant,
+            ),
+            Problem::when(
+                is_new && !self.may_create,
+                format!("role {role} may not create publications"),
+                format!("GRANT CREATE ON DATABASE {database} TO {role};"),
+            ),
+        ];
+        problems.into_iter().flatten().collect()
+    }
+
+    /// What may fill the server's disk.
+    #[must_use]
+    pub fn warnings(&self, own: &Slot) -> Vec<String> {
+        let unlimited = "max_slot_wal_keep_size is unlimited, so a stopped pipeline can fill the database's disk; to limit \
+            it, run: ALTER SYSTEM SET max_slot_wal_keep_size = '50GB'; SELECT pg_reload_conf();";
+        let others = self.idle_slots.iter().filter(|name| **name != own.name);
+        let idle = others.map(|name| {
+            format!(
+                "slot {name} is inactive and retains WAL; if its pipeline no longer exists, run: \
+                 SELECT pg_drop_replication_slot({});",
+                literal(name)
+            )
+        });
+        let unlimited = (!self.limits_wal).then(|| unlimited.to_owned());
+        unlimited.into_iter().chain(idle).collect()
+    }
+}
+
+/// What prevents mirroring a table.
+#[must_use]
+pub fn table_problems(table: &Table) -> Vec<Problem> {
+    let access = &table.access;
+    let (role, schema, name) = (&access.role, &access.schema, &access.table);
+    // Membership in a superuser's role would give far more than the table.
+    let own = match access.is_owner_superuser {
+        true => format!("ALTER TABLE {name} OWNER TO {role};"),
+        false => format!("GRANT {} TO {role};", access.owner),
+    };
+    let problems = [
+        Problem::when(
+            !access.may_use_schema,
+            format!("role {role} may not use schema {schema}"),
+            format!("GRANT USAGE ON SCHEMA {schema} TO {role};"),
+        ),
+        Problem::when(
+            !access.is_owner && !table.is_published(),
+            format!("role {role} must own {name} to publish it"),
+            own,
+        ),
+        Problem::when(
+            !access.may_select && (access.is_owner || table.is_published()),
+            format!("role {role} may not read {name}"),
+            format!("GRANT SELECT ON {name} TO {role};"),
+        ),
+        Problem::when(
+            access.has_row_security,
+            format!("row security hides rows of {name}"),
+            format!("ALTER ROLE {role} BYPASSRLS;"),
+        ),
+    ];
+    problems.into_iter().flatten().collect()
+}
+
+/// What the mirror of a table lacks.
+#[must_use]
+pub fn table_warnings(table: &Table) -> Vec<Warning> {
+    let name = &table.access.table;
+    if !table.is_logged() {
+        let message = format!(
+            "{name} is not mirrored, because it is unlogged or has an unlogged or foreign partition; \
+             run: ALTER TABLE {name} SET LOGGED;"
+        );
+        return vec![Warning::new("SOURCE_TABLE_SKIPPED", message)];
+    }
+    let omitted = table.omitted.iter().map(|column| {
+        let message =
+            format!("this generated column of {name} is not in the log, so it is not mirrored");
+        Warning::new("COLUMN_SKIPPED", message).in_column(column)
+    });
+    let unidentified = (table.shape.identity == Identity::None).then(|| {
+        let message = format!(
+            "{name} has no usable replica identity, so its updates and deletes are not mirrored; {}",
+            table.identity_fix()
+        );
+        Warning::new("NO_REPLICA_IDENTITY", message)
+    });
+    omitted.chain(unidentified).collect()
+}
+
+impl Table {
+    /// Whether it is in the publication that its identity calls for, and in no other of ours.
+    #[must_use]
+    pub fn is_published(&self) -> bool {
+        self.shape.membership.is_some() && self.publications.len() == 1
+    }
+
+    /// How to give it a replica identity.
+    #[must_use]
+    pub fn identity_fix(&self) -> String {
+        match self.shape.is_partitioned {
+            true => "add a primary key, or set REPLICA IDENTITY FULL on every partition".to_owned(),
+            false => format!(
+                "add a primary key, or run: ALTER TABLE {} REPLICA IDENTITY FULL;",
+                self.access.table
+            ),
+        }
+    }
+}

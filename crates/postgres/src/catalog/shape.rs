@@ -1,0 +1,177 @@
+//! What is stored about a source table, and the Delta types of its columns.
+
+use std::collections::BTreeMap;
+
+use arrow::datatypes::{DataType, Field, TimeUnit};
+use serde::{Deserialize, Serialize};
+use tidegate_change::types;
+
+use crate::wire::identifier;
+
+/// The key column that a table without a key is given.
+const ROW_ID: &str = "_row_id";
+
+const TEXT: u32 = 25;
+const VARCHAR: u32 = 1043;
+
+/// How the log identifies the row of an update or delete.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Identity {
+    /// By the columns with these numbers.
+    Key(Vec<i16>),
+    /// By all its values. The table may have duplicates.
+    Full,
+    /// Not at all, so only inserts and truncates are published.
+    None,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Column {
+    /// `attnum`, which survives a rename and is never reused.
+    pub(crate) number: i16,
+    pub(crate) name: String,
+    #[serde(rename = "type")]
+    pub(crate) type_oid: u32,
+    /// Changes whenever the column is altered.
+    pub(crate) version: u32,
+    /// The type of a domain's or array's values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) base: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) modifier: Option<i32>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_array: bool,
+    /// Hashes of an enum's labels, oldest first, or of a composite type's members.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) labels: Vec<i32>,
+}
+
+/// The definition of a source table at one time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shape {
+    /// The table's OID.
+    pub oid: u32,
+    pub(crate) schema: String,
+    pub(crate) name: String,
+    pub(crate) is_partitioned: bool,
+    /// How rows are identified.
+    pub identity: Identity,
+    /// The published columns, in order.
+    pub(crate) columns: Vec<Column>,
+    /// The highest column number so far.
+    pub(crate) last_number: i16,
+    /// The file of the table, or of each partition, by OID. A rewrite replaces it.
+    pub(crate) files: BTreeMap<u32, u32>,
+    /// The OID of its entry in the publication, which changes if it is removed and added again.
+    pub(crate) membership: Option<u32>,
+}
+
+impl Column {
+    pub(crate) fn data_type(&self) -> DataType {
+        let value = match self.base.unwrap_or(self.type_oid) {
+            16 => DataType::Boolean,
+            17 => DataType::Binary,
+            20 => DataType::Int64,
+            21 => DataType::Int16,
+            23 => DataType::Int32,
+            700 => DataType::Float32,
+            701 => DataType::Float64,
+            1082 => DataType::Date32,
+            1114 => DataType::Timestamp(TimeUnit::Microsecond, None),
+            1184 => types::timestamp_utc(),
+            1700 => self.modifier.and_then(decimal).unwrap_or(DataType::Utf8),
+            _ => DataType::Utf8,
+        };
+        match self.is_array {
+            true => types::list_of(value),
+            false => value,
+        }
+    }
+
+    /// Whether a stored value prints the same under this column's type and another.
+    pub(crate) fn prints_like(&self, type_oid: u32) -> bool {
+        let is_text = |oid| matches!(oid, TEXT | VARCHAR);
+        self.type_oid == type_oid || (is_text(self.type_oid) && is_text(type_oid))
+    }
+}
+
+/// The decimal type of a `numeric` type modifier, if Delta has it. A negative scale appears as a large one.
+fn decimal(modifier: i32) -> Option<DataType> {
+    let packed = modifier.checked_sub(4)?;
+    let precision = u8::try_from(packed >> 16).ok()?;
+    let scale = u8::try_from(packed & 0x7ff).ok()?;
+    (scale <= precision && (1..=types::DECIMAL_DIGITS_MAX).contains(&precision))
+        .then(|| DataType::Decimal128(precision, scale.cast_signed()))
+}
+
+impl Shape {
+    /// `schema.table`, as `match` sees it.
+    #[must_use]
+    pub fn source(&self) -> String {
+        format!("{}.{}", self.schema, self.name)
+    }
+
+    /// The table in SQL, without the tables that inherit from it.
+    pub(crate) fn relation(&self) -> String {
+        let only = if self.is_partitioned { "" } else { "ONLY " };
+        let (schema, name) = (identifier(&self.schema), identifier(&self.name));
+        format!("{only}{schema}.{name}")
+    }
+
+    /// The names of some columns, as a list in SQL.
+    pub(crate) fn list(&self, positions: impl IntoIterator<Item = usize>) -> String {
+        let columns = positions.into_iter().filter_map(|at| self.columns.get(at));
+        let names: Vec<_> = columns.map(|column| identifier(&column.name)).collect();
+        names.join(", ")
+    }
+
+    /// Whether the source identifies rows by a key.
+    #[must_use]
+    pub fn has_key(&self) -> bool {
+        matches!(self.identity, Identity::Key(_))
+    }
+
+    /// The positions of the key among [`Self::fields`].
+    pub(crate) fn key_positions(&self) -> Vec<usize> {
+        let Identity::Key(numbers) = &self.identity else {
+            return vec![self.columns.len()];
+        };
+        let position = |number: &i16| self.columns.iter().position(|own| own.number == *number);
+        numbers.iter().filter_map(position).collect()
+    }
+
+    /// The columns of the target table.
+    #[must_use]
+    pub fn fields(&self) -> Vec<Field> {
+        let keys = self.key_positions();
+        let field = |(position, column): (usize, &Column)| {
+            // An array cannot be a key.
+            let data_type = match column.is_array && keys.contains(&position) {
+                true => DataType::Utf8,
+                false => column.data_type(),
+            };
+            Field::new(&column.name, data_type, true)
+        };
+        let row_id = (!self.has_key()).then(|| Field::new(ROW_ID, DataType::Utf8, true));
+        let columns = self.columns.iter().enumerate();
+        columns.map(field).chain(row_id).collect()
+    }
+
+    /// The key columns of the target table.
+    #[must_use]
+    pub fn keys(&self) -> Vec<String> {
+        let name = |at: usize| self.columns.get(at).map_or(ROW_ID, |own| &own.name);
+        let positions = self.key_positions().into_iter();
+        positions.map(|at| name(at).to_owned()).collect()
+    }
+
+    /// The partitions that an earlier shape lacks.
+    #[must_use]
+    pub fn partitions_since(&self, earlier: &Self) -> Vec<u32> {
+        let oids = self.files.keys().copied();
+        oids.filter(|oid| self.oid == earlier.oid && !earlier.files.contains_key(oid))
+            .collect()
+    }
+}

@@ -1,0 +1,76 @@
+-- Describes the tables whose OIDs are in {tables}. It takes no lock on them, so DDL does not block it.
+WITH RECURSIVE tree(root, oid) AS (
+  SELECT oid, oid FROM pg_class WHERE oid = ANY ({tables})
+  UNION ALL
+  SELECT root, inhrelid
+  FROM tree JOIN pg_inherits ON inhparent = tree.oid JOIN pg_class ON pg_class.oid = inhrelid AND relispartition
+), leaves AS (
+  SELECT root, c.oid, relfilenode, relreplident, reltuples, relkind = 'r' AND relpersistence = 'p' AS is_logged
+  FROM tree JOIN pg_class c ON c.oid = tree.oid WHERE relkind <> 'p'
+), types(attrelid, attnum, depth, type, modifier, is_array) AS (
+  -- Domains resolve to their base type, and one-dimensional arrays to their element type.
+  SELECT attrelid, attnum, 0, atttypid, atttypmod, false
+  FROM pg_attribute WHERE attrelid = ANY ({tables}) AND attnum > 0 AND NOT attisdropped AND attndims <= 1
+  UNION ALL
+  SELECT attrelid, attnum, depth + 1, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END,
+    CASE typtype WHEN 'd' THEN typtypmod ELSE modifier END, is_array OR typtype <> 'd'
+  FROM types JOIN pg_type ON pg_type.oid = type
+  WHERE typtype = 'd' OR (NOT is_array AND typinput = 'array_in'::regproc AND typdelim = ',')
+), resolved AS (
+  SELECT DISTINCT ON (attrelid, attnum) * FROM types ORDER BY attrelid, attnum, depth DESC
+), attributes AS (
+  SELECT a.attrelid, json_agg(json_build_object(
+    'column', json_build_object(
+      'number', a.attnum, 'name', attname, 'type', atttypid::int8, 'version', a.xmin::text::int8,
+      'base', nullif(t.oid, atttypid)::int8, 'modifier', nullif(modifier, -1), 'is_array', coalesce(is_array, false),
+      'labels', CASE
+        WHEN typtype = 'e' THEN ARRAY(SELECT hashtext(enumlabel) FROM pg_enum e WHERE enumtypid = t.oid ORDER BY e.oid)
+        WHEN typtype = 'c' THEN ARRAY(
+          SELECT hashtext(string_agg(m.attnum::text, ',' ORDER BY m.attnum))
+          FROM pg_attribute m WHERE m.attrelid = typrelid AND NOT m.attisdropped HAVING count(*) > 0)
+        ELSE '{}' END),
+    'type_schema', typnamespace::regnamespace::text,
+    'is_omitted', attgenerated = 'v' OR (attgenerated = 's' AND current_setting('server_version_num')::int < 180000),
+    'missing', CASE WHEN atthasmissing THEN attmissingval::text END
+  ) ORDER BY a.attnum) AS attributes
+  FROM pg_attribute a
+  LEFT JOIN resolved r ON (r.attrelid, r.attnum) = (a.attrelid, a.attnum)
+  JOIN pg_type t ON t.oid = coalesce(r.type, atttypid)
+  WHERE a.attrelid = ANY ({tables}) AND a.attnum > 0 AND NOT attisdropped
+  GROUP BY a.attrelid
+), storage AS (
+  SELECT root, json_object_agg(oid, relfilenode::int8) AS files, string_agg(DISTINCT relreplident::text, '') AS identities,
+    bool_and(is_logged) AS is_logged, sum(greatest(reltuples, pg_stat_get_live_tuples(oid)))::int8 AS rows,
+    sum(pg_stat_get_tuples_updated(oid) + pg_stat_get_tuples_deleted(oid))::int8 AS modifications
+  FROM leaves GROUP BY root
+)
+SELECT c.oid::int8, nspname AS schema, relname AS name, relkind = 'p' AS is_partitioned, relnatts AS last_number,
+  coalesce(attributes, '[]') AS attributes, coalesce(files, '{}') AS files,
+  relreplident AS identity, coalesce(identities, '') AS leaf_identities,
+  ARRAY(
+    SELECT unnest(indkey[0:indnkeyatts - 1]) FROM pg_index
+    WHERE indrelid = c.oid AND indimmediate AND indisvalid AND CASE relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END
+  ) AS key,
+  ARRAY(
+    SELECT DISTINCT attname FROM leaves JOIN pg_attribute ON attrelid = leaves.oid
+    WHERE c.relkind = 'p' AND root = c.oid AND atthasmissing
+  ) AS missing_in_partitions,
+  ARRAY(
+    SELECT json_build_array(pubname, m.oid::int8) FROM pg_publication_rel m JOIN pg_publication p ON p.oid = prpubid
+    WHERE prrelid = c.oid AND pubname IN ({publications}) AND prqual IS NULL AND prattrs IS NULL
+  ) AS memberships,
+  coalesce(rows, 0) AS rows, coalesce(modifications, 0) AS modifications,
+  current_setting('server_version_num')::int AS server_version,
+  json_build_object(
+    'role', quote_ident(current_user), 'owner', relowner::regrole::text, 'schema', quote_ident(nspname),
+    'table', format('%I.%I', nspname, relname), 'is_owner', pg_has_role(relowner, 'USAGE'),
+    'is_owner_superuser', (SELECT rolsuper FROM pg_roles WHERE oid = relowner),
+    'may_use_schema', has_schema_privilege(relnamespace, 'USAGE'),
+    'may_select', coalesce(has_table_privilege(c.oid, 'SELECT'), false),
+    'has_row_security', row_security_active(c.oid), 'is_logged', coalesce(is_logged, true)
+  ) AS access
+FROM pg_class c
+JOIN pg_namespace n ON n.oid = relnamespace
+LEFT JOIN attributes ON attrelid = c.oid
+LEFT JOIN storage ON root = c.oid
+WHERE c.oid = ANY ({tables})

@@ -1,0 +1,5 @@
+//! Logical replication: the slot and its publications, the stream, and its messages.
+
+pub(crate) mod pgoutput;
+pub(crate) mod slot;
+pub(crate) mod stream;

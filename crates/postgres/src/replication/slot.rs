@@ -1,0 +1,234 @@
+//! A pipeline's objects in the database, and the checks that its log continues where the pipeline stopped.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tidegate_change::{Code, Error, Result};
+
+use crate::wire::{Connection, cell, identifier, literal, sleep};
+use crate::{Identity, Lsn, Table};
+
+/// A replication slot with two publications: one of all changes, and one for tables without a replica identity.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Slot {
+    /// The name of the slot and of the first publication.
+    pub name: String,
+    /// The server's system identifier and timeline when it was last read.
+    server: Option<(String, u32)>,
+}
+
+/// How much WAL a slot holds back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    /// The bytes that the server cannot remove.
+    pub retained_bytes: u64,
+    /// The bytes that may be written before the server invalidates the slot; none without a limit.
+    pub safe_bytes: Option<u64>,
+    /// The end of the log.
+    pub end: Lsn,
+}
+
+#[derive(Deserialize)]
+struct SlotState {
+    retained_bytes: u64,
+    safe_bytes: Option<u64>,
+    end: Lsn,
+    confirmed: Option<Lsn>,
+    is_lost: bool,
+    publications: usize,
+}
+
+impl Slot {
+    /// A slot that does not exist yet. `unique` keeps pipelines of one name in different lakes apart.
+    #[must_use]
+    pub fn new(pipeline: &str, unique: u32) -> Self {
+        let letter = |c: char| match c.is_ascii_alphanumeric() {
+            true => c.to_ascii_lowercase(),
+            false => '_',
+        };
+        let name: String = pipeline.chars().take(32).map(letter).collect();
+        Self {
+            name: format!("tidegate_{name}_{unique:08x}"),
+            server: None,
+        }
+    }
+
+    pub(crate) fn publication(&self, identity: &Identity) -> String {
+        match identity {
+            Identity::Key(_) | Identity::Full => self.name.clone(),
+            Identity::None => format!("{}_inserts", self.name),
+        }
+    }
+
+    pub(crate) fn publications(&self) -> [String; 2] {
+        [Identity::Full, Identity::None].map(|identity| self.publication(&identity))
+    }
+
+    async fn state(&self, connection: &mut Connection) -> Result<Option<SlotState>> {
+        let publications = self.publications().map(|name| literal(&name)).join(", ");
+        let sql = format!(
+            "SELECT greatest(pg_current_wal_lsn() - restart_lsn, 0) AS retained_bytes, \
+             CASE WHEN safe_wal_size < 0 THEN 0 ELSE safe_wal_size END AS safe_bytes, \
+             pg_current_wal_lsn() - '0/0' AS end, confirmed_flush_lsn - '0/0' AS confirmed, \
+             coalesce(wal_status = 'lost', false) AS is_lost, \
+             (SELECT count(*) FROM pg_publication WHERE pubname IN ({publications})) AS publications \
+             FROM pg_replication_slots WHERE slot_name = {} AND database = current_database()",
+            literal(&self.name)
+        );
+        Ok(connection.objects(&sql).await?.pop())
+    }
+
+    /// Creates the publications and then the slot, which waits for all running transactions. Returns where the
+    /// stream starts.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn create(&mut self, connection: &mut Connection) -> Result<Lsn> {
+        let version: u32 = cell(&connection.row("SHOW server_version_num").await?, 0)?;
+        let mut options = "publish_via_partition_root = true".to_owned();
+        if version >= 180_000 {
+            options += ", publish_generated_columns = stored";
+        }
+        let [all, inserts] = self.publications().map(|name| identifier(&name));
+        let sql = format!(
+            "CREATE PUBLICATION {all} WITH ({options}); \
+             CREATE PUBLICATION {inserts} WITH ({options}, publish = 'insert, truncate')"
+        );
+        connection.query(&sql).await?;
+        let failover = match version >= 170_000 {
+            true => ", failover => true",
+            false => "",
+        };
+        let sql = format!(
+            "SET LOCAL lock_timeout = 0; SELECT lsn FROM pg_create_logical_replication_slot({}, 'pgoutput'{failover})",
+            literal(&self.name)
+        );
+        self.server = None;
+        cell(&connection.row(&sql).await?, 0)
+    }
+
+    /// Drops the slot and the publications, if they exist, ending the session that reads the slot.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn remove(&self, connection: &mut Connection) -> Result<()> {
+        let slot = format!(
+            "FROM pg_replication_slots WHERE slot_name = {}",
+            literal(&self.name)
+        );
+        let release = format!("SELECT pg_terminate_backend(active_pid, 5000) {slot} AND active");
+        for _ in 0..3 {
+            if connection.query(&release).await?.is_empty() {
+                break;
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+        connection.query(&self.removal()).await.map(drop)
+    }
+
+    /// The statements that drop the slot and the publications.
+    #[must_use]
+    pub fn removal(&self) -> String {
+        format!(
+            "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = {}; \
+             DROP PUBLICATION IF EXISTS {};",
+            literal(&self.name),
+            self.publications().join(", ")
+        )
+    }
+
+    /// Puts a table into the publication that its identity calls for, and takes it out of the other.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn publish(&self, connection: &mut Connection, table: &Table) -> Result<()> {
+        let (wanted, relation) = (
+            self.publication(&table.shape.identity),
+            table.shape.relation(),
+        );
+        let others = table.publications.iter().filter(|name| **name != wanted);
+        let statements = others.map(|name| (name, "DROP"));
+        let addition = table.shape.membership.is_none().then_some((&wanted, "ADD"));
+        let statements = statements
+            .chain(addition)
+            .map(|(name, action)| format!("ALTER PUBLICATION {name} {action} TABLE {relation};"));
+        let sql: String = statements.collect();
+        connection.query(&sql).await.map(drop)
+    }
+
+    /// Takes all tables but these out of the publications.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn unpublish_others(&self, connection: &mut Connection, kept: &[u32]) -> Result<()> {
+        let sql = format!(
+            "SELECT prrelid, format('ALTER PUBLICATION %I DROP TABLE ONLY %s', pubname, prrelid::regclass) \
+             FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid WHERE pubname IN ({})",
+            self.publications().map(|name| literal(&name)).join(", ")
+        );
+        for row in connection.query(&sql).await? {
+            if !kept.contains(&cell(&row, 0)?) {
+                connection.query(&cell::<String>(&row, 1)?).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the slot still has every change from `needed` on, and returns what it retains.
+    ///
+    /// # Errors
+    /// `EXPIRED` if it does not, or an error of the connection.
+    pub async fn check(&self, connection: &mut Connection, needed: Lsn) -> Result<Retention> {
+        let problem = match self.state(connection).await? {
+            None => "does not exist",
+            Some(state) if state.is_lost => "was invalidated, because it retained too much WAL",
+            Some(state) if state.confirmed > Some(needed) => {
+                "was advanced or recreated by another client"
+            }
+            Some(state) if state.publications < 2 => "has lost a publication",
+            Some(state) => {
+                return Ok(Retention {
+                    retained_bytes: state.retained_bytes,
+                    safe_bytes: state.safe_bytes,
+                    end: state.end,
+                });
+            }
+        };
+        let message = format!(
+            "replication slot {} {problem}, so changes are missing",
+            self.name
+        );
+        Err(Error::new(Code::Expired, message))
+    }
+
+    /// Checks that the server's log contains everything up to `read`, and remembers the server.
+    pub(super) async fn identify(&mut self, replication: &mut Connection, read: Lsn) -> Result<()> {
+        let row = replication.row("IDENTIFY_SYSTEM").await?;
+        let (system, timeline, end): (String, u32, Lsn) =
+            (cell(&row, 0)?, cell(&row, 1)?, cell(&row, 2)?);
+        let shared = match &self.server {
+            None => Some(read),
+            Some((known, _)) if *known != system => None,
+            Some((_, known)) if *known == timeline => Some(end),
+            Some((_, known)) if *known > timeline => None,
+            Some((_, known)) => {
+                let sql = format!("TIMELINE_HISTORY {timeline}");
+                fork(&cell::<String>(&replication.row(&sql).await?, 1)?, *known)
+            }
+        };
+        if shared < Some(read) {
+            let message = "the server's log lacks changes that were already read: it was replaced, restored or failed over";
+            return Err(Error::new(Code::SourceReset, message));
+        }
+        self.server = Some((system, timeline));
+        Ok(())
+    }
+}
+
+/// Where a timeline ended, according to a history file; none if it is not an ancestor.
+fn fork(history: &str, timeline: u32) -> Option<Lsn> {
+    history.lines().find_map(|line| {
+        let mut words = line.split_whitespace();
+        (words.next()?.parse() == Ok(timeline)).then(|| words.next()?.parse().ok())?
+    })
+}

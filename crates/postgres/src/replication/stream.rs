@@ -1,0 +1,349 @@
+//! Receives the stream in the background and spools it to disk, so that a transaction may exceed memory.
+
+use std::fs::File;
+use std::io::{BufReader, BufWriter, Read, Seek, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::BufMut;
+use tidegate_change::{Code, Error, Result};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+
+use super::pgoutput::{self, Message};
+use crate::wire::{self, Connection, Fields, SILENCE_MAX, literal, malformed, server_error};
+use crate::{Address, Lsn, Slot};
+
+const SPOOL_BYTES_MAX: u64 = 256 << 20;
+/// Status updates keep `wal_sender_timeout` from ending the stream while nothing is read.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whole transactions, as `pgoutput` messages in a temporary file.
+#[derive(Debug, Default)]
+pub struct Spool {
+    file: Option<BufWriter<File>>,
+    bytes: u64,
+    messages: u64,
+    /// It has every transaction that committed from `start` up to, but not at, `end`.
+    pub start: Lsn,
+    /// Where the next spool starts.
+    pub end: Lsn,
+    /// The ids of its transactions.
+    pub xids: Vec<u32>,
+    /// When the first and the last of them committed, in milliseconds.
+    pub times_ms: Option<(i64, i64)>,
+    /// Whether it describes a table, as it does before the first change after any DDL.
+    pub has_relations: bool,
+    /// Whether it reached its size limit.
+    pub is_full: bool,
+}
+
+fn spool_error(error: std::io::Error) -> Error {
+    Error::io("the spool of the replication stream", error)
+}
+
+impl Spool {
+    pub(crate) fn at(position: Lsn) -> Self {
+        Self {
+            start: position,
+            end: position,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn push(&mut self, message: &[u8], directory: &Path) -> Result<()> {
+        let file = match &mut self.file {
+            Some(file) => file,
+            None => {
+                let file = tempfile::tempfile_in(directory).map_err(spool_error)?;
+                self.file.insert(BufWriter::with_capacity(256 << 10, file))
+            }
+        };
+        self.bytes += message.len() as u64;
+        self.messages += 1;
+        file.write_all(&(message.len() as u32).to_be_bytes())
+            .and_then(|()| file.write_all(message))
+            .map_err(spool_error)
+    }
+
+    /// Reads the messages back, once.
+    pub(crate) fn replay(
+        &mut self,
+        mut visit: impl FnMut(Message<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let Some(file) = self.file.take() else {
+            return Ok(());
+        };
+        let mut file = file.into_inner().map_err(|e| spool_error(e.into_error()))?;
+        file.rewind().map_err(spool_error)?;
+        let mut file = BufReader::with_capacity(256 << 10, file);
+        let (mut length, mut message) = ([0; 4], Vec::new());
+        for _ in 0..self.messages {
+            file.read_exact(&mut length).map_err(spool_error)?;
+            message.resize(u32::from_be_bytes(length) as usize, 0);
+            file.read_exact(&mut message).map_err(spool_error)?;
+            visit(pgoutput::parse(&message)?)?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug)]
+enum Request {
+    Cut(oneshot::Sender<Spool>),
+    Confirm(Lsn),
+    Close,
+}
+
+/// An open replication stream. Dropping it closes the connection.
+#[derive(Debug)]
+pub struct Stream {
+    requests: mpsc::UnboundedSender<Request>,
+    /// How far the spool reaches, and whether it is full.
+    progress: watch::Receiver<(Lsn, bool)>,
+    task: JoinSet<Result<()>>,
+    /// Where the next spool starts.
+    pub position: Lsn,
+}
+
+impl Stream {
+    /// Checks that the server's log continues the one that was `read` so far, before a slot on it is trusted.
+    ///
+    /// # Errors
+    /// `SOURCE_RESET`, or an error of the connection.
+    pub async fn connect(address: &Address, slot: &mut Slot, read: Lsn) -> Result<Connection> {
+        let mut connection = Connection::open_replication(address).await?;
+        slot.identify(&mut connection, read).await?;
+        Ok(connection)
+    }
+
+    /// Starts at `position`, on a connection from [`Self::connect`]. A spool is full at `changes_max` changes.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if another session keeps the slot, or an error of the connection.
+    pub async fn start(
+        mut connection: Connection,
+        slot: &Slot,
+        position: Lsn,
+        directory: PathBuf,
+        changes_max: usize,
+    ) -> Result<Self> {
+        let name = &slot.name;
+        // The session of a process that has just ended may still hold the slot.
+        let busy = format!(
+            "SELECT 1 FROM pg_replication_slots WHERE active AND slot_name = {}",
+            literal(name)
+        );
+        for _ in 0..50 {
+            if connection.query(&busy).await?.is_empty() {
+                break;
+            }
+            wire::sleep(Duration::from_millis(100)).await;
+        }
+        let publications = literal(&slot.publications().join(","));
+        let sql = format!(
+            "START_REPLICATION SLOT {name} LOGICAL {position} (proto_version '1', publication_names {publications})"
+        );
+        connection.start(&sql).await?;
+        loop {
+            match connection.receive().await? {
+                (b'W', _) => break,
+                (b'E', body) => return Err(server_error(&body)),
+                _ => {}
+            }
+        }
+        let (requests, inbox) = mpsc::unbounded_channel();
+        let (publisher, progress) = watch::channel((position, false));
+        let receiver = Receiver {
+            connection,
+            directory,
+            spool: Spool::at(position),
+            changes_left: changes_max,
+            changes_max,
+            is_in_transaction: false,
+            cut: None,
+        };
+        let mut task = JoinSet::new();
+        task.spawn(receiver.run(inbox, publisher));
+        Ok(Self {
+            requests,
+            progress,
+            task,
+            position,
+        })
+    }
+
+    /// Waits until the spool is full, has reached `until`, or the stream has failed.
+    pub async fn ready(&mut self, until: Option<Lsn>) {
+        let is_ready =
+            |(end, is_full): &(Lsn, bool)| *is_full || until.is_some_and(|at| *end >= at);
+        // The next cut reports a failure.
+        let _ = self.progress.wait_for(is_ready).await;
+    }
+
+    /// Takes what has arrived, after waiting for the end of the current transaction.
+    ///
+    /// # Errors
+    /// Whatever ended the stream.
+    pub async fn cut(&mut self) -> Result<Spool> {
+        let (sender, reply) = oneshot::channel();
+        if self.requests.send(Request::Cut(sender)).is_ok()
+            && let Ok(spool) = reply.await
+        {
+            self.position = spool.end;
+            return Ok(spool);
+        }
+        self.ended().await?;
+        Err(ended())
+    }
+
+    /// Lets the server remove the log before a position.
+    pub fn confirm(&self, position: Lsn) {
+        // The next cut reports a failure.
+        let _ = self.requests.send(Request::Confirm(position));
+    }
+
+    /// Waits until the server has the last confirmation, and has released the slot.
+    ///
+    /// # Errors
+    /// Whatever ended the stream before.
+    pub async fn close(&mut self) -> Result<()> {
+        // If the task has ended, its result says why.
+        let _ = self.requests.send(Request::Close);
+        self.ended().await
+    }
+
+    async fn ended(&mut self) -> Result<()> {
+        let joined = self.task.join_next().await.ok_or_else(ended)?;
+        joined.map_err(|e| Error::internal("the replication stream panicked").with_source(e))?
+    }
+}
+
+fn ended() -> Error {
+    Error::new(Code::Unavailable, "PostgreSQL ended the replication stream")
+}
+
+struct Receiver {
+    connection: Connection,
+    directory: PathBuf,
+    spool: Spool,
+    changes_left: usize,
+    changes_max: usize,
+    is_in_transaction: bool,
+    cut: Option<oneshot::Sender<Spool>>,
+}
+
+impl Receiver {
+    async fn run(
+        mut self,
+        mut inbox: mpsc::UnboundedReceiver<Request>,
+        progress: watch::Sender<(Lsn, bool)>,
+    ) -> Result<()> {
+        let mut tick = Box::pin(wire::sleep(Duration::ZERO));
+        let mut silence = Duration::ZERO;
+        loop {
+            self.drain(&progress).await?;
+            tokio::select! {
+                request = inbox.recv() => match request {
+                    Some(Request::Cut(reply)) => self.cut = Some(reply),
+                    Some(Request::Confirm(position)) => self.report(position, false).await?,
+                    Some(Request::Close) | None => break,
+                },
+                () = &mut tick => {
+                    tick = Box::pin(wire::sleep(STATUS_INTERVAL));
+                    silence += STATUS_INTERVAL * u32::from(!self.spool.is_full);
+                    if silence > SILENCE_MAX {
+                        return Err(Error::new(Code::TimedOut, "the replication stream has stalled"));
+                    }
+                    self.report(Lsn::default(), !self.spool.is_full).await?;
+                }
+                filled = self.connection.fill(), if !self.spool.is_full => {
+                    filled?;
+                    silence = Duration::ZERO;
+                }
+            }
+        }
+        self.connection.close().await;
+        Ok(())
+    }
+
+    /// Spools the messages that have arrived, and answers a cut at the first transaction boundary.
+    async fn drain(&mut self, progress: &watch::Sender<(Lsn, bool)>) -> Result<()> {
+        loop {
+            if let Some(reply) = self.cut.take_if(|_| !self.is_in_transaction) {
+                let next = Spool::at(self.spool.end);
+                self.changes_left = self.changes_max;
+                progress.send_replace((next.end, false));
+                // A caller that gave up is about to drop the stream.
+                let _ = reply.send(std::mem::replace(&mut self.spool, next));
+            }
+            if self.spool.is_full {
+                break;
+            }
+            match self.connection.buffered()? {
+                Some((b'd', body)) => {
+                    if self.accept(&body)? {
+                        self.report(Lsn::default(), false).await?;
+                    }
+                }
+                Some((b'E', body)) => return Err(server_error(&body)),
+                Some((b'c' | b'C', _)) => return Err(ended()),
+                Some(_) => {}
+                None => break,
+            }
+        }
+        progress.send_replace((self.spool.end, self.spool.is_full));
+        Ok(())
+    }
+
+    /// Handles one message of the stream. Returns whether the server asks for a status update.
+    fn accept(&mut self, body: &[u8]) -> Result<bool> {
+        let (spool, mut fields) = (&mut self.spool, Fields(body));
+        let (kind, position, _) = (fields.u8()?, Lsn(fields.i64()?), fields.i64()?);
+        match kind {
+            b'k' if self.is_in_transaction => return Ok(fields.u8()? == 1),
+            b'k' => {
+                spool.end = spool.end.max(position);
+                return Ok(fields.u8()? == 1);
+            }
+            b'w' => drop(fields.i64()?),
+            _ => return Err(malformed("replication message")),
+        }
+        match (fields.0.first(), self.is_in_transaction) {
+            (Some(b'B'), false) | (Some(b'C'), true) => {}
+            (Some(b'B'), true) | (_, false) => return Err(malformed("transaction")),
+            (tag, true) => {
+                spool.has_relations |= tag == Some(&b'R');
+                self.changes_left = self.changes_left.saturating_sub(1);
+                return spool.push(fields.0, &self.directory).map(|()| false);
+            }
+        }
+        self.is_in_transaction = !self.is_in_transaction;
+        match pgoutput::parse(fields.0)? {
+            Message::Begin(transaction) => {
+                let time_ms = transaction.time_micros / 1000;
+                spool.times_ms.get_or_insert((time_ms, time_ms)).1 = time_ms;
+                spool.xids.push(transaction.xid);
+                spool.push(fields.0, &self.directory)?;
+            }
+            Message::Commit(end) => {
+                spool.end = spool.end.max(end);
+                spool.is_full = self.changes_left == 0 || spool.bytes >= SPOOL_BYTES_MAX;
+            }
+            _ => return Err(malformed("transaction")),
+        }
+        Ok(false)
+    }
+
+    /// Sends the received, flushed and applied positions. Routine updates confirm zero, which the server ignores.
+    /// A server that shuts down then waits only until everything is received, not until it is committed.
+    async fn report(&mut self, confirmed: Lsn, wants_reply: bool) -> Result<()> {
+        let mut status = vec![b'r'];
+        for position in [self.spool.end, confirmed, confirmed] {
+            status.put_i64(position.0);
+        }
+        status.put_i64(0);
+        status.put_u8(wants_reply.into());
+        self.connection.send(b'd', &status).await
+    }
+}

@@ -1,0 +1,322 @@
+//! Translates a spool into the events of each target table.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use tidegate_change::source::SourceOperation;
+use tidegate_change::{Code, Error, Result};
+
+use super::events::{EventFile, Staged, Stamp};
+use super::lookup::{self, Move};
+use super::multiset::{self, Multiset};
+use crate::catalog::ddl::{Origin, bind};
+use crate::replication::pgoutput::{Cell, Message, Relation, Transaction};
+use crate::wire::{Connection, malformed};
+use crate::{Former, Identity, Lsn, Shape, Snapshot, Spool, Table, await_visible};
+
+/// Most bytes of key changes that wait for a lookup in one batch.
+const MOVED_BYTES_MAX: usize = 32 << 20;
+
+/// The latest `Relation` message of each table. The server sends it once per connection, and again after DDL.
+#[derive(Debug, Default)]
+pub struct Relations(HashMap<u32, Relation>);
+
+/// Which changes a target table gets.
+#[derive(Clone, Debug)]
+pub struct Route {
+    /// The source table, as of a time after the spool's end.
+    pub shape: Shape,
+    /// Its earlier columns.
+    pub former: Option<Former>,
+    /// The first member of the events' sequence.
+    pub epoch: i64,
+    /// The table already has the transactions that committed before this.
+    pub from: Lsn,
+    /// The snapshot of an exact copy, whose transactions are skipped.
+    pub snapshot: Option<Snapshot>,
+    /// From here on, the table has all values of every row, so a key change can inherit them. None during a copy.
+    pub complete: Option<Lsn>,
+}
+
+/// One table's share of a spool.
+#[derive(Debug)]
+pub struct Changes {
+    route: Route,
+    keys: Vec<usize>,
+    /// The number of columns in the stream's rows, and the origin of each of ours.
+    binding: Option<(usize, Vec<Origin>)>,
+    pub(super) file: EventFile,
+    pub(super) moves: Vec<Move>,
+    moved_bytes: usize,
+    multiset: Multiset,
+    /// Why the table must be copied again instead.
+    pub doubt: Option<String>,
+}
+
+/// Returns the changes of each route, in order.
+///
+/// # Errors
+/// `INVALID_RECORD` for malformed messages, or `IO`.
+pub fn translate(
+    spool: &mut Spool,
+    relations: &mut Relations,
+    routes: Vec<Route>,
+    directory: &Path,
+) -> Result<Vec<Changes>> {
+    let mut targets: HashMap<u32, Vec<usize>> = HashMap::new();
+    let mut all = Vec::new();
+    for route in routes {
+        targets.entry(route.shape.oid).or_default().push(all.len());
+        all.push(Changes::new(route, directory));
+    }
+    let (mut transaction, mut ordinal) = (Transaction::default(), 0);
+    spool.replay(|message| {
+        let oids = match &message {
+            Message::Begin(begun) => {
+                (transaction, ordinal) = (*begun, 0);
+                return Ok(());
+            }
+            Message::Relation(oid, relation) => {
+                relations.0.insert(*oid, relation.clone());
+                std::slice::from_ref(oid)
+            }
+            // Only changes are counted, because the other messages vary between deliveries.
+            Message::Change { oid, .. } => {
+                ordinal += 1;
+                std::slice::from_ref(oid)
+            }
+            Message::Truncate(oids) => {
+                ordinal += 1;
+                oids.as_slice()
+            }
+            Message::Commit(_) | Message::Other => return Ok(()),
+        };
+        let stamp = Stamp {
+            lsn: transaction.commit,
+            ordinal,
+            time_micros: transaction.time_micros,
+            xid: Some(transaction.xid),
+        };
+        for index in oids.iter().filter_map(|oid| targets.get(oid)).flatten() {
+            if let Some(changes) = all.get_mut(*index) {
+                changes.accept(&message, stamp, relations)?;
+            }
+        }
+        Ok(())
+    })?;
+    for changes in &mut all {
+        if changes.multiset.has_overflowed && changes.multiset.open > 0 {
+            changes.doubt = Some("it has no key, and a batch changed too many rows".to_owned());
+        }
+    }
+    Ok(all)
+}
+
+fn project<'a>(origins: &'a [Origin], row: &[Cell<'a>]) -> Vec<Cell<'a>> {
+    let cell = |origin: &'a Origin| match origin {
+        Origin::Position(at) => row.get(*at).copied().unwrap_or(Cell::Null),
+        Origin::Fill(text) => Cell::of(text.as_deref()),
+    };
+    origins.iter().map(cell).collect()
+}
+
+impl Changes {
+    fn new(route: Route, directory: &Path) -> Self {
+        Self {
+            keys: route.shape.key_positions(),
+            binding: None,
+            file: EventFile::new(&route.shape, route.epoch, directory),
+            route,
+            moves: Vec::new(),
+            moved_bytes: 0,
+            multiset: Multiset::default(),
+            doubt: None,
+        }
+    }
+
+    fn accept(&mut self, message: &Message<'_>, stamp: Stamp, relations: &Relations) -> Result<()> {
+        let route = &self.route;
+        let snapshot = route.snapshot.as_ref().zip(stamp.xid);
+        let is_copied = snapshot.is_some_and(|(snapshot, xid)| snapshot.sees(xid));
+        match message {
+            Message::Relation(..) => self.binding = None,
+            _ if stamp.lsn < route.from || is_copied || self.doubt.is_some() => {}
+            Message::Truncate(_) => {
+                self.multiset = Multiset::default();
+                self.multiset.is_truncated = true;
+                self.file
+                    .push(SourceOperation::Truncate, stamp, &[], None)?;
+            }
+            Message::Change {
+                oid,
+                old,
+                new,
+                is_update,
+            } => {
+                let Some((count, origins)) = self.take_binding(*oid, relations)? else {
+                    self.doubt =
+                        Some("its columns changed in a way that the log does not explain".into());
+                    return Ok(());
+                };
+                if old.iter().chain(new).any(|row| row.len() != count) {
+                    return Err(malformed("number of columns"));
+                }
+                let [old, new] = [old, new].map(|row| Some(project(&origins, row.as_ref()?)));
+                self.change(stamp, old.as_deref(), new, *is_update)?;
+                self.binding = Some((count, origins));
+            }
+            Message::Begin(_) | Message::Commit(_) | Message::Other => {}
+        }
+        Ok(())
+    }
+
+    fn take_binding(
+        &mut self,
+        oid: u32,
+        relations: &Relations,
+    ) -> Result<Option<(usize, Vec<Origin>)>> {
+        if self.binding.is_some() {
+            return Ok(self.binding.take());
+        }
+        let relation = relations.0.get(&oid);
+        let relation = relation.ok_or_else(|| malformed("change of an unknown table"))?;
+        let origins = bind(&self.route.shape, self.route.former.as_ref(), relation);
+        Ok(origins.map(|origins| (relation.columns.len(), origins)))
+    }
+
+    fn change<'a>(
+        &mut self,
+        stamp: Stamp,
+        old: Option<&[Cell<'a>]>,
+        mut new: Option<Vec<Cell<'a>>>,
+        is_update: bool,
+    ) -> Result<()> {
+        // An unchanged value is never NULL, so a NULL in the old row means that it was not logged.
+        for (cell, before) in new.iter_mut().flatten().zip(old.into_iter().flatten()) {
+            if *cell == Cell::Unchanged && before.text().is_some() {
+                *cell = *before;
+            }
+        }
+        let operation = match is_update {
+            true => SourceOperation::Update,
+            false => SourceOperation::Upsert,
+        };
+        let is_keyed = self.route.shape.has_key();
+        let is_identified = |row: &[Cell<'_>]| match is_keyed {
+            true => (self.keys.iter()).all(|at| matches!(row.get(*at), Some(Cell::Text(_)))),
+            false => !row.contains(&Cell::Unchanged),
+        };
+        if !old.into_iter().chain(new.as_deref()).all(is_identified)
+            || (!is_keyed && is_update && old.is_none())
+        {
+            self.doubt = Some("a change in the log does not identify its row".to_owned());
+            return Ok(());
+        }
+        match is_keyed {
+            true => self.change_keyed(operation, stamp, old, new.as_deref()),
+            false => self.change_keyless(operation, stamp, old, new),
+        }
+    }
+
+    fn change_keyed(
+        &mut self,
+        operation: SourceOperation,
+        stamp: Stamp,
+        old: Option<&[Cell<'_>]>,
+        new: Option<&[Cell<'_>]>,
+    ) -> Result<()> {
+        let has_left = |old: &&[Cell<'_>]| {
+            new.is_none_or(|new| self.keys.iter().any(|at| old.get(*at) != new.get(*at)))
+        };
+        let old = old.filter(has_left);
+        if let Some(old) = old {
+            self.file.delete(stamp, old)?;
+        }
+        let Some(new) = new else { return Ok(()) };
+        let old = old.filter(|_| new.contains(&Cell::Unchanged));
+        if old.is_none() || self.route.complete.is_some_and(|at| stamp.lsn >= at) {
+            return self.file.push(operation, stamp, new, old);
+        }
+        let sizes = new.iter().map(|cell| cell.text().map_or(0, str::len) + 32);
+        self.moved_bytes += sizes.sum::<usize>();
+        self.moves.push(Move::new(stamp, new));
+        if self.moved_bytes > MOVED_BYTES_MAX {
+            self.doubt = Some("too many keys changed while it was copied".to_owned());
+        }
+        Ok(())
+    }
+
+    fn change_keyless(
+        &mut self,
+        operation: SourceOperation,
+        stamp: Stamp,
+        old: Option<&[Cell<'_>]>,
+        new: Option<Vec<Cell<'_>>>,
+    ) -> Result<()> {
+        if let Some(old) = old {
+            self.multiset.delete(multiset::hash(old), stamp);
+        }
+        let Some(new) = new else { return Ok(()) };
+        let hash = multiset::hash(&new);
+        if self.route.shape.identity == Identity::Full {
+            self.multiset.insert(hash, stamp);
+        }
+        let id = multiset::row_id(hash, stamp.lsn, stamp.ordinal);
+        let mut row: Vec<Cell<'_>> = new;
+        row.push(Cell::Text(&id));
+        self.file.push(operation, stamp, &row, None)
+    }
+
+    /// Whether key changes wait for [`Self::look_up`].
+    #[must_use]
+    pub fn needs_lookup(&self) -> bool {
+        !self.moves.is_empty()
+    }
+
+    /// Reads the values that key changes lack from the database.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if their transactions are not visible yet, or an error of the connection.
+    pub async fn look_up(&mut self, connection: &mut Connection, table: &Table) -> Result<()> {
+        let moves = std::mem::take(&mut self.moves);
+        let mut xids = moves.iter().filter_map(|own| own.stamp.xid).collect();
+        if !await_visible(connection, &mut xids).await? {
+            let message = "a committed transaction is not visible to queries yet";
+            return Err(Error::new(Code::Unavailable, message)
+                .with_hint("check the database's synchronous standbys"));
+        }
+        lookup::complete(connection, table, &moves, &mut self.file).await
+    }
+
+    /// Whether deletes without a key wait for [`Self::offer`].
+    #[must_use]
+    pub fn needs_rows(&self) -> bool {
+        self.multiset.open > 0 && !self.multiset.is_truncated
+    }
+
+    /// Deletes the row with this id, if a delete has its values. Offer each row of the target table.
+    ///
+    /// # Errors
+    /// `IO`.
+    pub fn offer(&mut self, id: &str) -> Result<()> {
+        let Some(stamp) = self.multiset.claim(id) else {
+            return Ok(());
+        };
+        let mut row = vec![Cell::Null; self.route.shape.columns.len()];
+        row.push(Cell::Text(id));
+        self.file.delete(stamp, &row)
+    }
+
+    /// The events, and the number of deletes that found no row.
+    ///
+    /// # Errors
+    /// `IO`.
+    pub fn finish(mut self) -> Result<(Option<Staged>, usize)> {
+        if self.multiset.open > 0 {
+            for id in self.multiset.take_inserts() {
+                self.offer(&id)?;
+            }
+        }
+        Ok((self.file.finish()?, self.multiset.open))
+    }
+}

@@ -1,0 +1,220 @@
+//! A connection that runs simple queries, `COPY` and replication commands.
+
+mod address;
+mod fields;
+mod startup;
+mod tls;
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use serde::de::DeserializeOwned;
+use tidegate_change::{Code, Error, Result};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+pub use address::Address;
+pub(crate) use fields::{Fields, utf8};
+pub(crate) use postgres_protocol::escape::{
+    escape_identifier as identifier, escape_literal as literal,
+};
+
+/// PostgreSQL allocates at most this much for one message.
+const MESSAGE_BYTES_MAX: usize = 1 << 30;
+const READ_BYTES: usize = 256 << 10;
+/// A server that sends nothing for this long is taken for unreachable.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(10 * 60);
+
+trait Socket: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Socket for T {}
+
+/// The cells of a result row, as text.
+pub(crate) type Row = Vec<Option<String>>;
+
+/// An authenticated connection.
+pub struct Connection {
+    socket: Box<dyn Socket>,
+    input: BytesMut,
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection").finish_non_exhaustive()
+    }
+}
+
+pub(crate) fn malformed(what: &str) -> Error {
+    Error::new(
+        Code::InvalidRecord,
+        format!("PostgreSQL sent an invalid {what}"),
+    )
+}
+
+fn broken(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    Error::new(Code::Unavailable, "the connection to PostgreSQL failed").with_source(error)
+}
+
+/// The error in an `ErrorResponse`. Its detail is left out, because it may quote a row.
+pub(crate) fn server_error(body: &[u8]) -> Error {
+    let (mut state, mut message) = (Default::default(), Default::default());
+    for field in body.split(|byte| *byte == 0) {
+        match field.split_first() {
+            Some((b'C', text)) => state = String::from_utf8_lossy(text),
+            Some((b'M', text)) => message = String::from_utf8_lossy(text),
+            _ => {}
+        }
+    }
+    let code = match &*state {
+        "28000" | "28P01" | "42501" => Code::PermissionDenied,
+        "3D000" => Code::NotFound,
+        _ => Code::Unavailable,
+    };
+    Error::new(code, format!("PostgreSQL: {message} (SQLSTATE {state})"))
+}
+
+#[expect(clippy::disallowed_methods, reason = "network timeouts use real time")]
+pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::time::timeout(limit, work).await.map_err(|_| {
+        let message = format!("PostgreSQL did not respond within {} s", limit.as_secs());
+        Error::new(Code::TimedOut, message)
+    })?
+}
+
+#[expect(clippy::disallowed_methods, reason = "polling a server uses real time")]
+pub(crate) async fn sleep(duration: Duration) {
+    tokio::time::sleep(duration).await;
+}
+
+/// Parses a cell that is not NULL.
+pub(crate) fn cell<T: FromStr>(row: &Row, position: usize) -> Result<T> {
+    let text = row.get(position).and_then(Option::as_deref);
+    let value = text.and_then(|text| text.parse().ok());
+    value.ok_or_else(|| malformed("query result"))
+}
+
+impl Connection {
+    /// Connects for SQL.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE`, `TIMED_OUT`, `PERMISSION_DENIED`, or `INVALID_SPEC` if a password is needed.
+    pub async fn open(address: &Address) -> Result<Self> {
+        startup::connect(address, ("lock_timeout", "5s")).await
+    }
+
+    pub(crate) async fn open_replication(address: &Address) -> Result<Self> {
+        startup::connect(address, ("replication", "database")).await
+    }
+
+    async fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        self.socket.write_all(bytes).await.map_err(broken)?;
+        self.socket.flush().await.map_err(broken)
+    }
+
+    pub(crate) async fn send(&mut self, tag: u8, body: &[u8]) -> Result<()> {
+        let length = u32::try_from(body.len() + 4)
+            .map_err(|_| Error::internal("a message to PostgreSQL is too long"))?;
+        let mut message = vec![tag];
+        message.put_u32(length);
+        message.put_slice(body);
+        self.write(&message).await
+    }
+
+    /// The next message, if all of it has arrived.
+    pub(crate) fn buffered(&mut self) -> Result<Option<(u8, Bytes)>> {
+        let Some(header) = self.input.get(..5) else {
+            return Ok(None);
+        };
+        let mut header = Fields(header);
+        let (tag, length) = (header.u8()?, header.u32()? as usize);
+        if !(4..=MESSAGE_BYTES_MAX).contains(&length) {
+            return Err(malformed("message length"));
+        }
+        if self.input.len() <= length {
+            return Ok(None);
+        }
+        self.input.advance(5);
+        Ok(Some((tag, self.input.split_to(length - 4).freeze())))
+    }
+
+    /// Waits for more input. Cancelling it loses nothing.
+    pub(crate) async fn fill(&mut self) -> Result<()> {
+        if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
+            self.input.reserve(READ_BYTES);
+        }
+        match self.socket.read_buf(&mut self.input).await {
+            Ok(0) => Err(broken("the server closed it")),
+            read => read.map(drop).map_err(broken),
+        }
+    }
+
+    pub(crate) async fn receive(&mut self) -> Result<(u8, Bytes)> {
+        loop {
+            match self.buffered()? {
+                Some(message) => return Ok(message),
+                None => within(SILENCE_MAX, self.fill()).await?,
+            }
+        }
+    }
+
+    /// Sends statements without reading their results.
+    pub(crate) async fn start(&mut self, sql: &str) -> Result<()> {
+        self.send(b'Q', &[sql.as_bytes(), &[0]].concat()).await
+    }
+
+    /// Runs statements, as one transaction unless they begin their own, and returns the rows of all.
+    pub(crate) async fn query(&mut self, sql: &str) -> Result<Vec<Row>> {
+        self.start(sql).await?;
+        let (mut rows, mut error) = (Vec::new(), None);
+        loop {
+            let (tag, body) = match self.receive().await {
+                Ok(message) => message,
+                // A fatal error precedes the end of the connection, and explains it.
+                Err(closed) => return Err(error.unwrap_or(closed)),
+            };
+            match tag {
+                b'D' => {
+                    let mut fields = Fields(&body);
+                    let cells = (0..fields.u16()?).map(|_| Ok(fields.text()?.map(str::to_owned)));
+                    rows.push(cells.collect::<Result<_>>()?);
+                }
+                b'E' => error = Some(server_error(&body)),
+                b'Z' => return error.map_or(Ok(rows), Err),
+                _ => {}
+            }
+        }
+    }
+
+    pub(crate) async fn row(&mut self, sql: &str) -> Result<Row> {
+        let row = self.query(sql).await?.pop();
+        row.ok_or_else(|| malformed("query result"))
+    }
+
+    /// The rows of a `SELECT`, with its columns as fields.
+    pub(crate) async fn objects<T: DeserializeOwned>(&mut self, select: &str) -> Result<Vec<T>> {
+        let sql = format!("SELECT row_to_json(result) FROM ({select}) result");
+        let parse = |row: &Row| {
+            serde_json::from_str(&cell::<String>(row, 0)?)
+                .map_err(|e| malformed("query result").with_source(e))
+        };
+        self.query(&sql).await?.iter().map(parse).collect()
+    }
+
+    /// Whether it still runs queries.
+    pub async fn is_usable(&mut self) -> bool {
+        self.query("").await.is_ok()
+    }
+
+    /// Ends the session, and waits until the server has processed all earlier messages.
+    pub async fn close(mut self) {
+        let closing = async {
+            self.send(b'X', &[]).await?;
+            while self.fill().await.is_ok() {
+                self.input.clear();
+            }
+            Ok(())
+        };
+        // If this fails, dropping the socket ends the session.
+        let _ = within(Duration::from_secs(10), closing).await;
+    }
+}
