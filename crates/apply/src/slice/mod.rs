@@ -1,11 +1,13 @@
 //! What all table modes share when they merge one slice of a batch.
 //!
+//! - `matches`: the unchanged rows of a snapshot;
 //! - `merge`: groups, finds and resolves the events of a table without history;
 //! - `output`: writes the result;
 //! - `report`: the rejects, the watermark and an example of a tie.
 //!
 //! `history` and `snapshot` build on this module, and `merging::dispatch` chooses among the three.
 
+mod matches;
 mod merge;
 mod output;
 mod report;
@@ -18,6 +20,7 @@ use tidegate_change::source::InvalidEvent;
 use tidegate_merge::history::HistoryRules;
 use tidegate_merge::{MergeRules, Merged, Revisions};
 
+pub(crate) use self::matches::Matches;
 pub(crate) use self::merge::{merge_slice, merge_whole, places_of};
 pub(crate) use self::output::{write, write_together};
 pub(crate) use self::report::{accepted_max, rejects_of, tie_example};
@@ -25,7 +28,6 @@ use crate::events::partition::Slice;
 use crate::limits::Limits;
 use crate::lookup::Found;
 use crate::plan::Numbers;
-use crate::snapshot::known_rows::Matches;
 use crate::table::TableView;
 use crate::writing::open_files::OpenFiles;
 use crate::writing::slice_output::Output;
