@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectStore;
 use object_store::path::Path;
 use tidegate_change::{Code, Error, Result, TableVersion};
@@ -13,8 +14,8 @@ use super::hold::Hold;
 
 /// Digits of a version in the names of the log's files.
 const VERSION_DIGITS: usize = 20;
-/// A table with more objects than this is deleted in bulk, in about this many rounds.
-const ROUNDS: usize = 1_000;
+/// A bulk request deletes one more object for each this many that are already deleted.
+const FILES_PER_GROWTH: usize = 100;
 /// Objects of one bulk request to S3.
 pub(super) const FILES_AT_ONCE_MAX: usize = 1_000;
 /// Commits that are read concurrently.
@@ -22,7 +23,7 @@ pub(super) const CONCURRENT_READS: usize = 32;
 
 /// When an object goes. Files that only the log tells of go before it, so that a removal that was
 /// interrupted still finds them; then the log, after which the rest is no table to anybody.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     NamedByLog,
     Log,
@@ -35,44 +36,113 @@ enum Stage {
 /// What the store says, or `FENCED` once others do it; what is left is found by another call.
 pub(super) async fn delete_table(log: &DeltaLog, mut hold: Hold<'_>) -> Result<()> {
     let root = log.root();
-    let failed = |e: object_store::Error| {
-        Error::new(Code::Io, format!("failed to delete {}", root.path())).with_source(e)
-    };
     // ORDER: once the staged files are deleted, no checkpoint can be moved into the log (`checkpoint`).
-    let staging = root.location(names::STAGED_DIRECTORY)?;
-    let unpublished: Vec<_> = root
-        .store()
-        .list(Some(&staging))
-        .try_collect()
-        .await
-        .map_err(failed)?;
-    for object in unpublished {
+    let mut unpublished = list(log, &root.location(names::STAGED_DIRECTORY)?);
+    while let Some(key) = unpublished.try_next().await? {
         hold.check().await?;
-        if let Some(path) = below(root.path(), &object.location) {
+        if let Some(path) = below(root.path(), &key) {
             root.delete(path).await?;
         }
     }
     let named = named_files(log).await;
-    let objects = root.store().list(Some(root.path()));
-    let keys: Vec<_> = objects
-        .map_ok(|object| object.location)
-        .try_collect()
-        .await
-        .map_err(failed)?;
-    let mut staged: Vec<(Stage, Path)> = keys
-        .into_iter()
-        .filter_map(|key| Some((stage_of(below(root.path(), &key)?, &named)?, key)))
-        .collect();
-    // The newest commits first: what is left of a log is never taken for a whole one.
-    staged.sort_by(|(a, left), (b, right)| (a, right).cmp(&(b, left)));
-    let at_once = (staged.len() / ROUNDS).clamp(1, FILES_AT_ONCE_MAX);
-    for stage in staged.chunk_by(|(a, _), (b, _)| a == b) {
-        for some in stage.chunks(at_once) {
-            hold.check().await?;
-            delete_all(log, some.iter().map(|(_, key)| key.clone()).collect()).await?;
-        }
+    let mut deletion = Deletion {
+        log,
+        hold,
+        named: &named,
+        keys: Vec::new(),
+        deleted_count: 0,
+    };
+    if !named.is_empty() {
+        deletion.delete_listed(Stage::NamedByLog).await?;
     }
-    Ok(())
+    deletion.delete_log().await?;
+    deletion.delete_listed(Stage::Own).await
+}
+
+/// Deletes objects while they are listed, so that their names are never all in memory.
+struct Deletion<'a> {
+    log: &'a DeltaLog,
+    hold: Hold<'a>,
+    named: &'a BTreeSet<String>,
+    /// The next bulk request.
+    keys: Vec<Path>,
+    deleted_count: usize,
+}
+
+impl Deletion<'_> {
+    fn stage_of(&self, key: &Path) -> Option<Stage> {
+        stage_of(below(self.log.root().path(), key)?, self.named)
+    }
+
+    async fn delete_listed(&mut self, stage: Stage) -> Result<()> {
+        let mut keys = list(self.log, self.log.root().path());
+        while let Some(key) = keys.try_next().await? {
+            if self.stage_of(&key) == Some(stage) {
+                self.push(key).await?;
+            }
+        }
+        self.flush().await
+    }
+
+    /// The latest versions first, so that what is left of a log is never taken for a whole one. Commits are
+    /// remembered by their version alone.
+    async fn delete_log(&mut self) -> Result<()> {
+        let root = self.log.root();
+        let (mut commits, mut others) = (Vec::new(), Vec::new());
+        let mut keys = list(self.log, &root.location(names::LOG_DIRECTORY)?);
+        while let Some(key) = keys.try_next().await? {
+            match below(root.path(), &key).and_then(commit_version) {
+                Some(version) => commits.push(version),
+                None if self.stage_of(&key) == Some(Stage::Log) => others.push(key),
+                None => {}
+            }
+        }
+        commits.sort_unstable();
+        others.sort_unstable();
+        while let Some(version) = commits.pop() {
+            let commit = root.location(&names::commit(version))?;
+            while let Some(later) = others.pop_if(|other| *other > commit) {
+                self.push(later).await?;
+            }
+            self.push(commit).await?;
+        }
+        while let Some(earlier) = others.pop() {
+            self.push(earlier).await?;
+        }
+        self.flush().await
+    }
+
+    async fn push(&mut self, key: Path) -> Result<()> {
+        self.keys.push(key);
+        if self.keys.len() < (self.deleted_count / FILES_PER_GROWTH).min(FILES_AT_ONCE_MAX) {
+            return Ok(());
+        }
+        self.flush().await
+    }
+
+    async fn flush(&mut self) -> Result<()> {
+        if self.keys.is_empty() {
+            return Ok(());
+        }
+        self.hold.check().await?;
+        self.deleted_count += self.keys.len();
+        delete_all(self.log, std::mem::take(&mut self.keys)).await
+    }
+}
+
+fn list(log: &DeltaLog, directory: &Path) -> BoxStream<'static, Result<Path>> {
+    let message = format!("failed to delete {}", log.root().path());
+    let objects = log.root().store().list(Some(directory));
+    let keys = objects.map_ok(|object| object.location);
+    keys.map_err(move |e| Error::new(Code::Io, message.clone()).with_source(e))
+        .boxed()
+}
+
+/// The version whose commit has this path.
+fn commit_version(path: &str) -> Option<TableVersion> {
+    let (_, name) = path.strip_suffix(".json")?.rsplit_once('/')?;
+    let version = TableVersion(name.parse().ok()?);
+    (names::commit(version) == path).then_some(version)
 }
 
 /// Deletes objects in bulk; one that is already gone is no failure.
