@@ -118,8 +118,9 @@ impl Context {
 
     /// Opens the directory for reading; no lock is taken.
     pub(crate) fn reader(&self) -> Result<Reader> {
-        let stores = self.open_options().stores;
-        Reader::open_in(&self.local, self.lake.as_deref(), &stores)
+        let options = self.open_options();
+        let reader = Reader::open_in(&self.local, self.lake.as_deref(), &options.stores)?;
+        Ok(reader.with_memory(options.memory().queries.into()))
     }
 
     /// Opens the directory for writing and takes its lock.

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use tidegate_change::sequence::normalize_floats;
 use tidegate_change::{Code, Error, Result, json};
 
-use crate::{Rows, order};
+use crate::{QueryMemory, Rows, order};
 
 /// The result of a comparison.
 #[derive(Debug, Default, Serialize)]
@@ -111,7 +111,12 @@ struct Cursor {
 
 impl Cursor {
     async fn open(rows: Rows, width: usize) -> Result<Self> {
-        let rows = order::by_columns(rows, &(0..width).collect::<Vec<_>>(), None)?;
+        let rows = order::by_columns(
+            rows,
+            &(0..width).collect::<Vec<_>>(),
+            None,
+            &QueryMemory::default(),
+        )?;
         let batch = RecordBatch::new_empty(std::sync::Arc::clone(rows.schema()));
         let fields = batch
             .columns()

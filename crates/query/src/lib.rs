@@ -9,14 +9,16 @@
 //! - [`output`]: rows as aligned text, JSON, CSV or Parquet.
 //!
 //! Nothing here holds a table in memory: batches are handed on as they are read, and sorting spills to
-//! temporary files beyond its budget.
+//! temporary files beyond its share of the [`QueryMemory`].
 
 mod batches;
 mod changes;
 mod columns;
 pub mod compare;
+mod expiry;
 #[cfg(test)]
 mod fixture;
+mod memory;
 mod order;
 pub mod output;
 mod read;
@@ -25,8 +27,10 @@ pub mod replayable;
 mod rows;
 mod scan;
 
-pub use batches::batches;
+pub use batches::{LoggedBatch, batches};
 pub use changes::{ChangesStart, StreamedChanges, changes, stream_changes};
+pub use expiry::require_unexpired;
+pub use memory::QueryMemory;
 pub use read::{ReadOptions, read};
 pub use rejects::{rejects, rejects_at};
 pub use rows::Rows;

@@ -3,11 +3,12 @@
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use arrow::array::{ArrayRef, BinaryArray, RecordBatch};
-use arrow::compute::SortOptions;
+use arrow::array::{ArrayRef, BinaryArray, RecordBatch, UInt64Array};
+use arrow::compute::{SortOptions, take_record_batch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::row::{RowConverter, SortField};
 use datafusion_common::DataFusionError;
+use datafusion_execution::config::SessionConfig;
 use datafusion_execution::runtime_env::RuntimeEnvBuilder;
 use datafusion_execution::{SendableRecordBatchStream, TaskContext};
 use datafusion_physical_expr::expressions::Column;
@@ -16,26 +17,36 @@ use datafusion_physical_plan::ExecutionPlan;
 use datafusion_physical_plan::sorts::sort::SortExec;
 use datafusion_physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion_physical_plan::streaming::{PartitionStream, StreamingTableExec};
-use futures::TryStreamExt;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
 use tidegate_change::sequence::normalize_floats;
 use tidegate_change::{Code, Error, Result};
 
-use crate::Rows;
+use crate::{QueryMemory, Rows};
 
-/// Memory of a sort, bytes; beyond it the sort spills to temporary files.
-const SORT_BYTES_MAX: usize = 256 << 20;
+/// A sort gets a pool of its own if the shared one is smaller than this.
+const SORT_BYTES_MIN: usize = 16 << 20;
+/// A sort holds several batches at once, so each is this fraction of the pool, and at most `BATCH_BYTES_MAX`.
+const BATCHES_PER_POOL: usize = 128;
+const BATCH_BYTES_MAX: usize = 4 << 20;
+const BATCH_ROWS_MAX: usize = 8192;
 /// Name of the column that holds the key as comparable bytes while rows are sorted.
 const ORDER: &str = "__tidegate_order";
 
 /// The rows in ascending order of the columns at these positions, at most `limit` of them.
-pub(crate) fn by_columns(rows: Rows, keys: &[usize], limit: Option<u64>) -> Result<Rows> {
-    within(SORT_BYTES_MAX, rows, keys, limit)
-}
-
+///
 /// NULL sorts first, floats have one NaN on top and one zero, text sorts by its bytes: the order in which
 /// the merge compares keys.
-fn within(memory_bytes: usize, rows: Rows, keys: &[usize], limit: Option<u64>) -> Result<Rows> {
+pub(crate) fn by_columns(
+    rows: Rows,
+    keys: &[usize],
+    limit: Option<u64>,
+    memory: &QueryMemory,
+) -> Result<Rows> {
+    let memory = match memory.bytes() < SORT_BYTES_MIN {
+        true => QueryMemory::from(SORT_BYTES_MIN as u64),
+        false => memory.clone(),
+    };
     let visible = Arc::clone(rows.schema());
     let mut fields: Vec<Arc<Field>> = visible.fields().iter().map(Arc::clone).collect();
     let order = fields.len();
@@ -44,32 +55,63 @@ fn within(memory_bytes: usize, rows: Rows, keys: &[usize], limit: Option<u64>) -
 
     let encoder = KeyEncoder::new(&visible, keys)?;
     let with_key = Arc::clone(&schema);
-    let keyed = rows
+    let batch_bytes = (memory.bytes() / BATCHES_PER_POOL).min(BATCH_BYTES_MAX);
+    let mut keyed = rows
         .into_stream()
-        .and_then(move |batch| std::future::ready(encoder.append(&batch, &with_key)));
-    let source = Source {
-        schema: Arc::clone(&schema),
-        rows: Mutex::new(Some(Box::pin(
-            keyed.map_err(|e| DataFusionError::External(Box::new(e))),
-        ))),
+        .map_ok(move |batch| stream::iter(pieces(batch, batch_bytes)))
+        .try_flatten()
+        .and_then(move |batch| std::future::ready(encoder.append(&batch, &with_key)))
+        .boxed();
+    let sorting = async move {
+        let first = keyed.try_next().await?;
+        let batch_rows = first
+            .as_ref()
+            .map_or(1, |first| rows_in(first, batch_bytes));
+        let rows = stream::iter(first.map(Ok)).chain(keyed);
+        let rows = rows.map_err(|e| DataFusionError::External(Box::new(e)));
+        let source = Source {
+            schema,
+            rows: Mutex::new(Some(rows.boxed())),
+        };
+        let sorted = sort(&memory, source, (order, limit), batch_rows).map_err(failed)?;
+        Ok::<_, Error>(sorted.map_err(failed))
     };
-    let sorted = sort(memory_bytes, source, order, limit).map_err(failed)?;
+    let sorted = stream::once(sorting).try_flatten();
     let kept: Vec<usize> = (0..order).collect();
-    let stream = sorted.map_err(failed).and_then(move |batch| {
+    let stream = sorted.and_then(move |batch| {
         std::future::ready(
             batch
                 .project(&kept)
                 .map_err(|e| Error::internal("sorted rows lost a column").with_source(e)),
         )
     });
-    Ok(Rows::new(visible, stream))
+    Ok(Rows::new(visible, stream).limited(limit))
+}
+
+/// How many rows like these fit in so many bytes.
+fn rows_in(batch: &RecordBatch, bytes: usize) -> usize {
+    let row_bytes = batch.get_array_memory_size() / batch.num_rows().max(1);
+    (bytes / row_bytes.max(1)).clamp(1, BATCH_ROWS_MAX)
+}
+
+/// A batch as batches of about so many bytes. They are copies, because a slice would count as its whole batch.
+fn pieces(batch: RecordBatch, bytes: usize) -> impl Iterator<Item = Result<RecordBatch>> {
+    let (total, rows) = (batch.num_rows(), rows_in(&batch, bytes));
+    (0..total).step_by(rows).map(move |start| {
+        if rows >= total {
+            return Ok(batch.clone());
+        }
+        let positions = start as u64..total.min(start + rows) as u64;
+        take_record_batch(&batch, &UInt64Array::from_iter_values(positions))
+            .map_err(|e| Error::internal("failed to split rows").with_source(e))
+    })
 }
 
 fn sort(
-    memory_bytes: usize,
+    memory: &QueryMemory,
     source: Source,
-    order: usize,
-    limit: Option<u64>,
+    (order, limit): (usize, Option<u64>),
+    batch_rows: usize,
 ) -> Result<SendableRecordBatchStream, DataFusionError> {
     let schema = Arc::clone(&source.schema);
     let input = StreamingTableExec::try_new(schema, vec![Arc::new(source)], None, [], false, None)?;
@@ -77,12 +119,16 @@ fn sort(
     let Some(ordering) = LexOrdering::new([key]) else {
         return Err(DataFusionError::Internal("an order needs a column".into()));
     };
+    // A sort with a limit cannot spill.
     let limit = limit.and_then(|limit| usize::try_from(limit).ok());
+    let limit = limit.filter(|limit| *limit <= batch_rows);
     let plan = SortExec::new(ordering, Arc::new(input)).with_fetch(limit);
-    let runtime = RuntimeEnvBuilder::new()
-        .with_memory_limit(memory_bytes, 1.0)
-        .build_arc()?;
-    plan.execute(0, Arc::new(TaskContext::default().with_runtime(runtime)))
+    let runtime = RuntimeEnvBuilder::new().with_memory_pool(memory.pool());
+    let config = SessionConfig::new().with_batch_size(batch_rows);
+    let reserved = config.options().execution.sort_spill_reservation_bytes;
+    let config = config.with_sort_spill_reservation_bytes(reserved.min(memory.bytes() / 32));
+    let context = TaskContext::default().with_session_config(config);
+    plan.execute(0, Arc::new(context.with_runtime(runtime.build_arc()?)))
 }
 
 /// Appends the key of each row as bytes whose order is that of the key.
@@ -147,7 +193,7 @@ impl PartitionStream for Source {
         let taken = self.rows.lock().ok().and_then(|mut rows| rows.take());
         let rows = taken.unwrap_or_else(|| {
             let twice = DataFusionError::Internal("rows were asked for twice".into());
-            Box::pin(futures::stream::once(async { Err(twice) }))
+            Box::pin(stream::once(async { Err(twice) }))
         });
         Box::pin(RecordBatchStreamAdapter::new(
             Arc::clone(&self.schema),
@@ -172,6 +218,7 @@ fn failed(error: DataFusionError) -> Error {
             Code::ResourceExhausted,
             "sorting by key needs more memory or temporary space",
         )
+        .with_hint("raise --memory, or limits.query_memory on a node, or run fewer queries at once")
         .with_source(error),
         DataFusionError::IoError(cause) => Error::io("temporary files of a sort", cause),
         other => Error::internal("sorting by key failed").with_source(other),
@@ -187,7 +234,7 @@ mod tests {
 
     fn rows(batches: Vec<RecordBatch>) -> Rows {
         let schema = batches[0].schema();
-        Rows::new(schema, futures::stream::iter(batches.into_iter().map(Ok)))
+        Rows::new(schema, stream::iter(batches.into_iter().map(Ok)))
     }
 
     #[tokio::test]
@@ -200,7 +247,8 @@ mod tests {
                 vec![("id", Arc::new(ids)), ("v", Arc::new(texts))];
             RecordBatch::try_from_iter(columns).unwrap()
         });
-        let mut sorted = within(16 << 20, rows(batches.collect()), &[0], None).unwrap();
+        let mut sorted =
+            by_columns(rows(batches.collect()), &[0], None, &(16 << 20).into()).unwrap();
         let (mut count, mut last) = (0, i64::MIN);
         while let Some(batch) = sorted.next_batch().await.unwrap() {
             assert_eq!(batch.num_columns(), 2);
@@ -219,7 +267,8 @@ mod tests {
         let ids = Int64Array::from(vec![1, 2, 1, 0, 0]);
         let columns: Vec<(&str, ArrayRef)> = vec![("f", Arc::new(floats)), ("id", Arc::new(ids))];
         let batch = RecordBatch::try_from_iter(columns).unwrap();
-        let mut sorted = by_columns(rows(vec![batch]), &[0, 1], Some(4)).unwrap();
+        let mut sorted =
+            by_columns(rows(vec![batch]), &[0, 1], Some(4), &QueryMemory::default()).unwrap();
         let batch = sorted.next_batch().await.unwrap().unwrap();
         assert_eq!(
             batch.column(1).as_primitive::<Int64Type>().values(),
@@ -239,8 +288,8 @@ mod tests {
         let schema: SchemaRef =
             Arc::new(Schema::new(vec![Field::new("id", DataType::Int64, true)]));
         let gone = Error::new(Code::NotFound, "file a: does not exist");
-        let rows = Rows::new(schema, futures::stream::iter([Err(gone)]));
-        let mut sorted = by_columns(rows, &[0], None).unwrap();
+        let rows = Rows::new(schema, stream::iter([Err(gone)]));
+        let mut sorted = by_columns(rows, &[0], None, &QueryMemory::default()).unwrap();
         assert_eq!(
             sorted.next_batch().await.unwrap_err().code(),
             Code::NotFound

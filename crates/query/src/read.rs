@@ -12,7 +12,7 @@ use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_expression::Compiled;
 
 use crate::rows::read_ahead;
-use crate::{Rows, Scan, columns, order};
+use crate::{QueryMemory, Rows, Scan, columns, order};
 
 /// What is read of a version.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +25,8 @@ pub struct ReadOptions {
     pub order_by: Option<Vec<String>>,
     /// Rows at most; reading stops there.
     pub limit: Option<u64>,
+    /// The memory for ordering.
+    pub memory: QueryMemory,
 }
 
 /// The rows of a table version. Hidden columns never show, deleted rows are left out.
@@ -89,7 +91,7 @@ pub fn read(root: &TableRoot, snapshot: &TableSnapshot, options: &ReadOptions) -
                 .iter()
                 .filter_map(|key| needed.iter().position(|position| position == key))
                 .collect();
-            order::by_columns(rows, &keys, options.limit)?
+            order::by_columns(rows, &keys, options.limit, &options.memory)?
         }
         None => rows.limited(options.limit),
     };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arrow::array::{
     Array, ArrayRef, AsArray, Int64Array, RecordBatch, StringArray, new_null_array,
 };
+use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use futures::{StreamExt, TryStreamExt};
 use serde::Deserialize;
@@ -28,7 +29,7 @@ struct Manifest {
 struct File {
     /// Path below the table's root.
     path: String,
-    /// The version whose batch brought them.
+    /// The version whose batch brought them; the last one, if the file merges several.
     version: TableVersion,
     /// That batch; older files lack it.
     batch: Option<String>,
@@ -48,25 +49,35 @@ pub async fn rejects(log: &DeltaLog) -> Result<Rows> {
 /// As [`rejects`].
 pub fn rejects_at(log: &DeltaLog, snapshot: &TableSnapshot) -> Result<Rows> {
     let files = files(snapshot)?;
-    let replayed_below = replayable::next_version(snapshot).unsigned_abs();
+    let replayed_below = replayable::next_version(snapshot);
     let log = log.clone();
     let stream = futures::stream::iter(files)
         .then(move |file| {
             let log = log.clone();
             async move {
                 let batches = rows_of(&log, &file).await?;
-                if file.version.0 >= replayed_below {
-                    return Ok(batches);
-                }
-                batches
+                let parts = batches
                     .iter()
-                    .map(|batch| replayable::select(batch, false))
-                    .collect::<Result<Vec<_>>>()
+                    .map(|batch| unreplayed(batch, replayed_below));
+                parts.collect::<Result<Vec<_>>>()
             }
         })
         .map_ok(|batches| futures::stream::iter(batches.into_iter().map(Ok)))
         .try_flatten();
     Ok(Rows::new(schema(), stream))
+}
+
+/// The rejects that no replay has applied. Their versions are ascending.
+fn unreplayed(rejects: &RecordBatch, replayed_below: i64) -> Result<RecordBatch> {
+    let versions = rejects.column(1).as_primitive::<Int64Type>().values();
+    let count = versions.partition_point(|version| *version < replayed_below);
+    if count == 0 {
+        return Ok(rejects.clone());
+    }
+    let earlier = replayable::select(&rejects.slice(0, count), false)?;
+    let later = rejects.slice(count, rejects.num_rows() - count);
+    concat_batches(rejects.schema_ref(), [&earlier, &later])
+        .map_err(|e| Error::internal("failed to concatenate rejects").with_source(e))
 }
 
 /// The files of rejects of a table, oldest first.
@@ -125,7 +136,7 @@ fn schema() -> SchemaRef {
     ]))
 }
 
-/// The columns as they are printed; `_source_row` counts from 1.
+/// The columns as they are printed; `_source_row` counts from 1. A merged file has each row's batch and version.
 fn shown(
     stored: &RecordBatch,
     version: TableVersion,
@@ -145,9 +156,19 @@ fn shown(
         .map(|row| row.map(|row| row + 1))
         .collect();
     let version = i64::try_from(version.0).unwrap_or(i64::MAX);
+    let (batch_ids, versions): (ArrayRef, ArrayRef) = match stored.column_by_name("version") {
+        Some(_) => (
+            column("batch", DataType::Utf8),
+            column("version", DataType::Int64),
+        ),
+        None => (
+            Arc::new(StringArray::from(vec![batch_id; count])),
+            Arc::new(Int64Array::from_value(version, count)),
+        ),
+    };
     let columns = vec![
-        Arc::new(StringArray::from(vec![batch_id; count])) as ArrayRef,
-        Arc::new(Int64Array::from_value(version, count)),
+        batch_ids,
+        versions,
         column("reason", DataType::Utf8),
         column("file", DataType::Utf8),
         Arc::new(rows),

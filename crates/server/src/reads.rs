@@ -51,7 +51,7 @@ async fn read(reader: &Reader, ticket: ReadTicket) -> Result<Rows> {
     let table = ticket.table.clone();
     check_min_version(reader, &ticket).await?;
     let version = version_of(reader, &ticket).await?;
-    let snapshot = reader.snapshot(&table, version).await?;
+    let snapshot = reader.readable_snapshot(&table, version).await?;
     let order_by = match ticket.order {
         true => Some(resolved_spec(&table, &snapshot)?.spec.order_columns()),
         false => None,
@@ -61,6 +61,7 @@ async fn read(reader: &Reader, ticket: ReadTicket) -> Result<Rows> {
         filter: ticket.filter,
         order_by,
         limit: ticket.limit,
+        memory: reader.memory.clone(),
     };
     tidegate_query::read(&reader.root(&table)?, &snapshot, &options).map_err(|e| named(&table, e))
 }

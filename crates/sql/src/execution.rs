@@ -4,14 +4,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use datafusion::execution::memory_pool::FairSpillPool;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::prelude::SessionConfig;
 use futures::future::BoxFuture;
 use futures::{FutureExt, stream};
 use tidegate_change::{Code, Error, Result};
-use tidegate_query::Rows;
+use tidegate_query::{QueryMemory, Rows};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -58,16 +57,18 @@ pub(crate) fn spawn<T: Send + 'static>(
 }
 
 /// DataFusion's functions and rules, with one memory pool for all statements that use the result.
-pub(crate) fn session_state(memory_bytes: u64, spill: Option<PathBuf>) -> Result<SessionState> {
-    let memory = usize::try_from(memory_bytes).unwrap_or(usize::MAX);
-    let mut runtime =
-        RuntimeEnvBuilder::new().with_memory_pool(Arc::new(FairSpillPool::new(memory)));
+pub(crate) fn session_state(
+    memory: impl Into<QueryMemory>,
+    spill: Option<PathBuf>,
+) -> Result<SessionState> {
+    let memory: QueryMemory = memory.into();
+    let mut runtime = RuntimeEnvBuilder::new().with_memory_pool(memory.pool());
     if let Some(spill) = spill {
         std::fs::create_dir_all(&spill).map_err(|e| Error::io(spill.display(), e))?;
         runtime = runtime.with_temp_file_path(spill);
     }
     let mut config = SessionConfig::new();
-    let share = memory / 8 / config.target_partitions().max(1);
+    let share = memory.bytes() / 8 / config.target_partitions().max(1);
     let execution = &mut config.options_mut().execution;
     execution.time_zone = Some("UTC".to_owned());
     execution.sort_spill_reservation_bytes = execution.sort_spill_reservation_bytes.min(share);

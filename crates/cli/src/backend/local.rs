@@ -3,12 +3,13 @@
 use std::path::Path;
 
 use async_trait::async_trait;
+use futures::{StreamExt, TryStreamExt};
 use serde_json::Value;
 use tidegate_change::{BatchResult, Code, Error, LastingWarning, Result, TableSpec, TableVersion};
 use tidegate_client::SubmitOptions;
 use tidegate_client::flight::Ticket;
 use tidegate_client::v1::BatchState;
-use tidegate_query::StreamedChanges;
+use tidegate_query::{LoggedBatch, StreamedChanges};
 use tidegate_server::{
     ApplyOptions, FileFormat, HistoryLine, Optimized, ProducerSequence, RecoveredTable, Restored,
     SourceArgument, TableCheck, TableDescription, TableListing, VacuumReport, VerifyOptions,
@@ -22,14 +23,6 @@ use crate::progress::BatchBars;
 /// The tables of a local data directory.
 pub(crate) struct Local<'a> {
     pub(crate) context: &'a Context,
-}
-
-impl Local<'_> {
-    async fn results(&self, table: &str) -> Result<Vec<BatchResult>> {
-        let reader = self.context.reader()?;
-        reader.check(table).await?;
-        tidegate_query::batches(&reader.log(table)?).await
-    }
 }
 
 #[async_trait(?Send)]
@@ -107,12 +100,13 @@ impl Backend for Local<'_> {
     }
 
     async fn list_batches(&self, table: &str, limit: usize) -> Result<Vec<BatchLine>> {
-        let results = self.results(table).await?;
-        Ok(results
-            .iter()
-            .take(limit)
-            .map(|result| BatchLine::new(&result.batch_id.0, BatchState::Succeeded, Some(result)))
-            .collect())
+        let reader = self.context.reader()?;
+        reader.check(table).await?;
+        let batches = tidegate_query::batches(reader.log(table)?, None).take(limit);
+        let lines = batches.map_ok(|LoggedBatch { result, .. }| {
+            BatchLine::new(&result.batch_id.0, BatchState::Succeeded, Some(&result))
+        });
+        lines.try_collect().await
     }
 
     async fn batch(&self, table: &str, batch_id: &str) -> Result<BatchStatus> {

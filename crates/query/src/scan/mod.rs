@@ -18,6 +18,8 @@ use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{FileBatch, ReadOptions, RowSelection, read_file};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 
+use crate::expiry::{expired, has_file};
+
 /// Larger files are split into units of this many rows, a multiple of the row group size.
 const UNIT_ROWS: u32 = 1 << 20;
 
@@ -137,15 +139,10 @@ impl Scan {
         let Ok(latest) = DeltaLog::new(self.root.clone()).snapshot(None).await else {
             return error;
         };
-        let live = latest.files.get(&file.path);
-        if live.is_some_and(|live| live.deletion_vector == file.deletion_vector) {
-            return error;
+        match has_file(&latest, file) {
+            true => error,
+            false => expired(self.snapshot.version).with_source(error),
         }
-        let message = format!(
-            "version {}: its files were deleted after their retention period",
-            self.snapshot.version
-        );
-        Error::new(Code::Expired, message).with_source(error)
     }
 }
 

@@ -360,7 +360,11 @@ impl Embedded {
     /// A reader of the tables as they are now.
     #[must_use]
     pub fn reader(&self) -> Reader {
-        Reader::new(self.lake.clone(), &self.member.state())
+        Reader::new(
+            self.lake.clone(),
+            &self.member.state(),
+            self.memory.queries(),
+        )
     }
 
     /// A reader that sees everything that was acknowledged by any node before the call.
@@ -369,7 +373,11 @@ impl Embedded {
     /// When the group cannot tell.
     pub(crate) async fn current_reader(&self) -> Result<Reader> {
         let state = self.coordinator.state().await?;
-        Ok(Reader::new(self.lake.clone(), &state))
+        Ok(Reader::new(
+            self.lake.clone(),
+            &state,
+            self.memory.queries(),
+        ))
     }
 
     /// Where temporary files go.

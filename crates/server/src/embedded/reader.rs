@@ -9,6 +9,7 @@ use tidegate_cluster::catalog::{Catalog, CatalogTable};
 use tidegate_cluster::heads::Heads;
 use tidegate_cluster::metadata::State;
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
+use tidegate_query::{QueryMemory, require_unexpired};
 
 use crate::embedded::RAFT_DIRECTORY;
 use crate::embedded::description::{HistoryLine, TableDescription, TableListing, resolved_spec};
@@ -21,6 +22,7 @@ pub struct Reader {
     lake: Lake,
     tables: Vec<CatalogTable>,
     heads: Heads,
+    pub(crate) memory: QueryMemory,
 }
 
 impl Reader {
@@ -45,16 +47,24 @@ impl Reader {
             lake: Lake::of(directory, lake, stores, None)?,
             tables,
             heads: Heads::read(&raft),
+            memory: QueryMemory::default(),
         })
     }
 
-    pub(crate) fn new(lake: Lake, state: &State) -> Self {
+    pub(crate) fn new(lake: Lake, state: &State, memory: QueryMemory) -> Self {
         Self {
             // `verify` must see what the store has, and scans must not displace the index.
             lake: lake.uncached(),
             tables: Catalog::of(state).tables,
             heads: Heads::of(state),
+            memory,
         }
+    }
+
+    /// Sets the memory in which ordered reads sort.
+    #[must_use]
+    pub fn with_memory(self, memory: QueryMemory) -> Self {
+        Self { memory, ..self }
     }
 
     /// The tables in name order.
@@ -155,6 +165,31 @@ impl Reader {
         self.check(name).await?;
         let snapshot = self.log(name)?.snapshot(version).await;
         snapshot.map_err(|e| e.context(format!("table {name}")))
+    }
+
+    /// Like [`Self::snapshot`], for a caller that reads the version's rows.
+    ///
+    /// # Errors
+    /// Also `EXPIRED`, if vacuum has deleted some of its files.
+    pub async fn readable_snapshot(
+        &self,
+        name: &str,
+        version: Option<TableVersion>,
+    ) -> Result<TableSnapshot> {
+        let snapshot = self.snapshot(name, version).await?;
+        if version.is_some() {
+            let checked = Box::pin(require_unexpired(&self.log(name)?, &snapshot)).await;
+            checked.map_err(|e| e.context(format!("table {name}")))?;
+        }
+        Ok(snapshot)
+    }
+
+    /// The spec that a table had at a version.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `EXPIRED`, or a storage error.
+    pub async fn resolved_at(&self, name: &str, version: TableVersion) -> Result<ResolvedSpec> {
+        resolved_spec(name, &self.snapshot(name, Some(version)).await?)
     }
 
     /// The spec that a table has at its newest version.

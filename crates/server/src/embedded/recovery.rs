@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use futures::TryStreamExt;
 use serde::Serialize;
 use tidegate_change::{BatchResult, Code, Error, Result, TableVersion};
 use tidegate_cluster::catalog::Catalog;
 use tidegate_cluster::coordinator::is_undone;
 use tidegate_cluster::{Restored, Stores};
 use tidegate_delta::DeltaLog;
+use tidegate_query::LoggedBatch;
 
 use crate::embedded::Embedded;
 use crate::embedded::reader::Reader;
@@ -53,7 +55,8 @@ impl Reader {
     /// `TABLE_NOT_FOUND`, or a storage error.
     pub async fn batch(&self, table: &str, id: &str) -> Result<Option<BatchResult>> {
         let snapshot = self.snapshot(table, None).await?;
-        for result in tidegate_query::batches(&self.log(table)?).await? {
+        let mut batches = tidegate_query::batches(self.log(table)?, None);
+        while let Some(LoggedBatch { result, .. }) = batches.try_next().await? {
             if result.batch_id.0 == id && !is_undone(&snapshot, result.version)? {
                 return Ok(Some(result));
             }

@@ -11,6 +11,7 @@ mod plan;
 use std::sync::Arc;
 
 use tidegate_change::{Error, Result};
+use tidegate_query::QueryMemory;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use admission::Admission;
@@ -30,6 +31,7 @@ pub struct MemoryBudget {
     admission: Admission,
     buffers: Arc<ReadBuffers>,
     staging: Arc<Semaphore>,
+    queries: QueryMemory,
 }
 
 /// The right to decode a source into staged files. Release it before committing.
@@ -73,6 +75,7 @@ impl MemoryBudget {
             buffers: ReadBuffers::new(&plan),
             // Two, so that one initial load does not hold up all other pipelines.
             staging: Arc::new(Semaphore::new(usize::from(turns.max(2)))),
+            queries: plan.queries.into(),
         }
     }
 
@@ -80,6 +83,12 @@ impl MemoryBudget {
     #[must_use]
     pub fn plan(&self) -> &MemoryPlan {
         &self.plan
+    }
+
+    /// The pool that SQL statements and ordered reads share.
+    #[must_use]
+    pub fn queries(&self) -> QueryMemory {
+        self.queries.clone()
     }
 
     /// Waits until a batch may run.

@@ -96,38 +96,23 @@ async fn of_table(
     room: usize,
 ) -> Result<(Vec<v1::BatchSummary>, Option<Place>)> {
     let log = serving.embedded.current_reader().await?.log(table)?;
-    let mut below = match place {
+    let below = match place {
         Some(Place::Below(version)) => Some(TableVersion(version)),
         _ => None,
     };
-    let mut found = Vec::new();
-    loop {
-        let entries = log.history_below(below, Some(room)).await?;
-        for entry in entries.iter() {
-            let result = entry.info.batch_result();
-            let result = result.map_err(|e| e.context(format!("version {}", entry.version)))?;
-            if let Some(result) = result {
-                // The commit's place in the log is what counts, wherever its attempt meant it to go.
-                let result = BatchResult {
-                    version: entry.version,
-                    ..result
-                };
-                found.push(succeeded(
-                    table,
-                    &result.batch_id,
-                    Some(&result),
-                    entry.timestamp_ms,
-                ));
-            }
-            below = Some(entry.version);
-            if found.len() == room {
-                return Ok((found, below.map(|version| Place::Below(version.0))));
-            }
-        }
-        if entries.len() < room {
-            return Ok((found, None));
-        }
-    }
+    let batches = tidegate_query::batches(log, below).take(room);
+    let found: Vec<_> = batches.try_collect().await?;
+    let last = found.last().filter(|_| found.len() == room);
+    let next = last.map(|last| Place::Below(last.result.version.0));
+    let summaries = found.iter().map(|batch| {
+        succeeded(
+            table,
+            &batch.result.batch_id,
+            Some(&batch.result),
+            batch.timestamp_ms,
+        )
+    });
+    Ok((summaries.collect(), next))
 }
 
 /// The batches that the state remembers of all tables.

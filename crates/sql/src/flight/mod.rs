@@ -49,7 +49,7 @@ use handle::{Handle, command_of};
 /// If the directory for temporary files cannot be created.
 pub fn install(node: &NodeHandle, extensions: &mut Extensions) -> Result<()> {
     let state = session_state(
-        node.embedded().memory().plan().queries,
+        node.embedded().memory().queries(),
         Some(node.embedded().scratch_directory()?.keep()),
     )?;
     let service = Arc::new(Service {
