@@ -11,13 +11,20 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_query::Rows;
 use tidegate_server::extension::NodeHandle;
 use tidegate_server::memory::{ReadBuffer, StagingTurn};
+use tidegate_server::statements::ViewCounts;
 use tidegate_server::{Embedded, Reader, Sink};
 
 /// Evaluates the `transform` of a table entry.
 #[async_trait]
 pub trait Transformer: Debug + Send + Sync {
-    /// Runs a query in which the relation `source` is one batch of input.
-    async fn transform(&self, reader: &Reader, sql: &str, input: TransformInput) -> Result<Rows>;
+    /// Runs a query in which the relation `source` is one batch of input. Its views count in `view_counts`.
+    async fn transform(
+        &self,
+        reader: &Reader,
+        sql: &str,
+        input: TransformInput,
+        view_counts: ViewCounts,
+    ) -> Result<Rows>;
 }
 
 /// One batch of input to a transform.
@@ -66,7 +73,12 @@ impl Host {
         self
     }
 
-    pub(crate) async fn transform(&self, sql: &str, input: TransformInput) -> Result<Rows> {
+    pub(crate) async fn transform(
+        &self,
+        sql: &str,
+        input: TransformInput,
+        view_counts: &ViewCounts,
+    ) -> Result<Rows> {
         let Some(transformer) = &self.transformer else {
             return Err(Error::new(
                 Code::Unsupported,
@@ -74,7 +86,12 @@ impl Host {
             ));
         };
         transformer
-            .transform(&self.sink.tables().reader(), sql, input)
+            .transform(
+                &self.sink.tables().reader(),
+                sql,
+                input,
+                view_counts.clone(),
+            )
             .await
     }
 

@@ -34,6 +34,7 @@ mod warnings;
 mod watch;
 
 pub use activity::Activity;
+pub use delta::ExternalTable;
 pub use discover::discover;
 pub use host::{Host, TransformInput, Transformer};
 pub use local::{local_definition, local_events, local_pipelines};

@@ -1,11 +1,10 @@
 //! Runs the statements of a script, one after another.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
-use datafusion::catalog::TableProvider;
 use datafusion::common::ScalarValue;
 use datafusion::execution::SessionState;
 use futures::FutureExt;
@@ -15,13 +14,14 @@ use tidegate_query::Rows;
 use tidegate_rpc::sql::SqlTicket;
 use tidegate_server::OpenOptions;
 use tidegate_server::access::Caller;
+use tidegate_server::statements::ViewCounts;
 use tokio::sync::OnceCell;
 
 use crate::error::{at, invalid, unsupported};
 use crate::execution::{Deadline, session_state, spawn};
 use crate::host::{Directory, Host};
 use crate::outcome::{Outcome, expectation_notes};
-use crate::plan::{Planner, ViewCounts, assign};
+use crate::plan::{Planner, assign};
 use crate::script::check::{CheckReport, check};
 use crate::script::{Script, ScriptFile, ScriptPart, settings};
 use crate::session::Session;
@@ -50,12 +50,11 @@ pub(crate) struct Context {
     pub(crate) retry_key: Option<(String, Digest)>,
     /// What `current_user()` returns. A flow keeps the name of its creator.
     pub(crate) user: String,
-    /// Table functions without arguments that the statement provides.
-    pub(crate) provided: HashMap<&'static str, Arc<dyn TableProvider>>,
     /// While a script is checked, the columns of the tables that it would create, by lowercase name.
     pub(crate) assumed: BTreeMap<String, SchemaRef>,
-    /// Whether `STREAM(table)` means all rows of the table.
+    /// Whether a stream means all that it has now.
     pub(crate) reads_streams_whole: bool,
+    /// What the views of the statement found, except those that a batch reports.
     pub(crate) view_counts: ViewCounts,
 }
 
@@ -176,7 +175,6 @@ impl Engine {
             deadline: Deadline::default(),
             retry_key: None,
             plans_only: false,
-            provided: HashMap::new(),
             assumed: BTreeMap::new(),
             reads_streams_whole: false,
             view_counts: ViewCounts::default(),
@@ -229,7 +227,7 @@ impl Context {
             let outcome = bound.bound(self.execute(statement)).await;
             self.caller.conclude(outcome.as_ref().err());
             let outcome = outcome.map_err(|error| at(start, error))?;
-            last = Some(outcome.with_notes(expectation_notes(&self.view_counts.take())));
+            last = Some(outcome.with_notes(expectation_notes(&self.view_counts.report())));
         }
         let last = last.ok_or_else(|| invalid("expected a SQL statement, found none"))?;
         Ok(Outcome {

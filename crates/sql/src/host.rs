@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tidegate_change::{Error, Result};
+use tidegate_pipeline::ExternalTable;
 use tidegate_server::extension::NodeHandle;
 use tidegate_server::statements::QueryFiles;
 use tidegate_server::{Embedded, OpenOptions, Reader};
@@ -21,6 +22,9 @@ pub(crate) trait Host: Debug + Send + Sync {
 
     /// The files at a path that a statement names.
     fn files<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<QueryFiles>>;
+
+    /// The Delta table at a path that a statement names.
+    fn delta<'a>(&'a self, location: &'a str) -> BoxFuture<'a, Result<ExternalTable>>;
 
     fn node(&self) -> Option<&NodeHandle> {
         None
@@ -63,6 +67,10 @@ impl Host for Directory {
     fn files<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<QueryFiles>> {
         Box::pin(async move { QueryFiles::anywhere(path, &self.options.stores).await })
     }
+
+    fn delta<'a>(&'a self, location: &'a str) -> BoxFuture<'a, Result<ExternalTable>> {
+        Box::pin(ExternalTable::anywhere(location, &self.options.stores))
+    }
 }
 
 impl Host for NodeHandle {
@@ -76,6 +84,10 @@ impl Host for NodeHandle {
 
     fn files<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<QueryFiles>> {
         Box::pin(async move { QueryFiles::confined(path, self).await })
+    }
+
+    fn delta<'a>(&'a self, location: &'a str) -> BoxFuture<'a, Result<ExternalTable>> {
+        Box::pin(ExternalTable::confined(location, self))
     }
 
     fn node(&self) -> Option<&NodeHandle> {
@@ -97,6 +109,13 @@ impl Host for Reader {
         Box::pin(async move {
             Err(unsupported("read_files() as the lookup side of a flow")
                 .with_hint("load the files into a table"))
+        })
+    }
+
+    fn delta<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<ExternalTable>> {
+        Box::pin(async move {
+            Err(unsupported("delta.`path` as the lookup side of a flow")
+                .with_hint("copy it into a materialized view"))
         })
     }
 }

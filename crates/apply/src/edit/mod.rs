@@ -21,7 +21,7 @@ use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tidegate_change::spec::FeedMode;
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, TableSpec};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::cdc::CHANGE_TYPE;
 use tidegate_delta::{TableRoot, TableSnapshot};
@@ -38,10 +38,16 @@ use crate::writing::open_files::OpenFiles;
 use crate::writing::slice_output::Output;
 pub use rules::needs_stored_values;
 
+/// A statement that creates a table edits version 0, as does the next one. Their rows need different numbers.
+const FIRST_REPLACING_ROW: u64 = 1 << 63;
+
 /// Computes the edits of one statement.
 pub trait RowEditor: Debug + Send + Sync {
     /// The operation that the table's history shows.
     fn operation(&self) -> &'static str;
+
+    /// The spec of the table, if the statement creates or replaces it. The edits then start from no rows.
+    fn replacement(&self) -> Option<&TableSpec>;
 
     /// The edits of a version. Each stored row appears at most once.
     fn edits<'a>(
@@ -105,7 +111,7 @@ pub async fn edit(work: &Work, editor: &dyn RowEditor) -> Result<Manifest> {
         arrivals: KeptBatches::new(&directory, work.limits.list_bytes()),
         departures: KeptBatches::new(&directory, work.limits.list_bytes()),
         released: keys::Released::default(),
-        appended: 0,
+        appended: editor.replacement().map_or(0, |_| FIRST_REPLACING_ROW),
         checks: expectations::Checks::new(&table)?,
     };
     let mut edits = editor.edits(&work.root, &work.snapshot).await?;
@@ -131,7 +137,7 @@ struct Pass<'a> {
     /// Stored rows that release their key.
     departures: KeptBatches,
     released: keys::Released,
-    /// Rows written to a table without a key.
+    /// The number of the next row in a table without a key.
     appended: u64,
     checks: expectations::Checks,
 }

@@ -21,7 +21,7 @@ use super::submit::OpenTry;
 use crate::metadata::limits::BATCH_MARKS_MAX;
 use crate::metadata::{TableId, TableState};
 
-const DOMAIN: &str = "tidegate.batch_ids";
+pub(super) const DOMAIN: &str = "tidegate.batch_ids";
 /// Bytes of cached archives above which the cache is cleared.
 const CACHE_BYTES_MAX: usize = 32 << 20;
 

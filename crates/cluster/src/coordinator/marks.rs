@@ -16,7 +16,7 @@ use crate::metadata::{BatchMark, ProducerMark, TableState, remember};
 /// Domains that the marks are spread over.
 const DOMAINS: u64 = 16;
 /// Prefix of these domains' names.
-const BATCHES_PREFIX: &str = "tidegate.batches.";
+pub(super) const BATCHES_PREFIX: &str = "tidegate.batches.";
 /// Domain of the sources with sequence numbers.
 pub(super) const PRODUCERS_DOMAIN: &str = "tidegate.producers";
 

@@ -1,7 +1,7 @@
 //! Drives batches and schema changes through the commit protocol.
 //!
 //! - `submit`: one batch, from its key to its answer.
-//! - `schema`: create, alter, drop.
+//! - `schema`: create, alter, drop; `replacement`: a batch that also defines its table.
 //! - `draft`: the exact bytes of a commit; `marks`: the batch marks in it; `answer`: the result in it.
 //! - `publish`: what a prepared commit becomes; `foreign`: commits of others; `integration`: what they did to
 //!   rows, taken in.
@@ -40,6 +40,7 @@ mod references;
 mod release;
 mod remedy;
 mod removal;
+mod replacement;
 mod replay;
 mod reshape;
 mod restore;
@@ -52,6 +53,7 @@ mod take_over;
 #[cfg(test)]
 mod tests;
 mod vacuum;
+mod view_counts;
 mod warnings;
 mod watermark;
 
@@ -79,6 +81,7 @@ pub(crate) use snapshots::SnapshotCache;
 pub use submit::BatchRequest;
 pub use take_over::Watch;
 pub use vacuum::VacuumReport;
+pub use view_counts::ViewCounts;
 
 /// What a coordinator works with.
 #[derive(Clone, Debug)]

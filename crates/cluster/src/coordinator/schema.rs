@@ -25,10 +25,52 @@ impl Coordinator {
     /// # Errors
     /// `TABLE_EXISTS`, `INVALID_LOCATION`, what is wrong with the spec, or what the store says.
     pub async fn create(&self, spec: TableSpec, location: &str) -> Result<TableVersion> {
+        self.check_free(&spec, location).await?;
+        let id = self.new_table_id();
+        let lock = self.locks.of(&id);
+        let _working = lock.lock().await;
+        let actions = self.register(&id, &spec, location).await?;
+        let committed = self.commit_first(&id, actions).await;
+        if let Ok(Some(version)) = committed {
+            return Ok(version);
+        }
+        self.cancel_reservation(&id).await?;
+        Err(committed.err().unwrap_or_else(|| {
+            let name = &spec.name;
+            let message = format!("table {name}: another writer created a table at {location}");
+            Error::new(Code::TableExists, message)
+        }))
+    }
+
+    /// Takes the name and the location of a table whose version 0 is a batch that defines it. Readers do not see the
+    /// table until then.
+    ///
+    /// # Errors
+    /// Those of [`Self::create`].
+    pub async fn reserve(&self, spec: &TableSpec, location: &str) -> Result<TableId> {
+        self.check_free(spec, location).await?;
+        let id = self.new_table_id();
+        self.register(&id, spec, location).await?;
+        Ok(id)
+    }
+
+    /// Forgets a reserved table, unless it has or may get a version.
+    ///
+    /// # Errors
+    /// When the metadata cannot be read or written, or a storage error.
+    pub async fn cancel_reservation(&self, id: &TableId) -> Result<()> {
+        let table = self.table(id).await?;
+        if table.pending.is_none() && table.head.is_none() {
+            self.forget_unborn(id, &table).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_free(&self, spec: &TableSpec, location: &str) -> Result<()> {
         spec.validate()?;
-        let name = spec.name.clone();
-        if self.state().await?.names.contains_key(&name) {
-            return Err(Refusal::TableExists.into_error(&name));
+        let name = &spec.name;
+        if self.state().await?.names.contains_key(name) {
+            return Err(Refusal::TableExists.into_error(name));
         }
         let log = DeltaLog::new(self.parts.stores.open(location)?);
         if let Some(version) = log.latest_version().await? {
@@ -37,34 +79,31 @@ impl Coordinator {
             return Err(Error::new(Code::TableExists, message)
                 .with_hint("register it with `tidegate table adopt`, or choose another location"));
         }
-        require_empty(&name, location, &log).await?;
-        let id = self.new_table_id();
-        let lock = self.locks.of(&id);
-        let _working = lock.lock().await;
-        let created_ms = self.parts.clock.now_ms();
-        let actions =
-            TableDefinition::create(&ResolvedSpec::declared(spec), &id.0, created_ms)?.actions();
+        require_empty(name, location, &log).await
+    }
+
+    /// Adds a table without a version to the metadata, and returns the actions that define it.
+    async fn register(
+        &self,
+        id: &TableId,
+        spec: &TableSpec,
+        location: &str,
+    ) -> Result<Vec<Action>> {
+        let (resolved, created_ms) = (
+            ResolvedSpec::declared(spec.clone()),
+            self.parts.clock.now_ms(),
+        );
+        let actions = TableDefinition::create(&resolved, &id.0, created_ms)?.actions();
         let entry = CreateTable {
             table: id.clone(),
-            name: name.clone(),
+            name: spec.name.clone(),
             location: location.to_owned(),
             epoch: Some(self.epoch().await?),
         };
-        let is_there = |state: &State| state.tables.contains_key(&id);
-        self.insist(&name, Entry::CreateTable(entry), is_there)
+        let is_there = |state: &State| state.tables.contains_key(id);
+        self.insist(&spec.name, Entry::CreateTable(entry), is_there)
             .await?;
-        let committed = self.commit_first(&id, actions).await;
-        if let Ok(Some(version)) = committed {
-            return Ok(version);
-        }
-        let table = self.table(&id).await?;
-        if table.pending.is_none() && table.head.is_none() {
-            self.forget_unborn(&id, &table).await?;
-        }
-        Err(committed.err().unwrap_or_else(|| {
-            let message = format!("table {name}: another writer created a table at {location}");
-            Error::new(Code::TableExists, message)
-        }))
+        Ok(actions)
     }
 
     /// Commits version 0, also when an answer is lost on the way; None when another writer was first.

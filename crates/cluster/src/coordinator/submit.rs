@@ -8,14 +8,14 @@ use tidegate_apply::work::SourceFile;
 use tidegate_apply::{BatchObserver, BatchPhase, BatchProgress, Manifest, Work, is_index_damage};
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{BatchResult, Code, Error, Kind, Result, Warning};
+use tidegate_change::{BatchResult, Code, Error, ExpectationCounts, Kind, Result, Warning};
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
-use super::Coordinator;
 use super::answer::stored_answer;
 use super::draft::{CommitDraft, Draft};
 use super::right::LOSSES_MAX;
+use super::{Coordinator, ViewCounts};
 use crate::cancellation::Cancellation;
 use crate::metadata::{
     Abort, BatchKey, CommitKind, Entry, LogProgress, OffsetRange, Outcome, Prepare, PreparePart,
@@ -46,6 +46,8 @@ pub struct BatchRequest {
     pub cancellation: Cancellation,
     /// Computes row edits that take the place of the sources. Edits always run on this node.
     pub editor: Option<Arc<dyn tidegate_apply::edit::RowEditor>>,
+    /// What the expectations of views found in the batch's input. The result includes it.
+    pub view_counts: ViewCounts,
     /// Who sees how far the batch is.
     pub observer: Option<Arc<dyn BatchObserver>>,
 }
@@ -69,6 +71,25 @@ pub(super) struct Submitted<'a> {
     rebuild_index: bool,
     tries_count: u32,
     losses_count: u32,
+}
+
+impl Submitted<'_> {
+    fn result(&self, table: &TableState, manifest: &Manifest, seconds: f64) -> BatchResult {
+        let mut expectations = self.request.view_counts.report();
+        ExpectationCounts::add_all(&mut expectations, &manifest.expectations);
+        BatchResult {
+            table: table.name.clone(),
+            batch_id: self.request.key.id.clone(),
+            version: table.next_version(),
+            watermark: manifest.watermark.clone(),
+            offsets: next_offsets(&manifest.offsets, &self.request.offsets),
+            counters: manifest.counters,
+            other: manifest.other.clone(),
+            expectations,
+            warnings: self.with_column_warnings(&manifest.warnings),
+            seconds,
+        }
+    }
 }
 
 /// The first half of a try.
@@ -288,24 +309,16 @@ impl Coordinator {
     ) -> Result<Executed> {
         let request = batch.request;
         let started = self.parts.clock.monotonic_ns();
-        let snapshot = self.head_snapshot(open.id, table).await?;
+        let replacement = request.editor.as_ref().and_then(|own| own.replacement());
+        let base = Box::pin(self.base_of(open, replacement)).await?;
+        let snapshot = Arc::clone(&base.snapshot);
         let mut manifest = self.execute(open, Arc::clone(&snapshot), batch).await?;
         if Box::pin(self.reshape_first(open, &snapshot, batch, &mut manifest)).await? {
             return Ok(Executed::Ended(Try::Lost));
         }
         super::watermark::check(&table.name, &snapshot, &manifest.actions)?;
-        let result = BatchResult {
-            table: open.table.name.clone(),
-            batch_id: request.key.id.clone(),
-            version: open.table.next_version(),
-            watermark: manifest.watermark.clone(),
-            offsets: next_offsets(&manifest.offsets, &request.offsets),
-            counters: manifest.counters,
-            other: manifest.other.clone(),
-            expectations: manifest.expectations.clone(),
-            warnings: batch.with_column_warnings(&manifest.warnings),
-            seconds: seconds(self.parts.clock.monotonic_ns().saturating_sub(started)),
-        };
+        let elapsed = seconds(self.parts.clock.monotonic_ns().saturating_sub(started));
+        let result = batch.result(table, &manifest, elapsed);
         if request.dry_run {
             return Ok(Executed::Ended(Try::Answered(Box::new(result))));
         }
@@ -327,7 +340,7 @@ impl Coordinator {
             operation: request.editor.as_ref().map_or("MERGE", |e| e.operation()),
             result: Some(&result),
             offsets: &offsets,
-            actions: manifest.actions,
+            actions: base.followed_by(manifest.actions),
             time_ms,
         }
         .build()?;

@@ -96,11 +96,14 @@ impl Epochs {
         };
         // The first commit may replace files that have the columns of the version before it.
         if let Some(before) = range.first.0.checked_sub(1).map(TableVersion)
-            && !epochs.changes.is_empty()
-            && changed.first().is_some_and(|(at, _)| *at == range.first)
+            && let Some((_, actions)) = changed.first().filter(|(at, _)| *at == range.first)
+            && (!epochs.changes.is_empty() || replaces_table(actions))
         {
             let snapshot = log.snapshot(Some(before)).await?;
-            epochs.locate(before, &State::of(&snapshot), latest)?;
+            let changes = epochs.locate(before, &State::of(&snapshot), latest)?;
+            if replaces_table(actions) {
+                check_schema(range.first, &snapshot.metadata, latest.schema(), &changes)?;
+            }
         }
         if let Some(state) = &state {
             epochs.enter(range.first, state, latest)?;
@@ -174,6 +177,13 @@ impl Epochs {
     }
 }
 
+fn replaces_table(actions: &[Action]) -> bool {
+    let is_replacement = |operation: &String| operation.contains("REPLACE TABLE");
+    actions.iter().any(|action| {
+        matches!(action, Action::CommitInfo(info) if info.operation.as_ref().is_some_and(is_replacement))
+    })
+}
+
 fn apply(state: Option<State>, actions: Vec<Action>) -> Option<State> {
     let (mut metadata, mut spec) = match state {
         Some(state) => (Some(state.metadata), state.spec),
@@ -230,6 +240,7 @@ fn check_schema(
             |own: &ColumnChange| matches!(&own.kind, ChangeKind::Merged(to) if to == name);
         let holds = latest.field(name).is_some_and(|(physical, logical)| {
             (is_rewritten || physical.name() == then.physical_name(name))
+                && then.is_partition_column(field.name()) == latest.is_partition_column(name)
                 && (field.data_type().is_nested()
                     || changes.iter().any(is_merged)
                     // A placeholder for a derived sequence, which changes only while the table has no rows.

@@ -21,6 +21,7 @@ use tidegate_delta::feed::{COMMIT_TIMESTAMP, COMMIT_VERSION};
 use tidegate_delta::names;
 use tidegate_query::Rows;
 use tidegate_server::stores::Address;
+use tidegate_server::{RemoteStores, Sink};
 use url::Url;
 
 use super::columns::ColumnChanges;
@@ -28,7 +29,7 @@ use super::engine::SourceEngine;
 use super::origin::{KeyScan, sets_metadata};
 use super::{column_ids, variant};
 use crate::files::local_path;
-use crate::host::{Host, blocking};
+use crate::host::blocking;
 
 /// The table as the kernel sees it. Its store is rooted at the table, so that absolute paths in the log cannot
 /// reach other files of the store. The scheme makes the kernel sort listings.
@@ -70,17 +71,29 @@ fn is_missing(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 impl Foreign {
-    pub(super) async fn open(host: &Host, location: &str) -> Result<Self> {
+    /// A sink confines the location to its sources.
+    pub(super) async fn open(
+        location: &str,
+        stores: &RemoteStores,
+        sink: Option<&Sink>,
+    ) -> Result<Self> {
         let store: Arc<dyn ObjectStore> = if Address::is_one(location) {
-            let address = host.sink.source_address(location)?;
+            let address = match sink {
+                Some(sink) => sink.source_address(location)?,
+                None => Address::parse(location)?,
+            };
             // The kernel's threads must not own connections that commits use.
-            let bucket = host.sink.options().stores.open_pool(&address, location)?;
+            let bucket = stores.open_pool(&address, location)?;
             Arc::new(object_store::prefix::PrefixStore::new(
                 bucket,
                 address.path().clone(),
             ))
         } else {
-            let directory = host.sink.source_path(local_path(location))?;
+            let path = local_path(location);
+            let directory = match sink {
+                Some(sink) => sink.source_path(path)?,
+                None => path.canonicalize().map_err(|e| Error::io(location, e))?,
+            };
             Arc::new(LocalFileSystem::new_with_prefix(directory).map_err(|e| failed(e.into()))?)
         };
         Self::load(Arc::new(SourceEngine::new(store))).await
@@ -198,6 +211,22 @@ impl Foreign {
             }
             Ok(())
         })
+    }
+
+    /// The commit file of a version, unless it has expired.
+    pub(super) async fn commit(&self, version: u64) -> Result<Option<bytes::Bytes>> {
+        self.with(move |own| {
+            let file = own.root().join(&names::commit(TableVersion(version)))?;
+            let mut read = own
+                .engine
+                .storage_handler()
+                .read_files(vec![(file, None)])?;
+            match read.next().transpose() {
+                Err(KernelError::FileNotFound(_)) => Ok(None),
+                commit => commit,
+            }
+        })
+        .await
     }
 
     /// The last of these versions that has the metadata and protocol of the first.

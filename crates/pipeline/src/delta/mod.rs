@@ -5,6 +5,7 @@ mod columns;
 mod duplicates;
 mod engine;
 mod events;
+mod external;
 mod foreign;
 mod growth;
 mod origin;
@@ -21,7 +22,9 @@ use tidegate_change::spec::{SourceFormat, TableMode};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::cdc::CHANGE_TYPE;
 use tidegate_query::Rows;
+use tidegate_server::statements::ViewCounts;
 
+pub use external::ExternalTable;
 pub(crate) use origin::is_location;
 
 use crate::checkpoint::Lag;
@@ -230,14 +233,7 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
     if first > Some(origin.version) {
         return Ok(None);
     }
-    let (mut rows, last) = match first {
-        None => (origin.snapshot().await?, origin.version),
-        Some(first) => {
-            origin
-                .changes(first..=origin.version.min(first + VERSIONS_MAX - 1))
-                .await?
-        }
-    };
+    let (mut rows, last) = rows_from(origin, first, session.spec.skip_change_commits).await?;
     // A snapshot says nothing about growth if the table has rows from elsewhere.
     let is_comparable = first.is_some() || session.stored(table).is_none();
     session.ensure_table(table, &origin.keys).await?;
@@ -272,25 +268,49 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
     let scratch = session.host.scratch()?;
     let name = format!("{}@{}-{last}", session.spec.name(), first.unwrap_or(0));
     let feed = first.map(|_| (origin, last));
-    let staging = stage_events(session, table, rows, feed, &name, scratch.path());
+    let view_counts = ViewCounts::default();
+    let staging = stage_events(
+        session,
+        table,
+        rows,
+        feed,
+        (&name, scratch.path()),
+        &view_counts,
+    );
     let (file, events, growth) = Box::pin(staging).await?;
     drop(turn);
     for warning in origin.take_warnings() {
         session.warn(Some(table), warning).await?;
     }
     let positions = BTreeMap::from([(position, next.cast_signed())]);
+    // Rows that a view dropped are committed as their counts.
+    let has_dropped = view_counts.report().values().any(|own| own.failed > 0);
     let delivery = Delivery {
+        view_counts,
         files: vec![file],
         positions,
         staged: Some(scratch),
         ..Delivery::default()
     };
     Ok(Some(Step {
-        delivery: (events > 0 || is_altered).then_some(delivery),
+        delivery: (events > 0 || is_altered || has_dropped).then_some(delivery),
         next,
         events,
         growth: growth.filter(|_| is_comparable),
     }))
+}
+
+/// The snapshot, or the changes of some versions from `first` on, with the last version that is included.
+async fn rows_from(
+    origin: &Origin,
+    first: Option<u64>,
+    skips_changes: bool,
+) -> Result<(Rows, u64)> {
+    match first.map(|first| first..=origin.version.min(first + VERSIONS_MAX - 1)) {
+        None => Ok((origin.snapshot().await?, origin.version)),
+        Some(versions) if skips_changes => Box::pin(origin.appends(versions)).await,
+        Some(versions) => origin.changes(versions).await,
+    }
 }
 
 /// Writes the events that a target gets for these rows of a snapshot or, with its last version, a feed.
@@ -299,8 +319,8 @@ async fn stage_events(
     table: &str,
     mut rows: Rows,
     feed: Option<(&Origin, u64)>,
-    name: &str,
-    directory: &Path,
+    (name, directory): (&str, &Path),
+    view_counts: &ViewCounts,
 ) -> Result<(SourceFile, u64, Option<Growth>)> {
     let (_, spec) = session.host.sink.latest(table).await?;
     let is_flat = spec.source.format != SourceFormat::Delta;
@@ -311,7 +331,7 @@ async fn stage_events(
     if let Some(sql) = session.transform_of(table) {
         rows = session
             .host
-            .transform(sql, TransformInput::Rows(rows))
+            .transform(sql, TransformInput::Rows(rows), view_counts)
             .await?;
     } else if is_flat && !spec.source.columns.contains_key(CHANGE_TYPE) {
         rows = events::inserts_only(rows);

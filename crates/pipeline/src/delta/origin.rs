@@ -1,9 +1,12 @@
 //! The source table: one of this lake by name, or any Delta table by location.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use tidegate_change::spec::ScdType;
 use tidegate_change::{Result, TableVersion, Warning};
+use tidegate_delta::actions::{Action, parse_commit};
+use tidegate_delta::names;
 use tidegate_query::Rows;
 
 use super::columns::ColumnChanges;
@@ -48,7 +51,9 @@ impl Origin {
         };
         let foreign = match earlier.map(|earlier| earlier.table) {
             Some(Table::Foreign(foreign)) => foreign.latest().await?,
-            _ if is_location(source) || is_directory() => Foreign::open(host, source).await?,
+            _ if is_location(source) || is_directory() => {
+                Foreign::open(source, &host.sink.options().stores, Some(&host.sink)).await?
+            }
             _ => {
                 let (snapshot, spec) = host.sink.latest(source).await?;
                 let keys = if spec.stored_as_scd_type == ScdType::Two {
@@ -108,6 +113,32 @@ impl Origin {
             Table::Own(own) => own.changes(first, last).await,
             Table::Foreign(foreign) => foreign.changes(first, last).await,
         }
+    }
+
+    /// Like [`Self::changes`], but versions that update or delete rows contribute none.
+    pub(super) async fn appends(&self, versions: RangeInclusive<u64>) -> Result<(Rows, u64)> {
+        let (first, last) = versions.into_inner();
+        let (is_skipped, mut end) = (self.removes_rows(first).await?, first);
+        while end < last && self.removes_rows(end + 1).await? == is_skipped {
+            end += 1;
+        }
+        let (rows, end) = self.changes(first..=end).await?;
+        match is_skipped {
+            true => Ok((Rows::empty(Arc::clone(rows.schema())), end)),
+            false => Ok((rows, end)),
+        }
+    }
+
+    /// A missing commit is reported by the feed.
+    async fn removes_rows(&self, version: u64) -> Result<bool> {
+        let commit = match &self.table {
+            Table::Own(own) => own.log.read_slot(TableVersion(version)).await?,
+            Table::Foreign(foreign) => foreign.commit(version).await?,
+        };
+        let name = names::commit(TableVersion(version));
+        let actions = parse_commit(&name, &commit.unwrap_or_default())?;
+        let removes = |action: &Action| matches!(action, Action::Remove(own) if own.data_change);
+        Ok(actions.iter().any(removes))
     }
 
     /// What a version after the first did to the columns.

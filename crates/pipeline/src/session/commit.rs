@@ -7,6 +7,7 @@ use tidegate_apply::SourceFile;
 use tidegate_change::{BatchId, Code, Counters, Digest, Error, Result, Snapshot};
 use tidegate_cluster::metadata::{BatchKey, OffsetRange, PIPELINE_PREFIX, ProducerSequence};
 use tidegate_server::TableBatch;
+use tidegate_server::statements::ViewCounts;
 
 use super::{BATCH, Session};
 use crate::host::{TransformInput, blocking};
@@ -30,6 +31,8 @@ pub(crate) struct Delivery {
     pub(crate) is_all_null: bool,
     /// Set if the files are a full export.
     pub(crate) snapshot: Option<Snapshot>,
+    /// What the views of the transform found.
+    pub(crate) view_counts: ViewCounts,
 }
 
 impl Session {
@@ -111,7 +114,7 @@ impl Session {
             let _turn = self.options.stop.guard(self.host.staging_turn()).await?;
             let rows = self
                 .host
-                .transform(sql, TransformInput::Files(local))
+                .transform(sql, TransformInput::Files(local), &delivery.view_counts)
                 .await?;
             let scratch = delivery.staged.insert(self.host.scratch()?);
             sources = vec![staging::stage(rows, &id, scratch.path()).await?.0];
@@ -159,6 +162,7 @@ impl Session {
             sources,
             offsets,
             snapshot: delivery.snapshot.take(),
+            view_counts: delivery.view_counts.clone(),
         })
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tidegate_apply::BatchObserver;
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, TableVersion};
+use tidegate_cluster::coordinator::ViewCounts;
 use tidegate_cluster::metadata::limits::SOURCE_BYTES_MAX;
 use tidegate_cluster::metadata::{BatchKey, OffsetRange, ProducerSequence, TableId};
 use tidegate_cluster::{BatchRequest, Cancellation};
@@ -32,6 +33,8 @@ pub struct ApplyOptions {
     pub force: bool,
     /// Execute and count, but commit nothing.
     pub dry_run: bool,
+    /// What the expectations of views found in the sources.
+    pub view_counts: ViewCounts,
     /// Who sees how far the batch is.
     pub observer: Option<Arc<dyn BatchObserver>>,
 }
@@ -148,6 +151,7 @@ impl Embedded {
             snapshot: submission.options.snapshot,
             offsets: submission.offsets,
             dry_run: submission.options.dry_run,
+            view_counts: submission.options.view_counts,
             observer: submission.options.observer,
             cancellation: Cancellation::default(),
             editor: None,

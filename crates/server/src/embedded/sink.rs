@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tidegate_apply::SourceFile;
 use tidegate_change::{BatchResult, Error, Result, TableSpec};
+use tidegate_cluster::coordinator::ViewCounts;
 use tidegate_cluster::metadata::{
     BatchKey, ChangePipeline, Entry, NodeId, OffsetRange, Outcome, PipelineChange, State, TableId,
 };
@@ -47,6 +48,8 @@ pub struct TableBatch {
     pub offsets: BTreeMap<String, OffsetRange>,
     /// Set if the events are a snapshot.
     pub snapshot: Option<tidegate_change::Snapshot>,
+    /// What the expectations of views found in the events.
+    pub view_counts: ViewCounts,
 }
 
 impl Sink {
@@ -205,6 +208,7 @@ impl Sink {
             sources: batch.sources,
             offsets: batch.offsets,
             snapshot: batch.snapshot,
+            view_counts: batch.view_counts,
             editor: None,
             dry_run: false,
             cancellation: cancellation.clone(),

@@ -6,34 +6,71 @@ use std::sync::Arc;
 use tempfile::TempDir;
 use tidegate_apply::SourceFile;
 use tidegate_apply::edit::RowEditor;
-use tidegate_change::{BatchResult, Digest, Error, Result};
+use tidegate_change::{BatchResult, Digest, Error, Result, TableSpec};
+pub use tidegate_cluster::coordinator::ViewCounts;
 
 use crate::addresses::Places;
-use crate::embedded::Embedded;
-use crate::embedded::apply::{ApplyOptions, Submission};
+use crate::embedded::apply::{ApplyOptions, IdentifiedBatch, Submission};
 use crate::embedded::source::{SourceArgument, SourceSet};
+use crate::embedded::{Embedded, check_conditions};
 use crate::extension::NodeHandle;
 use crate::spool::Spool;
 use crate::stores::RemoteStores;
 
+/// A statement that edits rows.
+#[derive(Debug)]
+pub struct Edit {
+    /// Computes the edits.
+    pub editor: Arc<dyn RowEditor>,
+    /// A batch id and a digest, with which a retry commits nothing more.
+    pub retry_key: Option<(String, Digest)>,
+    /// Where the editor counts the expectations of views.
+    pub view_counts: ViewCounts,
+}
+
 impl Embedded {
-    /// Commits the edits of a statement like a batch. With an id and a digest, a retry commits nothing more.
+    /// Commits the edits of a statement like a batch.
     ///
     /// # Errors
     /// Those of the editor, and those of [`Self::apply`].
-    pub async fn edit(
-        &self,
-        table: &str,
-        editor: Arc<dyn RowEditor>,
-        retry_key: Option<(String, Digest)>,
-    ) -> Result<BatchResult> {
+    pub async fn edit(&self, table: &str, edit: Edit) -> Result<BatchResult> {
+        edit.editor.replacement().map_or(Ok(()), check_spec)?;
+        Box::pin(self.run(&self.batch_of(table, edit).await?)).await
+    }
+
+    /// Creates the table that the editor defines. Version 0 has its rows, and a failure leaves no table.
+    ///
+    /// # Errors
+    /// Those of [`Self::create_table`] and of [`Self::edit`].
+    pub async fn create_table_as(&self, edit: Edit) -> Result<BatchResult> {
+        let spec = edit.editor.replacement().cloned();
+        let spec = spec.ok_or_else(|| Error::internal("the statement defines no table"))?;
+        check_spec(&spec)?;
+        let location = spec.location.as_deref().unwrap_or(&spec.name);
+        let location = self.lake().confine(location)?;
+        let id = self.coordinator.reserve(&spec, &location).await?;
+        let created = Box::pin(async {
+            let mut batch = self.batch_of(&spec.name, edit).await?;
+            batch.request.table_id = Some(id.clone());
+            self.run(&batch).await
+        });
+        let created = created.await;
+        if created.is_err()
+            && let Err(error) = Box::pin(self.coordinator.cancel_reservation(&id)).await
+        {
+            tracing::warn!(table = spec.name, %error, "failed to remove a table that was not created");
+        }
+        self.write_catalog().and(created)
+    }
+
+    async fn batch_of(&self, table: &str, edit: Edit) -> Result<IdentifiedBatch> {
         let unique = || {
             (
                 format!("sql-{:016x}", self.options.random.next_u64()),
                 Digest::of(&[]),
             )
         };
-        let (id, input_digest) = retry_key.unwrap_or_else(unique);
+        let (id, input_digest) = edit.retry_key.unwrap_or_else(unique);
         let submission = Submission {
             table: table.to_owned(),
             sources: SourceSet::default(),
@@ -41,12 +78,13 @@ impl Embedded {
             offsets: BTreeMap::new(),
             options: ApplyOptions {
                 batch_id: Some(id),
+                view_counts: edit.view_counts,
                 ..ApplyOptions::default()
             },
         };
         let mut batch = self.identify(submission).await?;
-        batch.request.editor = Some(editor);
-        Box::pin(self.run(&batch)).await
+        batch.request.editor = Some(edit.editor);
+        Ok(batch)
     }
 
     /// Whether a table has ever committed a batch of this producer.
@@ -72,6 +110,12 @@ impl Embedded {
         let created = std::fs::create_dir_all(&parent).and_then(|()| TempDir::new_in(&parent));
         created.map_err(|e| Error::io(parent.display(), e))
     }
+}
+
+fn check_spec(spec: &TableSpec) -> Result<()> {
+    check_conditions(spec)?;
+    tidegate_apply::check_supported(spec)?;
+    spec.validate()
 }
 
 /// Files that a query reads. Objects are downloaded, and the copies are deleted with this value.

@@ -304,11 +304,10 @@ fn options_of(request: &PutRequest) -> ApplyOptions {
             number: sequence.number,
         }),
         logical_time_ms: request.logical_time_ms,
-        format: None,
         snapshot: request.snapshot.clone(),
         force: request.force,
         dry_run: request.dry_run,
-        observer: None,
+        ..ApplyOptions::default()
     }
 }
 

@@ -87,7 +87,6 @@ impl BatchApi {
             let sources = SourceSet::of_addresses(&addresses, &places).await?;
             let options = ApplyOptions {
                 batch_id: Some(asked.batch_id).filter(|id| !id.is_empty()),
-                format: None,
                 sequence: asked.sequence.map(sequence_of),
                 logical_time_ms: asked.logical_time.as_ref().map(timestamp_ms),
                 snapshot: asked.snapshot.map(|own| tidegate_change::Snapshot {
@@ -97,7 +96,7 @@ impl BatchApi {
                 }),
                 force: asked.force,
                 dry_run: asked.dry_run,
-                observer: None,
+                ..ApplyOptions::default()
             };
             let submission = Submission::of_files(&asked.table, sources, options)?;
             Ok(Submission {

@@ -73,6 +73,7 @@ impl Raise {
         let partition = format!("{source}/0");
         Ok(BatchRequest {
             snapshot: None,
+            view_counts: Default::default(),
             table: TABLE.into(),
             table_id: None,
             key: BatchKey {

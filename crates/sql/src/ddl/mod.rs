@@ -5,24 +5,20 @@ mod spec;
 
 use arrow::datatypes::DataType::Utf8;
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use serde_json::json;
-use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result, TableSpec, TableVersion};
 use tidegate_server::access::Permission;
 use tidegate_server::{Embedded, Reader};
 
+use crate::dml::{self, NewTable};
 use crate::engine::Context;
 use crate::error::invalid;
+use crate::flows;
 use crate::outcome::{Outcome, rows_of};
 use crate::plan::Planner;
 use crate::session::exists;
-use crate::syntax::Fragment;
-use crate::syntax::statement::{
-    CreateTable, Dml, DmlKind, InsertColumns, Name, TableCommand, TableDefinition,
-};
-use crate::views::{DEFINITION, check_no_view};
-use crate::{dml, flows};
+use crate::syntax::statement::{CreateTable, Name, TableCommand, TableDefinition};
+use crate::views::check_no_view;
 pub(crate) use spec::{
     APPEND_ONLY, column_comment, columns_of, find_column, is_not_null, parse_spec, without_effect,
 };
@@ -43,29 +39,15 @@ pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<
         return Outcome::status(format!("table {table} already exists"));
     }
     check_no_view(&reader, &table)?;
-    let mut spec = context
+    let spec = context
         .deadline
         .bound(new_spec(context, &table, &statement).boxed())
         .await?;
     let notes = without_effect(&statement.definition);
     if statement.replace && exists(&reader, &table) {
         let stored = reader.resolved(&table).boxed().await?;
-        spec.dialect = stored.spec.dialect;
-        let is_same = alter(&stored, spec.clone()).is_ok_and(|new| {
-            new.columns == stored.columns && new.spec.schema == stored.spec.schema
-        });
-        if !is_same || stored.spec.properties.contains_key(DEFINITION) {
-            let outcome = replace::replace(context, &stored, spec, statement)
-                .boxed()
-                .await?;
-            return Ok(outcome.with_notes(notes));
-        }
-        if spec.expectations != stored.spec.expectations {
-            writer.alter_table(&table, spec.clone()).boxed().await?;
-        }
-        let outcome = overwrite(context, &table, statement.query).boxed().await?;
-        writer.alter_table(&table, spec).boxed().await?;
-        return Ok(outcome.with_notes(notes));
+        let outcome = replace::replace(context, &stored, spec, statement.query);
+        return Ok(outcome.boxed().await?.with_notes(notes));
     }
     let Some(query) = statement.query else {
         writer.create_table(spec).boxed().await?;
@@ -76,50 +58,9 @@ pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<
         };
         return Ok(Outcome::status(format!("created table {table}{note}"))?.with_notes(notes));
     };
-    let fill = write(context, &table, insert(query, false)).boxed();
-    Ok(fill_new_table(&writer, spec, fill).await?.with_notes(notes))
-}
-
-fn insert(query: Fragment, overwrite: bool) -> DmlKind {
-    DmlKind::Insert {
-        overwrite,
-        columns: InsertColumns::ByPosition,
-        query,
-    }
-}
-
-async fn write(context: &Context, table: &str, kind: DmlKind) -> Result<Outcome> {
-    let statement = Dml {
-        table: vec![table.to_owned()],
-        alias: None,
-        kind,
-    };
-    dml::edit(context, table, statement).await
-}
-
-/// Replaces the rows by those of a query, or by none.
-async fn overwrite(context: &Context, table: &str, query: Option<Fragment>) -> Result<Outcome> {
-    write(
-        context,
-        table,
-        query.map_or(DmlKind::Truncate, |query| insert(query, true)),
-    )
-    .await
-}
-
-/// Creates a table, and drops it again if its first write fails.
-pub(crate) async fn fill_new_table(
-    writer: &Embedded,
-    spec: TableSpec,
-    fill: BoxFuture<'_, Result<Outcome>>,
-) -> Result<Outcome> {
-    let table = spec.name.clone();
-    writer.create_table(spec).boxed().await?;
-    let filled = fill.await;
-    if filled.is_err() && writer.newest_version(&table).await? == Some(TableVersion(0)) {
-        writer.drop_table(&table, false).boxed().await?;
-    }
-    filled
+    let replaces = false;
+    let outcome = dml::define(context, NewTable { spec, replaces }, Some(query));
+    Ok(outcome.boxed().await?.with_notes(notes))
 }
 
 /// A table without a sequence: unique by its primary key, or without any key.

@@ -13,13 +13,14 @@ use std::sync::Arc;
 use arrow::datatypes::DataType::Int64;
 use datafusion::logical_expr::{Expr, LogicalPlanBuilder, lit};
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, stream};
 use serde_json::json;
 use tidegate_apply::edit::{RowEdit, RowEditor, RowEdits};
-use tidegate_change::Result;
+use tidegate_change::{BatchResult, Result, TableSpec};
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_query::Scan;
 use tidegate_server::access::Permission;
+use tidegate_server::statements::{Edit, ViewCounts};
 
 use crate::engine::Context;
 use crate::error::{from_datafusion, invalid};
@@ -63,16 +64,44 @@ pub(crate) async fn run(context: &Context, mut statement: Dml) -> Result<Outcome
 
 /// Runs a statement on a table that the caller may write.
 pub(crate) async fn edit(context: &Context, table: &str, statement: Dml) -> Result<Outcome> {
-    let editor = Arc::new(Editor {
-        context: context.clone(),
-        table: table.to_owned(),
-        statement,
-    });
     let writer = context.engine.host.writer().await?;
-    let result = writer
-        .edit(table, editor, context.retry_key.clone())
-        .boxed()
-        .await?;
+    let edit = Editor::edit(context, statement, table, None);
+    summary(table, &writer.edit(table, edit).boxed().await?)
+}
+
+/// A table that a statement defines.
+#[derive(Clone, Debug)]
+pub(crate) struct NewTable {
+    pub(crate) spec: TableSpec,
+    /// Whether it is the next version of an existing table.
+    pub(crate) replaces: bool,
+}
+
+/// Commits the definition of a table together with the rows of a query.
+pub(crate) async fn define(
+    context: &Context,
+    new: NewTable,
+    query: Option<Fragment>,
+) -> Result<Outcome> {
+    let (table, replaces) = (new.spec.name.clone(), new.replaces);
+    let statement = Dml {
+        table: vec![table.clone()],
+        alias: None,
+        kind: query.map_or(DmlKind::Truncate, |query| DmlKind::Refresh {
+            query,
+            keeps_equal_rows: false,
+        }),
+    };
+    let writer = context.engine.host.writer().await?;
+    let edit = Editor::edit(context, statement, &table, Some(new));
+    let result = match replaces {
+        true => writer.edit(&table, edit).boxed().await?,
+        false => writer.create_table_as(edit).boxed().await?,
+    };
+    summary(&table, &result)
+}
+
+fn summary(table: &str, result: &BatchResult) -> Result<Outcome> {
     let (counts, version) = (result.counters, result.version);
     let (inserted, updated, deleted) = (
         counts.inserted,
@@ -119,11 +148,21 @@ struct Editor {
     context: Context,
     table: String,
     statement: Dml,
+    new: Option<NewTable>,
 }
 
 impl RowEditor for Editor {
     fn operation(&self) -> &'static str {
-        operation(&self.statement.kind)
+        match (&self.new, &self.statement.kind) {
+            (None, kind) => operation(kind),
+            (Some(_), DmlKind::Truncate) => "CREATE OR REPLACE TABLE",
+            (Some(new), _) if new.replaces => "CREATE OR REPLACE TABLE AS SELECT",
+            (Some(_), _) => "CREATE TABLE AS SELECT",
+        }
+    }
+
+    fn replacement(&self) -> Option<&TableSpec> {
+        self.new.as_ref().map(|new| &new.spec)
     }
 
     fn edits<'a>(
@@ -146,9 +185,30 @@ impl RowEditor for Editor {
 }
 
 impl Editor {
+    fn edit(context: &Context, statement: Dml, table: &str, new: Option<NewTable>) -> Edit {
+        let mut context = context.clone();
+        context.view_counts = ViewCounts::default();
+        Edit {
+            retry_key: context.retry_key.clone(),
+            view_counts: context.view_counts.clone(),
+            editor: Arc::new(Self {
+                context,
+                table: table.to_owned(),
+                statement,
+                new,
+            }),
+        }
+    }
+
     async fn plan(self, scan: Scan) -> Result<RowEdits> {
+        self.context.view_counts.clear();
         let mut planner = Planner::open(&self.context).await?;
-        planner.pinned.insert(self.table.clone(), scan.clone());
+        match (&self.new, &self.statement.kind) {
+            (None, _) => drop(planner.pinned.insert(self.table.clone(), scan.clone())),
+            (Some(_), DmlKind::Truncate) => return Ok(stream::empty().boxed()),
+            // The query reads the table that is replaced, and `scan` is the empty new one.
+            (Some(_), _) => {}
+        }
         let target = Arc::new(Target::new(
             &self.table,
             &self.statement,

@@ -11,8 +11,10 @@ use futures::FutureExt;
 use serde_json::Value;
 use tidegate_change::{BatchResult, Error, Result, Snapshot, TableSpec, json, types};
 use tidegate_query::output::{OutputFormat, row_writer};
+use tidegate_server::statements::ViewCounts;
 use tidegate_server::{ApplyOptions, ProducerSequence, SourceArgument};
 
+use super::continuous::uses_feed;
 use super::target::{Events, Target};
 use crate::engine::Context;
 use crate::error::{from_arrow, from_datafusion, invalid, unsupported};
@@ -189,13 +191,19 @@ async fn next_version(
     Ok((value.is_valid(0) && *value != *last.value).then_some(Version { value, ..last }))
 }
 
+async fn open_planner<'a>(context: &'a Context, flow: &Flow) -> Result<Planner<'a>> {
+    let mut planner = Planner::open(context).await?;
+    planner.streams.wants_feed = uses_feed(flow);
+    Ok(planner)
+}
+
 /// The spec of the table, without running the snapshot's query.
 pub(super) async fn plan_spec(
     context: &Context,
     target: &Target,
     flow: &Flow,
 ) -> Result<TableSpec> {
-    let mut planner = Planner::open(context).await?;
+    let mut planner = open_planner(context, flow).await?;
     let mut version_type = target.version_type()?;
     if let FlowKind::Snapshots {
         version: Some(query),
@@ -214,7 +222,7 @@ pub(super) async fn plan_spec(
             .insert(CURRENT_VERSION, version.relation()?);
     }
     let plan = planner.query(&flow.query).await?;
-    let events = Events::of(flow, &*planner.result_schema(&plan)?)?;
+    let events = Events::of(target, flow, &*planner.result_schema(&plan)?)?;
     let mut fields = events.fields(target, flow)?;
     if let (FlowKind::Snapshots { .. }, Some(data_type)) = (&flow.kind, version_type) {
         fields["snapshot_version_type"] = types::type_name(&data_type)?.into();
@@ -229,14 +237,17 @@ async fn apply(
     version: Option<Version>,
     mut options: ApplyOptions,
 ) -> Result<BatchResult> {
-    let (table, mut planner) = (target.name.as_str(), Planner::open(context).await?);
+    let (table, context) = (target.name.as_str(), &mut context.clone());
+    context.view_counts = ViewCounts::default();
+    options.view_counts = context.view_counts.clone();
+    let mut planner = open_planner(context, flow).await?;
     if let Some(version) = &version {
         planner
             .provided
             .insert(CURRENT_VERSION, version.relation()?);
     }
     let plan = context.deadline.bound(planner.query(&flow.query)).await?;
-    let events = Events::of(flow, &*planner.result_schema(&plan)?)?;
+    let events = Events::of(target, flow, &*planner.result_schema(&plan)?)?;
     let mut fields = events.fields(target, flow)?;
     if let Some(Version { value, .. }) = version {
         fields["snapshot_version_type"] = types::type_name(value.data_type())?.into();

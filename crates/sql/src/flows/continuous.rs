@@ -1,4 +1,4 @@
-//! A flow that reads a stream, as a pipeline named `flow-TABLE-NAME`.
+//! A flow that reads streams, as one pipeline for each of them. The first is named `flow-TABLE-NAME`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use super::plain_name;
 use super::target::{Events, Target};
 use super::transform::{Binding, HEADER, SqlTransformer};
 use crate::engine::Context;
-use crate::error::invalid;
+use crate::error::{invalid, unsupported};
 use crate::plan::streams::{StreamSource, columns_property};
-use crate::plan::{Destination, Planner};
+use crate::plan::{Destination, Planner, Shape};
 use crate::session::View;
 use crate::sources::FEED_COLUMNS;
 use crate::syntax::Fragment;
@@ -30,8 +30,13 @@ pub(super) enum Plan {
 
 /// What planning found out about a flow.
 pub(super) struct Planned {
-    source: StreamSource,
+    inputs: Vec<Input>,
     pub(super) events: Events,
+}
+
+/// One stream of a flow.
+struct Input {
+    source: StreamSource,
     /// None if the engine can read the files itself, and can then quarantine invalid records.
     transform: Option<String>,
 }
@@ -47,7 +52,6 @@ async fn pipeline_host(context: &Context) -> Result<Host> {
     };
     Ok(host.with_transformer(Arc::new(SqlTransformer {
         state: Arc::clone(&context.engine.state),
-        view_counts: Some(context.view_counts.clone()),
     })))
 }
 
@@ -63,58 +67,77 @@ pub(super) async fn plan(context: &Context, target: &Target, flow: &Flow) -> Res
     }
 }
 
-/// Processes what is new. On a node, the pipeline then keeps running.
+/// Processes what is new. On a node, the pipelines then keep running.
 pub(super) async fn run(
     context: &Context,
     target: &Target,
     flow: &Flow,
     planned: Planned,
 ) -> Result<Vec<BatchResult>> {
-    let table = target.name.as_str();
-    let Planned {
-        source,
-        mut events,
-        transform,
-    } = planned;
-    let (origin, source) = match source {
-        StreamSource::Table { table: from, .. } if from == table => {
-            return Err(invalid("a flow cannot stream from its own target"));
-        }
-        StreamSource::Table { table, start, .. } => (
-            table.clone(),
-            json!({"format": "flat", "delta": table, "starting_version": start}),
-        ),
-        StreamSource::Files(options) => {
-            let (origin, columns) = (options.origin(), json!(options.columns).to_string());
-            events.properties.insert(columns_property(&origin), columns);
-            let source =
-                json!({"format": "flat", "path": options.path, "file_format": options.format});
-            (origin, source)
-        }
-    };
-    let unnamed = Digest::of(origin.as_bytes()).to_hex()[..8].to_owned();
-    let name = prefix(table) + &plain_name(flow.name.as_ref().unwrap_or(&unnamed))?;
-    let text = definition(&name, &source, table, transform.as_deref());
-    let spec = PipelineSpec::from_yaml(&text)?;
+    let (table, Planned { inputs, mut events }) = (target.name.as_str(), planned);
+    let mut pipelines: Vec<(PipelineSpec, String)> = Vec::new();
+    for Input { source, transform } in inputs {
+        let (origin, source) = match source {
+            StreamSource::Table(from, _) if from == table => {
+                return Err(invalid("a flow cannot stream from its own target"));
+            }
+            StreamSource::Table(from, options) => {
+                let mut source =
+                    json!({"format": "flat", "delta": from, "starting_version": options.start});
+                if options.skips_changes {
+                    source["skip_change_commits"] = true.into();
+                }
+                (from, source)
+            }
+            StreamSource::Files(options) => {
+                let (origin, columns) = (options.origin(), json!(options.columns).to_string());
+                events.properties.insert(columns_property(&origin), columns);
+                let source =
+                    json!({"format": "flat", "path": options.path, "file_format": options.format});
+                (origin, source)
+            }
+        };
+        let taken: Vec<_> = pipelines.iter().map(|own| own.0.name()).collect();
+        let name = pipeline_name(table, flow.name.as_deref(), &origin, &taken)?;
+        let text = definition(&name, &source, table, transform.as_deref());
+        pipelines.push((PipelineSpec::from_yaml(&text)?, text));
+    }
     events
         .ensure_table(context, target, &events.fields(target, flow)?)
         .await?;
-    let host = pipeline_host(context).await?;
-    let report = match context.engine.host.node() {
-        Some(_) => {
-            tidegate_pipeline::create_caught_up(&host, &text)
-                .boxed()
-                .await?
-        }
-        None => tidegate_pipeline::run_once(&host, &spec).await?,
+    let (host, mut results) = (pipeline_host(context).await?, Vec::new());
+    for (spec, text) in &pipelines {
+        let report = match context.engine.host.node() {
+            Some(_) => {
+                tidegate_pipeline::create_caught_up(&host, text)
+                    .boxed()
+                    .await?
+            }
+            None => tidegate_pipeline::run_once(&host, spec).await?,
+        };
+        report.check()?;
+        let written = report.tables.into_iter().filter(|table| table.batches > 0);
+        results.extend(written.map(|table| table.result));
+    }
+    Ok(results)
+}
+
+/// Positions are stored under this name. Apart from the first stream of a named flow, it depends on the source, so
+/// that a union can gain a branch.
+fn pipeline_name(table: &str, flow: Option<&str>, origin: &str, taken: &[&str]) -> Result<String> {
+    let digest = Digest::of(origin.as_bytes()).to_hex();
+    let own = match flow {
+        Some(flow) if taken.is_empty() => plain_name(flow)?,
+        Some(flow) => format!("{}-{}", plain_name(flow)?, &digest[..8]),
+        None => digest[..8].to_owned(),
     };
-    report.check()?;
-    Ok(report
-        .tables
-        .into_iter()
-        .filter(|table| table.batches > 0)
-        .map(|table| table.result)
-        .collect())
+    let name = prefix(table) + &own;
+    Ok(
+        match taken.iter().filter(|own| own.starts_with(&name)).count() {
+            0 => name,
+            earlier => format!("{name}-{}", earlier + 1),
+        },
+    )
 }
 
 fn definition(name: &str, source: &Value, table: &str, transform: Option<&str>) -> String {
@@ -123,7 +146,7 @@ fn definition(name: &str, source: &Value, table: &str, transform: Option<&str>) 
 }
 
 /// Whether the clauses of a flow name a column of the change feed.
-fn uses_feed(flow: &Flow) -> bool {
+pub(super) fn uses_feed(flow: &Flow) -> bool {
     let clauses = &flow.clauses;
     FEED_COLUMNS.iter().any(|column| {
         clauses
@@ -138,7 +161,7 @@ fn uses_feed(flow: &Flow) -> bool {
     })
 }
 
-/// Finds the stream: a relation marked `STREAM`, else the first one of a view so marked, else the first of all.
+/// Finds the streams: the relations marked `STREAM`, else the first one of a view so marked, else the first of all.
 async fn find_stream(
     context: &Context,
     target: &Target,
@@ -147,7 +170,7 @@ async fn find_stream(
 ) -> Result<Plan> {
     let is_feed = uses_feed(flow);
     for (is_implicit, is_first) in [(false, false), (true, false), (false, true)] {
-        let mut binding = Binding {
+        let binding = Binding {
             is_implicit,
             is_first,
             is_feed,
@@ -168,36 +191,63 @@ async fn find_stream(
             .map(|own| own.spec.properties.clone());
         planner.streams.target_properties = Some(properties.unwrap_or_default());
         let plan = planner.query(&flow.query).await?;
-        let Some(source) = planner.streams.source.clone() else {
+        let sources = planner.streams.sources.clone();
+        if sources.is_empty() {
             continue;
-        };
-        match planner.streams.check(&plan, &binding.destination) {
-            Err(error) if !planner.streams.has_transient_source => return Ok(Plan::Whole(error)),
+        }
+        let shape = match planner.streams.check(&plan, &binding.destination) {
+            Err(error) if sources.iter().all(StreamSource::is_whole_table) => {
+                return Ok(Plan::Whole(error));
+            }
             checked => checked?,
         };
-        let events = Events::of(flow, &*planner.result_schema(&plan)?)?;
+        let events = Events::of(target, flow, &*planner.result_schema(&plan)?)?;
         events.fields(target, flow)?;
-        let mut is_direct = false;
-        if let StreamSource::Files(options) = &source {
-            is_direct = options.are_defaults()
-                && planner.used_views.is_empty()
-                && planner.streams.tested.is_empty()
-                && selects_everything(&plan, &flow.query);
-            binding.files = options.as_ref().clone();
-        }
-        let transform =
-            (!is_direct).then(|| script(context, &binding, &planner.used_views, &events.query));
-        return Ok(Plan::Incremental(Box::new(Planned {
-            source,
-            events,
-            transform,
-        })));
+        check_sequence(&mut planner, &plan, &shape, flow)?;
+        let is_plain = planner.used_views.is_empty()
+            && planner.streams.tested.is_empty()
+            && events.query.to_sql() == flow.query.to_sql()
+            && selects_everything(&plan, &flow.query);
+        let input = |(number, source): (usize, &StreamSource)| {
+            let (mut binding, mut is_direct) = (binding.clone(), false);
+            if sources.len() > 1 {
+                binding.roles = shape.roles(&sources, number);
+            }
+            if let StreamSource::Files(options) = source {
+                is_direct = is_plain && options.are_defaults();
+                binding.files = options.as_ref().clone();
+            }
+            let script = || script(context, &binding, &planner.used_views, &events.query);
+            Input {
+                source: source.clone(),
+                transform: (!is_direct).then(script),
+            }
+        };
+        let inputs = sources.iter().enumerate().map(input).collect();
+        return Ok(Plan::Incremental(Box::new(Planned { inputs, events })));
     }
     Err(Error::new(
         Code::InvalidExpression,
         "the flow reads no table and no files",
     )
     .with_hint("use ONCE for constant rows"))
+}
+
+/// A join of streams can deliver an event twice, which must then have the same sequence.
+fn check_sequence(
+    planner: &mut Planner<'_>,
+    plan: &LogicalPlan,
+    shape: &Shape,
+    flow: &Flow,
+) -> Result<()> {
+    let sequence = flow.clauses.sequence.as_deref().unwrap_or_default();
+    if !shape.joins_streams() || planner.are_repeatable(plan, sequence)? {
+        return Ok(());
+    }
+    Err(
+        unsupported("a sequence that reads the clock in a join of streams")
+            .with_hint("compute it in one of the streaming tables that are joined"),
+    )
 }
 
 /// Whether a query is `SELECT * FROM relation`.

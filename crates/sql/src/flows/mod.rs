@@ -1,9 +1,11 @@
 //! Streaming tables and their flows.
 //!
 //! A flow's clauses become the spec of its `target`. A `continuous` flow becomes a pipeline whose `transform` is the
-//! flow's query; `ONCE` and snapshot flows are `batches` that run with their statement.
+//! flow's query; `ONCE` and snapshot flows are `batches` that run with their statement. Flows into one table whose
+//! clauses differ are rewritten to a `common_form`.
 
 mod batches;
+mod common_form;
 mod continuous;
 mod target;
 mod transform;
@@ -20,6 +22,7 @@ use crate::outcome::{Outcome, expectation_notes};
 use crate::session::exists;
 use crate::syntax::statement::{Flow, FlowKind, Name, TableDefinition, ViewDefinition};
 use crate::views::{self, Materialization};
+pub(crate) use common_form::mixed_targets;
 use continuous::Plan;
 pub(crate) use continuous::drop_all;
 use target::Target;
@@ -87,6 +90,7 @@ async fn run(context: &Context, flow: Flow, is_inline: bool) -> Result<Outcome> 
     let view = as_view(&target, &flow, is_inline);
     let flow = target.complete(&mut context.session, flow)?;
     if is_batch(&flow) {
+        context.reads_streams_whole = flow.once;
         let results = batches::run(context, &target, &flow).boxed().await?;
         return Outcome::status(summary(&table, &results));
     }
@@ -117,6 +121,7 @@ pub(crate) async fn plan_spec(
     let view = as_view(&target, flow, is_inline);
     let flow = target.complete(&mut context.session, flow.clone())?;
     if is_batch(&flow) {
+        context.reads_streams_whole = flow.once;
         return batches::plan_spec(context, &target, &flow).boxed().await;
     }
     match (continuous::plan(context, &target, &flow).await?, view) {

@@ -12,12 +12,13 @@ use tidegate_change::spec::{
 use tidegate_change::{Code, Error, Result, TableSpec, types};
 use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
 
+use super::common_form;
 use crate::ddl::{columns_of, find_column, parse_spec};
 use crate::engine::Context;
 use crate::error::{invalid, unsupported};
 use crate::session::{Session, exists};
 use crate::sources::{FEED_COLUMNS, RESCUED_DATA};
-use crate::syntax::statement::{Choice, Flow, FlowKind, TableDefinition};
+use crate::syntax::statement::{CdcClauses, Choice, Flow, FlowKind, TableDefinition};
 use crate::syntax::{Fragment, quote_name};
 use crate::views::{DEFINITION, check_no_view, move_timed_rules};
 
@@ -28,7 +29,7 @@ const WHERE_RULE: &str = "WHERE";
 const HISTORY_COLUMNS: [&str; 2] = ["__START_AT", "__END_AT"];
 
 /// The names of the feed's columns are reserved in the target, so its events call them `source_change_type` and so on.
-fn event_name(column: &str) -> String {
+pub(super) fn event_name(column: &str) -> String {
     match FEED_COLUMNS
         .iter()
         .find(|own| own.eq_ignore_ascii_case(column))
@@ -44,6 +45,8 @@ pub(super) struct Target {
     /// What the session declared.
     pub(super) definition: Option<TableDefinition>,
     pub(super) stored: Option<ResolvedSpec>,
+    /// Whether its flows deliver their events in the common form.
+    is_mixed: bool,
 }
 
 impl Target {
@@ -51,13 +54,15 @@ impl Target {
         let reader = context.engine.host.reader().await?;
         check_no_view(&reader, table)?;
         let declared = context.session.declared.get(&table.to_ascii_lowercase());
+        let stored = match exists(&reader, table) {
+            true => Some(reader.resolved(table).boxed().await?),
+            false => None,
+        };
         Ok(Self {
+            is_mixed: common_form::is_mixed(&context.session, table, stored.as_ref()),
             name: table.to_owned(),
             definition: declared.cloned().map(TableDefinition::for_dataset),
-            stored: match exists(&reader, table) {
-                true => Some(reader.resolved(table).boxed().await?),
-                false => None,
-            },
+            stored,
         })
     }
 
@@ -105,16 +110,15 @@ pub(super) struct Events {
     pub(super) query: Fragment,
     /// Properties that the flow stores in its target.
     pub(super) properties: BTreeMap<String, String>,
-    columns: Schema,
+    pub(super) columns: Schema,
     /// The columns that are only stored if `COLUMNS` lists them.
-    auxiliary: Vec<String>,
-    /// The condition that every event must satisfy.
-    condition: Option<Fragment>,
+    pub(super) auxiliary: Vec<String>,
+    pub(super) clauses: CdcClauses,
 }
 
 impl Events {
     /// `source` holds the columns of the flow's own query.
-    pub(super) fn of(flow: &Flow, source: &Schema) -> Result<Self> {
+    pub(super) fn of(target: &Target, flow: &Flow, source: &Schema) -> Result<Self> {
         let feed: Vec<_> = FEED_COLUMNS
             .into_iter()
             .filter(|name| find_column(source, name).is_ok())
@@ -149,7 +153,7 @@ impl Events {
             .fields()
             .iter()
             .map(|field| Arc::new(field.as_ref().clone().with_name(event_name(field.name()))));
-        Ok(Self {
+        let events = Self {
             query,
             properties: BTreeMap::new(),
             columns: Schema::new(fields.collect::<Vec<_>>()),
@@ -158,20 +162,24 @@ impl Events {
                 .map(event_name)
                 .chain(flow.clauses.computed.clone())
                 .collect(),
-            condition: flow.clauses.condition.clone(),
-        })
+            clauses: flow.clauses.clone(),
+        };
+        match flow.kind {
+            FlowKind::Changes if target.is_mixed => events.in_common_form(target),
+            _ => Ok(events),
+        }
     }
 
     fn column(&self, name: &str) -> Result<String> {
         find_column(&self.columns, &event_name(name))
     }
 
-    fn all(&self, names: &[String]) -> Result<Vec<String>> {
+    pub(super) fn all(&self, names: &[String]) -> Result<Vec<String>> {
         names.iter().map(|name| self.column(name)).collect()
     }
 
     /// The columns of a choice as a list of included or of excluded names.
-    fn choose(&self, choice: Option<&Choice>) -> Result<[Option<Vec<String>>; 2]> {
+    pub(super) fn choose(&self, choice: Option<&Choice>) -> Result<[Option<Vec<String>>; 2]> {
         Ok(match choice {
             Some(Choice::Only(names)) => [Some(self.all(names)?), None],
             Some(Choice::Except(names)) => {
@@ -186,7 +194,7 @@ impl Events {
 
     /// The spec fields that the flow determines.
     pub(super) fn fields(&self, target: &Target, flow: &Flow) -> Result<Value> {
-        let clauses = &flow.clauses;
+        let clauses = &self.clauses;
         let mode = match flow.kind {
             FlowKind::Append => return Ok(json!({"mode": "append"})),
             FlowKind::Changes => "cdc",
@@ -282,7 +290,7 @@ impl Events {
                 .collect();
         }
         let spec = self.spec(base, fields, target)?;
-        let hint = "all flows into a table must have the clauses that it was created with; to change them, drop the table";
+        let hint = "a table keeps the clauses of its first run; drop it, then run all of its flows in one script";
         alter::alter(stored, spec.clone()).map_err(|error| error.with_hint(hint))?;
         Ok(spec)
     }
@@ -342,7 +350,7 @@ impl Events {
             .retain(|own| target.definition.is_none() && own.name != WHERE_RULE);
         definition
             .expectations
-            .extend(self.condition.iter().map(|own| Expectation {
+            .extend(self.clauses.condition.iter().map(|own| Expectation {
                 name: WHERE_RULE.to_owned(),
                 expect: own.to_sql(),
                 on_violation: OnViolation::Fail,

@@ -12,12 +12,13 @@ use tidegate_pipeline::{TransformInput, Transformer};
 use tidegate_query::Rows;
 use tidegate_server::Reader;
 use tidegate_server::access::Caller;
+use tidegate_server::statements::ViewCounts;
 
 use crate::engine::{Context, Engine};
 use crate::error::{at, invalid};
 use crate::execution::{session_state, spawn};
-use crate::plan::streams::Streams;
-use crate::plan::{Destination, Planner, ViewCounts};
+use crate::plan::streams::{Role, Streams};
+use crate::plan::{Destination, Planner};
 use crate::session::Variable;
 use crate::sources::{FileOptions, Files, Inference, StreamedRows};
 use crate::syntax::statement::Statement;
@@ -35,6 +36,9 @@ pub(super) struct Binding {
     pub(super) is_first: bool,
     pub(super) is_feed: bool,
     pub(super) files: FileOptions,
+    /// Empty if the query has one stream.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) roles: Vec<Role>,
     #[serde(default)]
     pub(super) destination: Destination,
     /// The creator of the flow, and the variables of their session.
@@ -48,6 +52,7 @@ impl Binding {
     pub(super) fn configure(&self, streams: &mut Streams) {
         (streams.is_implicit, streams.takes_next, streams.wants_feed) =
             (self.is_implicit, self.is_first, self.is_feed);
+        streams.roles.clone_from(&self.roles);
     }
 }
 
@@ -58,15 +63,12 @@ impl Binding {
 pub fn transformer(memory_bytes: u64) -> Result<Arc<dyn Transformer>> {
     Ok(Arc::new(SqlTransformer {
         state: Arc::new(session_state(memory_bytes, None)?),
-        view_counts: None,
     }))
 }
 
 #[derive(Debug)]
 pub(super) struct SqlTransformer {
     pub(super) state: Arc<SessionState>,
-    /// The counts of the statement that runs the flow, if one does.
-    pub(super) view_counts: Option<ViewCounts>,
 }
 
 impl Transformer for SqlTransformer {
@@ -75,8 +77,9 @@ impl Transformer for SqlTransformer {
         reader: &'b Reader,
         sql: &'c str,
         input: TransformInput,
+        view_counts: ViewCounts,
     ) -> BoxFuture<'f, Result<Rows>> {
-        self.start(reader, sql, input)
+        self.start(reader, sql, input, view_counts)
     }
 }
 
@@ -86,6 +89,7 @@ impl SqlTransformer {
         reader: &'a Reader,
         sql: &'a str,
         input: TransformInput,
+        view_counts: ViewCounts,
     ) -> BoxFuture<'a, Result<Rows>> {
         Box::pin(async move {
             let engine = Engine {
@@ -93,7 +97,7 @@ impl SqlTransformer {
                 state: Arc::clone(&self.state),
             };
             let mut context = engine.context(Caller::unrestricted());
-            context.view_counts = self.view_counts.clone().unwrap_or_default();
+            context.view_counts = view_counts;
             let rows = spawn(run(context, sql.to_owned(), input).boxed());
             rows.await.map_err(|error| error.context("transform"))
         })
@@ -144,7 +148,7 @@ async fn run(mut context: Context, sql: String, input: TransformInput) -> Result
         }
     });
     let mut plan = planner.query(&query).await?;
-    let identity = planner.streams.check(&plan, &binding.destination)?;
+    let identity = planner.streams.check(&plan, &binding.destination)?.identity;
     if let (Some(columns), Destination::Table(table)) = (identity, &binding.destination) {
         plan = planner.new_rows(plan, &columns, table).boxed().await?;
     }

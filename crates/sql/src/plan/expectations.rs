@@ -2,7 +2,7 @@
 //!
 //! The view runs as a plan of its own, so that the optimizer cannot move its reader's filters and joins past the test.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow::array::{AsArray, BooleanArray, RecordBatch};
 use arrow::buffer::BooleanBuffer;
@@ -15,7 +15,8 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tidegate_change::spec::{Expectation, OnViolation};
-use tidegate_change::{Code, Error, ExpectationCounts, ExpectationReport, Result};
+use tidegate_change::{Code, Error, ExpectationCounts, Result};
+use tidegate_server::statements::ViewCounts;
 
 use super::Planner;
 use super::relations::Provider;
@@ -23,21 +24,6 @@ use crate::error::{from_arrow, from_datafusion, invalid};
 use crate::functions::convert;
 use crate::sources::{StreamedRows, scan_of};
 use crate::syntax::Fragment;
-
-/// What the expectations of views found during one statement, by `view.rule`.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ViewCounts(Arc<Mutex<ExpectationReport>>);
-
-impl ViewCounts {
-    fn add(&self, rule: String, counts: ExpectationCounts) {
-        let mut report = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        report.entry(rule).or_default().add(counts);
-    }
-
-    pub(crate) fn take(&self) -> ExpectationReport {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-}
 
 struct TestedView {
     name: String,

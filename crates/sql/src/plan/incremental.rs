@@ -1,21 +1,23 @@
-//! Whether the result of a flow's query is independent of how its stream is cut into batches.
+//! Whether the result of a flow's query is independent of how its streams are cut into batches.
+//!
+//! Each stream delivers its own batches. A batch passes a union alone, and meets all rows of a stream that it is
+//! joined with. Both sides of a join can therefore deliver the same pair, which only AUTO CDC absorbs.
 
 use std::sync::Arc;
 
-use datafusion::common::{Column, NullEquality, ScalarValue};
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{
-    Distinct, Expr, JoinType, LogicalPlan, LogicalPlanBuilder, TableScan, ident, lit,
+    Distinct, Expr, JoinType, LogicalPlan, LogicalPlanBuilder, TableScan, ident,
 };
+use datafusion::optimizer::OptimizerRule;
+use datafusion::optimizer::optimize_projections::OptimizeProjections;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Error, Result};
 
 use super::Planner;
 use super::relations::Provider;
-use super::streams::Streams;
+use super::streams::{Role, StreamSource, Streams};
 use crate::error::{from_datafusion, unsupported};
-use crate::functions::{Function, table_type};
-use crate::sources::{TableRows, scan_of};
 
 /// What receives the rows of a flow, and thereby how `DISTINCT` works across batches.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -28,8 +30,37 @@ pub(crate) enum Destination {
     Table(String),
 }
 
+/// How a query combines its streams, which are numbered as they were opened.
+#[derive(Debug, Default)]
+pub(crate) struct Shape {
+    /// The positions of the columns that identify a row, if the query deduplicates into a table.
+    pub(crate) identity: Option<Vec<usize>>,
+    /// The pairs of streams on the two sides of a join.
+    joined: Vec<[usize; 2]>,
+    distincts: Vec<Distinct>,
+}
+
+impl Shape {
+    pub(crate) fn joins_streams(&self) -> bool {
+        !self.joined.is_empty()
+    }
+
+    /// What each stream holds while one of them delivers a batch.
+    pub(crate) fn roles(&self, sources: &[StreamSource], active: usize) -> Vec<Role> {
+        let role = |(own, source): (usize, &StreamSource)| match source {
+            _ if own == active => Role::Batch,
+            _ if self.joined.contains(&[own, active]) || self.joined.contains(&[active, own]) => {
+                Role::Joined
+            }
+            StreamSource::Files(options) => Role::Empty(Some(options.clone())),
+            StreamSource::Table(..) => Role::Empty(None),
+        };
+        sources.iter().enumerate().map(role).collect()
+    }
+}
+
 fn across_rows() -> Error {
-    unsupported("an operation across the rows of a stream (aggregate, window, DISTINCT, sort, LIMIT, UNION or outer join)")
+    unsupported("an operation across the rows of a stream (aggregate, window, DISTINCT, sort, LIMIT, outer join, or UNION with a table)")
         .with_hint("load the stream into a streaming table, and compute this in a materialized view")
 }
 
@@ -38,32 +69,49 @@ fn scans(scan: &TableScan, provider: &Provider) -> bool {
 }
 
 impl Streams {
-    /// Checks the plan. For one that deduplicates into a table, returns the positions of the identifying columns.
-    pub(crate) fn check(
-        &self,
-        plan: &LogicalPlan,
-        destination: &Destination,
-    ) -> Result<Option<Vec<usize>>> {
-        let mut distincts = Vec::new();
-        if self.opened.len() != 1 || self.reads(plan, &mut distincts)? != 1 {
-            let hint = match self.is_named {
-                true => "select FROM source",
-                false => {
-                    "mark one relation of the FROM clause with STREAM, and use one flow for each source"
-                }
-            };
-            return Err(unsupported("a flow that does not read exactly one stream").with_hint(hint));
+    /// Fails unless the plan can run batch by batch.
+    pub(crate) fn check(&self, plan: &LogicalPlan, destination: &Destination) -> Result<Shape> {
+        let mut shape = Shape::default();
+        let mut read = self.reads(plan, &mut shape)?;
+        read.sort_unstable();
+        if self.is_named && read != [0] {
+            return Err(
+                unsupported("a transform that does not read its batch exactly once")
+                    .with_hint("select FROM source"),
+            );
         }
-        match (distincts.as_slice(), destination) {
-            ([], _) => Ok(None),
-            (all, Destination::Changes)
-                if all.iter().all(|own| matches!(own, Distinct::All(_))) =>
-            {
-                Ok(None)
+        if !read.iter().copied().eq(0..self.opened.len()) {
+            return Err(
+                unsupported("a stream in a subquery, or in a CTE that is read twice")
+                    .with_hint("write STREAM in each FROM clause that reads it"),
+            );
+        }
+        let is_table = |own: &usize| {
+            self.sources
+                .get(*own)
+                .is_some_and(StreamSource::is_whole_table)
+        };
+        if !shape.joined.iter().flatten().all(is_table) {
+            return Err(unsupported(
+                "a join of streams that are paths or change feeds, or have options",
+            )
+            .with_hint("load each of them into a streaming table, and join those"));
+        }
+        if shape.joins_streams() && !matches!(destination, Destination::Changes) {
+            return Err(unsupported("a join of streams in a flow that appends")
+                .with_hint("use CREATE STREAMING TABLE ... AS, or AUTO CDC"));
+        }
+        let is_plain = |own: &Distinct| matches!(own, Distinct::All(_));
+        match (shape.distincts.as_slice(), destination) {
+            ([], _) => {}
+            (all, Destination::Changes) if all.iter().all(is_plain) => {}
+            // The batches of several streams would search the table concurrently, and miss each other's rows.
+            ([_], Destination::Table(_)) if read.len() == 1 => {
+                shape.identity = Some(self.identity(plan).ok_or_else(across_rows)?);
             }
-            ([_], Destination::Table(_)) => self.identity(plan).map(Some).ok_or_else(across_rows),
-            _ => Err(across_rows()),
+            _ => return Err(across_rows()),
         }
+        Ok(shape)
     }
 
     /// The query of the view that a scan reads.
@@ -74,43 +122,46 @@ impl Streams {
         }
     }
 
-    /// How often a plan reads the stream.
-    fn reads(&self, plan: &LogicalPlan, distincts: &mut Vec<Distinct>) -> Result<usize> {
+    /// The streams that a plan reads, once for each scan.
+    fn reads(&self, plan: &LogicalPlan, shape: &mut Shape) -> Result<Vec<usize>> {
         if let LogicalPlan::TableScan(scan) = plan {
             return match self.view(scan) {
-                Some(view) => self.reads(&view, distincts),
-                None => Ok(self.opened.iter().any(|own| scans(scan, own)).into()),
+                Some(view) => self.reads(&view, shape),
+                None => Ok(Vec::from_iter(
+                    self.opened.iter().position(|own| scans(scan, own)),
+                )),
             };
         }
         let inputs = plan.inputs().into_iter();
-        let reads = inputs.map(|input| self.reads(input, distincts));
+        let reads = inputs.map(|input| self.reads(input, shape));
         let reads = reads.collect::<Result<Vec<_>>>()?;
-        let count = reads.iter().sum();
-        let is_row_wise = match plan {
-            _ if count == 0 => true,
-            LogicalPlan::Projection(_)
-            | LogicalPlan::Filter(_)
-            | LogicalPlan::SubqueryAlias(_)
-            | LogicalPlan::Unnest(_) => true,
-            LogicalPlan::Distinct(distinct) => {
-                distincts.push(distinct.clone());
+        let is_row_wise = match (plan, reads.as_slice()) {
+            _ if reads.iter().all(Vec::is_empty) => true,
+            (
+                LogicalPlan::Projection(_)
+                | LogicalPlan::Filter(_)
+                | LogicalPlan::SubqueryAlias(_)
+                | LogicalPlan::Unnest(_),
+                _,
+            ) => true,
+            (LogicalPlan::Distinct(distinct), _) => {
+                shape.distincts.push(distinct.clone());
                 true
             }
-            LogicalPlan::Join(join) => match join.join_type {
-                JoinType::Inner => true,
-                JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti => {
-                    reads.last() == Some(&0)
+            (LogicalPlan::Union(_), branches) => !branches.iter().any(Vec::is_empty),
+            (LogicalPlan::Join(join), [left, right]) => match join.join_type {
+                JoinType::Inner => {
+                    let pairs = left.iter().flat_map(|a| right.iter().map(|b| [*a, *b]));
+                    shape.joined.extend(pairs);
+                    true
                 }
-                JoinType::Right => reads.first() == Some(&0),
+                JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti => right.is_empty(),
+                JoinType::Right => left.is_empty(),
                 _ => false,
             },
             _ => false,
         };
-        if is_row_wise {
-            Ok(count)
-        } else {
-            Err(across_rows())
-        }
+        is_row_wise.then(|| reads.concat()).ok_or_else(across_rows)
     }
 
     /// The result columns that hold the values which `DISTINCT` compared, if all of them reach the result unchanged.
@@ -145,44 +196,16 @@ impl Streams {
 }
 
 impl Planner<'_> {
-    /// The rows of a batch whose values in these columns are not in the table yet. The batch is the build side.
-    pub(crate) async fn new_rows(
-        &mut self,
-        plan: LogicalPlan,
-        keys: &[usize],
-        table: &str,
-    ) -> Result<LogicalPlan> {
-        let scan = self.latest(table).await?;
-        let stored = Arc::new(TableRows::visible(table.to_owned(), scan));
-        let stored = scan_of("__tidegate_stored".into(), stored)?;
-        let result: Vec<_> = plan
-            .schema()
-            .columns()
-            .into_iter()
-            .map(Expr::Column)
-            .collect();
-        let (mut new, mut old, mut names) = (result.clone(), Vec::new(), (Vec::new(), Vec::new()));
-        for key in keys {
-            let field = plan.schema().field(*key);
-            let name = field.name().to_ascii_lowercase();
-            let (value, data_type) = match stored.schema().field_with_unqualified_name(&name) {
-                Ok(own) => (ident(own.name()), own.data_type().clone()),
-                Err(_) => (lit(ScalarValue::Null), table_type(field.data_type())),
-            };
-            let cast = |value| Function::Cast(data_type.clone()).call(vec![value]);
-            let [new_name, old_name] = ["new", "old"].map(|own| format!("__tidegate_{own}_{key}"));
-            new.push(cast(result[*key].clone()).alias(&new_name));
-            old.push(cast(value).alias(&old_name));
-            names.0.push(Column::from_name(new_name));
-            names.1.push(Column::from_name(old_name));
-        }
-        let build = || {
-            let (old, nulls) = (stored.project(old)?.build()?, NullEquality::NullEqualsNull);
-            let new = LogicalPlanBuilder::from(plan).project(new)?;
-            new.join_detailed(old, JoinType::LeftAnti, names, None, nulls)?
-                .project(result)?
-                .build()
-        };
-        build().map_err(from_datafusion)
+    /// Whether these columns of a plan are computed without the clock or random numbers.
+    pub(crate) fn are_repeatable(&mut self, plan: &LogicalPlan, names: &[String]) -> Result<bool> {
+        let columns = names.iter().map(|name| ident(name.to_ascii_lowercase()));
+        let needed = LogicalPlanBuilder::from(plan.clone())
+            .project(columns)
+            .and_then(LogicalPlanBuilder::build)
+            .and_then(|plan| OptimizeProjections::new().rewrite(plan, &*self.state))
+            .map_err(from_datafusion)?;
+        self.is_repeatable = true;
+        self.note_functions(&needed.data)?;
+        Ok(self.is_repeatable)
     }
 }

@@ -8,13 +8,16 @@
 mod catalog;
 mod clauses;
 mod columns;
+mod deduplication;
 mod expectations;
+mod external;
 mod incremental;
 mod operators;
 mod relations;
 mod results;
 mod rewrite;
 mod size;
+mod stream_options;
 pub(crate) mod streams;
 mod table_functions;
 mod variables;
@@ -39,8 +42,7 @@ use crate::session::{Namespace, View};
 use crate::syntax::Fragment;
 use catalog::Catalog;
 pub(crate) use columns::first_column;
-pub(crate) use expectations::ViewCounts;
-pub(crate) use incremental::Destination;
+pub(crate) use incremental::{Destination, Shape};
 use rewrite::Rewriter;
 use streams::Streams;
 pub(crate) use variables::assign;
@@ -80,7 +82,7 @@ impl<'a> Planner<'a> {
             reader,
             state,
             pinned: HashMap::new(),
-            provided: context.provided.clone(),
+            provided: HashMap::new(),
             streams: Streams::default(),
             used_views: BTreeMap::new(),
             views: Cow::Borrowed(&context.session.views),

@@ -14,10 +14,11 @@ use tidegate_query::Scan;
 use tidegate_server::access::Permission;
 
 use super::Planner;
+use super::external::{is_location, location};
 use super::rewrite::Relation;
 use crate::error::{at, from_datafusion, invalid, unsupported};
 use crate::session::find_view;
-use crate::sources::{StreamedRows, TableRows};
+use crate::sources::{StreamedRows, TableRows, inserts_only};
 use crate::syntax::HISTORY;
 use crate::{inspect, views};
 
@@ -103,6 +104,11 @@ impl Planner<'_> {
             self.remember(columns);
             return Ok(Arc::new(StreamedRows::new(table, columns, Vec::new())));
         }
+        if is_location(&table) {
+            let rows = inserts_only(&table, &self.external_inserts(&table).await?)?;
+            self.remember(&rows.columns);
+            return Ok(Arc::new(rows));
+        }
         let scan = self.latest(&table).await?;
         self.remember(scan.snapshot.schema().arrow());
         Ok(Arc::new(TableRows::visible(table, scan)))
@@ -123,8 +129,12 @@ impl Planner<'_> {
         )))
     }
 
-    /// The name of a table that the caller may read.
+    /// The name or the location of a table that the caller may read.
     pub(super) fn readable(&self, name: &[String]) -> Result<String> {
+        if let Some(location) = location(name) {
+            self.context.caller.require(Permission::Admin)?;
+            return Ok(location);
+        }
         let table = self.namespace.table(name, &self.reader);
         self.context.caller.require(Permission::Read(&table))?;
         Ok(table)
@@ -140,6 +150,11 @@ impl Planner<'_> {
     }
 
     async fn scan(&self, table: &str, version: Option<TableVersion>) -> Result<Scan> {
+        if is_location(table) {
+            return Err(unsupported(
+                "time travel or a range of changes of delta.`path`",
+            ));
+        }
         let snapshot = Box::pin(self.reader.snapshot(table, version)).await?;
         Ok(Scan {
             root: self.reader.root(table)?,

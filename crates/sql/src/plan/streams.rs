@@ -1,19 +1,22 @@
-//! The relation that a flow reads incrementally.
+//! The relations that a flow reads incrementally.
 //!
-//! A flow is planned when it is created, to find its source and its columns, and then for every batch, with the
-//! batch in place of that relation. Outside of a flow, a stream cannot be read.
+//! A flow is planned when it is created, to find its sources and its columns, and then for every batch, with the
+//! batch in place of one of them. Outside of a flow, a stream cannot be read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::datatypes::{Field, Schema};
 use datafusion::logical_expr::LogicalPlan;
+use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
-use tidegate_query::{ChangesStart, FeedBounds, Rows, stream_changes};
+use tidegate_query::{ChangesStart, FeedBounds, stream_changes};
 
 use super::Planner;
+use super::external::is_location;
 use super::relations::Provider;
 use super::rewrite::Relation;
+use super::stream_options::StreamOptions;
 use crate::error::unsupported;
 use crate::sources::{FEED_COLUMNS, FileOptions, Files, Inference, StreamedRows, inserts_only};
 use crate::syntax::Fragment;
@@ -26,18 +29,33 @@ const SAMPLED_FILES: usize = 100;
 
 #[derive(Clone, Debug)]
 pub(crate) enum StreamSource {
-    Table {
-        table: String,
-        is_feed: bool,
-        start: Option<i64>,
-    },
+    Table(String, StreamOptions),
     Files(Box<FileOptions>),
+}
+
+impl StreamSource {
+    /// Whether it is a table of this lake whose rows are exactly those that the stream has delivered.
+    pub(crate) fn is_whole_table(&self) -> bool {
+        matches!(self, Self::Table(table, own) if *own == StreamOptions::default() && !is_location(table))
+    }
+}
+
+/// What a stream holds while a batch is transformed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Role {
+    Batch,
+    /// All rows of its table, because the batch is joined with it.
+    Joined,
+    /// No rows. Files have the columns of these options.
+    Empty(Option<Box<FileOptions>>),
 }
 
 #[derive(Default)]
 pub(crate) struct Streams {
     /// The batch, while a transform is planned.
     pub(crate) input: Option<StreamedRows>,
+    /// The role of each stream in a transform that has several, in the order in which they are opened.
+    pub(crate) roles: Vec<Role>,
     /// Whether `STREAM(view)` means the view's first relation, because none is marked itself.
     pub(crate) is_implicit: bool,
     /// Whether the next relation is the stream.
@@ -50,9 +68,10 @@ pub(crate) struct Streams {
     pub(crate) target_properties: Option<BTreeMap<String, String>>,
     /// Whether columns are inferred from all files, because the known ones did not suffice.
     pub(crate) reads_all_files: bool,
+    /// The stream that was met last, even if it could not be opened.
     pub(crate) source: Option<StreamSource>,
-    /// Whether some stream is files or a change feed, which cannot be read again from its start.
-    pub(crate) has_transient_source: bool,
+    /// The source of each of `opened`, unless the stream is called `source`.
+    pub(crate) sources: Vec<StreamSource>,
     pub(super) opened: Vec<Provider>,
     /// The views with expectations, and their queries.
     pub(crate) tested: Vec<(Provider, LogicalPlan)>,
@@ -103,55 +122,121 @@ impl Planner<'_> {
     }
 
     pub(super) async fn stream(&mut self, relation: Relation) -> Result<Provider> {
-        let source = match self.streams.is_named {
-            true => None,
-            false => Some(self.stream_source(relation).await?),
-        };
-        let appended = match &source {
-            Some(StreamSource::Table {
-                table,
-                is_feed: false,
-                ..
-            }) => Some(table.clone()),
-            _ => None,
-        };
-        if let Some(table) = appended
-            .clone()
-            .filter(|_| self.context.reads_streams_whole)
-        {
-            return self.current(table).await;
+        if self.streams.is_named {
+            let rows = self.streams.input.clone();
+            let rows = rows.ok_or_else(|| unsupported("source outside of a pipeline"))?;
+            self.remember(&rows.columns);
+            return Ok(self.opened(Arc::new(rows)));
         }
-        self.streams.source.clone_from(&source);
-        self.streams.has_transient_source |= appended.is_none();
-        let mut rows = match (self.streams.input.clone(), &appended, source) {
-            (Some(input), Some(table), _) => inserts_only(table, &input)?,
-            (Some(input), None, _) => input,
-            (None, Some(table), _) => {
-                let columns = self.table_columns(table).await?;
-                StreamedRows::new(
-                    format!("inserts into {table}"),
-                    &Arc::new(columns),
-                    Vec::new(),
-                )
-            }
-            (None, _, Some(StreamSource::Files(options))) => self.file_columns(*options).await?,
-            (None, _, Some(StreamSource::Table { table, .. })) => {
-                let log = self.reader.log(&table)?;
-                let rows: Rows = Box::pin(stream_changes(&log, ChangesStart::Table, false))
-                    .await?
-                    .rows;
-                StreamedRows::once(format!("changes of {table}"), rows)
-            }
-            (None, _, None) => return Err(unsupported("source outside of a pipeline")),
-        };
-        if appended.is_some() && self.streams.wants_feed {
-            rows.columns = Arc::new(with_feed_names(&rows.columns));
+        let source = self.stream_source(relation).await?;
+        if self.context.reads_streams_whole {
+            return Box::pin(self.whole_stream(source)).await;
         }
+        self.streams.source = Some(source.clone());
+        let role = self.streams.roles.get(self.streams.opened.len()).cloned();
+        let batch = self.streams.input.clone();
+        let batch = batch.filter(|_| matches!(role, None | Some(Role::Batch)));
+        let (rows, source) = match (source, batch, role) {
+            (StreamSource::Table(table, options), _, Some(Role::Joined)) => {
+                let rows = self.current(table.clone()).await?;
+                self.streams
+                    .sources
+                    .push(StreamSource::Table(table, options));
+                return Ok(self.opened(rows));
+            }
+            (StreamSource::Table(table, options), batch, _) => {
+                let rows = Box::pin(self.table_stream(&table, options, batch)).await?;
+                (rows, StreamSource::Table(table, options))
+            }
+            (source, Some(batch), _) => (batch, source),
+            (source, None, Some(Role::Empty(Some(options)))) => {
+                (Files::of(&[], &options)?.rows(&options)?, source)
+            }
+            (StreamSource::Files(options), None, _) => {
+                let options = self.file_columns(*options).await?;
+                let rows = Files::of(&[], &options)?.rows(&options)?;
+                (rows, StreamSource::Files(Box::new(options)))
+            }
+        };
+        self.streams.sources.push(source);
         self.remember(&rows.columns);
         Ok(self.opened(Arc::new(rows)))
     }
 
+    /// A batch of a table's feed as the query sees it, or else its columns.
+    async fn table_stream(
+        &mut self,
+        table: &str,
+        options: StreamOptions,
+        batch: Option<StreamedRows>,
+    ) -> Result<StreamedRows> {
+        let mut rows = match (batch, options.is_feed) {
+            (Some(batch), true) => batch,
+            (Some(batch), false) => inserts_only(table, &batch)?,
+            (None, true) => {
+                let columns = self.rows_as_changes(table).await?.columns;
+                StreamedRows::new(format!("changes of {table}"), &columns, Vec::new())
+            }
+            (None, false) => {
+                let columns = Arc::new(self.table_columns(table).await?);
+                StreamedRows::new(format!("inserts into {table}"), &columns, Vec::new())
+            }
+        };
+        if !options.is_feed && self.streams.wants_feed {
+            rows.columns = Arc::new(with_feed_names(&rows.columns));
+        }
+        Ok(rows)
+    }
+
+    /// All that a new stream would deliver now.
+    async fn whole_stream(&mut self, source: StreamSource) -> Result<Provider> {
+        let rows = match source {
+            StreamSource::Files(mut options) => {
+                let files = Files::list(&*self.context.engine.host, &options).await?;
+                Box::pin(options.infer(&files, Inference::First(usize::MAX))).await?;
+                files.rows(&options)?
+            }
+            StreamSource::Table(table, options) => {
+                let changes = match options.start {
+                    None if !options.is_feed => return self.current(table).await,
+                    None => self.rows_as_changes(&table).await?,
+                    Some(_) if options.skips_changes => {
+                        return Err(unsupported(
+                            "ONCE with startingVersion and skipChangeCommits",
+                        ));
+                    }
+                    start_version => {
+                        let bounds = FeedBounds {
+                            start_version,
+                            ..FeedBounds::default()
+                        };
+                        self.feed(&table, bounds).await?
+                    }
+                };
+                self.table_stream(&table, options, Some(changes)).await?
+            }
+        };
+        self.remember(&rows.columns);
+        Ok(Arc::new(rows))
+    }
+
+    async fn rows_as_changes(&mut self, table: &str) -> Result<StreamedRows> {
+        if is_location(table) {
+            return self.external_inserts(table).await;
+        }
+        let log = self.reader.log(table)?;
+        let changes = Box::pin(stream_changes(&log, ChangesStart::Table, false)).await?;
+        Ok(StreamedRows::once(
+            format!("changes of {table}"),
+            changes.rows,
+        ))
+    }
+
     async fn table_columns(&mut self, table: &str) -> Result<Schema> {
+        if is_location(table) {
+            let rows = inserts_only(table, &self.external_inserts(table).await?)?;
+            return Ok(rows.columns.as_ref().clone());
+        }
         match self.context.assumed.get(&table.to_ascii_lowercase()) {
             Some(columns) => Ok(columns.as_ref().clone()),
             None => Ok(self
@@ -166,7 +251,7 @@ impl Planner<'_> {
     }
 
     /// The columns of streamed files. They are inferred once, because processed files may be archived.
-    async fn file_columns(&mut self, mut options: FileOptions) -> Result<StreamedRows> {
+    async fn file_columns(&mut self, mut options: FileOptions) -> Result<FileOptions> {
         let properties = self.streams.target_properties.as_ref();
         let stored = properties
             .ok_or_else(outside_of_flow)?
@@ -186,9 +271,7 @@ impl Planner<'_> {
             })?;
             Box::pin(options.infer(&files, inference)).await?;
         }
-        let rows = Files::of(&[], &options)?.rows(&options)?;
-        self.streams.source = Some(StreamSource::Files(Box::new(options)));
-        Ok(rows)
+        Ok(options)
     }
 
     fn opened(&mut self, stream: Provider) -> Provider {
@@ -198,30 +281,18 @@ impl Planner<'_> {
 
     async fn stream_source(&mut self, relation: Relation) -> Result<StreamSource> {
         let Some(arguments) = relation.arguments else {
-            for option in &relation.options {
-                if !option
-                    .to_string()
-                    .replace('\'', "")
-                    .eq_ignore_ascii_case("readChangeFeed = true")
-                {
-                    return Err(unsupported(&format!("stream option {option}")));
-                }
-            }
+            let mut options = StreamOptions::parse(&relation.options)?;
             let table = self.readable(&relation.name)?;
-            let mut is_feed = !relation.options.is_empty();
             // A table that stores the columns of another feed provides those.
-            if self.streams.wants_feed && !is_feed {
+            if self.streams.wants_feed && !options.is_feed && !options.skips_changes {
                 let columns = self.table_columns(&table).await?;
-                is_feed = !with_feed_names(&columns)
+                options.is_feed = !with_feed_names(&columns)
                     .fields()
                     .iter()
                     .any(|own| FEED_COLUMNS.contains(&own.name().as_str()));
             }
-            return Ok(StreamSource::Table {
-                table,
-                is_feed,
-                start: None,
-            });
+            options.skips_changes &= !options.is_feed;
+            return Ok(StreamSource::Table(table, options));
         };
         let arguments = self.arguments(arguments).await?;
         match relation.name.join(".").to_ascii_lowercase().as_str() {
@@ -238,11 +309,14 @@ impl Planner<'_> {
                         end_timestamp_ms: None,
                         ..
                     },
-                ) => Ok(StreamSource::Table {
+                ) => Ok(StreamSource::Table(
                     table,
-                    is_feed: true,
-                    start,
-                }),
+                    StreamOptions {
+                        is_feed: true,
+                        start,
+                        skips_changes: false,
+                    },
+                )),
                 _ => Err(unsupported(
                     "a timestamp or an end in a streamed table_changes()",
                 )),

@@ -14,7 +14,7 @@ const REPLACE: &str = "use MERGE with WHEN NOT MATCHED BY SOURCE";
 const GENERAL: &str = "see \"Not supported\" in the manual's page on migrating from Databricks";
 
 /// The tokens of a construct, and its alternative.
-const ALTERNATIVES: [(&str, &str); 28] = [
+const ALTERNATIVES: [(&str, &str); 27] = [
     (
         "GENERATED ALWAYS AS IDENTITY",
         "use a hash of the key, or row_number() in a materialized view",
@@ -36,10 +36,6 @@ const ALTERNATIVES: [(&str, &str); 28] = [
     ),
     ("STORED AS BITEMPORAL", "use STORED AS SCD TYPE 2"),
     ("SYSTEM SEQUENCE BY", "use SEQUENCE BY alone"),
-    (
-        "skipChangeCommits",
-        "read STREAM table_changes('table'), and keep _change_type = 'insert'",
-    ),
     ("ZORDER BY", "use OPTIMIZE alone, which orders files by key"),
     ("TABLESAMPLE", "use WHERE rand() < fraction"),
     ("PIVOT (", "use aggregates with FILTER (WHERE ...)"),

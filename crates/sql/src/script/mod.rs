@@ -15,12 +15,13 @@ use datafusion::sql::sqlparser::tokenizer::Location;
 use tidegate_change::{Error, Result};
 
 use crate::error::at;
+use crate::flows::mixed_targets;
 use crate::session::{Namespace, Session};
 use crate::sources::RESCUED_DATA;
 use crate::syntax::statement::Statement;
 use crate::syntax::{self, Located};
 use scanner::Piece;
-use settings::{RESCUES_DATA, SUBSTITUTES};
+use settings::{MIXED_FLOWS, RESCUES_DATA, SUBSTITUTES};
 
 /// One text of a script. Each starts in the namespace of the session.
 #[derive(Clone, Debug, Default)]
@@ -117,18 +118,29 @@ impl Script {
             }
         }
         script.arrange(&initial.namespace, &session.namespace);
-        let names = |word| script.steps.iter().any(|step| mentions(&step.part, word));
-        let reads_files = names("read_files") || names("cloud_files");
-        if reads_files && names(RESCUED_DATA) && initial.flag(RESCUES_DATA).is_none() {
-            let set = Statement::Set {
-                key: RESCUES_DATA.to_owned(),
-                value: "true".to_owned(),
-            };
-            let sql = format!("SET {RESCUES_DATA} = true");
-            let step = Step::implicit(sql, set, &initial.namespace);
+        for key in script.implied_flags(initial) {
+            let sql = format!("SET {key} = true");
+            let value = "true".to_owned();
+            let step = Step::implicit(sql, Statement::Set { key, value }, &initial.namespace);
             script.steps.insert(0, step);
         }
         script
+    }
+
+    /// The settings that tell each statement what it must know of the whole script.
+    fn implied_flags(&self, initial: &Session) -> Vec<String> {
+        let steps = self.steps.iter();
+        let mixed = mixed_targets(steps.map(|step| (&step.located.statement, &step.namespace)));
+        let mut keys: Vec<_> = mixed
+            .iter()
+            .map(|own| format!("{MIXED_FLOWS}{own}"))
+            .collect();
+        let names = |word| self.steps.iter().any(|step| mentions(&step.part, word));
+        if (names("read_files") || names("cloud_files")) && names(RESCUED_DATA) {
+            keys.push(RESCUES_DATA.to_owned());
+        }
+        keys.retain(|key| initial.flag(key).is_none());
+        keys
     }
 
     /// Fails with the first syntax error.

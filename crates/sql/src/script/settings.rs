@@ -8,6 +8,8 @@ use crate::syntax::statement::{Inspection, Statement};
 
 /// Whether file sources have the column `_rescued_data`.
 pub(crate) const RESCUES_DATA: &str = "tidegate.rescuedData";
+/// Followed by a lowercase table name: whether the flows into that table have different clauses.
+pub(crate) const MIXED_FLOWS: &str = "tidegate.mixedFlows.";
 /// Whether every `MERGE` evolves the schema.
 pub(crate) const EVOLVES_SCHEMA: &str = "spark.databricks.delta.schema.autoMerge.enabled";
 pub(super) const SUBSTITUTES: &str = "spark.sql.variable.substitute";

@@ -82,7 +82,7 @@ pub(crate) fn inserts_only(table: &str, feed: &StreamedRows) -> Result<StreamedR
             let message =
                 format!("STREAM({table}) expects only inserts, found an update or a delete");
             return Err(Error::new(Code::AppendOnly, message).with_hint(format!(
-                "read the change feed: STREAM table_changes('{table}')"
+                "read STREAM table_changes('{table}'), or ignore such versions: WITH (skipChangeCommits)"
             )));
         }
         batch.project(&kept).map_err(from_arrow)

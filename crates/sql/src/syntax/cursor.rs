@@ -3,9 +3,9 @@
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 use tidegate_change::{Error, Result};
+use tidegate_expression::spark::syntax::Databricks;
 
 use super::Fragment;
-use super::dialect::Databricks;
 use super::lexer::{is_word, nesting};
 use super::statement::Name;
 use crate::error::{at, invalid, unsupported};

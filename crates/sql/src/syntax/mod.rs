@@ -6,7 +6,6 @@
 mod cursor;
 mod ddl;
 mod definition;
-mod dialect;
 mod dml;
 mod flow;
 mod fragment;

@@ -171,8 +171,8 @@ impl<'a> Tokens<'a> {
     }
 }
 
-/// Resolves `IDENTIFIER(...)` and qualified exceptions, and removes `WATERMARK` clauses. A watermark only bounds
-/// the state that Spark keeps, and flows keep theirs in the table.
+/// Resolves `IDENTIFIER(...)` and qualified exceptions, and removes `WATERMARK` clauses. A watermark allows Spark
+/// to drop late rows in order to bound its state. Flows keep their state in the table, and drop none.
 pub(super) fn simplified(statement: &[TokenWithSpan]) -> Result<Fragment> {
     let (tokens, mut edits) = (Tokens::of(statement), Vec::new());
     for position in 0..tokens.len() {

@@ -8,8 +8,8 @@ use tidegate_change::{Code, Digest, Error, Result, TableSpec};
 use tidegate_server::access::Permission;
 
 use super::{DEFINITION, StoredView, check_no_view, move_timed_rules};
-use crate::ddl::{columns_of, fill_new_table, find_column, parse_spec, without_effect};
-use crate::dml;
+use crate::ddl::{columns_of, find_column, parse_spec, without_effect};
+use crate::dml::{self, NewTable};
 use crate::engine::Context;
 use crate::error::invalid;
 use crate::outcome::Outcome;
@@ -149,27 +149,34 @@ pub(crate) async fn create(
             .boxed()
             .await?;
     let notes = without_effect(&statement.definition);
-    if exists(&reader, &table) {
+    let mut new = NewTable {
+        spec,
+        replaces: exists(&reader, &table),
+    };
+    let new_table = if new.replaces {
         let old = reader.resolved(&table).boxed().await?;
         if !old.spec.properties.contains_key(DEFINITION) {
             let message = format!("table {table} already exists, and is not a materialized view");
             return Err(Error::new(Code::TableExists, message)
                 .with_hint(format!("run DROP TABLE {table} first")));
         }
-        let is_compatible = old.spec.schema == spec.schema && alter(&old, spec.clone()).is_ok();
-        if is_compatible || old.spec.location.is_some() {
-            // Rows that stay are not tested, so new rules need a full overwrite.
-            let has_same_rules = old.spec.expectations == spec.expectations;
-            writer.alter_table(&table, spec).boxed().await?;
-            let outcome = recompute(context, &table, &stored, has_same_rules)
-                .boxed()
-                .await?;
-            return Ok(outcome.with_notes(notes));
+        new.spec.location = new.spec.location.or_else(|| old.spec.location.clone());
+        // Rows that stay are not tested, so new rules need a new table too.
+        let is_same =
+            old.spec.schema == new.spec.schema && old.spec.expectations == new.spec.expectations;
+        if is_same && alter(&old, new.spec.clone()).is_ok() {
+            writer.alter_table(&table, new.spec).boxed().await?;
+            None
+        } else {
+            Some(new)
         }
-        writer.drop_table(&table, false).boxed().await?;
-    }
-    let fill = recompute(context, &table, &stored, false).boxed();
-    Ok(fill_new_table(&writer, spec, fill).await?.with_notes(notes))
+    } else {
+        Some(new)
+    };
+    let outcome = recompute(context, &table, &stored, new_table)
+        .boxed()
+        .await?;
+    Ok(outcome.with_notes(notes))
 }
 
 /// `REFRESH MATERIALIZED VIEW`.
@@ -179,7 +186,7 @@ pub(crate) async fn refresh(context: &Context, name: Name) -> Result<Outcome> {
     context.caller.require(Permission::Write(&table))?;
     let stored = StoredView::of(&reader.resolved(&table).boxed().await?.spec)?;
     let stored = stored.ok_or_else(|| invalid(format!("{table} is not a materialized view")))?;
-    recompute(context, &table, &stored, false).boxed().await
+    recompute(context, &table, &stored, None).boxed().await
 }
 
 /// The id of the commit names the versions of the inputs, so the history tells whether they have changed.
@@ -187,7 +194,7 @@ async fn recompute(
     context: &Context,
     table: &str,
     stored: &StoredView,
-    may_keep_rows: bool,
+    new: Option<NewTable>,
 ) -> Result<Outcome> {
     let mut context = context.clone();
     context.session.namespace = stored.view.namespace.clone();
@@ -199,29 +206,35 @@ async fn recompute(
     let inputs = planner
         .inputs()
         .filter(|_| context.session.variables.is_empty());
-    let latest = planner.reader.history(table, Some(1)).boxed().await?.pop();
+    let latest = match exists(&planner.reader, table) {
+        true => planner.reader.history(table, Some(1)).boxed().await?.pop(),
+        false => None,
+    };
     context.retry_key = None;
-    if let Some((inputs, latest)) = inputs.zip(latest) {
+    if let Some(inputs) = inputs {
         let digest = Digest::of(json!([stored, inputs]).to_string().as_bytes());
         let prefix = format!("refresh-{}-", &digest.to_hex()[..32]);
-        if json!(latest.batch_id)
-            .as_str()
-            .is_some_and(|id| id.starts_with(&prefix))
-        {
+        let id = json!(latest.as_ref().map(|own| &own.batch_id));
+        if new.is_none() && id.as_str().is_some_and(|id| id.starts_with(&prefix)) {
             return Outcome::status(format!("{table}: no new input"));
         }
-        context.retry_key = Some((format!("{prefix}{}", latest.version), digest));
+        let after = latest.map_or_else(|| "new".to_owned(), |own| own.version.to_string());
+        context.retry_key = Some((format!("{prefix}{after}"), digest));
     }
-    let kind = DmlKind::Refresh {
-        query,
-        keeps_equal_rows: stored.is_streaming && may_keep_rows,
+    let outcome = match new {
+        Some(new) => dml::define(&context, new, Some(query)).boxed().await?,
+        None => {
+            let statement = Dml {
+                table: vec![table.to_owned()],
+                alias: None,
+                kind: DmlKind::Refresh {
+                    query,
+                    keeps_equal_rows: stored.is_streaming,
+                },
+            };
+            dml::edit(&context, table, statement).boxed().await?
+        }
     };
-    let statement = Dml {
-        table: vec![table.to_owned()],
-        alias: None,
-        kind,
-    };
-    let outcome = dml::edit(&context, table, statement).boxed().await?;
     let note = match stored.is_streaming {
         true => format!(
             "{table} was recomputed in full, because its query spans batches; run the statement again to update it"

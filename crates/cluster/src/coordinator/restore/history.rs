@@ -8,7 +8,7 @@ use tidegate_delta::actions::{Action, DomainMetadata};
 use crate::coordinator::watermark::domain;
 
 /// The domain of [`Restores`]. A restore does not rewind it.
-pub(super) const DOMAIN: &str = "tidegate.restores";
+pub(in crate::coordinator) const DOMAIN: &str = "tidegate.restores";
 
 /// All restores of a table, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ use tidegate_delta::feed::record_changes;
 use super::Coordinator;
 use super::submit::{OpenTry, Progress, TRIES_MAX, contended, resolved_spec};
 use crate::metadata::{CommitKind, TableId, TableState};
-pub(super) use history::{Restores, target_of};
+pub(super) use history::{DOMAIN as RESTORES_DOMAIN, Restores, target_of};
 pub use history::{is_undone, restore_versions};
 
 /// The operation in the table's history; other engines use the same name.

@@ -99,6 +99,7 @@ pub(super) fn spec() -> TableSpec {
 pub(super) fn request(id: &str, content: &str) -> BatchRequest {
     BatchRequest {
         snapshot: None,
+        view_counts: Default::default(),
         table: TABLE.into(),
         table_id: None,
         key: BatchKey {

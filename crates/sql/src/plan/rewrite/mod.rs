@@ -18,7 +18,7 @@ use tidegate_change::{Error, Result};
 
 use super::catalog::Catalog;
 use super::size::Expansion;
-use super::{clauses, columns, operators};
+use super::{clauses, columns, external, operators};
 use crate::error::{at, invalid, unsupported};
 use crate::functions::parameter;
 use crate::syntax::statement::Name;
@@ -183,7 +183,8 @@ impl<'a> Rewriter<'a> {
             };
         }
         // A qualified name stays, so that `schema.table.column` resolves.
-        if !(is_plain && alias.is_none() && matches!(parts.len(), 2 | 3)) {
+        let is_qualified = matches!(parts.len(), 2 | 3) && external::location(&parts).is_none();
+        if !(is_plain && alias.is_none() && is_qualified) {
             let own = Ident::new(parts.last().cloned().unwrap_or_default());
             alias.get_or_insert_with(|| TableAlias {
                 explicit: true,

@@ -22,6 +22,8 @@ _TUNING = {"spark_conf", "cluster_by_auto", "refresh_policy", "format"}
 _TABLE_OPTIONS = {"comment", "table_properties", "partition_cols", "cluster_by", "path", "schema", "private"}
 _EXPECTATIONS = {"expect_all", "expect_all_or_drop", "expect_all_or_fail"}
 _COLUMN_ARGUMENTS = ("keys", "columns_to_update", "_column_list", "column_list")
+# The arguments in which the flows into one table can differ.
+_OWN_CLAUSES = ("sequence_by", "apply_as_deletes", "apply_as_truncates", "column_list", "except_column_list")
 
 
 class Definitions:
@@ -29,6 +31,7 @@ class Definitions:
 
     def __init__(self, datasets: Datasets, spark: Session) -> None:
         self._datasets, self._spark, self._connection = datasets, spark, datasets.connection
+        self._clauses: dict[str, set[str]] = {}
         self.apply_changes = self.create_auto_cdc_flow
         self.apply_changes_from_snapshot = self.create_auto_cdc_from_snapshot_flow
         self.create_target_table = self.create_streaming_live_table = self.create_streaming_table
@@ -112,8 +115,12 @@ class Definitions:
             if flow.get(condition) is not None:
                 flow[condition] = _expressions.text(flow[condition])
         predicate = None if where is None else _expressions.text(where)
+        table = self._datasets.table_name(flow["target"]).lower()
+        self._clauses.setdefault(table, set()).add(repr([flow.get(clause) or None for clause in _OWN_CLAUSES]))
 
         def update() -> None:
+            if len(self._clauses[table]) > 1:
+                self._connection.sql(f"SET tidegate.mixedFlows.{table} = true")
             source = self._datasets.relation(flow["source"])
             if predicate:
                 rows = source if flow.get("once") else f"STREAM({source})"

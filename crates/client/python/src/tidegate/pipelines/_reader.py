@@ -73,7 +73,8 @@ class Reader:
 
 
 def table_relation(name: str, options: Mapping[str, str], is_stream: bool) -> str:
-    rest = dict(options)
+    # Spark ignores the options of CSV files on a table.
+    rest = {key: value for key, value in options.items() if key.lower() not in ("header", "inferschema")}
     if (_take(rest, "readChangeFeed") or _take(rest, "readChangeData") or "").lower() == "true":
         bounds = [_version(rest, f"{side}Version", f"{side}Timestamp") for side in ("starting", "ending")]
         relation = f"table_changes({', '.join([literal(name), *filter(None, bounds)])})"

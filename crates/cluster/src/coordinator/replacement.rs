@@ -1,0 +1,120 @@
+//! Batches that create or replace their table, so that its definition and its rows are one commit.
+
+use std::sync::Arc;
+
+use tidegate_change::spec::{ResolvedSpec, TableSpec};
+use tidegate_change::{Code, Error, Result};
+use tidegate_delta::actions::{Action, DomainMetadata, Metadata, SPEC_DOMAIN};
+use tidegate_delta::{TableDefinition, TableSnapshot};
+
+use super::references::OWN_DOMAINS;
+use super::submit::{OpenTry, resolved_spec};
+use super::{Coordinator, batch_ids, marks, restore, watermark};
+use crate::metadata::TableState;
+
+/// The domains that a replacement keeps: they describe the table's log, and not its rows.
+const KEPT_DOMAINS: [&str; 5] = [
+    SPEC_DOMAIN,
+    batch_ids::DOMAIN,
+    marks::BATCHES_PREFIX,
+    marks::PRODUCERS_DOMAIN,
+    restore::RESTORES_DOMAIN,
+];
+
+/// What a batch builds on.
+pub(super) struct Base {
+    /// The head, or an empty table with the new definition.
+    pub(super) snapshot: Arc<TableSnapshot>,
+    /// The actions that turn the head into `snapshot`.
+    actions: Vec<Action>,
+}
+
+impl Base {
+    /// The actions of the whole commit, which may name a domain only once.
+    pub(super) fn followed_by(self, batch: Vec<Action>) -> Vec<Action> {
+        let mut actions = self.actions;
+        actions.retain(|action| match action {
+            Action::Domain(own) => watermark::domain(&batch, &own.domain).is_none(),
+            _ => true,
+        });
+        actions.extend(batch);
+        actions
+    }
+}
+
+impl Coordinator {
+    pub(super) async fn base_of(
+        &self,
+        open: &OpenTry<'_>,
+        replacement: Option<&TableSpec>,
+    ) -> Result<Base> {
+        let Some(spec) = replacement else {
+            return Ok(Base {
+                snapshot: self.head_snapshot(open.id, open.table).await?,
+                actions: Vec::new(),
+            });
+        };
+        let (spec, now_ms) = (
+            ResolvedSpec::declared(spec.clone()),
+            self.parts.clock.now_ms(),
+        );
+        if open.table.head.is_none() {
+            let actions = TableDefinition::create(&spec, &open.id.0, now_ms)?.actions();
+            let snapshot = Arc::new(TableSnapshot::first(&actions)?);
+            return Ok(Base { snapshot, actions });
+        }
+        let head = self.head_snapshot(open.id, open.table).await?;
+        check_replaceable(open.table, &head, &spec.spec)?;
+        replace(&head, &spec, now_ms)
+    }
+}
+
+fn check_replaceable(table: &TableState, head: &TableSnapshot, spec: &TableSpec) -> Result<()> {
+    let stored = resolved_spec(&table.name, head)?.spec;
+    let has_progress = !table.offsets.is_empty()
+        || !table.producers.is_empty()
+        || !table.watermark.json.is_empty();
+    let mut features = head.protocol.writer_features.iter().flatten();
+    let why = if has_progress {
+        "it holds the positions of a source"
+    } else if spec.location != stored.location {
+        "its location would change"
+    } else if !spec.partition_by.is_empty() && features.any(|own| own == "clustering") {
+        "Delta cannot partition a table that was clustered by a key"
+    } else {
+        return Ok(());
+    };
+    let message = format!("table {}: cannot be replaced, because {why}", table.name);
+    Err(Error::new(Code::InvalidAlter, message).with_hint("drop the table, then create it"))
+}
+
+fn replace(head: &TableSnapshot, spec: &ResolvedSpec, now_ms: i64) -> Result<Base> {
+    // Only the protocol and the ids of mapped columns carry over, because neither may go back.
+    let mut configuration = head.metadata.configuration.clone();
+    configuration.retain(|name, _| name.starts_with("delta.columnMapping."));
+    let without_columns = TableSnapshot::first(&[
+        Action::Protocol(head.protocol.clone()),
+        Action::Metadata(Metadata {
+            description: None,
+            schema_string: r#"{"type":"struct","fields":[]}"#.to_owned(),
+            partition_columns: Vec::new(),
+            configuration,
+            ..head.metadata.as_ref().clone()
+        }),
+    ])?;
+    let definition = TableDefinition::evolve(spec, &without_columns)?;
+    let mut actions = definition.changes_from(head);
+    let is_reset = |name: &&String| {
+        name.starts_with(OWN_DOMAINS) && !KEPT_DOMAINS.iter().any(|own| name.starts_with(own))
+    };
+    let reset = head.domains.keys().filter(is_reset);
+    actions.extend(reset.map(DomainMetadata::unset).map(Action::Domain));
+    let removed = head.files.iter().map(|file| file.to_remove(now_ms, true));
+    actions.extend(removed.map(Action::Remove));
+    let mut snapshot = TableSnapshot::first(&definition.actions())?;
+    snapshot.version = head.version;
+    Ok(Base {
+        snapshot: Arc::new(snapshot),
+        actions,
+    })
+}
