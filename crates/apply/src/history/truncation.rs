@@ -9,7 +9,7 @@ use tidegate_merge::history::HistoryRules;
 use super::fold_keys;
 use super::records::locate;
 use crate::slice::SliceMeans;
-use crate::snapshot::unseen::UnseenKeys;
+use crate::slice::unseen::UnseenKeys;
 use crate::table::state_files;
 use crate::writing::attempt_output::AttemptOutput;
 

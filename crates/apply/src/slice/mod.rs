@@ -3,7 +3,8 @@
 //! - `matches`: the unchanged rows of a snapshot;
 //! - `merge`: groups, finds and resolves the events of a table without history;
 //! - `output`: writes the result;
-//! - `report`: the rejects, the watermark and an example of a tie.
+//! - `report`: the rejects, the watermark and an example of a tie;
+//! - `unseen`: the keys of the rows that no slice has touched.
 //!
 //! `history` and `snapshot` build on this module, and `merging::dispatch` chooses among the three.
 
@@ -11,6 +12,7 @@ mod matches;
 mod merge;
 mod output;
 mod report;
+pub(crate) mod unseen;
 
 use std::sync::Arc;
 

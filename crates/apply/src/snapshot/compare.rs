@@ -9,10 +9,11 @@ use tidegate_index::Location;
 use tidegate_merge::Grouped;
 use tidegate_merge::snapshot::{presence_column, present, unchanged};
 
-use super::{Seen, check_unwritten, duplicate_key, projection};
+use super::{Seen, check_unwritten, duplicate_key};
 use crate::events::event_part::Places;
 use crate::lookup::stored_rows::check_count;
 use crate::slice::SliceMeans;
+use crate::slice::unseen::projection;
 use crate::tasks::at_once;
 
 /// The events that are new or changed, ascending. Stored rows are streamed, not held.

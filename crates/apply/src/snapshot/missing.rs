@@ -9,13 +9,13 @@ use tidegate_delta::data::{ReadOptions, read_file};
 use tidegate_merge::snapshot::{presence_column, present};
 use tidegate_merge::{EventKind, Events, PayloadColumn};
 
+use super::check_unwritten;
 use super::scope::Scope;
-use super::unseen::UnseenKeys;
-use super::{check_unwritten, projection};
 use crate::events::event_part::{Places, Sources};
 use crate::events::partition::Slice;
 use crate::history;
 use crate::slice::SliceMeans;
+use crate::slice::unseen::{UnseenKeys, projection};
 use crate::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
 use crate::writing::attempt_output::AttemptOutput;

@@ -12,14 +12,12 @@ pub(crate) mod known_rows;
 pub(crate) mod missing;
 mod resync;
 pub(crate) mod scope;
-pub(crate) mod unseen;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
-use arrow::datatypes::{Fields, Schema, SchemaRef};
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::spec::TableMode;
 use tidegate_change::{Code, Error, Result, Warning, hidden};
@@ -134,18 +132,4 @@ pub(crate) fn stale_position() -> Warning {
         "the table was already resynced or truncated at or after this position, so its current rows were kept; \
          use a greater position to replace them",
     )
-}
-
-/// The columns of data files with these names, each once.
-fn projection<'a>(table: &TableView, names: impl IntoIterator<Item = &'a str>) -> SchemaRef {
-    let mut taken = HashSet::new();
-    let fields = names
-        .into_iter()
-        .filter(|name| taken.insert(*name))
-        .filter_map(|name| table.file_schema.fields().find(name));
-    Arc::new(Schema::new(
-        fields
-            .map(|(_, field)| Arc::clone(field))
-            .collect::<Fields>(),
-    ))
 }

@@ -1,17 +1,19 @@
 //! Scans the keys of the live rows that no slice of the batch has seen.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
+use arrow::datatypes::{Fields, Schema, SchemaRef};
 use tidegate_change::{Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{FileStream, ReadOptions, read_rest};
 use tidegate_delta::dv;
 
-use super::projection;
 use crate::limits::row_bytes;
 use crate::slice::SliceMeans;
+use crate::table::TableView;
 use crate::writing::dead_rows::DeadRows;
 
 /// Bytes that merging takes for a key, in addition to its stored row.
@@ -85,4 +87,21 @@ impl<'a> UnseenKeys<'a> {
         self.open = Some((stream, row_bytes));
         Ok(())
     }
+}
+
+/// The columns of data files with these names, each once.
+pub(crate) fn projection<'a>(
+    table: &TableView,
+    names: impl IntoIterator<Item = &'a str>,
+) -> SchemaRef {
+    let mut taken = HashSet::new();
+    let fields = names
+        .into_iter()
+        .filter(|name| taken.insert(*name))
+        .filter_map(|name| table.file_schema.fields().find(name));
+    Arc::new(Schema::new(
+        fields
+            .map(|(_, field)| Arc::clone(field))
+            .collect::<Fields>(),
+    ))
 }
