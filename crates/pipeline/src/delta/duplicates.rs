@@ -3,9 +3,15 @@
 //! A writer may append a key's new row before it deletes the old one. The feed does not say that a row remains, so
 //! the source is asked which of the deleted keys it still has.
 
-use std::collections::{BTreeMap, HashMap};
+mod tally;
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch, new_null_array};
+use std::collections::HashSet;
+use std::path::Path;
+
+use arrow::array::{
+    ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, RecordBatch, new_null_array,
+};
+use arrow::buffer::BooleanBuffer;
 use arrow::compute::{cast, filter_record_batch};
 use arrow::datatypes::{DataType, Int64Type, SchemaRef};
 use arrow::error::ArrowError;
@@ -15,38 +21,42 @@ use tidegate_delta::feed::COMMIT_VERSION;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::origin::{KeyScan, Origin};
-use crate::staging::{StagedRows, failed};
 
-/// What one version did to the rows of one key.
-#[derive(Clone, Copy, Debug, Default)]
-struct Net {
-    added: i32,
-    removed: i32,
-}
+use crate::staging::{StagedRows, failed};
+use tally::{Entry, Kind, Tally};
+
+/// The size of the filter of deleted keys, which keeps most of the source's other keys out of the tally.
+const FILTER_BITS: usize = 1 << 24;
 
 /// The rows that a range of versions added and removed.
 pub(super) struct Balance {
     schema: SchemaRef,
     /// The positions of the key columns in `schema`.
     keys: Vec<usize>,
-    /// By the hash of the key, and the version.
-    changes: BTreeMap<(u128, i64), Net>,
+    tally: Tally,
+    removals_count: usize,
     /// The least and the greatest removed value of the first key column, if it is an integer.
     bounds: Option<(i64, i64)>,
-    /// The deleted keys that the last version has, with their numbers of rows.
-    remaining: HashMap<u128, i64>,
     /// Whether the source was asked. If not, its keys are taken to be unique.
     is_scanned: bool,
 }
 
+/// What became of the removed rows' keys.
+pub(super) struct Verdict {
+    /// For each removed row in the order of counting, whether its version left its key without rows.
+    pub(super) are_gone: BooleanBuffer,
+    /// The keys with rows that outlived their last delete.
+    survivors: HashSet<u128>,
+}
+
 impl Balance {
-    pub(super) fn new(schema: SchemaRef, keys: Vec<usize>) -> Self {
+    pub(super) fn new(schema: SchemaRef, keys: Vec<usize>, directory: &Path) -> Self {
         Self {
             schema,
             keys,
-            changes: BTreeMap::new(),
+            tally: Tally::new(directory),
+            removals_count: 0,
             bounds: None,
-            remaining: HashMap::new(),
             is_scanned: false,
         }
     }
@@ -57,14 +67,13 @@ impl Balance {
         batch: &RecordBatch,
         is_removal: bool,
     ) -> Result<(), ArrowError> {
-        for identity in self.identities(batch)? {
-            let net = self.changes.entry(identity).or_default();
-            let count = if is_removal {
-                &mut net.removed
-            } else {
-                &mut net.added
+        for (key, version) in self.identities(batch)? {
+            let kind = match is_removal {
+                true => Kind::Removed(self.removals_count),
+                false => Kind::Added,
             };
-            *count = count.saturating_add(1);
+            self.tally.push(Entry { key, version, kind })?;
+            self.removals_count += usize::from(is_removal);
         }
         let first = self.keys.first().map(|key| batch.column(*key));
         if let Some(first) = first.filter(|own| is_removal && own.data_type().is_integer()) {
@@ -77,64 +86,65 @@ impl Balance {
         Ok(())
     }
 
-    fn history(&self, key: u128, from: i64) -> impl DoubleEndedIterator<Item = &Net> {
-        self.changes
-            .range((key, from)..=(key, i64::MAX))
-            .map(|(_, net)| net)
-    }
-
     /// Reads the source's keys as of the last version, if the range deleted any.
     pub(super) async fn find_remaining(&mut self, origin: &Origin, last: u64) -> Result<()> {
-        if self.changes.values().all(|net| net.added > 0) {
+        let deleted = self.decide()?;
+        if deleted.are_gone.count_set_bits() == 0 {
             return Ok(());
         }
+        let bit = |key: u128| key as usize % FILTER_BITS;
+        let mut filter = BooleanBufferBuilder::new(FILTER_BITS);
+        filter.append_n(FILTER_BITS, false);
+        let note = |entries: &[Entry]| {
+            let is_gone =
+                |own: &&Entry| matches!(own.kind, Kind::Removed(n) if deleted.are_gone.value(n));
+            if let Some(entry) = entries.iter().find(is_gone) {
+                filter.set_bit(bit(entry.key), true);
+            }
+        };
+        self.tally.for_each_key(note).map_err(failed)?;
         self.is_scanned = true;
         let mut rows = origin.rows_at(last, self.scan(true)).await?;
         while let Some(batch) = rows.next_batch().await? {
-            for key in self.hashes(&batch).map_err(failed)? {
-                if self.history(key, i64::MIN).any(|net| net.added == 0) {
-                    *self.remaining.entry(key).or_default() += 1;
-                }
+            let keys = self.hashes(&batch).map_err(failed)?;
+            for key in keys.into_iter().filter(|key| filter.get_bit(bit(*key))) {
+                self.tally.push(Entry::remaining(key)).map_err(failed)?;
             }
         }
         Ok(())
     }
 
-    /// For each removed row, whether its version left its key without rows.
-    pub(super) fn are_gone(&self, removals: &RecordBatch) -> Result<BooleanArray, ArrowError> {
-        let is_gone = |(key, version): (u128, i64)| {
-            let mut history = self.history(key, version);
-            let is_written = history.next().is_some_and(|net| net.added > 0);
-            let later: i64 = history
-                .map(|net| i64::from(net.added) - i64::from(net.removed))
-                .sum();
-            let rows = self.remaining.get(&key).copied().unwrap_or(0);
-            Some(!is_written && (!self.is_scanned || rows <= later))
+    pub(super) fn decide(&self) -> Result<Verdict> {
+        let mut are_gone = BooleanBufferBuilder::new(self.removals_count);
+        are_gone.append_n(self.removals_count, false);
+        let mut survivors = HashSet::new();
+        let decide = |entries: &[Entry]| {
+            if survives(entries, self.is_scanned, |removal| {
+                are_gone.set_bit(removal, true)
+            }) {
+                survivors.extend(entries.first().map(|entry| entry.key));
+            }
         };
-        Ok(self
-            .identities(removals)?
-            .into_iter()
-            .map(is_gone)
-            .collect())
+        if self.removals_count > 0 {
+            self.tally.for_each_key(decide).map_err(failed)?;
+        }
+        Ok(Verdict {
+            are_gone: are_gone.finish(),
+            survivors,
+        })
     }
 
     /// Stages the rows that outlived their key's last delete, which may have removed the target's row.
     pub(super) async fn stage_survivors(
         &self,
-        origin: &Origin,
-        last: u64,
+        verdict: &Verdict,
+        (origin, last): (&Origin, u64),
         staged: &mut StagedRows,
     ) -> Result<()> {
-        let is_survivor = |key: &u128| {
-            self.remaining.contains_key(key)
-                && self
-                    .history(*key, i64::MIN)
-                    .next_back()
-                    .is_some_and(|net| net.added == 0)
-        };
-        if !self.remaining.keys().any(is_survivor) {
+        if verdict.survivors.is_empty() {
             return Ok(());
         }
+        let is_survivor = |key: &u128| verdict.survivors.contains(key);
         let mut rows = origin.rows_at(last, self.scan(false)).await?;
         while let Some(batch) = rows.next_batch().await? {
             let survivors = self.hashes(&batch).and_then(|keys| {
@@ -197,5 +207,60 @@ impl Balance {
             .iter()
             .copied();
         Ok(self.hashes(batch)?.into_iter().zip(versions).collect())
+    }
+}
+
+/// Passes on each removal of one key that left it without rows. Returns whether rows outlived its last delete.
+fn survives(entries: &[Entry], is_scanned: bool, mut gone: impl FnMut(usize)) -> bool {
+    let (changes, remaining) =
+        entries.split_at(entries.partition_point(|own| own.kind != Kind::Remaining));
+    // The key's rows after each version, going back from the last one.
+    let mut rows = remaining.len().cast_signed();
+    let mut is_last_deleted = None;
+    for version in changes.chunk_by(|a, b| a.version == b.version).rev() {
+        let added = version.iter().filter(|own| own.kind == Kind::Added).count();
+        is_last_deleted.get_or_insert(added == 0);
+        for entry in version
+            .iter()
+            .filter(|_| added == 0 && (!is_scanned || rows <= 0))
+        {
+            if let Kind::Removed(removal) = entry.kind {
+                gone(removal);
+            }
+        }
+        rows += (version.len() - added).cast_signed() - added.cast_signed();
+    }
+    !remaining.is_empty() && is_last_deleted == Some(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn decided(changes: &[(i64, Kind)], remaining: usize) -> (Vec<usize>, bool) {
+        let changes = changes.iter().map(|&(version, kind)| Entry {
+            key: 1,
+            version,
+            kind,
+        });
+        let entries: Vec<_> = changes
+            .chain(vec![Entry::remaining(1); remaining])
+            .collect();
+        let mut gone = Vec::new();
+        let has_survivors = survives(&entries, true, |removal| gone.push(removal));
+        (gone, has_survivors)
+    }
+
+    #[test]
+    fn a_removal_is_a_delete_only_if_it_leaves_no_row() {
+        use Kind::{Added, Removed};
+        assert_eq!(decided(&[(1, Removed(0))], 0), (vec![0], false));
+        assert_eq!(decided(&[(1, Added), (1, Removed(0))], 1), (vec![], false));
+        assert_eq!(decided(&[(1, Added), (2, Removed(0))], 1), (vec![], true));
+        assert_eq!(decided(&[(1, Removed(0)), (2, Added)], 1), (vec![0], false));
+        assert_eq!(
+            decided(&[(1, Removed(0)), (2, Removed(1))], 0),
+            (vec![1], false)
+        );
     }
 }

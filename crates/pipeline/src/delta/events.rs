@@ -73,7 +73,7 @@ pub(super) async fn stage_net(
     let is_key = |name: &String| keys.iter().any(|key| schema.field(*key).name() == name);
     let is_unique =
         keys.len() < spec.keys.len() || (!origin.keys.is_empty() && origin.keys.iter().all(is_key));
-    let mut balance = Balance::new(Arc::clone(&schema), keys);
+    let mut balance = Balance::new(Arc::clone(&schema), keys, directory);
     let mut staged = StagedRows::create(&schema, directory)?;
     let mut file = tempfile::tempfile_in(directory).map_err(failed)?;
     let mut removals = StreamWriter::try_new_buffered(&file, &schema).map_err(failed)?;
@@ -96,12 +96,17 @@ pub(super) async fn stage_net(
     file.rewind().map_err(failed)?;
     if !is_unique {
         balance.find_remaining(origin, last).await?;
-        balance.stage_survivors(origin, last, &mut staged).await?;
     }
+    let verdict = balance.decide()?;
+    balance
+        .stage_survivors(&verdict, (origin, last), &mut staged)
+        .await?;
+    let mut start = 0;
     for batch in StreamReader::try_new_buffered(file, None).map_err(failed)? {
-        let deleted = batch
-            .and_then(|batch| deletes(&batch, &balance))
-            .map_err(failed)?;
+        let batch = batch.map_err(failed)?;
+        let are_gone = verdict.are_gone.slice(start, batch.num_rows());
+        start += batch.num_rows();
+        let deleted = deletes(&batch, &are_gone.into()).map_err(failed)?;
         if deleted.num_rows() > 0 {
             check_orders_deletes(spec)?;
         }
@@ -130,9 +135,8 @@ fn check_orders_deletes(spec: &TableSpec) -> Result<()> {
         "recreate the table without sequence_by, or end it with a column from source.metadata_columns: {commit_version: NAME}"))
 }
 
-fn deletes(removals: &RecordBatch, balance: &Balance) -> Result<RecordBatch, ArrowError> {
-    let is_gone = balance.are_gone(removals)?;
-    let (schema, mut columns, rows) = filter_record_batch(removals, &is_gone)?.into_parts();
+fn deletes(removals: &RecordBatch, are_gone: &BooleanArray) -> Result<RecordBatch, ArrowError> {
+    let (schema, mut columns, rows) = filter_record_batch(removals, are_gone)?.into_parts();
     columns[schema.index_of(CHANGE_TYPE)?] = Arc::new(StringArray::from_iter_values(
         std::iter::repeat_n("delete", rows),
     ));
