@@ -199,6 +199,8 @@ pub(crate) enum Command {
     Apply(apply::Arguments),
     /// Print the rows of a table.
     Read(read::Arguments),
+    /// Write the rows of a table as a directory of plain Parquet files.
+    Export(crate::commands::export::Arguments),
     /// Run SQL: queries, MERGE, AUTO CDC flows and table definitions.
     Sql(crate::commands::sql::Arguments),
     /// Print the changes of a table.

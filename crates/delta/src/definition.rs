@@ -16,7 +16,8 @@ use crate::actions::{
 };
 use crate::log::TableSnapshot;
 use crate::schema::{
-    Assigned, Column, TableSchema, assign, forbidden_column, needs_mapping, uses_type, was_widened,
+    Assigned, Column, TableSchema, assign, assign_field_ids, check_promotions, forbidden_column,
+    needs_mapping, remove_field_ids, uses_type, was_widened,
 };
 
 /// Names of the table properties that Tidegate sets.
@@ -41,6 +42,8 @@ pub mod properties {
     pub const MAPPING_MODE: &str = "delta.columnMapping.mode";
     /// Highest id of column mapping.
     pub const MAPPING_MAX_ID: &str = "delta.columnMapping.maxColumnId";
+    /// Highest field id so far. A table has it from its first version with `iceberg: true` on, even after a restore.
+    pub const MAX_FIELD_ID: &str = "tidegate.maxFieldId";
 }
 
 /// Most clustering columns that Delta for Spark reads.
@@ -136,7 +139,7 @@ impl TableDefinition {
         let mapping = mapping_start(spec, from, &arrow)?;
         refuse_mapped_partitions(spec, &arrow, mapping)?;
         let previous = typed_columns(previous, spec, from)?;
-        let mut assigned = assign(&previous, &arrow, table_id, mapping)
+        let mut assigned = assign_all(spec, (&previous, &arrow), table_id, mapping, from)
             .map_err(|e| e.context(format!("table {name}")))?;
         if from.is_some_and(crate::schema::never_had_rows) {
             assigned.forget_widening();
@@ -169,6 +172,31 @@ impl TableDefinition {
             spec: DomainMetadata::set(SPEC_DOMAIN, json),
         })
     }
+}
+
+/// The columns with their mapping ids and field ids, which share one counter.
+fn assign_all(
+    spec: &ResolvedSpec,
+    (previous, arrow): (&[Column], &Schema),
+    table_id: &str,
+    mapping: Option<i64>,
+    from: Option<&TableSnapshot>,
+) -> Result<Assigned> {
+    let used = from.and_then(|from| from.property(properties::MAX_FIELD_ID));
+    let used = used.map_or(Ok(0), str::parse::<i64>).map_err(|e| {
+        Error::corrupt(format!("{} is not a number", properties::MAX_FIELD_ID)).with_source(e)
+    })?;
+    let mut assigned = assign(previous, arrow, table_id, mapping.map(|max| max.max(used)))?;
+    if !spec.spec.iceberg {
+        remove_field_ids(&mut assigned.columns);
+        return Ok(assigned);
+    }
+    if from.is_some_and(|from| !from.files.is_empty()) {
+        check_promotions(&assigned.columns, previous)?;
+    }
+    assigned.max_id = assigned.max_id.max(used);
+    assign_field_ids(&mut assigned.columns, &mut assigned.max_id);
+    Ok(assigned)
 }
 
 /// The previous columns whose types are final. Until the first event shows the type of a derived sequence, columns that
@@ -369,6 +397,9 @@ fn configuration(
     if is_mapped {
         put(properties::MAPPING_MODE, "name".into());
         put(properties::MAPPING_MAX_ID, assigned.max_id.to_string());
+    }
+    if spec.spec.iceberg {
+        put(properties::MAX_FIELD_ID, assigned.max_id.to_string());
     }
     if !spec.spec.keys.is_empty() {
         // An older version may have named keys that have no bounds.

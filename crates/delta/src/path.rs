@@ -18,13 +18,32 @@ const HIVE_ESCAPED: &str = "\"#%'*/:=?\\\u{7f}{[]^";
 pub fn partition_directory<'a>(
     values: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
 ) -> String {
+    directory_of(values, hive_escape)
+}
+
+/// As [`partition_directory`], with `_` for every character that a URL would escape: Iceberg readers disagree on how to
+/// decode paths. Partitions may therefore share a directory.
+pub(crate) fn plain_partition_directory<'a>(
+    values: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
+) -> String {
+    let plain = |c: char| match c.is_ascii_alphanumeric() || ".-".contains(c) {
+        true => c,
+        false => '_',
+    };
+    directory_of(values, |text, out| out.extend(text.chars().map(plain)))
+}
+
+fn directory_of<'a>(
+    values: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
+    escape: impl Fn(&str, &mut String),
+) -> String {
     let mut directory = String::new();
     for (column, value) in values {
-        hive_escape(column, &mut directory);
+        escape(column, &mut directory);
         directory.push('=');
         match value {
             None | Some("") => directory.push_str(NULL_PARTITION),
-            Some(value) => hive_escape(value, &mut directory),
+            Some(value) => escape(value, &mut directory),
         }
         directory.push('/');
     }
@@ -100,6 +119,13 @@ mod tests {
             "c%20d=a%253Ab%252Fc%2525%C3%A9/n=__HIVE_DEFAULT_PARTITION__/"
         );
         assert_eq!(decode(&encoded).unwrap(), directory);
+    }
+
+    #[test]
+    fn plain_directories_need_no_encoding() {
+        let directory = plain_partition_directory([("c d", Some("a:b/c%é-1.5")), ("n", None)]);
+        assert_eq!(directory, "c_d=a_b_c__-1.5/n=__HIVE_DEFAULT_PARTITION__/");
+        assert_eq!(encode(&directory), directory);
     }
 
     #[test]

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use tidegate_change::{Code, Error, Result};
 
 use crate::data::MetadataCache;
 use crate::error::storage;
+use crate::log::CreateOutcome;
 
 /// A store and the path of a table's root in it.
 #[derive(Clone, Debug)]
@@ -122,6 +123,33 @@ impl TableRoot {
             .put_opts(&location, bytes.into(), PutMode::Overwrite.into())
             .await;
         put.map(|_| ()).map_err(|e| storage(&location, e))
+    }
+
+    /// Writes a file unless one has the name. Errors are outcomes here: see [`CreateOutcome`].
+    pub async fn create(&self, relative: &str, bytes: Bytes) -> CreateOutcome {
+        let location = match self.location(relative) {
+            Ok(location) => location,
+            Err(error) => return CreateOutcome::Unknown(error),
+        };
+        let mode = PutMode::Create.into();
+        match self.store.put_opts(&location, bytes.into(), mode).await {
+            Ok(_) => CreateOutcome::Created,
+            Err(
+                object_store::Error::AlreadyExists { .. }
+                | object_store::Error::Precondition { .. },
+            ) => CreateOutcome::Exists,
+            Err(error) => CreateOutcome::Unknown(storage(&location, error)),
+        }
+    }
+
+    /// The files directly in a directory, in no particular order.
+    ///
+    /// # Errors
+    /// A storage error.
+    pub async fn list(&self, directory: &str) -> Result<Vec<ObjectMeta>> {
+        let location = self.location(directory)?;
+        let listed = self.store.list_with_delimiter(Some(&location)).await;
+        Ok(listed.map_err(|e| storage(&location, e))?.objects)
     }
 
     /// Removes a file; one that is not there is no failure.

@@ -1,1 +1,21 @@
-//! Iceberg v2 metadata for a Delta table.
+//! Iceberg v2 metadata over the data files of a Delta table.
+//!
+//! The Delta log is the only commit point. An Iceberg snapshot is a function of one Delta version, so publication can
+//! lag, fail and be repeated, and readers see an older version but never a partial one.
+//!
+//! - `format`: schemas, manifests, position delete files and table metadata (Iceberg table spec, version 2).
+//! - `publication`: [`Publisher`] writes a snapshot, [`Expiry`] says what vacuum may delete, [`Status`] reports the lag.
+//! - `catalog`: [`Glue`] entries, and the responses of the read-only [`rest`] catalog.
+
+mod catalog;
+mod format;
+mod names;
+mod publication;
+
+pub use catalog::glue::{Glue, GlueTable};
+pub use catalog::rest;
+pub use names::is_metadata_file;
+pub use publication::expiry::{Expiry, withdraw};
+pub use publication::latest::Published;
+pub use publication::publish::Publisher;
+pub use publication::status::Status;

@@ -82,7 +82,18 @@ pub fn run(
     spec: &PipelineSpec,
     options: RunOptions,
 ) -> BoxFuture<'static, Result<Report>> {
-    own(host.clone(), spec.clone(), options).boxed()
+    let (sink, is_command) = (host.sink.clone(), options.definition.is_none());
+    let running = own(host.clone(), spec.clone(), options).boxed();
+    async move {
+        let report = running.await;
+        if is_command {
+            let tables = report.iter().flat_map(|report| &report.tables);
+            let tables: Vec<_> = tables.map(|own| own.result.table.clone()).collect();
+            sink.tables().publish_before_exit(&tables).await;
+        }
+        report
+    }
+    .boxed()
 }
 
 async fn own(mut host: Host, spec: PipelineSpec, options: RunOptions) -> Result<Report> {

@@ -38,7 +38,8 @@ impl ColumnPlan {
         let changes = after.column_changes.get(before.column_changes.len()..);
         let changes = changes.unwrap_or_default();
         let has_default = after.columns.iter().any(|own| own.column.default.is_some());
-        if before.columns.is_empty() || (changes.is_empty() && !has_default) {
+        let gains_field_ids = after.spec.iceberg && !before.spec.iceberg;
+        if before.columns.is_empty() || (changes.is_empty() && !has_default && !gains_field_ids) {
             return Ok(None);
         }
         let mut plan = Self {
@@ -67,7 +68,7 @@ impl ColumnPlan {
             });
         }
         let moves = |own: &TableColumn| successor(own).as_ref() != Some(&own.name);
-        let is_needed = stored.iter().any(moves) || plan.changes_values();
+        let is_needed = stored.iter().any(moves) || plan.changes_values() || gains_field_ids;
         Ok(is_needed.then_some(plan))
     }
 

@@ -199,6 +199,15 @@ pub struct TableSpec {
     /// How the change feed is kept.
     #[serde(default)]
     pub change_data_feed: FeedMode,
+    /// Whether Iceberg metadata is published over the table's data files.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub iceberg: bool,
+    /// The least time between two Iceberg publications of a node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub iceberg_interval: Option<Retention>,
+    /// The AWS Glue database in which the Iceberg table is registered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub glue_database: Option<String>,
     /// Delta partition columns.
     #[serde(default)]
     pub partition_by: Vec<String>,

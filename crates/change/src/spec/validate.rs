@@ -46,6 +46,7 @@ impl TableSpec {
         self.check_change_options()?;
         self.check_update_list()?;
         self.check_expectations()?;
+        self.check_iceberg()?;
         self.check_physical()
     }
 
@@ -299,6 +300,25 @@ impl TableSpec {
                     column.name
                 )));
             }
+        }
+        Ok(())
+    }
+
+    fn check_iceberg(&self) -> Result<()> {
+        if self.iceberg_interval.is_some_and(|own| own.ms().is_none()) {
+            return Err(self.invalid("iceberg_interval must be a duration, such as 10s"));
+        }
+        let Some(database) = &self.glue_database else {
+            return Ok(());
+        };
+        if !self.iceberg {
+            return Err(self.invalid("glue_database requires iceberg: true"));
+        }
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "_-".contains(c);
+        if !(1..=255).contains(&database.len()) || !database.chars().all(is_allowed) {
+            return Err(self.invalid(
+                "invalid glue_database: expected up to 255 lowercase letters, digits, _ and -",
+            ));
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use tidegate_change::text::time::write_timestamp;
 use tidegate_change::{BatchId, Code, Error, Result, TableSpec, TableVersion};
 use tidegate_server::HistoryLine;
 
-use super::warnings;
+use super::{connect, warnings};
 use crate::context::Context;
 use crate::render;
 
@@ -43,6 +43,8 @@ pub(crate) enum Noun {
     History(HistoryArguments),
     /// Register an existing table, recovering its state from its files.
     Adopt(AdoptArguments),
+    /// Print the statements that open a table in another engine.
+    Connect(connect::Arguments),
 }
 
 /// Arguments of `create`.
@@ -260,6 +262,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
             let removed = backend.acknowledge(&table, &codes.codes).await?;
             return warnings::acknowledged(context, &removed);
         }
+        Noun::Connect(arguments) => return connect::run(context, &arguments).await,
         Noun::List => {
             let tables = backend.list_tables().await?;
             return render::objects(context, &tables, &["name", "location", "version"]);

@@ -23,9 +23,17 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
             Some(bytes) if name.ends_with("bytes") => HumanBytes(bytes).to_string(),
             _ => cell(&value),
         };
-        if name != "spec" && name != "warnings" && !name.contains("_per_") && !text.is_empty() {
+        let has_own_lines = ["spec", "warnings", "iceberg"].contains(&name.as_str());
+        if !has_own_lines && !name.contains("_per_") && !text.is_empty() {
             summary.push(vec![name, text]);
         }
+    }
+    if let Some(status) = &table.iceberg {
+        let known = Members::of(status)?
+            .0
+            .into_iter()
+            .filter(|(_, value)| !value.is_null());
+        summary.extend(known.map(|(name, value)| vec![format!("iceberg_{name}"), cell(&value)]));
     }
     // Include inferred columns. Metadata columns come from `source` and cannot be declared.
     let mut spec = table.spec.spec.clone();

@@ -174,6 +174,9 @@ fn stage_of(path: &str, named: &BTreeSet<String>) -> Option<Stage> {
     if let Some(name) = within(names::LOG_DIRECTORY) {
         return is_of_log(name).then_some(Stage::Log);
     }
+    if tidegate_iceberg::is_metadata_file(path) {
+        return Some(Stage::Own);
+    }
     if within(names::PRIVATE_DIRECTORY).is_some() || names::attempt_of(path).is_some() {
         return Some(Stage::Own);
     }
@@ -270,6 +273,8 @@ mod tests {
             ("part-1.parquet", Some(Stage::NamedByLog)),
             ("part-2.parquet", None),
             ("important.txt", None),
+            ("metadata/v3.metadata.json", Some(Stage::Own)),
+            ("metadata/notes.json", None),
         ];
         for (path, stage) in cases {
             assert_eq!(stage_of(path, &named), stage, "{path}");

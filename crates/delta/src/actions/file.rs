@@ -152,6 +152,8 @@ pub mod tags {
     pub const SPARSE: &str = "tidegate.sparse";
     /// `false` on a file that was written without a Parquet column index. It is only in the log.
     pub const COLUMN_INDEX: &str = "tidegate.column_index";
+    /// `true` on a file with Parquet field ids and partition columns. It is only in the log.
+    pub const FIELD_IDS: &str = "tidegate.field_ids";
     /// Where the floors stand that rows got after the file was written, see [`FloorsPart`](super::FloorsPart).
     pub const FLOORS: &str = "tidegate.floors";
 }
@@ -250,6 +252,12 @@ impl AddFile {
     #[must_use]
     pub fn may_have_column_index(&self) -> bool {
         self.tag(tags::COLUMN_INDEX) != Some("false")
+    }
+
+    /// Whether the file was written for Iceberg readers too.
+    #[must_use]
+    pub fn has_field_ids(&self) -> bool {
+        self.tag(tags::FIELD_IDS) == Some("true")
     }
 
     /// The floors that its rows got later, if any did.

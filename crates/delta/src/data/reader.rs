@@ -3,11 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{
-    Array, ArrayRef, BooleanArray, BooleanBufferBuilder, RecordBatch, RecordBatchOptions,
-    UInt32Array,
-};
-use arrow::compute::take;
+use arrow::array::{ArrayRef, BooleanArray, BooleanBufferBuilder, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, SchemaRef};
 use futures::Stream;
 use tidegate_change::{Error, Result, hidden};
@@ -17,7 +13,7 @@ use super::scan::{OpenFile, Scan};
 use crate::actions::AddFile;
 use crate::dv::{self, DeletionVector};
 use crate::error;
-use crate::schema::{TableSchema, conform, parse_value, relabel, same_type};
+use crate::schema::{TableSchema, conform, parse_value, relabel, repeat, same_type};
 use crate::table::TableRoot;
 
 /// Rows of a batch where the caller does not say.
@@ -376,15 +372,6 @@ fn origin(
             physical_type,
         ),
     })
-}
-
-fn repeat(value: &ArrayRef, rows: usize) -> Result<ArrayRef> {
-    if value.is_null(0) {
-        return Ok(arrow::array::new_null_array(value.data_type(), rows));
-    }
-    let indices = UInt32Array::from(vec![0; rows]);
-    take(value, &indices, None)
-        .map_err(|e| error::arrow_internal("failed to build a constant column", e))
 }
 
 #[cfg(test)]

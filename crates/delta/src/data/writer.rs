@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use arrow::array::{Array, RecordBatch};
 use arrow::datatypes::{DECIMAL64_MAX_PRECISION, DataType, Field, SchemaRef};
 use bytes::Bytes;
-use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
+use parquet::arrow::{ArrowSchemaConverter, ArrowWriter};
 use parquet::basic::{Compression, Encoding};
 use parquet::file::metadata::KeyValue;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
@@ -119,8 +119,8 @@ impl EncodedFile {
 /// Encodes a small data file in memory, without I/O, its columns side by side; None without rows. It has one row group,
 /// whatever the options say.
 ///
-/// Batches have the columns of the table's file schema; partition columns are left out. Sparse hidden
-/// columns are kept only where a row needs them.
+/// Batches have the columns of the table's file schema; partition columns are left out unless the table has field ids.
+/// Sparse hidden columns are kept only where a row needs them.
 ///
 /// # Errors
 /// `INTERNAL` when the batches do not fit the schema.
@@ -346,6 +346,11 @@ impl Encoder {
         if !self.options.is_sparse {
             physical = without_sparse_columns(&physical)?;
         }
+        if self.schema.has_field_ids() {
+            physical = self
+                .schema
+                .with_partition_columns(&physical, &self.partition)?;
+        }
         self.stats.add(&physical);
         if let Some(sequences) = physical.column_by_name(hidden::SEQUENCE) {
             self.sequence.add(sequences)?;
@@ -389,6 +394,9 @@ impl Encoder {
         let notes = notes.map(|(name, value)| KeyValue::new(name.clone(), value.clone()));
         let notes = notes.collect();
         tags.insert(tags::COLUMN_INDEX.to_owned(), Some(false.to_string()));
+        if self.schema.has_field_ids() {
+            tags.insert(tags::FIELD_IDS.to_owned(), Some(true.to_string()));
+        }
         let add = AddFile {
             path: path::encode(&self.relative_path),
             partition_values: self.partition.values().clone(),
@@ -445,9 +453,13 @@ impl WriterOptions {
             let column = ColumnPath::new(vec![schema.physical_name(key).to_owned()]);
             properties = properties.set_column_statistics_enabled(column, EnabledStatistics::Chunk);
         }
-        let options = ArrowWriterOptions::new()
+        let mut options = ArrowWriterOptions::new()
             .with_properties(properties.build())
             .with_skip_arrow_metadata(true);
+        if let Some(identified) = schema.identify(&file_schema) {
+            options =
+                options.with_parquet_schema(ArrowSchemaConverter::new().convert(&identified)?);
+        }
         ArrowWriter::try_new_with_options(Vec::new(), file_schema, options)
     }
 }

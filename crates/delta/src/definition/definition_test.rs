@@ -147,3 +147,82 @@ fn only_keys_with_bounds_are_named_for_statistics() {
     assert_eq!(stats(json!(["region", "id", "flag"])).unwrap(), "id");
     assert_eq!(stats(json!(["region"])), None);
 }
+
+fn with_iceberg(iceberg: bool, columns: &[(&str, &str)]) -> ResolvedSpec {
+    let columns = [("id", "long"), ("seq", "long")].iter().chain(columns);
+    let columns = columns.map(|(name, kind)| json!({"name": name, "type": kind}));
+    spec(json!({"iceberg": iceberg, "schema": columns.collect::<Vec<_>>()}))
+}
+
+/// A table with one data file.
+fn loaded(spec: &ResolvedSpec) -> TableSnapshot {
+    let mut actions = TableDefinition::create(spec, "t", 0).unwrap().actions();
+    actions.push(Action::Add(crate::actions::AddFile::default()));
+    TableSnapshot::first(&actions).unwrap()
+}
+
+fn evolved(from: &TableSnapshot, spec: &ResolvedSpec) -> Result<TableSnapshot> {
+    let actions = TableDefinition::evolve(spec, from)?.changes_from(from);
+    from.advance(from.version.next(), &actions)
+}
+
+fn ids(snapshot: &TableSnapshot, key: &str) -> serde_json::Value {
+    let columns = snapshot.schema().columns().iter();
+    let ids = columns.map(|column| column.metadata.get(key).cloned().unwrap_or_default());
+    ids.collect()
+}
+
+#[test]
+fn field_ids_are_never_reused_even_after_a_restore() {
+    let key = crate::schema::FIELD_IDS;
+    let nested = ("m", "map<string,array<struct<a:long>>>");
+    let first = loaded(&with_iceberg(true, &[nested]));
+    assert_eq!(ids(&first, key), json!([[1], [2], [3, 4, 5, 6]]));
+    let added = evolved(&first, &with_iceberg(true, &[nested, ("x", "long")])).unwrap();
+    assert_eq!(ids(&added, key)[3], json!([8]));
+    let rewind = TableDefinition::rewind(&added, &first);
+    let restored = added.advance(added.version.next(), &rewind).unwrap();
+    let other = evolved(&restored, &with_iceberg(true, &[nested, ("y", "long")])).unwrap();
+    assert_eq!(ids(&other, key)[3], json!([9]));
+}
+
+#[test]
+fn a_restore_brings_back_the_ids_that_its_files_have() {
+    let key = crate::schema::FIELD_IDS;
+    let first = loaded(&with_iceberg(true, &[]));
+    let off = evolved(&first, &with_iceberg(false, &[])).unwrap();
+    assert!(off.schema().with_field_ids().is_none());
+    let again = evolved(&off, &with_iceberg(true, &[])).unwrap();
+    assert_eq!(ids(&again, key), json!([[3], [4]]));
+    let rewind = TableDefinition::rewind(&again, &first);
+    let restored = again.advance(again.version.next(), &rewind).unwrap();
+    assert_eq!(ids(&restored, key), json!([[1], [2]]));
+}
+
+#[test]
+fn mapping_ids_and_field_ids_agree() {
+    let list = ("l", "array<long>");
+    let first = loaded(&with_iceberg(true, &[list]));
+    let mapped = evolved(&first, &with_iceberg(true, &[list, ("a b", "long")])).unwrap();
+    assert_eq!(ids(&mapped, "delta.columnMapping.id"), json!([1, 2, 3, 5]));
+    let own = ids(&mapped, crate::schema::FIELD_IDS);
+    assert_eq!(own, json!([[1], [2], [3, 4], [5]]));
+}
+
+#[test]
+fn iceberg_limits_widening() {
+    for (from, to, is_allowed) in [
+        ("byte", "long", true),
+        ("float", "double", true),
+        ("decimal(5,2)", "decimal(20,2)", true),
+        ("decimal(5,2)", "decimal(20,4)", false),
+        ("integer", "double", false),
+        ("array<long>", "array<decimal(20,0)>", false),
+        ("struct<a:date>", "struct<a:timestamp_ntz>", false),
+    ] {
+        let table = loaded(&with_iceberg(true, &[("v", from)]));
+        let widened = evolved(&table, &with_iceberg(true, &[("v", to)]));
+        assert_eq!(widened.is_ok(), is_allowed, "{from} to {to}");
+        assert!(evolved(&table, &with_iceberg(false, &[("v", to)])).is_ok());
+    }
+}

@@ -9,7 +9,7 @@ use tidegate_change::spec::{ResolvedSpec, TableMode};
 use super::{TableDefinition, properties, quoted, spec_properties};
 use crate::actions::{Action, CLUSTERING_DOMAIN, Metadata, Protocol, SPEC_DOMAIN, domain_value};
 use crate::log::TableSnapshot;
-use crate::schema::columns_json;
+use crate::schema::{FIELD_IDS, columns_json};
 
 /// Features that Tidegate implements, or that have no effect until a column or property uses them.
 const COMPATIBLE_FEATURES: [&str; 16] = [
@@ -223,7 +223,7 @@ fn strip_annotations(value: &mut Value) {
     match value {
         Value::Object(members) => {
             if let Some(Value::Object(metadata)) = members.get_mut("metadata") {
-                metadata.retain(|name, _| name.starts_with(RESERVED));
+                metadata.retain(|name, _| name.starts_with(RESERVED) || name == FIELD_IDS);
             }
             members.values_mut().for_each(strip_annotations);
         }

@@ -22,7 +22,6 @@ mod time;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
-use object_store::{ObjectStore, PutMode, PutPayload};
 use tidegate_change::{Code, Error, Result, TableVersion};
 
 pub use checkpoint::StagedCheckpoint;
@@ -36,7 +35,6 @@ pub use snapshot::TableSnapshot;
 pub use time::HistoryEntry;
 
 use crate::actions::{CommitInfo, parse_commit};
-use crate::error::storage;
 use crate::names;
 use crate::table::TableRoot;
 
@@ -129,24 +127,7 @@ impl DeltaLog {
 
     /// Writes a commit if its slot is empty. Errors are outcomes here: see [`CreateOutcome`].
     pub async fn create_commit(&self, version: TableVersion, bytes: Bytes) -> CreateOutcome {
-        let location = match self.root.location(&names::commit(version)) {
-            Ok(location) => location,
-            Err(error) => return CreateOutcome::Unknown(error),
-        };
-        let payload = PutPayload::from(bytes);
-        match self
-            .root
-            .store()
-            .put_opts(&location, payload, PutMode::Create.into())
-            .await
-        {
-            Ok(_) => CreateOutcome::Created,
-            Err(
-                object_store::Error::AlreadyExists { .. }
-                | object_store::Error::Precondition { .. },
-            ) => CreateOutcome::Exists,
-            Err(error) => CreateOutcome::Unknown(storage(&location, error)),
-        }
+        self.root.create(&names::commit(version), bytes).await
     }
 
     /// The table at a version, or at the newest.

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, AsArray, ListArray, MapArray, StructArray, make_array, new_null_array,
+    Array, ArrayRef, AsArray, ListArray, MapArray, StructArray, UInt32Array, make_array,
+    new_null_array,
 };
-use arrow::compute::{CastOptions, cast_with_options};
+use arrow::compute::{CastOptions, cast_with_options, take};
 use arrow::datatypes::{DataType, Field, Fields};
 use tidegate_change::{Error, Result};
+
+use crate::error;
 
 /// The array as a value of the target type, whose names are physical like the array's.
 ///
@@ -85,6 +88,16 @@ fn conform_struct(array: &StructArray, fields: &Fields) -> Result<StructArray> {
         .collect::<Result<Vec<_>>>()?;
     StructArray::try_new_with_length(fields.clone(), columns, array.nulls().cloned(), array.len())
         .map_err(|e| Error::corrupt("a struct does not fit the table's").with_source(e))
+}
+
+/// A column that repeats the only value of an array.
+pub(crate) fn repeat(value: &ArrayRef, rows: usize) -> Result<ArrayRef> {
+    if value.is_null(0) {
+        return Ok(new_null_array(value.data_type(), rows));
+    }
+    let indices = UInt32Array::from(vec![0; rows]);
+    take(value, &indices, None)
+        .map_err(|e| error::arrow_internal("failed to build a constant column", e))
 }
 
 /// The same values under the names of another type of the same shape.

@@ -14,7 +14,7 @@ const TYPE_CHANGES: &str = "delta.typeChanges";
 /// Characters that Delta forbids in column names without column mapping.
 const FORBIDDEN: &str = " ,;{}()\n\t=";
 
-/// Columns with their metadata, and the highest id of column mapping.
+/// Columns with their metadata, and the highest id that column mapping or field ids have used.
 #[derive(Clone, Debug)]
 pub(crate) struct Assigned {
     pub(crate) columns: Vec<Column>,
@@ -251,14 +251,17 @@ fn assign_ids(columns: &mut [Column], previous: &[Column], table_id: &str, max_i
     for column in columns {
         let before = previous.iter().find(|before| before.name == column.name);
         if column.mapping_id().is_none() {
-            *max_id += 1;
+            let id = column.field_id().unwrap_or_else(|| {
+                *max_id += 1;
+                *max_id
+            });
             // Files from before the mapping have the column's name; and where names are the same,
             // readers that map only half (partition values, change data) are right.
             let physical = match before.is_some() || !is_forbidden(&column.name) {
                 true => column.name.clone(),
-                false => physical_name(table_id, *max_id),
+                false => physical_name(table_id, id),
             };
-            column.set_mapping(*max_id, &physical);
+            column.set_mapping(id, &physical);
         }
         let before = before.map(|before| &before.data_type);
         assign_type_ids(&mut column.data_type, before, table_id, max_id);

@@ -8,6 +8,7 @@
 mod column;
 mod conform;
 mod evolve;
+mod field_ids;
 mod partition;
 
 use std::sync::Arc;
@@ -20,15 +21,16 @@ use crate::actions::Metadata;
 
 pub(crate) use column::Column;
 pub use conform::conform;
-pub(crate) use conform::relabel;
+pub(crate) use conform::{relabel, repeat};
 pub(crate) use evolve::{
     Assigned, assign, forbidden_column, needs_mapping, never_had_rows, uses_type, was_widened,
 };
-pub(crate) use partition::parse_value;
-pub use partition::{PartitionValues, split_by_partition};
+pub use field_ids::FIELD_ID_MAX;
+pub(crate) use field_ids::{FIELD_IDS, assign_field_ids, check_promotions, remove_field_ids};
+pub use partition::{PartitionValues, parse_value, split_by_partition};
 
 /// Key of a Parquet field id in Arrow field metadata.
-pub(crate) const FIELD_ID: &str = "PARQUET:field_id";
+pub const FIELD_ID: &str = "PARQUET:field_id";
 
 /// The schema of a table version.
 #[derive(Clone, Debug)]
@@ -36,6 +38,8 @@ pub struct TableSchema {
     columns: Arc<Vec<Column>>,
     logical: SchemaRef,
     physical: SchemaRef,
+    /// The physical columns with their field ids, if the table has those.
+    identified: Option<SchemaRef>,
     partition_columns: Arc<Vec<String>>,
 }
 
@@ -59,7 +63,9 @@ impl TableSchema {
                 )));
             }
         }
+        let identified = field_ids::identified(&columns, true).filter(|own| !own.is_empty());
         Ok(Self {
+            identified: identified.map(|fields| Arc::new(Schema::new(fields))),
             columns: Arc::new(columns),
             logical,
             physical,
@@ -75,6 +81,50 @@ impl TableSchema {
     #[must_use]
     pub fn arrow(&self) -> &SchemaRef {
         &self.logical
+    }
+
+    /// The visible columns by the user's names, with [`FIELD_ID`] on every field; None for a table without ids.
+    #[must_use]
+    pub fn with_field_ids(&self) -> Option<Schema> {
+        field_ids::identified(&self.columns, false).map(Schema::new)
+    }
+
+    /// Whether data files are written for Iceberg readers too: with field ids and partition columns.
+    pub(crate) fn has_field_ids(&self) -> bool {
+        self.identified.is_some()
+    }
+
+    /// The schema of a data file with an id on every field; None for a table without ids.
+    pub(crate) fn identify(&self, file: &Schema) -> Option<Schema> {
+        let table = self.identified.as_ref()?;
+        Some(field_ids::identify_file(table, file))
+    }
+
+    /// A physical batch with its partition columns, and with the hidden columns last, as Daft requires.
+    ///
+    /// The values come from `partition`, so that an empty string is NULL for all readers.
+    pub(crate) fn with_partition_columns(
+        &self,
+        batch: &RecordBatch,
+        partition: &PartitionValues,
+    ) -> Result<RecordBatch> {
+        let mut columns = Vec::with_capacity(batch.num_columns() + partition.values().len());
+        for field in self.physical.fields() {
+            let values = match partition.values().get(field.name()) {
+                Some(text) => {
+                    let value = parse_value(field.data_type(), text.as_deref())?;
+                    Some(repeat(&value, batch.num_rows())?)
+                }
+                None => batch.column_by_name(field.name()).cloned(),
+            };
+            columns.extend(values.map(|values| (Arc::clone(field), values)));
+        }
+        let all = batch.schema_ref().fields().iter().zip(batch.columns());
+        let hidden = all.filter(|(field, _)| self.physical.fields().find(field.name()).is_none());
+        columns.extend(hidden.map(|(field, values)| (Arc::clone(field), Arc::clone(values))));
+        let (fields, arrays): (Vec<_>, Vec<_>) = columns.into_iter().unzip();
+        RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)
+            .map_err(|e| Error::internal("failed to add partition columns").with_source(e))
     }
 
     /// The partition columns, by the user's names.

@@ -49,11 +49,12 @@ impl PartitionValues {
             let text = value_text(column, row)?.filter(|text| !text.is_empty());
             ordered.push((schema.physical_name(name).to_owned(), text));
         }
-        let directory = path::partition_directory(
-            ordered
-                .iter()
-                .map(|(name, value)| (name.as_str(), value.as_deref())),
-        );
+        let values = ordered.iter();
+        let values = values.map(|(name, value)| (name.as_str(), value.as_deref()));
+        let directory = match schema.has_field_ids() {
+            true => path::plain_partition_directory(values),
+            false => path::partition_directory(values),
+        };
         Ok(Self {
             values: ordered.into_iter().collect(),
             directory,
@@ -160,8 +161,11 @@ fn out_of_range() -> Error {
     )
 }
 
-/// A one-element array of the value that the text stands for; the inverse of [`value_text`].
-pub(crate) fn parse_value(data_type: &DataType, text: Option<&str>) -> Result<ArrayRef> {
+/// A one-element array of the value that the text stands for, as partition values and statistics have it.
+///
+/// # Errors
+/// `CORRUPT` for a text that is not of the type.
+pub fn parse_value(data_type: &DataType, text: Option<&str>) -> Result<ArrayRef> {
     let text = text.filter(|text| !text.is_empty());
     let Some(text) = text else {
         return Ok(arrow::array::new_null_array(data_type, 1));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use tidegate_change::Result;
 
 use super::authenticator::ANONYMOUS;
@@ -14,6 +14,7 @@ use super::cross_site;
 use super::gate::Gate;
 use super::role::Permission;
 use super::rules::{Rule, http_rule};
+use crate::http::iceberg::{self, CatalogFailure};
 use crate::http::{Failure, PipelineQuery, TableQuery};
 
 /// The middleware in front of every HTTP route.
@@ -21,7 +22,16 @@ pub(crate) async fn guard_http(
     State(gate): State<Arc<Gate>>,
     request: Request,
     next: Next,
-) -> Result<Response, Failure> {
+) -> Response {
+    let is_catalog = request.uri().path().starts_with(iceberg::PREFIX);
+    match guarded(&gate, request, next).await {
+        Ok(response) => response,
+        Err(failure) if is_catalog => CatalogFailure::from(failure).into_response(),
+        Err(failure) => failure.into_response(),
+    }
+}
+
+async fn guarded(gate: &Arc<Gate>, request: Request, next: Next) -> Result<Response, Failure> {
     let rule = http_rule(request.uri().path());
     if matches!(rule, Some(Rule::Public)) {
         return Ok(next.run(request).await);

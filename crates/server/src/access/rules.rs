@@ -109,6 +109,7 @@ pub(super) fn http_rule(path: &str) -> Option<Rule> {
         }
         "/api/table/acknowledge" => OPERATE,
         "/api/session" | "/api/attention" | "/api/tables" | "/api/sql" => Authenticated,
+        _ if path.starts_with(crate::http::iceberg::PREFIX) => Authenticated,
         "/api/table" | "/api/history" => INSPECT,
         "/api/changes" | "/api/rejects" => READ,
         _ => return None,

@@ -51,6 +51,9 @@ pub struct TableDescription {
     /// What upkeep has to do with.
     #[serde(flatten)]
     pub condition: TableCondition,
+    /// The Iceberg publication of a table with `iceberg: true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub iceberg: Option<tidegate_iceberg::Status>,
     /// Warnings that have not been acknowledged, oldest first.
     pub warnings: Vec<LastingWarning>,
     /// The spec with everything that the first batches fixed.
@@ -189,6 +192,7 @@ impl TableDescription {
             files: snapshot.files.len() as u64,
             bytes,
             condition: TableCondition::of(snapshot, (rows, dead), log_bytes)?,
+            iceberg: None,
             warnings: snapshot
                 .domain::<LastingWarnings>(LastingWarnings::DOMAIN)?
                 .into_vec(),

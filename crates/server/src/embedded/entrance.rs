@@ -45,6 +45,11 @@ impl Entrance {
         self.closed.check().map_err(|_| shutting_down())
     }
 
+    /// Completes when the entrance is closed.
+    pub(crate) async fn closed(&self) {
+        drop(self.closed.guard(pending::<Result<()>>()).await);
+    }
+
     fn queue_of(&self, table: &TableId) -> Arc<tokio::sync::Mutex<()>> {
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
         queues.retain(|_, queue| Arc::strong_count(queue) > 1);

@@ -258,8 +258,10 @@ impl Embedded {
         let location = self
             .lake
             .confine(spec.location.as_deref().unwrap_or(&spec.name))?;
+        let name = spec.name.clone();
         let version = self.coordinator.create(spec, &location).await?;
         self.write_catalog()?;
+        self.publish(&name).await;
         Ok(version)
     }
 
@@ -271,7 +273,7 @@ impl Embedded {
         check_conditions(&spec)?;
         tidegate_apply::check_supported(&spec)?;
         let version = self.coordinator.alter(name, spec).await?;
-        self.note_heads();
+        self.after_commit(name).await;
         Ok(version)
     }
 
@@ -280,7 +282,7 @@ impl Embedded {
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the store says.
     pub async fn drop_table(&self, name: &str, keep_files: bool) -> Result<()> {
-        self.coordinator.drop_table(name, keep_files).await?;
+        Box::pin(self.drop_published(name, keep_files)).await?;
         self.write_catalog()
     }
 
@@ -290,7 +292,7 @@ impl Embedded {
     /// `TABLE_NOT_FOUND`; the reason, when it is still there; what the store says.
     pub async fn release_table(&self, name: &str) -> Result<TableVersion> {
         let version = self.coordinator.release(name).await?;
-        self.note_heads();
+        self.after_commit(name).await;
         Ok(version)
     }
 
@@ -300,7 +302,7 @@ impl Embedded {
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
     pub async fn warn(&self, name: &str, warning: &Warning) -> Result<()> {
         self.coordinator.warn(name, warning).await?;
-        self.note_heads();
+        self.after_commit(name).await;
         Ok(())
     }
 
@@ -310,7 +312,7 @@ impl Embedded {
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
     pub async fn acknowledge(&self, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
         let acknowledged = self.coordinator.acknowledge(name, codes).await?;
-        self.note_heads();
+        self.after_commit(name).await;
         Ok(acknowledged)
     }
 
@@ -324,6 +326,7 @@ impl Embedded {
             .adopt(&self.lake.confine(location)?, name)
             .await?;
         self.write_catalog()?;
+        self.publish(&name).await;
         Ok(name)
     }
 

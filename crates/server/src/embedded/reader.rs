@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use tidegate_change::clock::{Clock, SystemClock};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_cluster::Stores;
@@ -108,7 +109,12 @@ impl Reader {
         let snapshot = self.snapshot(name, None).await?;
         let log = self.log(name)?;
         let log_bytes = log.bytes_behind(log.last_checkpoint().await?).await?;
-        TableDescription::of(name, location, &snapshot, log_bytes)
+        let place = (name, self.table(name)?.location.as_str());
+        let now_ms = SystemClock.now_ms();
+        Ok(TableDescription {
+            iceberg: self.lake.iceberg_status(place, &snapshot, now_ms).await?,
+            ..TableDescription::of(name, location, &snapshot, log_bytes)?
+        })
     }
 
     /// The versions of a table, newest first.

@@ -72,7 +72,7 @@ impl Embedded {
     /// `TABLE_NOT_FOUND`, `INVALID_VERSION`, `EXPIRED`, or a storage error.
     pub async fn restore(&self, table: &str, version: TableVersion) -> Result<Restored> {
         let restored = Box::pin(self.coordinator.restore(table, version)).await;
-        self.note_heads();
+        self.after_commit(table).await;
         restored
     }
 
@@ -124,6 +124,7 @@ impl Embedded {
         };
         let before = self.newest_version(name).await?;
         entry.version = Some(self.coordinator.synchronize(name).await?);
+        self.publish(name).await;
         Ok(if entry.version == before {
             "current"
         } else {

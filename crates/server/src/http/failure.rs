@@ -29,6 +29,15 @@ impl Failure {
         }
     }
 
+    /// The response, with a JSON body of the caller's choice.
+    pub(super) fn respond(self, body: impl FnOnce(StatusCode, &Error) -> Value) -> Response {
+        let Self { status, error } = self;
+        let challenge =
+            (status == StatusCode::UNAUTHORIZED).then_some([(WWW_AUTHENTICATE, "Bearer")]);
+        let code = Extension(status_of(&error).code());
+        (status, challenge, code, Json(body(status, &error))).into_response()
+    }
+
     /// The gRPC status that corresponds to a response, for the audit log.
     pub(crate) fn grpc_code_of(response: &Response) -> tonic::Code {
         match response.extensions().get::<tonic::Code>() {
@@ -58,16 +67,13 @@ impl From<Error> for Failure {
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        let Self { status, error } = self;
-        let challenge =
-            (status == StatusCode::UNAUTHORIZED).then_some([(WWW_AUTHENTICATE, "Bearer")]);
-        let body = json!({
-            "code": error.code().as_str(),
-            "message": error.to_string(),
-            "hint": error.hint(),
-            "causes": causes_of(&error),
-        });
-        let code = Extension(status_of(&error).code());
-        (status, challenge, code, Json(body)).into_response()
+        self.respond(|_, error| {
+            json!({
+                "code": error.code().as_str(),
+                "message": error.to_string(),
+                "hint": error.hint(),
+                "causes": causes_of(error),
+            })
+        })
     }
 }

@@ -1,8 +1,9 @@
-//! The HTTP listener: health checks, metrics, and the console with its JSON API.
+//! The HTTP listener: health checks, metrics, the Iceberg catalog, and the console with its JSON API.
 
 mod activity;
 mod assets;
 mod failure;
+pub(crate) mod iceberg;
 mod pipelines;
 mod problems;
 mod rows;
@@ -28,7 +29,7 @@ use crate::node::Serving;
 
 /// Every route. Each needs an entry in the access rules.
 pub(crate) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Site>>)> {
-    vec![
+    let mut routes = vec![
         ("/", get(assets::index)),
         ("/favicon.ico", get(assets::icon)),
         ("/assets/{name}", get(assets::file)),
@@ -50,7 +51,9 @@ pub(crate) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Site>>)> {
         ("/api/changes", get(rows::changes)),
         ("/api/rejects", get(rows::rejects)),
         ("/api/sql", post(rows::sql)),
-    ]
+    ];
+    routes.extend(iceberg::routes());
+    routes
 }
 
 /// The state of the handlers.

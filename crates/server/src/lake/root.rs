@@ -21,6 +21,17 @@ impl Lake {
         }
     }
 
+    /// The URL of a table, the same whichever way the lake's directory was named.
+    pub(crate) fn url(&self, location: &str) -> String {
+        match &self.place {
+            Place::Local { root, .. } => {
+                let root = root.canonicalize().unwrap_or_else(|_| root.clone());
+                format!("file://{}", root.join(location).display())
+            }
+            Place::Remote { .. } => self.shown(location),
+        }
+    }
+
     /// Whether tables may be opened. A cluster node must first confirm that its peers use the same lake.
     pub(crate) fn is_confirmed(&self) -> bool {
         !self.is_unconfirmed.load(Ordering::Acquire)

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
@@ -232,6 +232,7 @@ impl Scrape {
         }
         let mut is_complete =
             within(COLLECT_TIMEOUT, self.table_sizes(serving)).await == Some(true);
+        is_complete &= within(COLLECT_TIMEOUT, self.iceberg_lags(serving)).await == Some(true);
         if let Some(monitor) = pipelines {
             match within(COLLECT_TIMEOUT, monitor.pipelines()).await {
                 Some(Ok(views)) => {
@@ -286,6 +287,30 @@ impl Scrape {
                 labels,
                 backlog as f64,
             );
+        }
+        is_complete
+    }
+
+    /// Returns whether all tables were read.
+    async fn iceberg_lags(&mut self, serving: &Serving) -> bool {
+        let reader = serving.embedded.reader();
+        let reads: Vec<_> = reader
+            .names_after(None)
+            .map(|name| {
+                serving
+                    .embedded
+                    .iceberg_lag(name)
+                    .map(move |lag| (name, lag))
+            })
+            .collect();
+        let mut reads = futures::stream::iter(reads).buffer_unordered(CONCURRENT_TABLES);
+        let mut is_complete = true;
+        while let Some((name, lag)) = reads.next().await {
+            is_complete &= lag.is_ok();
+            if let Ok(Some(seconds)) = lag {
+                let help = "Age of the oldest version that Iceberg readers cannot see";
+                self.gauge("iceberg_lag_seconds", help, &[("table", name)], seconds);
+            }
         }
         is_complete
     }

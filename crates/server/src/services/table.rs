@@ -366,6 +366,14 @@ fn table_message(table: TableDescription) -> Result<v1::Table> {
         tombstones_per_row: condition.tombstones_per_row,
         log_bytes: condition.log_bytes,
         offsets: table.offsets,
+        iceberg: table.iceberg.map(|status| v1::IcebergStatus {
+            metadata_location: status.metadata_location,
+            version: status.version.map(version_message),
+            glue_table: status.glue_table,
+            lag_versions_count: status.lag_versions,
+            lag_seconds: status.lag_seconds,
+            error: status.error,
+        }),
         warnings: convert_warnings(table.warnings),
     })
 }

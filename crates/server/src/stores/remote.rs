@@ -6,10 +6,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureAccessKey, AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
+use object_store::client::{HttpConnector, ReqwestConnector};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{ClientOptions, ObjectStore, RetryConfig, StaticCredentialProvider};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::store::CheckedStore;
+use tidegate_iceberg::Glue;
 
 use super::address::{Address, Provider};
 use super::aws_profile::{is_enabled, with_profile};
@@ -84,12 +86,50 @@ impl RemoteStores {
         }
     }
 
+    /// A client of AWS Glue, with the region and credentials of S3.
+    pub(crate) fn glue(&self) -> Result<Glue> {
+        let invalid =
+            |e| Error::new(Code::InvalidArgument, "Glue: invalid AWS configuration").with_source(e);
+        // A publication is retried later, so it must not keep a command waiting.
+        let retry = RetryConfig {
+            max_retries: 2,
+            ..RetryConfig::default()
+        };
+        let builder = self.s3_builder()?.with_retry(retry);
+        let region = builder
+            .get_config_value(&AmazonS3ConfigKey::Region)
+            .ok_or_else(|| {
+                Error::new(Code::InvalidArgument, "Glue: no AWS region is configured")
+                    .with_hint("set AWS_REGION or stores.s3.region")
+            })?;
+        let variables = ["AWS_ENDPOINT_URL_GLUE", "AWS_ENDPOINT_URL"].map(std::env::var);
+        let custom = variables.into_iter().flatten().find(|url| !url.is_empty());
+        let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
+        let endpoint =
+            custom.unwrap_or_else(|| format!("https://glue.{region}.amazonaws.com{suffix}"));
+        let options = ClientOptions::new().with_allow_http(endpoint.starts_with("http://"));
+        // The builder resolves credentials only for a bucket, which is never contacted.
+        let s3 = builder.with_bucket_name("glue").build().map_err(invalid)?;
+        Ok(Glue {
+            client: ReqwestConnector::default()
+                .connect(&options)
+                .map_err(invalid)?,
+            credentials: Arc::clone(s3.credentials()),
+            endpoint,
+            region,
+        })
+    }
+
     fn s3(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {
+        let builder = self.s3_builder()?.with_bucket_name(&address.bucket);
+        let builder = with_bucket_endpoint(builder.with_retry(self.retry()), &address.bucket)?;
+        Ok(Arc::new(builder.build().map_err(|e| unusable(address, e))?))
+    }
+
+    fn s3_builder(&self) -> Result<AmazonS3Builder> {
         let options = &self.options.s3;
         let key_id = secret(options.access_key_id.as_ref())?;
-        let mut builder = s3_environment(key_id.as_deref())
-            .with_bucket_name(&address.bucket)
-            .with_retry(self.retry());
+        let mut builder = s3_environment(key_id.as_deref());
         if let Some(endpoint) = &options.endpoint {
             builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
         }
@@ -111,8 +151,7 @@ impl RemoteStores {
         if let Some(token) = secret(options.session_token.as_ref())? {
             builder = builder.with_token(token);
         }
-        let builder = with_bucket_endpoint(with_profile(builder, options)?, &address.bucket)?;
-        Ok(Arc::new(builder.build().map_err(|e| unusable(address, e))?))
+        with_profile(builder, options)
     }
 
     fn gcs(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {

@@ -2,12 +2,15 @@
 //!
 //! - [`Embedded::keep_up`]: after a batch, whatever is due: `checkpoint` by the size of the log, vacuum by
 //!   `schedule`.
+//! - [`Embedded::publish`]: Iceberg metadata, after every commit; `publishing` coalesces it on a node.
 //! - [`Embedded::vacuum`], [`Reader::verify`]: by hand.
 //!
 //! Nothing here changes rows, and a batch never fails because of it.
 
 mod checkpoint;
+mod iceberg;
 pub(crate) mod optimize;
+mod publishing;
 mod schedule;
 
 use std::collections::BTreeSet;
@@ -26,6 +29,7 @@ use crate::embedded::description::resolved_spec;
 use crate::embedded::reader::Reader;
 
 use checkpoint::Backlogs;
+use iceberg::Publications;
 
 /// Looks at a table that is written meanwhile before what is found is believed.
 const LOOKS_MAX: u32 = 3;
@@ -39,6 +43,7 @@ pub(crate) struct Upkeep {
     /// Separate, because a vacuum of an old table takes minutes and checkpoints must not wait for it.
     checkpoints: Jobs,
     vacuums: Jobs,
+    publications: Publications,
 }
 
 /// The jobs of one kind: one for each table, and few at a time.
@@ -75,8 +80,15 @@ impl Embedded {
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or what the store says.
     pub async fn vacuum(&self, table: &str, dry_run: bool) -> Result<VacuumReport> {
+        if !dry_run {
+            // Vacuum keeps every version from the last published one on.
+            self.publish(table).await;
+        }
         let report = Box::pin(self.coordinator.vacuum(table, dry_run)).await;
-        self.note_heads();
+        match dry_run {
+            true => self.note_heads(),
+            false => self.after_commit(table).await,
+        }
         report
     }
 

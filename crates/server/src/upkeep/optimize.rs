@@ -101,6 +101,7 @@ impl Embedded {
             version = Some(done.version);
             self.note_heads();
         }
+        self.publish(table).await;
         Ok(Optimized::of(table, version, &counts))
     }
 
@@ -135,10 +136,12 @@ impl Embedded {
     pub(crate) async fn maintain_after_batch(&self, table: &str) {
         let background = self.scheduling.background().upgrade();
         if let Some(background) = background {
+            background.publish(table);
             background.look_at(table);
             background.keep_up(table);
         } else {
             Box::pin(self.compact_after_batch(table)).await;
+            self.publish(table).await;
             Box::pin(self.keep_up(table)).await;
         }
     }
@@ -192,10 +195,10 @@ impl Embedded {
 /// and in one short one beside it: else the files of the batches that come during a long job would be ever more.
 #[derive(Clone, Debug)]
 pub(crate) struct BackgroundUpkeep {
-    embedded: Arc<Embedded>,
-    threads: Arc<WorkThreads>,
+    pub(super) embedded: Arc<Embedded>,
+    pub(super) threads: Arc<WorkThreads>,
     /// Threads that do not hold up batches.
-    behind: Arc<WorkThreads>,
+    pub(super) behind: Arc<WorkThreads>,
     lanes: [Lane; 2],
     /// Short jobs that tables still have before their first long one; all of them where nothing is known.
     first_jobs: Arc<Mutex<BTreeMap<String, u32>>>,
@@ -268,6 +271,8 @@ impl BackgroundUpkeep {
         }
         let started = Arc::new(Self::new(Arc::clone(embedded), threads()?)?);
         *current = Arc::downgrade(&started);
+        let sweep = Self::sweep(Arc::downgrade(&started));
+        drop(started.threads.handle().spawn(sweep));
         Ok(started)
     }
 
@@ -328,6 +333,7 @@ impl BackgroundUpkeep {
             };
             let compacted = self.compact(&table, &lane).await;
             if self.embedded.note_compaction(&table, compacted) {
+                self.publish(&table);
                 // There may be more; other tables have their turn first.
                 lane.waiting().tables.insert(table);
             }

@@ -186,6 +186,12 @@ fn with_property(mut spec: TableSpec, key: &str, value: &str) -> Result<TableSpe
     let interval = || json!(word.trim_start_matches("interval").trim());
     let (field, value) = match name.as_str() {
         CHANGE_FEED => ("change_data_feed", json!(word)),
+        "iceberg" | "delta.enableicebergcompatv2" => (
+            "iceberg",
+            word.parse::<bool>()
+                .map_or_else(|_| json!(value), Value::Bool),
+        ),
+        "delta.universalformat.enabledformats" if word == "iceberg" => ("iceberg", json!(true)),
         "delta.deletedfileretentionduration" => ("deleted_file_retention", interval()),
         "delta.logretentionduration" => ("log_retention", interval()),
         TOMBSTONE_RETENTION => ("tombstone_retention", json!(format!("{value}s"))),

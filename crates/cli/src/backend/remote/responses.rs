@@ -4,7 +4,8 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{BatchId, Error, Result};
 use tidegate_client::{convert_warnings, json_from, timestamp_ms, v1, version_from};
 use tidegate_server::{
-    HistoryLine, Optimized, TableCheck, TableCondition, TableDescription, VacuumReport,
+    HistoryLine, IcebergStatus, Optimized, TableCheck, TableCondition, TableDescription,
+    VacuumReport,
 };
 
 pub(super) fn version_line(version: v1::TableVersion) -> Result<HistoryLine> {
@@ -46,8 +47,20 @@ pub(super) fn description(table: v1::Table) -> Result<TableDescription> {
             tombstones_per_row: table.tombstones_per_row,
             log_bytes: table.log_bytes,
         },
+        iceberg: table.iceberg.map(iceberg_status).transpose()?,
         warnings: convert_warnings(table.warnings),
         spec,
+    })
+}
+
+fn iceberg_status(status: v1::IcebergStatus) -> Result<IcebergStatus> {
+    Ok(IcebergStatus {
+        metadata_location: status.metadata_location,
+        version: status.version.map(version_from).transpose()?,
+        glue_table: status.glue_table,
+        lag_versions: status.lag_versions_count,
+        lag_seconds: status.lag_seconds,
+        error: status.error,
     })
 }
 

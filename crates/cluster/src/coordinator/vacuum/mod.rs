@@ -10,6 +10,8 @@
 //! 4. Files go while the table is listed, then the old end of the log, since only the log tells which files of
 //!    other engines were the table's.
 //!
+//! A table with `iceberg: true` also keeps the versions from its oldest retained publication on.
+//!
 //! Whatever is left by a crash is found by the next vacuum.
 
 mod rules;
@@ -22,6 +24,7 @@ use serde::Serialize;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_delta::log::{CommitOrigin, LogCleanup, classify};
 use tidegate_delta::{DeltaLog, TableSnapshot, names, properties};
+use tidegate_iceberg::Expiry;
 
 use super::Coordinator;
 use super::foreign::{self, Tail};
@@ -77,7 +80,7 @@ impl Coordinator {
         {
             return Err(error);
         }
-        let base = self.choose_base(&id, dry_run).await?;
+        let (base, iceberg) = Box::pin(self.choose_base(&id, dry_run)).await?;
         // ORDER: the head is read after the floor and the base were set.
         let table = self.table(&id).await?;
         let log = self.log(&table)?;
@@ -87,8 +90,16 @@ impl Coordinator {
             oldest_version: base,
             ..VacuumReport::default()
         };
-        let rules = Box::pin(self.rules(&table, &log, (base, &newest), dry_run)).await?;
-        let hold = (!dry_run).then(|| Hold::new(self, &id, None));
+        let mut rules = Box::pin(self.rules(&table, &log, (base, &newest), dry_run)).await?;
+        let mut hold = (!dry_run).then(|| Hold::new(self, &id, None));
+        // ORDER: a snapshot leaves the Iceberg metadata before its files are deleted.
+        if let Some((iceberg, hold)) = iceberg.as_ref().zip(hold.as_mut()) {
+            hold.check().await?;
+            let sizes = Box::pin(iceberg.commit(log.root())).await?;
+            report.files += sizes.len() as u64;
+            report.bytes += sizes.iter().sum::<u64>();
+        }
+        rules.iceberg = iceberg;
         Box::pin(sweep(&log, rules, hold, &mut report)).await?;
         if report.has_more {
             return Ok(report);
@@ -164,14 +175,32 @@ impl Coordinator {
         Ok(())
     }
 
-    /// The oldest version to keep. Unless this is a dry run, older ones can no longer be restored.
-    async fn choose_base(&self, id: &TableId, dry_run: bool) -> Result<TableVersion> {
+    /// The oldest version to keep, and the Iceberg files that expire with the older ones. Unless this is a dry run,
+    /// those can no longer be restored.
+    async fn choose_base(
+        &self,
+        id: &TableId,
+        dry_run: bool,
+    ) -> Result<(TableVersion, Option<Expiry>)> {
         let table = self.table(id).await?;
         let newest = self.head_snapshot(id, &table).await?;
         let (files_ms, _) = retentions_ms(&table.name, &newest)?;
-        let base = version_kept(&self.log(&table)?, files_ms, self.parts.clock.now_ms())
+        let (log, now_ms) = (self.log(&table)?, self.parts.clock.now_ms());
+        let mut base = version_kept(&log, files_ms, now_ms)
             .await?
             .min(newest.version);
+        let (spec, mut iceberg) = (resolved_spec(&table.name, &newest)?.spec, None);
+        if spec.iceberg {
+            let since_ms = files_ms.map_or(i64::MIN, |ms| now_ms.saturating_sub(ms));
+            iceberg = Expiry::plan(log.root(), since_ms, spec.glue_database.is_some()).await?;
+            // Without a publication, the first one may be reading any version that still exists.
+            let needed = iceberg
+                .as_ref()
+                .map(Expiry::oldest_version)
+                .unwrap_or_default();
+            let existing = log.oldest_version().await?.unwrap_or_default();
+            base = base.min(needed.max(existing).max(table.oldest_kept));
+        }
         if !dry_run && base > table.oldest_kept {
             self.require(
                 &table.name,
@@ -182,7 +211,7 @@ impl Coordinator {
             )
             .await?;
         }
-        Ok(base)
+        Ok((base, iceberg))
     }
 
     /// The rules that keep the versions from `base` to `newest`.

@@ -17,6 +17,7 @@ use tidegate_apply::progress::hidden_files;
 use tidegate_change::{Digest, Result, TableVersion, WriterId};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{DeltaLog, TableSnapshot, names, path};
+use tidegate_iceberg::Expiry;
 
 use crate::coordinator::references::files_of_version;
 use crate::coordinator::removal::CONCURRENT_READS;
@@ -29,6 +30,8 @@ pub(super) struct Rules {
     named: Paths,
     /// Files of others that were removed up to the oldest version; read when the first such file is found.
     removed: Option<Paths>,
+    /// Decides for the files of the Iceberg table.
+    pub(super) iceberg: Option<Expiry>,
 }
 
 /// Own attempts that are closed, and committed no version that is kept but the oldest.
@@ -82,6 +85,7 @@ impl Rules {
             oldest: oldest.version,
             named: Paths::default(),
             removed: None,
+            iceberg: None,
         };
         rules.keep(oldest)?;
         rules.keep(newest)?;
@@ -114,6 +118,13 @@ impl Rules {
     pub(super) async fn go(&mut self, log: &DeltaLog, path: &str) -> Result<bool> {
         if is_within(names::LOG_DIRECTORY, path) {
             return Ok(false);
+        }
+        if self
+            .iceberg
+            .as_ref()
+            .is_some_and(|own| own.is_expired(path))
+        {
+            return Ok(true);
         }
         if let Some(is_closed) = self.own.wrote(path) {
             return Ok(is_closed && !self.named.contains(path));

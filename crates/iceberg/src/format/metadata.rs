@@ -1,0 +1,127 @@
+//! The table metadata file.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tidegate_change::{Error, Result, TableVersion};
+use tidegate_delta::schema::FIELD_ID_MAX;
+
+/// Key of the Delta version in a snapshot's summary.
+pub(crate) const DELTA_VERSION: &str = "tidegate.delta-version";
+/// Key of that version's commit time, which identifies the commit even if the Delta log was rolled back.
+pub(crate) const DELTA_TIME: &str = "tidegate.delta-timestamp-ms";
+/// Snapshots that a file lists at most.
+const SNAPSHOTS_MAX: usize = 100;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "type", rename = "struct", rename_all = "kebab-case")]
+pub(crate) struct TableSchema {
+    pub(crate) schema_id: u32,
+    pub(crate) fields: Vec<Value>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) struct Snapshot {
+    pub(crate) snapshot_id: i64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) parent_snapshot_id: Option<i64>,
+    /// The number of the first metadata file that has the snapshot.
+    pub(crate) sequence_number: u64,
+    pub(crate) timestamp_ms: i64,
+    pub(crate) manifest_list: String,
+    pub(crate) schema_id: u32,
+    pub(crate) summary: BTreeMap<String, String>,
+}
+
+impl Snapshot {
+    pub(crate) fn delta_version(&self) -> Option<TableVersion> {
+        Some(TableVersion(self.summary.get(DELTA_VERSION)?.parse().ok()?))
+    }
+
+    pub(crate) fn delta_time_ms(&self) -> Option<i64> {
+        self.summary.get(DELTA_TIME)?.parse().ok()
+    }
+}
+
+/// The fields that vary; all others follow from them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) struct TableMetadata {
+    pub(crate) table_uuid: String,
+    pub(crate) location: String,
+    pub(crate) schemas: Vec<TableSchema>,
+    /// Oldest first. The last one is current.
+    pub(crate) snapshots: Vec<Snapshot>,
+}
+
+#[derive(Serialize)]
+struct Document<'a> {
+    #[serde(flatten)]
+    derived: Value,
+    #[serde(flatten)]
+    stored: &'a TableMetadata,
+}
+
+impl TableMetadata {
+    /// The schema with these fields, under a new id unless a listed snapshot has it.
+    pub(crate) fn schema_with(&self, fields: Vec<Value>) -> TableSchema {
+        let known = self.schemas.iter().find(|own| own.fields == fields);
+        let unused = self.schemas.iter().map(|own| own.schema_id + 1).max();
+        let schema_id = known.map(|own| own.schema_id).or(unused).unwrap_or(0);
+        TableSchema { schema_id, fields }
+    }
+
+    /// Makes a snapshot the current one.
+    pub(crate) fn push(&mut self, snapshot: Snapshot, schema: TableSchema) {
+        if !self.schemas.contains(&schema) {
+            self.schemas.push(schema);
+        }
+        self.snapshots.push(snapshot);
+        let oldest = self.snapshots.iter().rev().nth(SNAPSHOTS_MAX - 1);
+        self.expire_before(oldest.map_or(0, |own| own.sequence_number));
+    }
+
+    /// Removes the snapshots below a sequence number, and the schemas that only they had.
+    pub(crate) fn expire_before(&mut self, sequence: u64) {
+        self.snapshots.retain(|own| own.sequence_number >= sequence);
+        let is_used = |id| self.snapshots.iter().any(|own| own.schema_id == id);
+        self.schemas.retain(|schema| is_used(schema.schema_id));
+    }
+
+    pub(crate) fn encode(&self) -> Result<Vec<u8>> {
+        let current = self.snapshots.last();
+        let current = current.ok_or_else(|| Error::internal("Iceberg metadata has no snapshot"))?;
+        let logged = |own: &Snapshot| json!({"snapshot-id": own.snapshot_id, "timestamp-ms": own.timestamp_ms});
+        let derived = json!({
+            "format-version": 2,
+            "last-sequence-number": current.sequence_number,
+            "last-updated-ms": current.timestamp_ms,
+            // ClickHouse rejects files with greater ids, which hidden columns have.
+            "last-column-id": FIELD_ID_MAX,
+            "current-schema-id": current.schema_id,
+            "partition-specs": [{"spec-id": 0, "fields": []}],
+            "default-spec-id": 0,
+            "last-partition-id": 999,
+            "sort-orders": [{"order-id": 0, "fields": []}],
+            "default-sort-order-id": 0,
+            "properties": {
+                // A catalog's purge must not delete the Delta table's files.
+                "gc.enabled": "false",
+                // The vectorized reader of Iceberg 1.7 for Spark rejects delta-packed integers.
+                "read.parquet.vectorization.enabled": "false",
+            },
+            "current-snapshot-id": current.snapshot_id,
+            "refs": {"main": {"snapshot-id": current.snapshot_id, "type": "branch"}},
+            "snapshot-log": self.snapshots.iter().map(logged).collect::<Vec<_>>(),
+            "metadata-log": [],
+        });
+        let document = Document {
+            derived,
+            stored: self,
+        };
+        serde_json::to_vec(&document)
+            .map_err(|e| Error::internal("failed to encode Iceberg metadata").with_source(e))
+    }
+}

@@ -1,0 +1,45 @@
+//! Keeps the Iceberg table equal to a recent Delta version.
+//!
+//! `latest` finds the last publication, and `state` is the record of its files. `plan` compares that with a Delta
+//! version and decides what to merge. `deletes` and `manifests` write the new files through a `draft`, and `publish`
+//! commits them by creating the next metadata file. `expiry` serves vacuum, and `status` reports the lag.
+
+mod deletes;
+mod draft;
+pub(crate) mod expiry;
+pub(crate) mod latest;
+mod manifests;
+mod plan;
+pub(crate) mod publish;
+mod state;
+pub(crate) mod status;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tidegate_change::{Code, Error, Result};
+use tidegate_delta::TableRoot;
+
+/// A JSON file; None if it is missing or corrupt, since publication can rebuild each of them.
+pub(crate) async fn read_json<T: DeserializeOwned>(
+    root: &TableRoot,
+    path: &str,
+) -> Result<Option<T>> {
+    let Some(bytes) = root.read_if_there(path).await? else {
+        return Ok(None);
+    };
+    let parsed = serde_json::from_slice(&bytes);
+    let parsed =
+        parsed.inspect_err(|error| tracing::warn!(path, %error, "ignoring a corrupt Iceberg file"));
+    Ok(parsed.ok())
+}
+
+pub(crate) async fn write_json(root: &TableRoot, path: &str, value: &impl Serialize) -> Result<()> {
+    let bytes = serde_json::to_vec(value)
+        .map_err(|e| Error::internal(format!("failed to encode {path}")).with_source(e))?;
+    root.write(path, bytes).await
+}
+
+/// Whether an error says that a file is missing or corrupt, so that a retry cannot help.
+fn is_lost(error: &Error) -> bool {
+    matches!(error.code(), Code::NotFound | Code::Corrupt)
+}

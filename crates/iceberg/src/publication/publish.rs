@@ -1,0 +1,226 @@
+//! Publishes a Delta version as an Iceberg snapshot.
+
+use arrow::datatypes::Schema;
+use tidegate_change::{Code, Error, Kind, Random, Result};
+use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
+
+use super::draft::Draft;
+use super::latest::{Latest, Published, write_hint};
+use super::manifests::ManifestWriter;
+use super::plan::{self, Plan};
+use super::state::State;
+use super::{deletes, is_lost, read_json, write_json};
+use crate::format::manifest::{Origin, encode_list};
+use crate::format::metadata::{DELTA_TIME, DELTA_VERSION, Snapshot, TableMetadata};
+use crate::format::schema::fields_json;
+
+/// Publications that may lose against others before one is reported as failed.
+const TRIES_MAX: usize = 5;
+
+/// Publishes the versions of one table. Any number of publishers may run concurrently.
+#[derive(Clone, Copy, Debug)]
+pub struct Publisher<'a> {
+    /// The table's files.
+    pub root: &'a TableRoot,
+    /// The URL of the root, as readers reach it.
+    pub location: &'a str,
+    /// The source of snapshot ids.
+    pub random: &'a dyn Random,
+    /// The time, ms since the epoch.
+    pub now_ms: i64,
+}
+
+impl Publisher<'_> {
+    /// Makes the Iceberg table equal to this version, unless it has a later one. Returns the latest publication.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` if the version has a file without field ids, `TABLE_NOT_FOUND` if the table was dropped, or a
+    /// storage error.
+    pub async fn publish(&self, snapshot: &TableSnapshot) -> Result<Published> {
+        let mut tries = 1;
+        loop {
+            match self.try_publish(snapshot).await {
+                Err(error) if error.kind() == Kind::Conflict && tries < TRIES_MAX => tries += 1,
+                result => return result,
+            }
+        }
+    }
+
+    async fn try_publish(&self, snapshot: &TableSnapshot) -> Result<Published> {
+        let mut latest = Latest::find(self.root).await?;
+        let previous = self.continued(latest.published.take(), snapshot).await?;
+        if let Some(current) = previous
+            .as_ref()
+            .filter(|own| own.version >= snapshot.version)
+        {
+            if latest.hint != latest.number {
+                write_hint(self.root, current.number).await?;
+            }
+            return Ok(current.clone());
+        }
+        let columns = readable_columns(snapshot)?;
+        let number = latest.next_number(self.root).await?;
+        let state_path = previous
+            .as_ref()
+            .map(|own| State::path(origin_of(&own.current)));
+        let state = match &state_path {
+            Some(path) => read_json(self.root, path).await?,
+            None => None,
+        };
+        let metadata = previous.map_or_else(|| self.empty_metadata(snapshot), |own| own.metadata);
+        let target = (snapshot, &columns);
+        let metadata = match self.write(target, number, &metadata, state.as_ref()).await {
+            Err(error) if is_lost(&error) && state.is_some() => {
+                tracing::warn!(%error, "the last Iceberg snapshot is unreadable; publishing all files");
+                self.write(target, number, &metadata, None).await?
+            }
+            written => written?,
+        };
+        self.require_table(snapshot).await?;
+        let next = Published::new(number, metadata)?;
+        latest.commit(self.root, &next).await?;
+        if let Some(path) = state_path {
+            self.root.delete(&path).await?;
+        }
+        Ok(next)
+    }
+
+    /// The latest publication, unless the table was moved or replaced since, or its log was rolled back.
+    async fn continued(
+        &self,
+        latest: Option<Published>,
+        snapshot: &TableSnapshot,
+    ) -> Result<Option<Published>> {
+        let Some(latest) = latest.filter(|own| own.metadata.location == self.location) else {
+            return Ok(None);
+        };
+        let is_same_table = latest.metadata.table_uuid == snapshot.metadata.id;
+        let time_ms = latest.current.delta_time_ms();
+        let is_same_commit =
+            latest.version == snapshot.version && time_ms == snapshot.in_commit_timestamp_ms;
+        if is_same_table && (latest.version < snapshot.version || is_same_commit) {
+            return Ok(Some(latest));
+        }
+        // Either the caller's snapshot is stale or the publication is. The log decides.
+        let log = DeltaLog::new(self.root.clone());
+        let head = Box::pin(log.snapshot(None)).await?;
+        if head.metadata.id != snapshot.metadata.id {
+            return Err(dropped());
+        }
+        let is_in_log = is_same_table
+            && latest.version <= head.version
+            && Some(log.timestamp_of(latest.version).await?) == time_ms;
+        Ok(is_in_log.then_some(latest))
+    }
+
+    /// A drop deletes the latest commits first. Metadata written after that would be left behind.
+    async fn require_table(&self, snapshot: &TableSnapshot) -> Result<()> {
+        let commit = tidegate_delta::names::commit(snapshot.version);
+        match self.root.exists(&commit).await? {
+            true => Ok(()),
+            false => Err(dropped()),
+        }
+    }
+
+    fn empty_metadata(&self, snapshot: &TableSnapshot) -> TableMetadata {
+        TableMetadata {
+            table_uuid: snapshot.metadata.id.clone(),
+            location: self.location.to_owned(),
+            ..TableMetadata::default()
+        }
+    }
+
+    /// Writes the files of a snapshot, all of them without `state`, and returns the metadata that has it.
+    async fn write(
+        &self,
+        (snapshot, columns): (&TableSnapshot, &Schema),
+        number: u64,
+        metadata: &TableMetadata,
+        state: Option<&State>,
+    ) -> Result<TableMetadata> {
+        let origin = Origin {
+            sequence: number,
+            snapshot_id: (self.random.next_u64() >> 1).cast_signed().max(1),
+        };
+        let (empty, parent) = (State::default(), metadata.snapshots.last());
+        let before = state.unwrap_or(&empty);
+        let plan = Plan::between(before, snapshot, origin)?;
+        let schema = metadata.schema_with(fields_json(columns.fields())?);
+        let mut draft = Draft::new(self.root, self.location, origin);
+        let deletes = deletes::write(&mut draft, &before.deletes, &plan).await?;
+        let mut manifests = ManifestWriter {
+            draft: &mut draft,
+            snapshot,
+            columns,
+            schema: &schema,
+        };
+        let after = State {
+            data: manifests.data(before, &plan).await?,
+            delete_manifest: manifests.deletes(before, &deletes).await?,
+            deletes,
+        };
+        let parent_snapshot_id = parent.map(|own| own.snapshot_id);
+        let list = encode_list(origin, parent_snapshot_id, after.manifests())?;
+        let (list_path, state_path) = (draft.next_path("list.avro"), State::path(origin));
+        futures::try_join!(
+            self.root.write(&list_path, list),
+            write_json(self.root, &state_path, &after)
+        )?;
+
+        let is_append = plan.removed.is_empty()
+            && plan.changed.is_empty()
+            && (state.is_some() || parent.is_none());
+        let mut summary = plan::summary(before, &after, &plan, origin);
+        summary.insert(
+            "operation".into(),
+            if is_append { "append" } else { "overwrite" }.into(),
+        );
+        summary.insert(DELTA_VERSION.into(), snapshot.version.to_string());
+        summary.extend(
+            snapshot
+                .in_commit_timestamp_ms
+                .map(|ms| (DELTA_TIME.into(), ms.to_string())),
+        );
+        let current = Snapshot {
+            snapshot_id: origin.snapshot_id,
+            parent_snapshot_id,
+            sequence_number: number,
+            timestamp_ms: parent.map_or(self.now_ms, |own| self.now_ms.max(own.timestamp_ms + 1)),
+            manifest_list: draft.url(&list_path),
+            schema_id: schema.schema_id,
+            summary,
+        };
+        let mut metadata = metadata.clone();
+        metadata.push(current, schema);
+        Ok(metadata)
+    }
+}
+
+fn origin_of(snapshot: &Snapshot) -> Origin {
+    Origin {
+        sequence: snapshot.sequence_number,
+        snapshot_id: snapshot.snapshot_id,
+    }
+}
+
+fn dropped() -> Error {
+    Error::new(Code::TableNotFound, "the table was dropped")
+}
+
+/// The columns with their ids, if Iceberg readers can find them in every file.
+fn readable_columns(snapshot: &TableSnapshot) -> Result<Schema> {
+    let unsupported = |what: String| {
+        let message = format!("version {}: {what}", snapshot.version);
+        Error::new(Code::Unsupported, message).with_hint(
+            "the next batch reconciles a table with keys; restore an append table to an earlier version",
+        )
+    };
+    if let Some(file) = snapshot.files.iter().find(|file| !file.has_field_ids()) {
+        return Err(unsupported(format!(
+            "another engine wrote file {} without field ids",
+            file.path
+        )));
+    }
+    let columns = snapshot.schema().with_field_ids();
+    columns.ok_or_else(|| unsupported("another engine changed the columns".into()))
+}

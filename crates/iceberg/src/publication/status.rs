@@ -1,0 +1,94 @@
+//! How far Iceberg readers are behind the Delta log.
+
+use serde::{Deserialize, Serialize};
+use tidegate_change::{Error, Result, TableVersion};
+use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
+
+use super::latest::Published;
+use super::{read_json, write_json};
+use crate::catalog::glue::{GlueTable, Registration};
+use crate::names;
+
+/// The state of a table's Iceberg publication.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct Status {
+    /// The URL of the latest metadata file.
+    pub metadata_location: Option<String>,
+    /// The Delta version that it equals.
+    pub version: Option<TableVersion>,
+    /// The Glue entry as `database.table`, once it exists.
+    pub glue_table: Option<String>,
+    /// Delta versions that are not published yet, or not in Glue.
+    pub lag_versions: u64,
+    /// The age of the oldest of them.
+    pub lag_seconds: f64,
+    /// Why they are not, if a publication failed.
+    pub error: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Failure {
+    version: TableVersion,
+    message: String,
+}
+
+impl Status {
+    /// The status of a table whose latest version is `snapshot`, and which should have the entry `glue`.
+    ///
+    /// # Errors
+    /// A storage error.
+    pub async fn read(
+        root: &TableRoot,
+        snapshot: &TableSnapshot,
+        glue: Option<&GlueTable>,
+        now_ms: i64,
+    ) -> Result<Self> {
+        let published = Published::latest(root, &snapshot.metadata.id).await?;
+        let mut status = Self {
+            metadata_location: published.as_ref().map(Published::url),
+            version: published.as_ref().map(Published::version),
+            ..Self::default()
+        };
+        let mut visible = status.version;
+        if let Some(glue) = glue {
+            let registered = Registration::read(root)
+                .await?
+                .filter(|own| own.table == *glue);
+            status.glue_table = registered.as_ref().map(|own| own.table.to_string());
+            visible = visible.min(registered.map(|own| own.version));
+        }
+        let first_missing = visible.map_or(TableVersion(0), TableVersion::next);
+        if first_missing > snapshot.version {
+            return Ok(status);
+        }
+        status.lag_versions = snapshot.version.0 - first_missing.0 + 1;
+        let log = DeltaLog::new(root.clone());
+        let oldest = match root
+            .exists(&tidegate_delta::names::commit(first_missing))
+            .await?
+        {
+            true => first_missing,
+            false => log.oldest_version().await?.unwrap_or(snapshot.version),
+        };
+        status.lag_seconds = (now_ms - log.timestamp_of(oldest).await?).max(0) as f64 / 1_000.0;
+        let failure: Option<Failure> = read_json(root, names::FAILURE).await?;
+        status.error = failure
+            .filter(|own| own.version >= first_missing)
+            .map(|own| own.message);
+        Ok(status)
+    }
+
+    /// Stores why a version was not published, for any process to report.
+    ///
+    /// # Errors
+    /// A storage error.
+    pub async fn record_failure(
+        root: &TableRoot,
+        version: TableVersion,
+        error: &Error,
+    ) -> Result<()> {
+        let hint = error.hint().map(|hint| format!("; {hint}"));
+        let message = format!("{}: {error}{}", error.code(), hint.unwrap_or_default());
+        write_json(root, names::FAILURE, &Failure { version, message }).await
+    }
+}

@@ -1,0 +1,205 @@
+//! Where an export goes, and how it replaces the previous one.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use futures::TryStreamExt;
+use object_store::ObjectStoreExt;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use tidegate_change::{Code, Error, Result};
+use tidegate_delta::TableRoot;
+use tidegate_delta::error::storage;
+
+use super::Exported;
+use crate::stores::{Address, RemoteStores};
+
+/// Lists the files of the complete export.
+const SUCCESS: &str = "_SUCCESS";
+/// Query engines skip names that begin with an underscore.
+const STAGING: &str = "_tidegate-export";
+
+pub(super) fn file_name(token: u64, number: u32) -> String {
+    format!("export-{token:016x}-{number:05}.parquet")
+}
+
+fn is_data_file(name: &str) -> bool {
+    let stem = name
+        .strip_prefix("export-")
+        .and_then(|rest| rest.strip_suffix(".parquet"));
+    stem.and_then(|stem| stem.split_once('-'))
+        .is_some_and(|(token, number)| {
+            token.len() == 16
+                && u64::from_str_radix(token, 16).is_ok()
+                && number.parse::<u32>().is_ok()
+        })
+}
+
+#[derive(Debug)]
+pub(super) struct Target {
+    staging: TableRoot,
+    place: Place,
+}
+
+#[derive(Debug)]
+enum Place {
+    /// Staged in a sibling directory, so that one rename replaces it. The lock keeps other exports out of that.
+    Local {
+        directory: PathBuf,
+        staging: PathBuf,
+        _lock: fs::File,
+    },
+    Remote(TableRoot),
+}
+
+impl Target {
+    /// Checks that the location holds at most an export, and deletes what a killed export has staged.
+    pub(super) async fn open(location: &str, stores: &RemoteStores) -> Result<Self> {
+        let path = location.strip_prefix("file://").unwrap_or(location);
+        let (target, names) = match path.contains("://") {
+            true => Self::remote(&Address::parse(location)?, stores).await?,
+            false => Self::local(Path::new(path))?,
+        };
+        if let Some(name) = names
+            .iter()
+            .find(|name| *name != SUCCESS && !is_data_file(name))
+        {
+            let message =
+                format!("location {location}: contains {name}, which is not part of an export");
+            return Err(Error::new(Code::InvalidLocation, message)
+                .with_hint("export to an empty directory"));
+        }
+        target.clear_staging().await?;
+        Ok(target)
+    }
+
+    fn local(path: &Path) -> Result<(Self, Vec<String>)> {
+        let failed = |e| Error::io(path.display(), e);
+        fs::create_dir_all(path).map_err(failed)?;
+        let directory = path.canonicalize().map_err(failed)?;
+        let lock = fs::File::open(&directory).map_err(failed)?;
+        if matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+            let message = format!("location {}: another export is running", path.display());
+            return Err(Error::new(Code::DirectoryHeld, message));
+        }
+        let entries = fs::read_dir(&directory).map_err(failed)?;
+        let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+        let names = names.collect::<io::Result<_>>().map_err(failed)?;
+        let name = directory.file_name().unwrap_or_default().to_string_lossy();
+        let staging = directory.with_file_name(format!("{STAGING}-{name}"));
+        let target = Self {
+            staging: TableRoot::local(&staging),
+            place: Place::Local {
+                directory,
+                staging,
+                _lock: lock,
+            },
+        };
+        Ok((target, names))
+    }
+
+    async fn remote(address: &Address, stores: &RemoteStores) -> Result<(Self, Vec<String>)> {
+        let (store, path) = (stores.open(address)?, address.path());
+        let listed = store.list_with_delimiter(Some(path)).await;
+        let listed = listed.map_err(|e| storage(address, e))?;
+        let files = listed.objects.iter().map(|object| &object.location);
+        // A console's "create folder" leaves an empty object with the name of the prefix.
+        let entries = files
+            .chain(&listed.common_prefixes)
+            .filter(|own| *own != path);
+        let names = entries
+            .filter_map(|own| own.filename())
+            .filter(|name| *name != STAGING);
+        let names = names.map(str::to_owned).collect();
+        let target = Self {
+            staging: TableRoot::new(Arc::clone(&store), path.clone().join(STAGING)),
+            place: Place::Remote(TableRoot::new(store, path.clone())),
+        };
+        Ok((target, names))
+    }
+
+    pub(super) fn staging(&self) -> &TableRoot {
+        &self.staging
+    }
+
+    /// Makes the staged files the export.
+    pub(super) async fn replace(&self, exported: &Exported) -> Result<()> {
+        let summary = serde_json::to_vec(exported)
+            .map_err(|e| Error::internal("failed to describe the export").with_source(e))?;
+        match &self.place {
+            Place::Local {
+                directory, staging, ..
+            } => {
+                self.staging.write(SUCCESS, summary).await?;
+                exchange(staging, directory).map_err(|e| Error::io(directory.display(), e))
+            }
+            Place::Remote(root) => {
+                let copied = self.copy_in(root, &exported.files).await;
+                if let Err(error) = copied {
+                    delete_files(root, |name| exported.files.iter().any(|own| own == name)).await?;
+                    return Err(error);
+                }
+                root.write(SUCCESS, summary).await?;
+                delete_files(root, |name| exported.files.iter().all(|own| own != name)).await
+            }
+        }
+    }
+
+    async fn copy_in(&self, root: &TableRoot, names: &[String]) -> Result<()> {
+        let copy = async |name: &String| {
+            let (from, to) = (self.staging.location(name)?, root.location(name)?);
+            root.store()
+                .copy(&from, &to)
+                .await
+                .map_err(|e| storage(&to, e))
+        };
+        // All copies end before a failure is returned, so that none appears after the cleanup.
+        for some in names.chunks(32) {
+            let copied = futures::future::join_all(some.iter().map(copy)).await;
+            copied.into_iter().collect::<Result<()>>()?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn clear_staging(&self) -> Result<()> {
+        match &self.place {
+            Place::Local { staging, .. } => match fs::remove_dir_all(staging) {
+                Err(e) if e.kind() != io::ErrorKind::NotFound => {
+                    Err(Error::io(staging.display(), e))
+                }
+                _ => Ok(()),
+            },
+            Place::Remote(_) => delete_files(&self.staging, |_| true).await,
+        }
+    }
+}
+
+/// Swaps two directories atomically, or by three renames on a file system that cannot, such as NFS.
+fn exchange(staging: &Path, directory: &Path) -> io::Result<()> {
+    fs::set_permissions(staging, fs::metadata(directory)?.permissions())?;
+    match renameat_with(CWD, staging, CWD, directory, RenameFlags::EXCHANGE) {
+        Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => {
+            let previous = staging.with_added_extension("previous");
+            fs::rename(directory, &previous)?;
+            fs::rename(staging, directory)?;
+            fs::rename(&previous, staging)?;
+        }
+        result => result?,
+    }
+    fs::File::open(directory.parent().unwrap_or(directory))?.sync_all()
+}
+
+/// Deletes the chosen data files of a directory in bulk.
+async fn delete_files(root: &TableRoot, is_chosen: impl Fn(&str) -> bool) -> Result<()> {
+    let files = root.list("").await?.into_iter().map(|file| file.location);
+    let files = files.filter(|own| {
+        own.filename()
+            .is_some_and(|name| is_data_file(name) && is_chosen(name))
+    });
+    let files: Vec<_> = files.map(Ok).collect();
+    let deleted = root
+        .store()
+        .delete_stream(Box::pin(futures::stream::iter(files)));
+    let deleted: Result<Vec<_>, _> = deleted.try_collect().await;
+    deleted.map(drop).map_err(|e| storage(root.path(), e))
+}
