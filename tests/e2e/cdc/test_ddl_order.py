@@ -32,7 +32,9 @@ def test_a_default_survives_a_rename(cli, batches):
     assert lasting(cli) == set()
 
 
-@pytest.mark.parametrize(("batches", "codes"), [("1 2", set()), ("12", set()), ("1 02", {"SOURCE_DDL"}), ("12 0", {"SOURCE_DDL"})])
+@pytest.mark.parametrize(
+    ("batches", "codes"), [("1 2", set()), ("12", set()), ("1 02", {"SOURCE_DDL"}), ("12 0", {"SOURCE_DDL"})]
+)
 def test_a_truncate_before_the_first_rows_warns_once_an_older_row_arrives(cli, batches, codes):
     apply_all(cli, [row(1, id=1), statement(2, "TRUNCATE TABLE t"), row(3, id=2)], batches)
     assert lasting(cli) == codes
@@ -40,10 +42,21 @@ def test_a_truncate_before_the_first_rows_warns_once_an_older_row_arrives(cli, b
 
 @pytest.mark.parametrize(
     ("batches", "codes"),
-    [("01 2 3 4", set()), ("0 2 3 4 1", {"DDL_NOT_APPLIED"}), ("23 014", {"DDL_NOT_APPLIED"}), ("2 3 014", {"DDL_NOT_APPLIED"})],
+    [
+        ("01 2 3 4", set()),
+        ("0 2 3 4 1", {"DDL_NOT_APPLIED"}),
+        ("23 014", {"DDL_NOT_APPLIED"}),
+        ("2 3 014", {"DDL_NOT_APPLIED"}),
+    ],
 )
 def test_events_from_before_a_drop_do_not_silently_fill_the_new_column(cli, batches, codes):
-    events = [row(1, id=1, c="old"), row(2, id=2, c="old"), ddl(3, "DROP c"), ddl(4, "ADD c text"), row(5, id=3, c="new")]
+    events = [
+        row(1, id=1, c="old"),
+        row(2, id=2, c="old"),
+        ddl(3, "DROP c"),
+        ddl(4, "ADD c text"),
+        row(5, id=3, c="new"),
+    ]
     apply_all(cli, events, batches)
     assert lasting(cli) == codes
     assert codes or [own["c"] for own in cli.rows("t")] == [None, None, "new"]

@@ -70,7 +70,7 @@ def test_a_corrected_file_warns_and_an_unrelated_or_extended_one_does_not(cli):
 @pytest.mark.parametrize(
     ("kind", "value", "before", "after"),
     [
-        ("timestamp", 1_700_000_000, {"encoding": "epoch_seconds"}, {"encoding": "epoch_millis"}),
+        ("timestamp", 1_700_000_000, {"encoding": "epoch_s"}, {"encoding": "epoch_ms"}),
         ("date", "01/02/2026", {"format": "%d/%m/%Y"}, {"format": "%m/%d/%Y"}),
         ("integer", None, {"default": 1}, {"default": 2}),
     ],

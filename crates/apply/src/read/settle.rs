@@ -220,7 +220,7 @@ pub(crate) fn known_or_empty(
     resolved: &ResolvedSpec,
     layout: Result<TableLayout>,
 ) -> Result<TableLayout> {
-    match layout {
+    let mut layout = match layout {
         Err(_) if resolved.columns.is_empty() => {
             let mut bare = resolved.clone();
             bare.spec.keys.clear();
@@ -230,11 +230,9 @@ pub(crate) fn known_or_empty(
             }
             bare.layout()
         }
-        Ok(mut layout) if layout.sequence_type.is_none() => {
-            // Any type serves where there is no event; the table's own stays open.
-            layout.sequence_type = Some(DataType::Int64);
-            Ok(layout)
-        }
         other => other,
-    }
+    }?;
+    // Any type serves where there is no event; the table's own stays open.
+    layout.sequence_type.get_or_insert(DataType::Int64);
+    Ok(layout)
 }

@@ -87,9 +87,9 @@ impl FileSource<'_> {
     }
 
     /// Warns of completed exports without a data file. They may be empty or incomplete, so they delete nothing.
-    pub(super) async fn suspect_empty_exports(&mut self, markers: Vec<Landed>) -> Result<()> {
+    pub(super) async fn suspect_empty_exports(&mut self) -> Result<()> {
         let settle_ms = i64::try_from(self.session.spec.settle.as_millis()).unwrap_or(i64::MAX);
-        for marker in markers {
+        for marker in std::mem::take(&mut self.lone_markers) {
             let age_ms = self.session.host.now_ms() - marker.modified_ms;
             // An upload in name order sends the marker first.
             if age_ms < settle_ms && !self.session.options.once {

@@ -74,6 +74,8 @@ struct FileSource<'a> {
     /// Those that are not mixed. A late part of an export is applied together with them.
     applied: Vec<Landed>,
     pending: Vec<Pending>,
+    /// The markers of the last full listing whose directories have no data.
+    lone_markers: Vec<Landed>,
     /// Tables whose files are applied as exports.
     snapshot_tables: BTreeSet<String>,
     /// Those of all pending files.
@@ -120,6 +122,7 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
                 break;
             }
         }
+        source.suspect_empty_exports().await?;
         if once {
             return Ok(());
         }
@@ -182,6 +185,7 @@ impl<'a> FileSource<'a> {
             done: HashSet::new(),
             applied: Vec::new(),
             pending: Vec::new(),
+            lone_markers: Vec::new(),
             snapshot_tables: BTreeSet::new(),
             waiting_topics: BTreeSet::new(),
             watch: None,

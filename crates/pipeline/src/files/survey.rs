@@ -44,14 +44,13 @@ impl FileSource<'_> {
         let listed = files.iter().chain(&markers);
         let names: Option<HashSet<_>> =
             whole.map(|_| listed.map(|file| name_hash(&file.name)).collect());
-        let lone_markers = suspicions::lone_markers(markers, &files);
+        self.lone_markers = suspicions::lone_markers(markers, &files);
         let is_dms = spec.format == SourceFormat::Dms;
         let is_emptied = |file: &&Landed| is_dms && file.bytes == 0 && is_load_file(&file.name);
         let emptied = files.iter().filter(is_emptied).cloned().collect();
         self.observe_all(files).await;
         self.save_progress().await?;
         self.suspect_reloads(emptied).await?;
-        self.suspect_empty_exports(lone_markers).await?;
         if let Some(names) = names {
             for ledger in self.ledgers.values_mut().chain([&mut self.scanned]) {
                 ledger.note_listed(&names);
