@@ -15,9 +15,9 @@ use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::{DeltaLog, names};
 
 use super::Coordinator;
+use super::attempt::OpenTry;
 use super::replay::{CommittedBatch, committed_between, committed_in};
 use super::restore::Restores;
-use super::submit::OpenTry;
 use crate::metadata::limits::BATCH_MARKS_MAX;
 use crate::metadata::{TableId, TableState};
 

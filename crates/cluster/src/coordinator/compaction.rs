@@ -18,8 +18,9 @@ use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 use tokio::sync::OwnedMutexGuard;
 
 use super::Coordinator;
+use super::attempt::OpenTry;
 use super::restore::Restores;
-use super::submit::{OpenTry, resolved_spec};
+use super::submit::resolved_spec;
 use crate::cancellation::Cancellation;
 use crate::metadata::{CommitKind, Refusal, TableId, TableState};
 

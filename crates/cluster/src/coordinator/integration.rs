@@ -9,8 +9,9 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::TableSnapshot;
 
 use super::Coordinator;
+use super::attempt::OpenTry;
 use super::foreign::{self, Tail};
-use super::submit::{OpenTry, resolved_spec};
+use super::submit::resolved_spec;
 use crate::metadata::{CommitKind, TableId, TableState};
 
 /// What history shows.

@@ -1,6 +1,7 @@
 //! Drives batches and schema changes through the commit protocol.
 //!
-//! - `submit`: one batch, from its key to its answer.
+//! - `submit`: one batch, from its key to its answer; `execution`: one try of it.
+//! - `attempt`: the steps that all commits share.
 //! - `schema`: create, alter, drop; `replacement`: a batch that also defines its table.
 //! - `draft`: the exact bytes of a commit; `marks`: the batch marks in it; `answer`: the result in it.
 //! - `publish`: what a prepared commit becomes; `foreign`: commits of others; `integration`: what they did to
@@ -22,6 +23,7 @@
 
 mod adopt;
 pub mod answer;
+mod attempt;
 mod batch_ids;
 mod catch_up;
 mod checkpoint;
@@ -29,6 +31,7 @@ mod clean_up;
 mod column_index;
 mod compaction;
 mod draft;
+mod execution;
 mod foreign;
 mod hold;
 mod integration;

@@ -3,7 +3,7 @@
 use tidegate_change::{Kind, Result, TableVersion};
 
 use super::Coordinator;
-use super::submit::{TRIES_MAX, contended};
+use super::attempt::{TRIES_MAX, contended};
 use crate::metadata::{Entry, Refusal, Release, State, TableId, TableStatus};
 
 impl Coordinator {

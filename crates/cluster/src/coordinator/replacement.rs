@@ -7,8 +7,9 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::actions::{Action, DomainMetadata, Metadata, SPEC_DOMAIN};
 use tidegate_delta::{TableDefinition, TableSnapshot};
 
+use super::attempt::OpenTry;
 use super::references::OWN_DOMAINS;
-use super::submit::{OpenTry, resolved_spec};
+use super::submit::resolved_spec;
 use super::{Coordinator, batch_ids, marks, restore, watermark};
 use crate::metadata::TableState;
 

@@ -7,7 +7,8 @@ use tidegate_change::{Result, TableVersion, Warning};
 use tidegate_delta::TableSnapshot;
 
 use super::Coordinator;
-use super::submit::{OpenTry, Submitted, resolved_spec};
+use super::attempt::OpenTry;
+use super::submit::{Submitted, resolved_spec};
 use crate::metadata::{CommitKind, TableId, TableState};
 
 impl Submitted<'_> {

@@ -8,15 +8,15 @@ use tidegate_change::{Code, Error, Kind, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{DeltaLog, TableDefinition, names};
 
+use super::attempt::{OpenTry, TRIES_MAX, contended};
 use super::catch_up::is_replaced;
-use super::draft::Draft;
 use super::hold::Hold;
 use super::right::LOSSES_MAX;
-use super::submit::{OpenTry, Progress, TRIES_MAX, contended, resolved_spec};
+use super::submit::resolved_spec;
 use super::{Coordinator, removal};
 use crate::metadata::{
-    CommitKind, CreateTable, DropStage, DropTable, Entry, Outcome, Refusal, State, TableId,
-    TableState, TableStatus,
+    CommitKind, CreateTable, DropStage, DropTable, Entry, Refusal, State, TableId, TableState,
+    TableStatus,
 };
 
 impl Coordinator {
@@ -305,71 +305,6 @@ impl Coordinator {
             Ok(Some(version)) => Ok(Some(version)),
             tried => open.ended(tried, self.give_up(&open).await),
         }
-    }
-
-    /// Opens an attempt that belongs to no batch; returns its index.
-    pub(super) async fn open_plain(
-        &self,
-        id: &TableId,
-        table: &TableState,
-        kind: CommitKind,
-    ) -> Result<u64> {
-        let entry = self.opening(id, kind, Vec::new()).await?;
-        match self.require(&table.name, entry).await? {
-            Outcome::AttemptOpened(attempt) => Ok(attempt.index),
-            _ => Err(Error::internal("an attempt was not opened")),
-        }
-    }
-
-    /// Commits actions that belong to no batch, and says as which version: a harmless commit of others may have come
-    /// before it. None when another commit was first.
-    pub(super) async fn try_plain(
-        &self,
-        open: &OpenTry<'_>,
-        what: (CommitKind, &'static str),
-        actions: Vec<Action>,
-    ) -> Result<Option<TableVersion>> {
-        Box::pin(self.try_with_progress(open, what, actions, Progress::default())).await
-    }
-
-    /// As [`Self::try_plain`], for a commit that changes the table's progress.
-    pub(super) async fn try_with_progress(
-        &self,
-        open: &OpenTry<'_>,
-        (kind, operation): (CommitKind, &'static str),
-        actions: Vec<Action>,
-        progress: Progress,
-    ) -> Result<Option<TableVersion>> {
-        let time_ms = self.commit_time(open.table);
-        let draft = Draft {
-            id: open.id,
-            table: open.table,
-            attempt: self.attempt_id(open.attempt),
-            kind,
-            batches: &[],
-            sources: &[],
-            operation,
-            result: None,
-            offsets: &Default::default(),
-            actions,
-            time_ms,
-        }
-        .build()?;
-        let part = self.part_of(open, &draft, time_ms, progress).await?;
-        if !self.prepare(open, &draft, part).await? {
-            return Ok(None);
-        }
-        let resolved = self.resolve(open.id).await;
-        resolved.map_err(|e| open.undecided(e))?;
-        // The head may be a later one by now; this attempt is in when its slot holds its bytes.
-        let table = self.table(open.id).await?;
-        if table.head_attempt == Some(open.attempt) {
-            return Ok(table.head);
-        }
-        let version = open.table.next_version();
-        let slot = open.log.read_slot(version).await?;
-        let is_own = slot.is_some_and(|slot| tidegate_change::Digest::of(&slot) == draft.digest);
-        Ok(is_own.then_some(version))
     }
 
     fn new_table_id(&self) -> TableId {

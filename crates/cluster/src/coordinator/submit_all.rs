@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use futures::{FutureExt, StreamExt, stream};
 use tidegate_change::{BatchResult, Code, Error, Result};
 
-use super::submit::{Executed, ReadyBatch, Submitted, Try};
+use super::execution::{Executed, ReadyBatch};
+use super::submit::{Submitted, Try};
 use super::{BatchRequest, Coordinator};
 use crate::metadata::{CommitBytes, Entry, Outcome, Prepare};
 

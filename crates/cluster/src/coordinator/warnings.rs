@@ -5,7 +5,7 @@ use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
 
 use super::Coordinator;
-use super::submit::{TRIES_MAX, contended};
+use super::attempt::{TRIES_MAX, contended};
 use crate::metadata::{Refusal, TableId};
 
 /// The action that adds a batch's warnings to the table's, and withdraws any that its actions resolve.

@@ -14,7 +14,8 @@ use tidegate_delta::actions::Action;
 use tidegate_delta::feed::record_changes;
 
 use super::Coordinator;
-use super::submit::{OpenTry, Progress, TRIES_MAX, contended, resolved_spec};
+use super::attempt::{OpenTry, Progress, TRIES_MAX, contended};
+use super::submit::resolved_spec;
 use crate::metadata::{CommitKind, TableId, TableState};
 pub(super) use history::{DOMAIN as RESTORES_DOMAIN, Restores, target_of};
 pub use history::{is_undone, restore_versions};

@@ -11,7 +11,8 @@ use tidegate_delta::names;
 
 use super::races::lake;
 use super::support::{Lake, TABLE, parts, request, spec};
-use crate::coordinator::submit::{OpenTry, resolved_spec};
+use crate::coordinator::attempt::OpenTry;
+use crate::coordinator::submit::resolved_spec;
 use crate::metadata::CommitKind;
 use crate::{CompactionJob, Coordinator, CoordinatorOptions, LocalWorkers};
 

@@ -1,0 +1,224 @@
+//! The steps that all commits share: open an attempt, stage and prepare its commit, or give it up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tidegate_change::mutants::{Mutant, is_on};
+use tidegate_change::{Code, Error, Result, TableVersion};
+use tidegate_delta::DeltaLog;
+use tidegate_delta::actions::Action;
+
+use super::Coordinator;
+use super::draft::{CommitDraft, Draft};
+use crate::metadata::{
+    Abort, CommitKind, Entry, LogProgress, OffsetRange, Outcome, Prepare, PreparePart, Refusal,
+    TableId, TableState, Watermark,
+};
+
+/// Executions of one batch before the caller is told that it always loses.
+pub(super) const TRIES_MAX: u32 = 32;
+
+/// What a commit does to the table's progress.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    pub(super) offsets: BTreeMap<String, OffsetRange>,
+    pub(super) watermark: Option<Watermark>,
+    pub(super) rewind: Option<Box<LogProgress>>,
+}
+
+/// An open attempt on a version of a table.
+#[derive(Debug)]
+pub(super) struct OpenTry<'a> {
+    pub(super) id: &'a TableId,
+    pub(super) table: &'a TableState,
+    pub(super) log: &'a DeltaLog,
+    pub(super) attempt: u64,
+}
+
+impl OpenTry<'_> {
+    /// A failure behind `Prepare`, after which only the slot decides.
+    pub(super) fn undecided(&self, error: Error) -> Error {
+        self.open_outcome(error).with_hint(
+            "the commit is prepared, and the next write publishes it once storage is available; retry the same batch to get its result",
+        )
+    }
+
+    /// A failure of `Prepare` itself, which may or may not be durable.
+    pub(super) fn unknown(&self, error: Error) -> Error {
+        self.open_outcome(error).with_hint(
+            "the next write publishes the commit if it was prepared; retry the same batch",
+        )
+    }
+
+    fn open_outcome(&self, error: Error) -> Error {
+        let (table, version) = (&self.table.name, self.table.next_version());
+        error.context(format!(
+            "table {table}: the outcome of version {version} is unknown"
+        ))
+    }
+
+    /// The end of a try whose attempt was closed: the failure that ended the try is the one to report.
+    pub(super) fn ended<T>(&self, tried: Result<T>, closed: Result<()>) -> Result<T> {
+        if let (Err(_), Err(error)) = (&tried, &closed) {
+            tracing::warn!(table = self.table.name, %error, "failed to abort an attempt");
+            return tried;
+        }
+        closed.and(tried)
+    }
+}
+
+impl Coordinator {
+    /// Opens an attempt that belongs to no batch; returns its index.
+    pub(super) async fn open_plain(
+        &self,
+        id: &TableId,
+        table: &TableState,
+        kind: CommitKind,
+    ) -> Result<u64> {
+        let entry = self.opening(id, kind, Vec::new()).await?;
+        match self.require(&table.name, entry).await? {
+            Outcome::AttemptOpened(attempt) => Ok(attempt.index),
+            _ => Err(Error::internal("an attempt was not opened")),
+        }
+    }
+
+    /// Commits actions that belong to no batch, and says as which version: a harmless commit of others may have come
+    /// before it. None when another commit was first.
+    pub(super) async fn try_plain(
+        &self,
+        open: &OpenTry<'_>,
+        what: (CommitKind, &'static str),
+        actions: Vec<Action>,
+    ) -> Result<Option<TableVersion>> {
+        Box::pin(self.try_with_progress(open, what, actions, Progress::default())).await
+    }
+
+    /// As [`Self::try_plain`], for a commit that changes the table's progress.
+    pub(super) async fn try_with_progress(
+        &self,
+        open: &OpenTry<'_>,
+        (kind, operation): (CommitKind, &'static str),
+        actions: Vec<Action>,
+        progress: Progress,
+    ) -> Result<Option<TableVersion>> {
+        let time_ms = self.commit_time(open.table);
+        let draft = Draft {
+            id: open.id,
+            table: open.table,
+            attempt: self.attempt_id(open.attempt),
+            kind,
+            batches: &[],
+            sources: &[],
+            operation,
+            result: None,
+            offsets: &Default::default(),
+            actions,
+            time_ms,
+        }
+        .build()?;
+        let part = self.part_of(open, &draft, time_ms, progress).await?;
+        if !self.prepare(open, &draft, part).await? {
+            return Ok(None);
+        }
+        let resolved = self.resolve(open.id).await;
+        resolved.map_err(|e| open.undecided(e))?;
+        // The head may be a later one by now; this attempt is in when its slot holds its bytes.
+        let table = self.table(open.id).await?;
+        if table.head_attempt == Some(open.attempt) {
+            return Ok(table.head);
+        }
+        let version = open.table.next_version();
+        let slot = open.log.read_slot(version).await?;
+        let is_own = slot.is_some_and(|slot| tidegate_change::Digest::of(&slot) == draft.digest);
+        Ok(is_own.then_some(version))
+    }
+
+    /// Stages a commit and describes it for `Prepare`.
+    pub(super) async fn part_of(
+        &self,
+        open: &OpenTry<'_>,
+        draft: &Arc<CommitDraft>,
+        time_ms: i64,
+        progress: Progress,
+    ) -> Result<PreparePart> {
+        let version = open.table.next_version();
+        let bytes = self.stage(open.log, open.attempt, version, draft).await?;
+        Ok(PreparePart {
+            table: open.id.clone(),
+            attempt: open.attempt,
+            expected: open.table.head,
+            commit_digest: draft.digest,
+            bytes,
+            offsets: progress.offsets,
+            watermark: progress.watermark,
+            rewind: progress.rewind,
+            time_ms,
+        })
+    }
+
+    /// Proposes `Prepare`; false when another commit was first.
+    pub(super) async fn prepare(
+        &self,
+        open: &OpenTry<'_>,
+        draft: &Arc<CommitDraft>,
+        part: PreparePart,
+    ) -> Result<bool> {
+        let version = open.table.next_version();
+        let entry = Prepare {
+            parts: vec![part],
+            proposed_ms: self.parts.clock.now_ms(),
+        };
+        self.snapshots.expect(open.id, version, draft);
+        if is_on(Mutant::PublishesFirst) {
+            let _ = open.log.create_commit(version, draft.bytes.clone()).await;
+        }
+        let proposed = self.propose(Entry::Prepare(entry)).await;
+        match proposed.map_err(|e| open.unknown(e))?.outcome {
+            Outcome::Prepared(_) => Ok(true),
+            Outcome::Refused(
+                Refusal::HeadMoved { .. }
+                | Refusal::PendingExists { .. }
+                | Refusal::BatchFinal { .. },
+            ) => Ok(false),
+            Outcome::Refused(refusal) => Err(refusal.into_error(&open.table.name)),
+            _ => Err(Error::internal("a commit was not prepared")),
+        }
+    }
+
+    /// Closes an attempt that got no version and collects its files; one that is prepared stays.
+    pub(super) async fn give_up(&self, open: &OpenTry<'_>) -> Result<()> {
+        if is_on(Mutant::CleansUnknown) {
+            self.delete_files(open.log, &BTreeSet::from([open.attempt]))
+                .await?;
+        }
+        let entry = Abort {
+            table: open.id.clone(),
+            attempt: open.attempt,
+            evidence: None,
+        };
+        self.propose(Entry::Abort(entry)).await?;
+        // Files that stay are found again at the next opening.
+        if let Err(error) = self.clean_up(open.id).await {
+            tracing::warn!(table = open.table.name, %error, "failed to delete the files of an aborted attempt");
+        }
+        Ok(())
+    }
+
+    /// The time of the next commit, which rises with every version whatever the clock does.
+    pub(super) fn commit_time(&self, table: &TableState) -> i64 {
+        let now = self.parts.clock.now_ms();
+        if table.head.is_some() {
+            now.max(table.head_time_ms + 1)
+        } else {
+            now
+        }
+    }
+}
+
+/// The error of a commit that lost every race.
+pub(super) fn contended(table: &str) -> Error {
+    let message = format!(
+        "table {table}: commit failed after {TRIES_MAX} attempts because of concurrent writes"
+    );
+    Error::new(Code::CommitConflict, message)
+}
