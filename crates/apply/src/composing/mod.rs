@@ -4,6 +4,7 @@
 //! reaches, the index run, rejects files, and the domains.
 
 mod caveats;
+mod merged_rejects;
 pub(crate) mod part_stage;
 mod reject_limit;
 pub(crate) mod truncation;
@@ -33,7 +34,7 @@ use crate::slice::SliceMeans;
 use crate::snapshot::{self, missing};
 use crate::spill::SpillDirectory;
 use crate::table::progress::{
-    Progress, RejectsFile, StateManifest, sequence_from_json, sequence_to_json,
+    Progress, RejectsChange, RejectsFile, StateManifest, sequence_from_json, sequence_to_json,
 };
 use crate::table::{TableView, progress, retention, state_files};
 use crate::tasks::{died, start};
@@ -255,7 +256,7 @@ impl Composer {
         Ok(action)
     }
 
-    /// Writes the rejects, a file for as many as fit into memory, and forgets old ones.
+    /// Writes the rejects, a file for as many as fit into memory, merges small files and forgets old ones.
     async fn write_rejects(&mut self) -> Result<Vec<Action>> {
         let (table, merged) = (&self.table.view, &mut self.merged);
         let counters = &mut merged.output.counters;
@@ -278,12 +279,19 @@ impl Composer {
                 rows: batch.num_rows() as u64,
                 version,
                 arrived_ms: table.now_ms,
-                batch: None,
+                decoded_bytes: Some(batch.get_array_memory_size() as u64),
+                ..RejectsFile::default()
             });
         }
         let retention_ms = table.resolved.spec.rejects_retention.ms();
-        let begin_ms = retention_ms.map(|ms| table.now_ms.saturating_sub(ms));
-        progress::rejects_actions(&table.snapshot, written, begin_ms)
+        let mut change = RejectsChange {
+            added: written,
+            begin_ms: retention_ms.map(|ms| table.now_ms.saturating_sub(ms)),
+            ..RejectsChange::default()
+        };
+        let paths = Box::pin(merged_rejects::merge(table, &mut change, counters)).await?;
+        merged.output.written.extend(paths);
+        progress::rejects_actions(&table.snapshot, change)
     }
 
     fn next_progress(&self) -> Result<Progress> {

@@ -1,8 +1,8 @@
 //! What a commit says about the table beside its files: watermark, horizons, truncates, and the pointers
 //! to hidden state, index and rejects (commit protocol 2.3, table format "Hidden state").
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -88,7 +88,7 @@ pub struct RejectsManifest {
 }
 
 /// One file of quarantined events.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RejectsFile {
     /// Path below the table's root.
     pub path: String,
@@ -101,6 +101,28 @@ pub struct RejectsFile {
     /// The batch, so that it is known when the version's commit is gone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch: Option<String>,
+    /// Its size in memory; older files lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub decoded_bytes: Option<u64>,
+    /// How many rounds of merging it has passed. A merged file has the version and clock of its last batch.
+    #[serde(default)]
+    pub level: u8,
+}
+
+/// What a commit does to the list of reject files. Vacuum deletes those that leave it.
+#[derive(Debug, Default)]
+pub(crate) struct RejectsChange {
+    pub added: Vec<RejectsFile>,
+    /// Paths. A file that is also added stays.
+    pub removed: BTreeSet<String>,
+    /// Files that arrived earlier expire.
+    pub begin_ms: Option<i64>,
+}
+
+impl RejectsChange {
+    pub(crate) fn expires(&self, file: &RejectsFile) -> bool {
+        self.begin_ms.is_some_and(|begin| file.arrived_ms < begin)
+    }
 }
 
 /// Changes what a domain says of the rejects that come with a version; a domain of anything else stays as it is.
@@ -125,7 +147,7 @@ pub fn edit_rejects(
 }
 
 /// The rejects files of a table, oldest first.
-fn rejects_files(snapshot: &TableSnapshot) -> Result<Vec<RejectsFile>> {
+pub(crate) fn rejects_files(snapshot: &TableSnapshot) -> Result<Vec<RejectsFile>> {
     let mut files = Vec::new();
     for (_, domain) in rejects_domains(snapshot) {
         files.extend(snapshot.domain::<RejectsManifest>(domain)?.files);
@@ -144,28 +166,37 @@ fn rejects_domains(snapshot: &TableSnapshot) -> BTreeMap<u64, &str> {
         .collect()
 }
 
-/// The actions that add rejects files of one version to a table's list, and take out those that arrived before
-/// `begin_ms`; vacuum deletes them.
+/// Whether the reject files of the next version are the first in their domain.
+pub(crate) fn starts_rejects_domain(snapshot: &TableSnapshot) -> bool {
+    let number = snapshot.version.next().0 / REJECTS_VERSIONS;
+    !snapshot
+        .domains
+        .contains_key(&format!("{REJECTS_PREFIX}{number}"))
+}
+
+/// The actions that change a table's list of reject files.
 ///
 /// # Errors
-/// `CORRUPT` when a domain is not what it should be.
+/// `CORRUPT` if a domain is invalid.
 pub(crate) fn rejects_actions(
     snapshot: &TableSnapshot,
-    new: Vec<RejectsFile>,
-    begin_ms: Option<i64>,
+    change: RejectsChange,
 ) -> Result<Vec<Action>> {
     let mut changed: BTreeMap<u64, RejectsManifest> = BTreeMap::new();
     for (number, domain) in rejects_domains(snapshot) {
-        let Some(begin_ms) = begin_ms else { break };
         let mut manifest: RejectsManifest = snapshot.domain(domain)?;
         let count = manifest.files.len();
-        manifest.files.retain(|file| file.arrived_ms >= begin_ms);
-        if manifest.files.len() == count {
+        let stays =
+            |file: &RejectsFile| !change.expires(file) && !change.removed.contains(&file.path);
+        manifest.files.retain(stays);
+        if manifest.files.len() < count {
+            changed.insert(number, manifest);
+        } else if change.removed.is_empty() {
+            // Only the oldest files expire.
             break;
         }
-        changed.insert(number, manifest);
     }
-    if let Some(file) = new.first() {
+    for file in change.added {
         let number = file.version / REJECTS_VERSIONS;
         let manifest = match changed.entry(number) {
             Entry::Occupied(entry) => entry.into_mut(),
@@ -173,7 +204,10 @@ pub(crate) fn rejects_actions(
                 entry.insert(snapshot.domain(&format!("{REJECTS_PREFIX}{number}"))?)
             }
         };
-        manifest.files.extend(new);
+        let position = manifest
+            .files
+            .partition_point(|own| own.version <= file.version);
+        manifest.files.insert(position, file);
     }
     let action = |(number, manifest): (u64, RejectsManifest)| {
         let domain = format!("{REJECTS_PREFIX}{number}");
@@ -289,10 +323,14 @@ mod tests {
             rows: 1,
             version: version.0,
             arrived_ms: now_ms,
-            batch: None,
+            ..RejectsFile::default()
         };
-        let begin_ms = Some(now_ms - 30 * DAY_MS);
-        let actions = rejects_actions(table, vec![file], begin_ms).unwrap();
+        let change = RejectsChange {
+            added: vec![file],
+            begin_ms: Some(now_ms - 30 * DAY_MS),
+            ..RejectsChange::default()
+        };
+        let actions = rejects_actions(table, change).unwrap();
         let bytes = actions.iter().map(|action| match action {
             Action::Domain(domain) => domain.configuration.len(),
             _ => 0,
