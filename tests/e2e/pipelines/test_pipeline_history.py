@@ -94,3 +94,16 @@ def test_embedded_mode_records_schema_changes_and_each_error_once(cli):
     assert cli.json("pipeline", "show", "p") == json.loads(file.read_text())
     cli.run("pipeline", "drop", "p")
     assert all("NOT_FOUND" in cli.fails("pipeline", verb, "p") for verb in ("events", "show"))
+
+
+def test_a_schema_change_is_reported_once_if_its_checkpoint_was_lost(cli):
+    file = pipeline(cli, {"path": "landing", "settle": "0s"}, [{"keys": ["id"], "sequence_by": "v"}])
+    run = ("pipeline", "run", "-f", file, "--once")
+    for number, event in enumerate([{"id": 1, "v": 1}, {"id": 2, "v": 2, "city": "Oslo"}]):
+        cli.write(f"landing/a/{number}.jsonl", [event])
+        cli.run(*run)
+    # As after a crash, the table is now ahead of the checkpoint and of the history.
+    cli.run("pipeline", "drop", "p")
+    for _ in range(2):
+        cli.run(*run)
+        assert [event["message"] for event in events(cli, "schema")] == ["added city string"]
