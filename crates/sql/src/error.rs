@@ -10,6 +10,9 @@ use tidegate_rpc::status::{causes_of, error_from};
 
 use crate::sources::RESCUED_DATA;
 
+pub(crate) const MEMORY_HINT: &str =
+    "raise --memory, or limits.query_memory on a node; memory_limit caps both";
+
 pub(crate) fn invalid(message: impl Into<String>) -> Error {
     Error::new(Code::InvalidExpression, message)
 }
@@ -61,7 +64,7 @@ pub(crate) fn from_datafusion(error: DataFusionError) -> Error {
             Code::ResourceExhausted,
             "the statement exceeded its memory limit",
         )
-        .with_hint("raise --memory, or limits.query_memory on a node; memory_limit caps both")
+        .with_hint(MEMORY_HINT)
         .with_source(sentence(text)),
         DataFusionError::IoError(cause) => Error::io(
             "temporary files of the statement",

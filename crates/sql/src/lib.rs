@@ -2,6 +2,7 @@
 //!
 //! - `script` splits and orders statements, `syntax` parses them, and `engine` runs them in a `session` on a `host`.
 //! - `plan` turns queries into DataFusion plans over `sources`, with Spark's semantics for `functions`.
+//!   `repetition` runs them within the memory limit.
 //! - `dml` computes row edits, `ddl` manages tables, `inspect` describes them, `flows` become pipelines,
 //!   and `views` are stored in tables.
 //! - `flight` serves all of this as Flight SQL.
@@ -24,6 +25,7 @@ mod host;
 mod inspect;
 mod outcome;
 mod plan;
+mod repetition;
 mod script;
 mod session;
 mod sources;

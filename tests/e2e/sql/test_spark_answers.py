@@ -56,7 +56,6 @@ def test_json_paths_and_the_forms_of_datafusion(cli):
         "SELECT length(replace(space(100000), ' ', space(100000)))",
         "SELECT length(regexp_replace(space(3000), ' ', space(1000000)))",
         "SELECT max(repeat('x', 1000000 + id)) FROM range(10000)",
-        "SELECT id, repeat('x', 1000000) FROM range(10000)",
         "WITH a AS (SELECT space(40000000 + id) AS s FROM range(1)) SELECT length(s || s) FROM a",
     ],
 )

@@ -12,6 +12,7 @@ def chain(first, step, length, last="SELECT count(*) AS n FROM {}"):
 ONE = "SELECT a FROM (VALUES (1)) AS t(a)"
 TWICE = "SELECT a FROM {0} UNION ALL SELECT a FROM {0}"
 MANY_COLUMNS = ", ".join(f"a + {n}" for n in range(26))
+PAIR = "SELECT named_struct('x', a, 'y', a) AS a FROM {0}"
 TOO_LARGE = {
     "cube": (f"SELECT count(*) FROM ({ONE}) GROUP BY CUBE ({MANY_COLUMNS})", "4096 grouping sets"),
     "cube and column": (f"SELECT count(*) FROM ({ONE}) GROUP BY a, CUBE ({MANY_COLUMNS})", "4096 grouping sets"),
@@ -23,8 +24,10 @@ TOO_LARGE = {
         f"CREATE TEMP VIEW v AS {chain(ONE, TWICE, 6)}; {chain('SELECT n AS a FROM v', TWICE, 6)}",
         "5000 queries",
     ),
+    "text": (chain(f"SELECT '{'x' * 50_000}' AS a", TWICE, 6), "2 MiB of repeated SQL"),
+    "terms": (chain(f"SELECT a FROM ({chain(ONE, PAIR, 11, 'SELECT a FROM {}')})", TWICE, 5), "500000 terms"),
     "filter": (chain(ONE, "SELECT a + a AS a FROM {0}", 40, "SELECT a FROM {} WHERE a > 0"), "100000 terms"),
-    "struct": (chain(ONE, "SELECT named_struct('x', a, 'y', a) AS a FROM {0}", 17), "100000 nested fields"),
+    "struct": (chain(ONE, PAIR, 17), "100000 nested fields"),
 }
 
 

@@ -10,7 +10,6 @@ use arrow::compute::filter_record_batch;
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
-use datafusion::physical_plan::execute_stream;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
@@ -20,8 +19,10 @@ use tidegate_server::statements::ViewCounts;
 
 use super::Planner;
 use super::relations::Provider;
+use super::results::optimized;
 use crate::error::{from_arrow, from_datafusion, invalid};
 use crate::functions::convert;
+use crate::repetition;
 use crate::sources::{StreamedRows, scan_of};
 use crate::syntax::Fragment;
 
@@ -83,9 +84,9 @@ impl TestedView {
         self: Arc<Self>,
     ) -> BoxFuture<'static, Result<BoxStream<'static, Result<RecordBatch>>>> {
         Box::pin(async move {
-            let plan = self.state.create_physical_plan(&self.plan).await;
-            let batches = plan.and_then(|plan| execute_stream(plan, self.state.task_ctx()));
-            let batches = batches.map_err(from_datafusion)?.map_err(from_datafusion);
+            let plan = optimized(&self.state, &self.plan)?;
+            let rows = repetition::execute(self.state.clone(), plan, false).await?;
+            let batches = rows.into_stream();
             Ok(batches.map(move |batch| self.test(&batch?)).boxed())
         })
     }

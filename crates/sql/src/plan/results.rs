@@ -5,17 +5,14 @@ use std::sync::Arc;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result as PlanResult, ScalarValue};
-use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::execution::SessionState;
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
-use datafusion::physical_plan::{ExecutionPlan, displayable, execute_stream};
+use datafusion::physical_plan::displayable;
 use datafusion::sql::sqlparser::ast;
-use futures::future::BoxFuture;
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use serde_json::json;
 use tidegate_change::{Error, Result};
-use tidegate_expression::spark::guard_constants;
 use tidegate_query::Rows;
 
 use super::Planner;
@@ -25,28 +22,9 @@ use super::streams::outside_of_flow;
 use crate::error::{from_arrow, from_datafusion};
 use crate::functions::{convert, hide_padded_constants, table_type};
 use crate::outcome::rows_of;
+use crate::repetition;
 
 impl Planner<'_> {
-    fn physical<'b>(
-        &'b self,
-        plan: &'b LogicalPlan,
-    ) -> BoxFuture<'b, Result<Arc<dyn ExecutionPlan>>> {
-        Box::pin(async move {
-            size::check(plan)?;
-            let plan = self
-                .state
-                .optimize(plan)
-                .and_then(guarded)
-                .and_then(hide_padded_constants)
-                .map_err(from_datafusion)?;
-            self.state
-                .query_planner()
-                .create_physical_plan(&plan, &*self.state)
-                .await
-                .map_err(from_datafusion)
-        })
-    }
-
     /// The rows of a plan, with DataFusion's names and types.
     pub(crate) async fn execute(&self, plan: &LogicalPlan) -> Result<Rows> {
         if self.streams.source.is_some() && self.streams.input.is_none() {
@@ -56,12 +34,17 @@ impl Planner<'_> {
     }
 
     async fn rows(&self, plan: &LogicalPlan) -> Result<Rows> {
-        let batches = execute_stream(self.physical(plan).await?, self.state.task_ctx())
-            .map_err(from_datafusion)?;
-        Ok(Rows::new(
-            batches.schema(),
-            batches.map_err(from_datafusion),
+        // A stream can be read only once, and a view with expectations counts every row that is read.
+        let streams = &self.streams;
+        let is_restartable =
+            streams.source.is_none() && streams.input.is_none() && streams.tested.is_empty();
+        let plan = optimized(&self.state, plan)?;
+        Box::pin(repetition::execute(
+            self.state.clone(),
+            plan,
+            is_restartable,
         ))
+        .await
     }
 
     /// The plan with its final types: those of `UNION` and `CASE` are only known after type coercion.
@@ -109,7 +92,9 @@ impl Planner<'_> {
     }
 
     pub(crate) async fn explain(&self, plan: &LogicalPlan) -> Result<Rows> {
-        let text = displayable(self.physical(plan).await?.as_ref())
+        let (plan, planner) = (optimized(&self.state, plan)?, self.state.query_planner());
+        let physical = planner.create_physical_plan(&plan, &*self.state).await;
+        let text = displayable(physical.map_err(from_datafusion)?.as_ref())
             .indent(false)
             .to_string();
         rows_of(
@@ -139,20 +124,8 @@ impl Planner<'_> {
     }
 }
 
-/// Bounds the large constants that a projection or an aggregate would copy for each row.
-fn guarded(plan: LogicalPlan) -> PlanResult<LogicalPlan> {
-    let guarded = plan.transform_up_with_subqueries(|node| {
-        if !matches!(
-            node,
-            LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Filter(_)
-        ) {
-            return Ok(Transformed::no(node));
-        }
-        let names = NamePreserver::new(&node);
-        node.map_expressions(|expression| {
-            let name = names.save(&expression);
-            Ok(guard_constants(expression)?.update_data(|guarded| name.restore(guarded)))
-        })
-    });
-    Ok(guarded?.data)
+pub(super) fn optimized(state: &SessionState, plan: &LogicalPlan) -> Result<LogicalPlan> {
+    size::check(plan)?;
+    let optimized = state.optimize(plan).and_then(hide_padded_constants);
+    optimized.map_err(from_datafusion)
 }

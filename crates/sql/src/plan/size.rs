@@ -5,10 +5,12 @@
 //! [`check`] before its plan is optimized.
 
 use std::collections::{HashMap, HashSet};
+use std::mem::{Discriminant, discriminant};
+use std::sync::Arc;
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{Column, Result as PlanResult, plan_err};
+use datafusion::common::{Column, DFSchema, Result as PlanResult, plan_err};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::sqlparser::ast::{self, GroupByExpr, GroupByWithModifier, Query, SetExpr};
 use tidegate_change::Result;
@@ -221,8 +223,8 @@ type Definitions = HashMap<String, usize>;
 
 #[derive(Default)]
 struct Walk {
-    /// The copies of a CTE share their nodes until the plan is rewritten.
-    seen: HashSet<*const LogicalPlan>,
+    /// The copies of a CTE have nodes of their own, but share the schemas of those nodes.
+    seen: HashSet<(Discriminant<LogicalPlan>, *const DFSchema)>,
     copied_terms: usize,
 }
 
@@ -276,7 +278,10 @@ impl Walk {
         for field in node.schema().fields() {
             terms += nested_fields(field.data_type())?;
         }
-        if !self.seen.insert(node) {
+        if !self
+            .seen
+            .insert((discriminant(node), Arc::as_ptr(node.schema())))
+        {
             self.copied_terms += terms;
         }
         if self.copied_terms > COPIED_TERMS_MAX {

@@ -1,0 +1,127 @@
+//! An operator that checks the batches passing through it, and may split them.
+
+use std::fmt;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result, internal_err};
+use datafusion::execution::TaskContext;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, PhysicalExpr, PlanProperties,
+    SendableRecordBatchStream,
+};
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::budget::{Budget, Growth, Meter};
+use super::sizes;
+
+pub(super) type Plan = Arc<dyn ExecutionPlan>;
+/// The batches that replace one.
+pub(super) type Pieces = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
+type Check = Box<dyn FnMut(RecordBatch) -> Result<Pieces> + Send>;
+
+struct Watch {
+    input: Plan,
+    start: Arc<dyn Fn(usize) -> Check + Send + Sync>,
+}
+
+/// Passes the batches of each partition through the check that `start` returns for it.
+pub(super) fn watch<C>(input: Plan, start: impl Fn(usize) -> C + Send + Sync + 'static) -> Plan
+where
+    C: FnMut(RecordBatch) -> Result<Pieces> + Send + 'static,
+{
+    let start = Arc::new(move |partition| -> Check { Box::new(start(partition)) });
+    Arc::new(Watch { input, start })
+}
+
+pub(super) fn whole(batch: RecordBatch) -> Pieces {
+    Box::new(std::iter::once(Ok(batch)))
+}
+
+/// Slices of at most so many rows.
+pub(super) fn slices(batch: RecordBatch, rows: usize) -> Pieces {
+    let (total, rows) = (batch.num_rows(), rows.max(1));
+    let starts = (0..total).step_by(rows);
+    Box::new(starts.map(move |start| Ok(batch.slice(start, rows.min(total - start)))))
+}
+
+/// Measures these columns of an operator's output, which later operators may collect into full batches.
+pub(super) fn metered(
+    node: Plan,
+    columns: Vec<usize>,
+    growth: Growth,
+    budget: &Arc<Budget>,
+) -> Plan {
+    if columns.is_empty() {
+        return node;
+    }
+    let budget = Arc::clone(budget);
+    watch(node, move |_| {
+        let (mut meter, columns) = (Meter::new(&budget, growth), columns.clone());
+        move |batch: RecordBatch| {
+            let bytes: usize = columns
+                .iter()
+                .map(|n| sizes::of_array(batch.column(*n)))
+                .sum();
+            meter.add(batch.num_rows(), bytes / batch.num_rows().max(1))?;
+            Ok(whole(batch))
+        }
+    })
+}
+
+impl fmt::Debug for Watch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl DisplayAs for Watch {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl ExecutionPlan for Watch {
+    fn name(&self) -> &str {
+        "Watch"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.input.properties()
+    }
+
+    fn children(&self) -> Vec<&Plan> {
+        vec![&self.input]
+    }
+
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn with_new_children(self: Arc<Self>, mut children: Vec<Plan>) -> Result<Plan> {
+        let Some(input) = children.pop() else {
+            return internal_err!("a watch needs an input");
+        };
+        let start = Arc::clone(&self.start);
+        Ok(Arc::new(Self { input, start }))
+    }
+
+    fn execute(
+        &self,
+        partition: usize,
+        context: Arc<TaskContext>,
+    ) -> Result<SendableRecordBatchStream> {
+        let mut check = (self.start)(partition);
+        let batches = self.input.execute(partition, context)?;
+        let pieces = batches.map(move |batch| check(batch?).map(stream::iter));
+        Ok(Box::pin(RecordBatchStreamAdapter::new(
+            self.schema(),
+            pieces.try_flatten(),
+        )))
+    }
+}
