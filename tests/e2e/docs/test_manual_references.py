@@ -42,7 +42,7 @@ def test_links_resolve(repo):
 
 
 def test_the_readme_lists_every_page(repo):
-    assert set((repo / "docs").glob("*.md")) - {target for target, _ in links(repo / "README.md")} == set()
+    assert set((repo / "docs").rglob("*.md")) - {target for target, _ in links(repo / "README.md")} == set()
 
 
 def test_every_cited_rule_is_defined_once(repo):

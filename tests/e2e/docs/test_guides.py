@@ -1,0 +1,14 @@
+"""Every guide, and each reference page with worked examples, runs as written."""
+
+from pathlib import Path
+
+import pytest
+from transcript import follow
+
+DOCS = Path(__file__).parents[3] / "docs"
+
+
+@pytest.mark.parametrize("page", [*sorted(DOCS.glob("guides/*.md")), DOCS / "semantics.md"], ids=lambda page: page.stem)
+def test_a_page_prints_what_it_shows(page, tmp_path, binary):
+    text = page.read_text()
+    assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0
