@@ -4,9 +4,11 @@ use arrow::datatypes::DataType;
 use bigdecimal::num_bigint::BigInt;
 use datafusion_spark::function::hash;
 use md5::{Digest, Md5};
+use twox_hash::XxHash64;
 
 use super::encodings::hex;
 use super::{Definition, library, nullable, strict};
+use crate::spark::kernel::Row;
 use crate::spark::types::MONTHS;
 use crate::spark::value::Value;
 
@@ -19,22 +21,29 @@ pub(super) const FUNCTIONS: &[Definition] = &[
     library("sha1|sha(binary) string", hash::sha1),
     library("sha2(binary, int) string", hash::sha2),
     library("crc32(binary) bigint", hash::crc32),
-    library("xxhash64(any, any...) bigint", hash::xxhash64),
+    nullable("xxhash64(any, any...) bigint", |a| {
+        let hash = hash_row(a, SEED.into(), |bytes, seed| XxHash64::oneshot(seed, bytes));
+        Ok((hash as i64).into())
+    }),
     nullable("hash(any, any...) int", |a| {
-        let hash = a
-            .iter()
-            .zip(&a.types)
-            .fold(SEED, |seed, (value, data_type)| {
-                hash_value(value, data_type, seed)
-            });
-        Ok((hash as i32).into())
+        Ok((hash_row(a, SEED, murmur3) as i32).into())
     }),
 ];
 
+/// A hash function of some bytes and a seed.
+type Hasher<H> = fn(&[u8], H) -> H;
+
+fn hash_row<H: Copy>(row: &Row, seed: H, hasher: Hasher<H>) -> H {
+    let values = row.iter().zip(&row.types);
+    values.fold(seed, |seed, (value, data_type)| {
+        hash_value(value, data_type, seed, hasher)
+    })
+}
+
 /// Hashes the bytes of Spark's internal representation. Each part's hash is the seed of the next.
-fn hash_value(value: &Value, data_type: &DataType, seed: u32) -> u32 {
-    let int = |number: i32| murmur3(&number.to_le_bytes(), seed);
-    let long = |number: i64| murmur3(&number.to_le_bytes(), seed);
+fn hash_value<H: Copy>(value: &Value, data_type: &DataType, seed: H, hasher: Hasher<H>) -> H {
+    let int = |number: i32| hasher(&number.to_le_bytes(), seed);
+    let long = |number: i64| hasher(&number.to_le_bytes(), seed);
     match (value, data_type) {
         (Value::Null, _) => seed,
         (Value::Bool(flag), _) => int((*flag).into()),
@@ -55,17 +64,17 @@ fn hash_value(value: &Value, data_type: &DataType, seed: u32) -> u32 {
         ),
         (Value::Decimal(unscaled, _), DataType::Decimal128(..=18, _)) => long(*unscaled as i64),
         (Value::Decimal(unscaled, _), _) => {
-            murmur3(&BigInt::from(*unscaled).to_signed_bytes_be(), seed)
+            hasher(&BigInt::from(*unscaled).to_signed_bytes_be(), seed)
         }
-        (Value::Text(_) | Value::Bytes(_), _) => murmur3(value.bytes(), seed),
+        (Value::Text(_) | Value::Bytes(_), _) => hasher(value.bytes(), seed),
         (Value::Interval(months, _), _) if *data_type == MONTHS => int(*months),
         (Value::Timestamp(_) | Value::Interval(..), _) | (_, DataType::Int64) => long(value.int()),
         (Value::List(items), DataType::List(item)) => items.iter().fold(seed, |seed, value| {
-            hash_value(value, item.data_type(), seed)
+            hash_value(value, item.data_type(), seed, hasher)
         }),
         (Value::Struct(items), DataType::Struct(fields)) => {
             items.iter().zip(fields).fold(seed, |seed, (value, field)| {
-                hash_value(value, field.data_type(), seed)
+                hash_value(value, field.data_type(), seed, hasher)
             })
         }
         _ => int(value.int() as i32),

@@ -181,12 +181,29 @@ fn comparable(values: &[Typed]) -> Result<Vec<Expr>> {
 }
 
 fn compare(left: &Typed, operator: Operator, right: &Typed) -> Result<Typed> {
+    let is_less = beyond_integers(right, left).or_else(|| Some(!beyond_integers(left, right)?));
+    match (operator, is_less) {
+        (Operator::Lt | Operator::LtEq, Some(is_less)) => return Ok(Typed::literal(is_less)),
+        (Operator::Gt | Operator::GtEq, Some(is_less)) => return Ok(Typed::literal(!is_less)),
+        _ => {}
+    }
     let mut sides = comparable(&[beside_decimal(left, right), beside_decimal(right, left)])?;
     Ok(Typed::boolean(binary_expr(
         sides.remove(0),
         operator,
         sides.remove(0),
     )))
+}
+
+/// For a decimal literal outside of the range of `BIGINT`, whether it is above it. Spark orders any integer against
+/// such a literal without reading it, even if it is NULL.
+fn beyond_integers(literal: &Typed, integer: &Typed) -> Option<bool> {
+    let Expr::Literal(ScalarValue::Decimal128(Some(unscaled), _, scale), _) = literal.expr else {
+        return None;
+    };
+    let value = BigDecimal::new(unscaled.into(), scale.into());
+    let range = BigDecimal::from(i64::MIN)..=BigDecimal::from(i64::MAX);
+    (integer.data_type.is_integer() && !range.contains(&value)).then_some(unscaled > 0)
 }
 
 fn like(value: &Typed, pattern: &Typed, is_negated: bool, ignores_case: bool) -> Result<Expr> {
