@@ -16,7 +16,12 @@ impl Coordinator {
     /// # Errors
     /// When the log cannot be read or written.
     pub async fn recover(&self) -> Result<()> {
-        let state = self.state().await?;
+        let mut state = self.state().await?;
+        if !state.tables.values().all(|table| is_settled(table)) {
+            // Until this coordinator has an epoch, that of its predecessor on this node counts as alive.
+            self.epoch().await?;
+            state = self.state().await?;
+        }
         for (id, table) in &state.tables {
             let recovered = match is_settled(table) {
                 true => self.sweep_log(table),
