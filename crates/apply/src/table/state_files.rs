@@ -14,10 +14,16 @@ use tidegate_delta::schema::conform;
 use crate::table::TableView;
 use crate::table::progress::StateFile;
 
+/// A property of a spec: the columns besides the keys whose bounds are recorded for each file, separated by commas.
+pub const STATISTICS_COLUMNS: &str = "statistics.columns";
+
 /// How a table's data files are written, but for what their rows decide.
 pub(crate) fn writer_options(table: &TableView, now_ms: i64) -> WriterOptions {
     let spec = &table.resolved.spec;
+    let bounded = spec.properties.get(STATISTICS_COLUMNS).into_iter();
+    let bounded = bounded.flat_map(|names| names.split(',').map(str::to_owned));
     let options = WriterOptions {
+        bounded: bounded.filter(|name| !spec.keys.contains(name)).collect(),
         is_clustered: table.schema.partition_columns().is_empty() && !spec.keys.is_empty(),
         ..WriterOptions::new(spec.keys.clone(), now_ms)
     };

@@ -41,6 +41,8 @@ const PACKED_COLUMNS_MAX: usize = 48;
 pub struct WriterOptions {
     /// Key columns by the user's names: those with bounds in the statistics of the file and its row groups.
     pub keys: Vec<String>,
+    /// Other columns with bounds in the statistics of the file.
+    pub bounded: Vec<String>,
     /// Whether the table is clustered.
     pub is_clustered: bool,
     /// Whether rows are written in key order. The file then records its key range.
@@ -72,6 +74,7 @@ impl WriterOptions {
     pub fn new(keys: Vec<String>, modified_ms: i64) -> Self {
         Self {
             keys,
+            bounded: Vec::new(),
             is_clustered: false,
             is_sorted: false,
             data_change: true,
@@ -293,6 +296,7 @@ impl Encoder {
         let keys = options
             .keys
             .iter()
+            .chain(&options.bounded)
             .filter(|key| !schema.is_partition_column(key));
         let keys = keys
             .filter_map(|key| schema.field(key))

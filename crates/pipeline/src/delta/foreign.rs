@@ -37,11 +37,11 @@ const ROOT: &str = "file:///";
 
 #[derive(Clone)]
 pub(super) struct Foreign {
-    engine: Arc<SourceEngine>,
+    pub(super) engine: Arc<SourceEngine>,
     snapshot: Arc<Snapshot>,
 }
 
-fn failed(error: KernelError) -> Error {
+pub(super) fn failed(error: KernelError) -> Error {
     let (code, message) = match error {
         KernelError::Backtraced { source, .. } => return failed(*source),
         KernelError::EmptyLog => (Code::TableNotFound, "no Delta table found"),
@@ -126,7 +126,7 @@ impl Foreign {
         self.snapshot.version()
     }
 
-    async fn with<T: Send + 'static>(
+    pub(super) async fn with<T: Send + 'static>(
         &self,
         work: impl FnOnce(Self) -> KernelResult<T> + Send + 'static,
     ) -> Result<T> {
@@ -143,7 +143,7 @@ impl Foreign {
             .await
     }
 
-    fn at(&self, version: u64) -> KernelResult<Arc<Snapshot>> {
+    pub(super) fn at(&self, version: u64) -> KernelResult<Arc<Snapshot>> {
         Snapshot::builder_for(self.root())
             .at_version(version)
             .build(self.engine.as_ref())
@@ -173,10 +173,7 @@ impl Foreign {
     }
 
     pub(super) async fn snapshot(&self, scan: Option<KeyScan>) -> Result<Rows> {
-        let (version, micros) = (
-            self.version().cast_signed(),
-            self.time_ms(self.version()).await?.saturating_mul(1000),
-        );
+        let (version, time_ms) = (self.version(), self.time_ms(self.version()).await?);
         let mut declared = self.snapshot.schema();
         let predicate = scan
             .as_ref()
@@ -188,26 +185,14 @@ impl Foreign {
         let builder = builder
             .with_schema(Arc::clone(&declared))
             .with_predicate(predicate);
-        let mut fields = arrow_schema(&declared)?.fields().to_vec();
-        let feed = [
-            (CHANGE_TYPE, DataType::Utf8),
-            (COMMIT_VERSION, DataType::Int64),
-            (COMMIT_TIMESTAMP, timestamp_utc()),
-        ];
-        fields.extend(feed.map(|(name, data_type)| Arc::new(Field::new(name, data_type, false))));
         let engine = Arc::clone(&self.engine);
-        produce(Schema::new(fields), &declared, move |send| {
+        produce(feed_schema(&declared)?, &declared, move |send| {
             for data in builder.build()?.execute(engine)? {
-                let (_, mut columns, rows) = data?.try_into_record_batch()?.into_parts();
-                columns.push(Arc::new(StringArray::from_iter_values(
-                    std::iter::repeat_n("insert", rows),
-                )));
-                columns.push(Arc::new(Int64Array::from_value(version, rows)));
-                columns.push(Arc::new(
-                    TimestampMicrosecondArray::from_value(micros, rows)
-                        .with_data_type(timestamp_utc()),
-                ));
-                send(&columns)?;
+                send(&as_inserts(
+                    data?.try_into_record_batch()?,
+                    version,
+                    time_ms,
+                ))?;
             }
             Ok(())
         })
@@ -254,7 +239,12 @@ impl Foreign {
                 changes => Ok((changes?, last)),
             }
         };
-        let (changes, last) = self.with(open).await?;
+        let (changes, last) = match self.with(open).await {
+            Err(error) if error.code() == Code::NotRecorded => {
+                return Box::pin(self.appended(first, last)).await?.ok_or(error);
+            }
+            opened => opened?,
+        };
         let declared = changes.schema().clone();
         let engine = Arc::clone(&self.engine);
         let rows = produce(arrow_schema(&declared)?, &declared, move |send| {
@@ -265,6 +255,32 @@ impl Foreign {
         })?;
         Ok((rows, last))
     }
+}
+
+/// A table's columns, followed by those of a change feed.
+pub(super) fn feed_schema(declared: &StructType) -> Result<Schema> {
+    let mut fields = arrow_schema(declared)?.fields().to_vec();
+    let feed = [
+        (CHANGE_TYPE, DataType::Utf8),
+        (COMMIT_VERSION, DataType::Int64),
+        (COMMIT_TIMESTAMP, timestamp_utc()),
+    ];
+    fields.extend(feed.map(|(name, data_type)| Arc::new(Field::new(name, data_type, false))));
+    Ok(Schema::new(fields))
+}
+
+/// The columns of [`feed_schema`] for rows that a version inserted.
+pub(super) fn as_inserts(rows: RecordBatch, version: u64, time_ms: i64) -> Vec<ArrayRef> {
+    let (_, mut columns, count) = rows.into_parts();
+    let types = StringArray::from_iter_values(std::iter::repeat_n("insert", count));
+    let times = TimestampMicrosecondArray::from_value(time_ms.saturating_mul(1000), count);
+    columns.push(Arc::new(types));
+    columns.push(Arc::new(Int64Array::from_value(
+        version.cast_signed(),
+        count,
+    )));
+    columns.push(Arc::new(times.with_data_type(timestamp_utc())));
+    columns
 }
 
 /// Lets the scan skip files by their statistics.
@@ -293,7 +309,7 @@ fn arrow_schema(schema: &StructType) -> Result<Schema> {
 }
 
 /// Runs a blocking scan on its own thread, with backpressure. `declared` has the Delta types of its first columns.
-fn produce<F>(scanned: Schema, declared: &StructType, scan: F) -> Result<Rows>
+pub(super) fn produce<F>(scanned: Schema, declared: &StructType, scan: F) -> Result<Rows>
 where
     F: FnOnce(&dyn Fn(&[ArrayRef]) -> KernelResult<()>) -> KernelResult<()> + Send + 'static,
 {

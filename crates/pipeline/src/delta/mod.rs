@@ -1,5 +1,6 @@
 //! A Delta table as a source: first its snapshot, then its change feed, each version once.
 
+mod appended;
 mod column_ids;
 mod columns;
 mod duplicates;

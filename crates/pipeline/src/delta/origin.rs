@@ -118,27 +118,29 @@ impl Origin {
     /// Like [`Self::changes`], but versions that update or delete rows contribute none.
     pub(super) async fn appends(&self, versions: RangeInclusive<u64>) -> Result<(Rows, u64)> {
         let (first, last) = versions.into_inner();
-        let (is_skipped, mut end) = (self.removes_rows(first).await?, first);
-        while end < last && self.removes_rows(end + 1).await? == is_skipped {
+        let ((is_skipped, _), mut end) = (self.classify(first).await?, first);
+        while end < last && self.classify(end + 1).await? == (is_skipped, false) {
             end += 1;
         }
-        let (rows, end) = self.changes(first..=end).await?;
         match is_skipped {
-            true => Ok((Rows::empty(Arc::clone(rows.schema())), end)),
-            false => Ok((rows, end)),
+            true => Ok((
+                Rows::empty(Arc::clone(self.snapshot().await?.schema())),
+                end,
+            )),
+            false => self.changes(first..=end).await,
         }
     }
 
-    /// A missing commit is reported by the feed.
-    async fn removes_rows(&self, version: u64) -> Result<bool> {
+    /// Whether a version removes rows, and whether it sets metadata. A missing commit is reported by the feed.
+    async fn classify(&self, version: u64) -> Result<(bool, bool)> {
         let commit = match &self.table {
             Table::Own(own) => own.log.read_slot(TableVersion(version)).await?,
             Table::Foreign(foreign) => foreign.commit(version).await?,
         };
-        let name = names::commit(TableVersion(version));
-        let actions = parse_commit(&name, &commit.unwrap_or_default())?;
+        let commit = commit.unwrap_or_default();
+        let actions = parse_commit(&names::commit(TableVersion(version)), &commit)?;
         let removes = |action: &Action| matches!(action, Action::Remove(own) if own.data_change);
-        Ok(actions.iter().any(removes))
+        Ok((actions.iter().any(removes), sets_metadata(&commit)))
     }
 
     /// What a version after the first did to the columns.

@@ -8,12 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use arrow::datatypes::{DataType, Field, Schema};
 use tidegate_change::Result;
 use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::types::widens_to;
 
 use super::target::{Events, Target, event_name};
-use crate::error::from_arrow;
+use crate::error::{from_arrow, invalid};
 use crate::script::settings::MIXED_FLOWS;
 use crate::session::{Namespace, Session};
 use crate::syntax::statement::{Choice, FlowKind, Statement};
+use crate::syntax::types::sql_name;
 use crate::syntax::{Fragment, quote_name};
 
 const IS_DELETE: &str = "_flow_deletes";
@@ -55,6 +57,26 @@ pub(super) fn is_mixed(session: &Session, table: &str, stored: Option<&ResolvedS
     }
 }
 
+/// Converted to another type, a sequence could change its order.
+fn check_sequence_type(target: &Target, name: &str, own: &DataType) -> Result<()> {
+    let Some(stored) = target
+        .stored
+        .as_ref()
+        .and_then(|spec| spec.find_column(name))
+    else {
+        return Ok(());
+    };
+    let stored = stored.column.data_type()?;
+    if stored == *own || (stored.is_integer() && own.is_integer()) || widens_to(own, &stored) {
+        return Ok(());
+    }
+    let (table, expected, found) = (&target.name, sql_name(&stored)?, sql_name(own)?);
+    Err(invalid(format!(
+        "SEQUENCE BY: expected {expected}, as in the other flows into {table}, found {found}"
+    ))
+    .with_hint("convert it with CAST"))
+}
+
 impl Events {
     pub(super) fn in_common_form(mut self, target: &Target) -> Result<Self> {
         let unstored = self.unstored()?;
@@ -82,14 +104,16 @@ impl Events {
         for (number, column) in (1..).zip(&sequence) {
             let field = self.columns.field_with_name(column).map_err(from_arrow)?;
             let name = format!("{SEQUENCE}{number}");
+            check_sequence_type(target, &name, field.data_type())?;
             computed.push((name, field.data_type().clone(), quote_name(column)));
         }
         let clauses = &mut self.clauses;
         clauses.sequence = Some(computed.iter().map(|own| own.0.clone()).collect());
-        for (name, condition) in [
-            (IS_DELETE, &mut clauses.deletes),
-            (IS_TRUNCATE, &mut clauses.truncates),
-        ] {
+        let mut conditions = vec![(IS_DELETE, &mut clauses.deletes)];
+        if clauses.scd_type.unwrap_or(1) == 1 {
+            conditions.push((IS_TRUNCATE, &mut clauses.truncates));
+        }
+        for (name, condition) in conditions {
             let value = match condition.replace(Fragment::of(name)?) {
                 Some(own) => format!("({}) IS TRUE", own.to_renamed_sql(event_name)),
                 None => "false".to_owned(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use futures::FutureExt;
 use serde_json::{Value, json};
+use tidegate_apply::STATISTICS_COLUMNS;
 use tidegate_change::{BatchResult, Code, Digest, Error, Result};
 use tidegate_pipeline::{Host, PipelineSpec};
 
@@ -20,6 +21,9 @@ use crate::session::View;
 use crate::sources::FEED_COLUMNS;
 use crate::syntax::Fragment;
 use crate::syntax::statement::{Flow, FlowKind};
+
+/// The most columns of `DISTINCT` whose bounds are recorded in the log for each file.
+const STATISTICS_MAX: usize = 32;
 
 /// How a flow's query can run.
 pub(super) enum Plan {
@@ -201,9 +205,7 @@ async fn find_stream(
             }
             checked => checked?,
         };
-        let events = Events::of(target, flow, &*planner.result_schema(&plan)?)?;
-        events.fields(target, flow)?;
-        check_sequence(&mut planner, &plan, &shape, flow)?;
+        let events = events_of(&mut planner, &plan, &shape, target, flow)?;
         let is_plain = planner.used_views.is_empty()
             && planner.streams.tested.is_empty()
             && events.query.to_sql() == flow.query.to_sql()
@@ -233,21 +235,46 @@ async fn find_stream(
     .with_hint("use ONCE for constant rows"))
 }
 
-/// A join of streams can deliver an event twice, which must then have the same sequence.
-fn check_sequence(
+/// The events of a query that runs batch by batch, if the flow's clauses suit its shape.
+fn events_of(
     planner: &mut Planner<'_>,
     plan: &LogicalPlan,
     shape: &Shape,
+    target: &Target,
     flow: &Flow,
-) -> Result<()> {
+) -> Result<Events> {
+    let columns = planner.result_schema(plan)?;
+    let mut events = Events::of(target, flow, &columns)?;
+    events.fields(target, flow)?;
     let sequence = flow.clauses.sequence.as_deref().unwrap_or_default();
-    if !shape.joins_streams() || planner.are_repeatable(plan, sequence)? {
-        return Ok(());
+    // A join of streams can deliver an event twice, which must then have the same sequence.
+    if shape.joins_streams() && !planner.are_repeatable(plan, sequence)? {
+        return Err(
+            unsupported("a sequence that reads the clock in a join of streams")
+                .with_hint("compute it in one of the streaming tables that are joined"),
+        );
     }
-    Err(
-        unsupported("a sequence that reads the clock in a join of streams")
-            .with_hint("compute it in one of the streaming tables that are joined"),
-    )
+    if let Some(identity) = &shape.identity {
+        let names: Vec<_> = identity
+            .iter()
+            .map(|own| columns.field(*own).name().as_str())
+            .collect();
+        // Duplicates in different batches then tie, and AUTO CDC keeps one of them.
+        let is_compared = |name: &String| names.iter().any(|own| own.eq_ignore_ascii_case(name));
+        if !flow.clauses.keys.iter().chain(sequence).all(is_compared) {
+            return Err(unsupported(
+                "AUTO CDC of a stream that is deduplicated without its KEYS and sequence",
+            )
+            .with_hint("deduplicate it into a streaming table, and stream that"));
+        }
+        if matches!(flow.kind, FlowKind::Append) {
+            let bounded = names[..names.len().min(STATISTICS_MAX)].join(",");
+            events
+                .properties
+                .insert(STATISTICS_COLUMNS.to_owned(), bounded);
+        }
+    }
+    Ok(events)
 }
 
 /// Whether a query is `SELECT * FROM relation`.

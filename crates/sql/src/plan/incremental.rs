@@ -33,7 +33,7 @@ pub(crate) enum Destination {
 /// How a query combines its streams, which are numbered as they were opened.
 #[derive(Debug, Default)]
 pub(crate) struct Shape {
-    /// The positions of the columns that identify a row, if the query deduplicates into a table.
+    /// The positions of the columns that identify a row, if the query deduplicates by them.
     pub(crate) identity: Option<Vec<usize>>,
     /// The pairs of streams on the two sides of a join.
     joined: Vec<[usize; 2]>,
@@ -106,7 +106,8 @@ impl Streams {
             ([], _) => {}
             (all, Destination::Changes) if all.iter().all(is_plain) => {}
             // The batches of several streams would search the table concurrently, and miss each other's rows.
-            ([_], Destination::Table(_)) if read.len() == 1 => {
+            ([_], Destination::Table(_)) if read.len() > 1 => return Err(across_rows()),
+            ([_], Destination::Table(_) | Destination::Changes) => {
                 shape.identity = Some(self.identity(plan).ok_or_else(across_rows)?);
             }
             _ => return Err(across_rows()),
