@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidegate_change::spec::{ResolvedSpec, TableSpec};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::actions::{Action, DomainMetadata, Metadata, SPEC_DOMAIN};
-use tidegate_delta::{TableDefinition, TableSnapshot};
+use tidegate_delta::{TableDefinition, TableSnapshot, properties};
 
 use super::attempt::OpenTry;
 use super::references::OWN_DOMAINS;
@@ -90,9 +90,11 @@ fn check_replaceable(table: &TableState, head: &TableSnapshot, spec: &TableSpec)
 }
 
 fn replace(head: &TableSnapshot, spec: &ResolvedSpec, now_ms: i64) -> Result<Base> {
-    // Only the protocol and the ids of mapped columns carry over, because neither may go back.
+    // Only the protocol and the column ids carry over, because neither may go back.
     let mut configuration = head.metadata.configuration.clone();
-    configuration.retain(|name, _| name.starts_with("delta.columnMapping."));
+    configuration.retain(|name, _| {
+        name.starts_with("delta.columnMapping.") || name == properties::MAX_FIELD_ID
+    });
     let without_columns = TableSnapshot::first(&[
         Action::Protocol(head.protocol.clone()),
         Action::Metadata(Metadata {
