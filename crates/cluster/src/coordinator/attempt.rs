@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidegate_change::mutants::{Mutant, is_on};
-use tidegate_change::{Code, Error, Result, TableVersion};
-use tidegate_delta::DeltaLog;
+use tidegate_change::{Code, Error, Kind, Result, TableVersion};
 use tidegate_delta::actions::Action;
+use tidegate_delta::{DeltaLog, TableSnapshot};
 
 use super::Coordinator;
 use super::draft::{CommitDraft, Draft};
@@ -68,6 +68,44 @@ impl OpenTry<'_> {
 }
 
 impl Coordinator {
+    /// Repeats a try under the table's lock while it conflicts, or returns None because another commit was first.
+    pub(super) async fn retry_locked<T, F>(
+        &self,
+        id: &TableId,
+        name: &str,
+        one_try: impl Fn() -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<Option<T>>>,
+    {
+        let lock = self.locks.of(id);
+        let _working = lock.lock().await;
+        for _ in 0..TRIES_MAX {
+            match Box::pin(one_try()).await {
+                Ok(Some(done)) => return Ok(done),
+                Ok(None) => {}
+                Err(error) if error.kind() == Kind::Conflict => {}
+                Err(error) if self.may_go_on(id, &error).await => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(contended(name))
+    }
+
+    /// An active table and its latest version, including the commits of other writers.
+    pub(super) async fn writable_head(
+        &self,
+        id: &TableId,
+        name: &str,
+    ) -> Result<(Arc<TableState>, Arc<TableSnapshot>)> {
+        self.resolve(id).await?;
+        let status = self.table(id).await?.require_active();
+        status.map_err(|refusal| refusal.into_error(name))?;
+        let table = self.follow_log(id).await?;
+        let snapshot = self.head_snapshot(id, &table).await?;
+        Ok((table, snapshot))
+    }
+
     /// Opens an attempt that belongs to no batch; returns its index.
     pub(super) async fn open_plain(
         &self,

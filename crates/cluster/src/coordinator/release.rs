@@ -1,9 +1,9 @@
 //! A table out of quarantine, once its reason is gone (commit protocol 2.5, K21).
 
-use tidegate_change::{Kind, Result, TableVersion};
+use futures::TryFutureExt;
+use tidegate_change::{Result, TableVersion};
 
 use super::Coordinator;
-use super::attempt::{TRIES_MAX, contended};
 use crate::metadata::{Entry, Refusal, Release, State, TableId, TableStatus};
 
 impl Coordinator {
@@ -17,17 +17,8 @@ impl Coordinator {
     /// `TABLE_NOT_FOUND`; the reason, when it is still there; what the store says.
     pub async fn release(&self, name: &str) -> Result<TableVersion> {
         let (id, _) = self.table_named(name).await?;
-        let lock = self.locks.of(&id);
-        let _working = lock.lock().await;
-        for _ in 0..TRIES_MAX {
-            match self.try_release(&id, name).await {
-                Ok(version) => return Ok(version),
-                Err(error) if error.kind() == Kind::Conflict => {}
-                Err(error) if self.may_go_on(&id, &error).await => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Err(contended(name))
+        let one_try = || self.try_release(&id, name).map_ok(Some);
+        self.retry_locked(&id, name, one_try).await
     }
 
     async fn try_release(&self, id: &TableId, name: &str) -> Result<TableVersion> {

@@ -9,7 +9,7 @@ use tidegate_delta::TableSnapshot;
 use super::Coordinator;
 use super::attempt::OpenTry;
 use super::submit::{Submitted, resolved_spec};
-use crate::metadata::{CommitKind, TableId, TableState};
+use crate::metadata::{TableId, TableState};
 
 impl Submitted<'_> {
     /// The warnings of the batch's result.
@@ -61,32 +61,22 @@ impl Coordinator {
         reshape: &Reshape,
         warnings: &mut Vec<Warning>,
     ) -> Result<Option<TableVersion>> {
-        let log = self.log(table)?;
-        let attempt = self.open_plain(id, table, CommitKind::Schema).await?;
-        let open = OpenTry {
-            id,
-            table,
-            log: &log,
-            attempt,
-        };
-        let work = ReshapeWork {
-            root: log.root().clone(),
-            attempt: self.attempt_id(attempt),
-            now_ms: self.parts.clock.now_ms(),
-            limits: self.options.limits.clone(),
-            indexes: self.indexes.clone(),
-        };
-        let commit = async {
+        let root = self.log(table)?.root().clone();
+        let write = move |attempt| async move {
+            let work = ReshapeWork {
+                root,
+                attempt,
+                now_ms: self.parts.clock.now_ms(),
+                limits: self.options.limits.clone(),
+                indexes: self.indexes.clone(),
+            };
             let (mut actions, own) = Box::pin(reshape.run(&work)).await?;
             warnings.extend(own.into_vec());
             let time_ms = self.commit_time(table);
             actions.extend(super::warnings::of_batch(snapshot, warnings, &[], time_ms)?);
-            let what = (CommitKind::Schema, "ALTER TABLE");
-            self.try_plain(&open, what, actions).await
+            Ok(actions)
         };
-        match commit.await {
-            Ok(Some(version)) => Ok(Some(version)),
-            tried => open.ended(tried, self.give_up(&open).await),
-        }
+        self.commit_schema_with(id, table, "ALTER TABLE", write)
+            .await
     }
 }

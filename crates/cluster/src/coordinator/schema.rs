@@ -1,14 +1,16 @@
 //! Create, alter and drop: commits of kind `Schema`, and the catalog.
 
+use std::future::ready;
+
 use futures::TryStreamExt;
 use object_store::ObjectStore;
 use tidegate_apply::{Reshape, keep_record_identity};
 use tidegate_change::spec::{ResolvedSpec, TableSpec, alter};
-use tidegate_change::{Code, Error, Kind, Result, TableVersion};
+use tidegate_change::{AttemptId, Code, Error, Result, TableVersion};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{DeltaLog, TableDefinition, names};
 
-use super::attempt::{OpenTry, TRIES_MAX, contended};
+use super::attempt::OpenTry;
 use super::catch_up::is_replaced;
 use super::hold::Hold;
 use super::right::LOSSES_MAX;
@@ -141,18 +143,8 @@ impl Coordinator {
     pub async fn alter(&self, name: &str, spec: TableSpec) -> Result<TableVersion> {
         spec.validate()?;
         let (id, _) = self.table_named(name).await?;
-        let lock = self.locks.of(&id);
-        let _working = lock.lock().await;
-        for _ in 0..TRIES_MAX {
-            match self.try_alter(&id, name, &spec).await {
-                Ok(Some(version)) => return Ok(version),
-                Ok(None) => {}
-                Err(error) if error.kind() == Kind::Conflict => {}
-                Err(error) if self.may_go_on(&id, &error).await => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Err(contended(name))
+        self.retry_locked(&id, name, || self.try_alter(&id, name, &spec))
+            .await
     }
 
     async fn try_alter(
@@ -161,18 +153,7 @@ impl Coordinator {
         name: &str,
         spec: &TableSpec,
     ) -> Result<Option<TableVersion>> {
-        self.resolve(id).await?;
-        let table = self.table(id).await?;
-        table
-            .require_active()
-            .map_err(|refusal| refusal.into_error(name))?;
-        let table = self.follow_log(id).await?;
-        let head = table
-            .head
-            .ok_or_else(|| Refusal::TableUnknown.into_error(name))?;
-        let digest = table.head_digest;
-        let log = self.log(&table)?;
-        let snapshot = self.snapshots.at(id, &log, (head, digest)).await?;
+        let (table, snapshot) = self.writable_head(id, name).await?;
         let stored = resolved_spec(name, &snapshot)?;
         let resolved = alter::alter(&stored, spec.clone())?;
         if let Some(reshape) = Reshape::between(&snapshot, &stored, &resolved)? {
@@ -182,7 +163,7 @@ impl Coordinator {
         let mut actions = TableDefinition::evolve(&resolved, &snapshot)?.changes_from(&snapshot);
         actions.extend(keep_record_identity(&snapshot, &stored, &resolved)?);
         if actions.is_empty() {
-            return Ok(Some(head));
+            return Ok(Some(snapshot.version));
         }
         self.commit_schema(id, &table, "ALTER TABLE", actions).await
     }
@@ -290,6 +271,18 @@ impl Coordinator {
         operation: &'static str,
         actions: Vec<Action>,
     ) -> Result<Option<TableVersion>> {
+        self.commit_schema_with(id, table, operation, |_| ready(Ok(actions)))
+            .await
+    }
+
+    /// Like [`Self::commit_schema`], for actions that name files, which `write` creates under the attempt.
+    pub(super) async fn commit_schema_with<F: Future<Output = Result<Vec<Action>>>>(
+        &self,
+        id: &TableId,
+        table: &TableState,
+        operation: &'static str,
+        write: impl FnOnce(AttemptId) -> F,
+    ) -> Result<Option<TableVersion>> {
         let log = self.log(table)?;
         let attempt = self.open_plain(id, table, CommitKind::Schema).await?;
         let open = OpenTry {
@@ -298,9 +291,13 @@ impl Coordinator {
             log: &log,
             attempt,
         };
-        let tried = self
-            .try_plain(&open, (CommitKind::Schema, operation), actions)
-            .await;
+        let tried = match write(self.attempt_id(attempt)).await {
+            Ok(actions) => {
+                self.try_plain(&open, (CommitKind::Schema, operation), actions)
+                    .await
+            }
+            Err(error) => Err(error),
+        };
         match tried {
             Ok(Some(version)) => Ok(Some(version)),
             tried => open.ended(tried, self.give_up(&open).await),
@@ -333,7 +330,7 @@ async fn require_empty(table: &str, location: &str, log: &DeltaLog) -> Result<()
     let objects = root.store().list(Some(root.path()));
     let others = objects.try_filter(|object| {
         let is_staged = object.location.prefix_matches(&staged);
-        std::future::ready(!is_staged)
+        ready(!is_staged)
     });
     let first = std::pin::pin!(others).try_next().await;
     let first = first.map_err(|e| {

@@ -1,12 +1,11 @@
 //! A table's lasting warnings. They are stored in its log, so they commit with the batch that caused them.
 
-use tidegate_change::{Kind, LastingWarning, LastingWarnings, Result, TableVersion, Warning};
+use tidegate_change::{LastingWarning, LastingWarnings, Result, TableVersion, Warning};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
 
 use super::Coordinator;
-use super::attempt::{TRIES_MAX, contended};
-use crate::metadata::{Refusal, TableId};
+use crate::metadata::TableId;
 
 /// The action that adds a batch's warnings to the table's, and withdraws any that its actions resolve.
 pub(super) fn of_batch(
@@ -68,18 +67,8 @@ impl Coordinator {
         edit: impl Fn(&mut LastingWarnings) -> T,
     ) -> Result<(TableVersion, T)> {
         let (id, _) = self.table_named(name).await?;
-        let lock = self.locks.of(&id);
-        let _working = lock.lock().await;
-        for _ in 0..TRIES_MAX {
-            match Box::pin(self.try_edit_warnings(&id, name, operation, &edit)).await {
-                Ok(Some(done)) => return Ok(done),
-                Ok(None) => {}
-                Err(error) if error.kind() == Kind::Conflict => {}
-                Err(error) if self.may_go_on(&id, &error).await => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Err(contended(name))
+        let one_try = || self.try_edit_warnings(&id, name, operation, &edit);
+        self.retry_locked(&id, name, one_try).await
     }
 
     /// Returns none if another commit was first.
@@ -90,19 +79,12 @@ impl Coordinator {
         operation: &'static str,
         edit: &impl Fn(&mut LastingWarnings) -> T,
     ) -> Result<Option<(TableVersion, T)>> {
-        self.resolve(id).await?;
-        let status = self.table(id).await?.require_active();
-        status.map_err(|refusal| refusal.into_error(name))?;
-        let table = self.follow_log(id).await?;
-        let head = table
-            .head
-            .ok_or_else(|| Refusal::TableUnknown.into_error(name))?;
-        let snapshot = self.head_snapshot(id, &table).await?;
+        let (table, snapshot) = self.writable_head(id, name).await?;
         let before: LastingWarnings = snapshot.domain(LastingWarnings::DOMAIN)?;
         let mut after = before.clone();
         let outcome = edit(&mut after);
         if after == before {
-            return Ok(Some((head, outcome)));
+            return Ok(Some((snapshot.version, outcome)));
         }
         let actions = vec![store(&after)?];
         let version = self.commit_schema(id, &table, operation, actions).await?;
