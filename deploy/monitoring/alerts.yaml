@@ -148,6 +148,17 @@ groups:
           summary: "{{ $labels.table }} is more than 10 minutes behind its source."
           description: Check whether the pipeline is paused, whether batches wait for memory, and which batch phase is slow.
 
+      - alert: TidegateWalRetained
+        expr: >-
+          max by (job, pipeline) (max_over_time(tidegate_pipeline_retained_wal_bytes[1m])) > 10e9
+          or max by (job, pipeline) (max_over_time(tidegate_pipeline_retained_wal_bytes[1m]))
+          > min by (job, pipeline) (min_over_time(tidegate_pipeline_safe_wal_bytes[1m]))
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "The replication slot of {{ $labels.pipeline }} retains more than 10 GB of WAL, or over half of its limit."
+          description: Resume, fix or drop the pipeline, and check the database for a long transaction.
+
       - alert: TidegateCompactionBacklog
         expr: max by (job, table) (tidegate_compaction_backlog_files) > 200
         for: 30m

@@ -40,7 +40,7 @@ pub use host::{Host, TransformInput, Transformer};
 pub use local::{local_definition, local_events, local_pipelines};
 pub use manage::{create, create_caught_up, names, remove};
 pub use node::install;
-pub use postgres::RECOPY;
+pub use postgres::{Database, Export, RECOPY};
 pub use report::{Failure, Report, TableReport};
 pub use run::{Event, Observer, RunOptions, run, run_once};
 pub use seek::seek;

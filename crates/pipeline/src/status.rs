@@ -2,6 +2,7 @@
 
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineHistory, PipelineRecord, State};
+use tidegate_postgres::Retention;
 use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
 use tidegate_rpc::warning::convert_warnings;
@@ -74,6 +75,11 @@ impl<'a> Status<'a> {
             record: Some(record),
             ..status
         })
+    }
+
+    /// What its replication slot retains, as last measured.
+    pub(crate) fn retention(&self) -> Option<Retention> {
+        self.checkpoint.postgres.retention
     }
 
     /// The status without partitions.

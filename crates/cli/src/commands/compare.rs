@@ -166,7 +166,7 @@ async fn read(scratch: &Embedded, spec: &TableSpec) -> Result<Rows> {
 }
 
 /// Selects the rows that the source should still have.
-fn live_filter(resolved: &ResolvedSpec) -> Result<Option<String>> {
+pub(super) fn live_filter(resolved: &ResolvedSpec) -> Result<Option<String>> {
     if resolved.spec.is_soft_delete() {
         return Ok(Some("NOT is_deleted".to_owned()));
     }

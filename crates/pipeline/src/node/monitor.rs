@@ -103,6 +103,8 @@ fn view(status: &Status<'_>, now_ms: i64) -> PipelineView {
         error_since_ms: pipeline.error_since.as_ref().map(timestamp_ms),
         paused_by: pipeline.paused_by,
         paused_ms: pipeline.paused_at.as_ref().map(timestamp_ms),
+        retained_wal_bytes: status.retention().map(|own| own.retained_bytes),
+        safe_wal_bytes: status.retention().and_then(|own| own.safe_bytes),
         warnings: convert_warnings(pipeline.warnings),
         tables: pipeline.tables.into_iter().map(table).collect(),
     }

@@ -162,8 +162,9 @@ impl Driver<'_> {
                 self.forget(table);
                 return Ok(None);
             };
-            changes.look_up(&mut self.connection, source).await?;
-            complete = Some(mark(&mut self.connection).await?);
+            let has_all = changes.look_up(&mut self.connection, source).await?;
+            let read = *complete.insert(mark(&mut self.connection).await?);
+            self.goal = if has_all { self.goal } else { read };
         }
         if changes.needs_rows() {
             Box::pin(self.offer_rows(table, &mut changes)).await?;
@@ -237,8 +238,8 @@ impl Driver<'_> {
             mirror.copy.take_if(|_| chunk.is_last);
         }
         mirror.advance(share.next.unwrap_or_default());
-        let (is_copied, complete) = (mirror.copy.is_none(), mirror.complete);
-        if is_copied {
+        let (is_copied, next, complete) = (mirror.copy.is_none(), mirror.next, mirror.complete);
+        if is_copied && Some(next) >= self.session.checkpoint.postgres.position {
             self.session.succeed(table);
         }
         if let Some(news) = news {

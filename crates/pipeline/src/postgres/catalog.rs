@@ -1,6 +1,6 @@
 //! Follows the database's catalog: tables that appear, change or disappear.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use tidegate_change::{Result, Warning};
 use tidegate_postgres::{Table, Verdict, compare, is_new_partition, mark, table_warnings};
@@ -39,24 +39,31 @@ impl Driver<'_> {
     }
 
     fn route(&mut self, tables: &[Table]) {
-        let (mut sources, mut shared) = (BTreeMap::new(), BTreeSet::new());
+        let names = tables.iter().map(|table| table.shape.source());
+        self.session.forget_sources_except(&names.collect());
+        let mut routes: BTreeMap<String, Vec<&Table>> = BTreeMap::new();
         for source in tables {
             for table in self.session.route(&source.shape.source()) {
-                if sources.insert(table.clone(), source.clone()).is_some() {
-                    shared.insert(table);
+                routes.entry(table).or_default().push(source);
+            }
+        }
+        self.sources.clear();
+        for table in self.session.tables() {
+            match routes.get(&table).map(Vec::as_slice) {
+                Some([source]) => drop(self.sources.insert(table, (*source).clone())),
+                Some([first, second, ..]) if self.session.is_due(&table) => {
+                    let (first, second) = (first.shape.source(), second.shape.source());
+                    let error = invalid(format!("{first} and {second} both map to this name")).with_hint(
+                        "add {schema} to `name`, or give each its own entry and narrow the pattern, as in public.[a-z]*",
+                    );
+                    self.forget(&table);
+                    self.session.fail(&table, &error);
                 }
+                // Without a source, nothing is left that could fail.
+                None if !self.mirrors().contains_key(&table) => self.session.succeed(&table),
+                _ => {}
             }
         }
-        for table in shared {
-            sources.remove(&table);
-            self.forget(&table);
-            if self.session.is_due(&table) {
-                let error = invalid("several source tables map to this name")
-                    .with_hint("add {schema} and {table} to `name`");
-                self.session.fail(&table, &error);
-            }
-        }
-        self.sources = sources;
     }
 
     async fn follow(&mut self, table: &str, source: Table) -> Result<()> {
@@ -68,6 +75,9 @@ impl Driver<'_> {
             if !is_new_partition(&mut self.connection, partition).await? {
                 verdict = Verdict::Recopy("a partition with rows was attached".to_owned());
             }
+        }
+        if mirror.selection != self.session.selection_of(table) {
+            verdict = Verdict::Recopy("the pipeline file selects other columns".to_owned());
         }
         match verdict {
             Verdict::Same => {}
@@ -106,7 +116,7 @@ impl Driver<'_> {
         if mirror.modifications.take_if(is_exceeded).is_some() {
             let message = format!(
                 "rows of the source were updated or deleted, which is not mirrored without a replica identity; {}",
-                source.identity_fix()
+                source.identity_fix
             );
             let warning = Warning::new("CHANGES_NOT_MIRRORED", message);
             self.session.warn(Some(table), warning).await?;

@@ -245,7 +245,7 @@ impl Driver<'_> {
         let is_new = self.copies.waiting.remove(table).is_some();
         let mut is_exact = false;
         if is_new {
-            let (spec, replaces) = target::prepare(self.session, table, &source.shape).await?;
+            let (spec, replaces) = target::prepare(self.session, table, &source).await?;
             for warning in table_warnings(&source) {
                 self.session.warn(Some(table), warning).await?;
             }
@@ -304,6 +304,7 @@ impl Driver<'_> {
             shape: source.shape.clone(),
             former: None,
             epoch: self.next_version(table),
+            selection: self.session.selection_of(table),
             next: start,
             copy: Some(CopyProgress {
                 start,

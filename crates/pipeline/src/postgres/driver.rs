@@ -20,6 +20,11 @@ use crate::spec::PostgresSpec;
 
 /// How often the catalog is read, and an idle position is confirmed.
 const CATALOG_INTERVAL: Duration = Duration::from_secs(5);
+/// With many tables, the interval is this many times as long as the reading, up to a limit.
+const CATALOG_REST_FACTOR: u32 = 30;
+const CATALOG_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// A busy database is always a little ahead of the stream. More than this is shown as lag.
+const BACKLOG_BYTES_MIN: u64 = 16 << 20;
 /// A failing table that is this far behind gives up its position, so that the database's disk does not fill.
 const HELD_BYTES_MAX: u64 = 1 << 30;
 /// A retry makes the server decode the log again, so retries are spaced by a second for this many bytes.
@@ -150,7 +155,11 @@ impl<'a> Driver<'a> {
         let rewound = session.refresh().await?;
         let targets = session.tables();
         let mut mirrors = std::mem::take(&mut session.checkpoint.postgres.tables);
-        mirrors.retain(|name, _| targets.binary_search(name).is_ok() && !rewound.contains(name));
+        for (name, _) in mirrors.extract_if(.., |name, _| targets.binary_search(name).is_err()) {
+            let text = format!("table {name} is no longer selected, so it is no longer updated");
+            session.notify(Event::Notice(&text));
+        }
+        mirrors.retain(|name, _| !rewound.contains(name));
         for (name, mirror) in &mut mirrors {
             let stored = |position: String| Lsn(session.position(name, &position).unwrap_or(0));
             mirror.complete = mirror.complete.max(stored(mirror.complete_name()));
@@ -177,7 +186,8 @@ impl<'a> Driver<'a> {
             || self.catalog_due <= began;
         if reads_catalog {
             Box::pin(self.read_catalog()).await?;
-            self.catalog_due = began + CATALOG_INTERVAL;
+            let rest = self.session.host.elapsed().saturating_sub(began) * CATALOG_REST_FACTOR;
+            self.catalog_due = began + rest.clamp(CATALOG_INTERVAL, CATALOG_INTERVAL_MAX);
         }
         let capture = &mut self.session.checkpoint.postgres;
         capture.position = capture.position.max(Some(spool.end));
@@ -275,6 +285,7 @@ impl<'a> Driver<'a> {
         let (first_ms, last_ms) = spool.times_ms.unwrap_or((now_ms, now_ms));
         let retention = self.session.checkpoint.postgres.retention;
         let end = retention.unwrap_or_default().end.max(spool.end);
+        let has_backlog = spool.is_full || end.bytes_since(spool.end) > BACKLOG_BYTES_MIN;
         for table in self.session.tables() {
             let rows = self.sources.get(&table).map(|source| source.rows);
             let earlier = self.session.progress(&table).lag.since_ms;
@@ -291,7 +302,7 @@ impl<'a> Driver<'a> {
                     None,
                     earlier.or(Some(first_ms)),
                 ),
-                Some(own) if spool.is_full || own.next < own.complete => {
+                Some(own) if has_backlog || own.next < own.complete => {
                     (Some(end.bytes_since(own.next)), None, Some(last_ms))
                 }
                 _ => (None, Some(0), None),

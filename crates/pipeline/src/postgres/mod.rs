@@ -6,12 +6,13 @@
 //! - `driver` is the loop, and `batch` commits one spool together with the chunks that are ready.
 //! - `catalog` follows the source's tables and their DDL, and `target` alters the target tables.
 //! - `copies` starts and runs copies.
-//! - `state` is the progress in the checkpoint.
+//! - `state` is the progress in the checkpoint, and `export` reads tables for a comparison.
 
 mod batch;
 mod catalog;
 mod copies;
 mod driver;
+mod export;
 mod state;
 mod target;
 
@@ -21,6 +22,7 @@ use tidegate_postgres::{Connection, Preflight, Problem, Slot, Table, table_probl
 use tidegate_rpc::v1;
 
 pub(crate) use driver::run;
+pub use export::{Database, Export};
 pub(crate) use state::Capture;
 
 use crate::checkpoint::Checkpoint;

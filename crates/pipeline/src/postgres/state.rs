@@ -27,6 +27,9 @@ pub(super) struct Mirror {
     pub(super) former: Option<Former>,
     /// The table's version when its latest copy began. Its events outrank those of earlier copies.
     pub(super) epoch: i64,
+    /// The pipeline file's choice of columns at that time.
+    #[serde(default)]
+    pub(super) selection: u64,
     /// It has every transaction that committed before this.
     pub(super) next: Lsn,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,11 +1,11 @@
 //! Gives a target table the columns of its source.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_change::spec::{ColumnSpec, ResolvedSpec, ScdType, SchemaEvolution, SourceFormat};
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, types};
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
-use tidegate_postgres::{Shape, Table, json_value};
+use tidegate_postgres::{Identity, Shape, Table, json_value};
 
 use crate::session::Session;
 use crate::spec::invalid;
@@ -18,7 +18,7 @@ pub(super) fn is_plain(spec: &TableSpec) -> bool {
     spec.stored_as_scd_type == ScdType::One && !spec.is_soft_delete()
 }
 
-fn renamed<'a>(spec: &'a TableSpec, name: &'a str) -> &'a str {
+pub(super) fn renamed<'a>(spec: &'a TableSpec, name: &'a str) -> &'a str {
     spec.source.columns.get(name).map_or(name, String::as_str)
 }
 
@@ -42,20 +42,32 @@ fn columns_of(shape: &Shape, spec: &TableSpec) -> Result<Vec<ColumnSpec>> {
 pub(super) async fn prepare(
     session: &mut Session,
     table: &str,
-    shape: &Shape,
+    source: &Table,
 ) -> Result<(TableSpec, bool)> {
+    let shape = &source.shape;
     let (sink, keys) = (session.host.sink.clone(), shape.keys());
-    let mut is_replaced = false;
+    let mut replaced = None;
     if session.stored(table).is_some() {
         let stored = sink.resolved(table).await?;
         check_writer(session, &stored.spec)?;
-        is_replaced = !has_key_of(&stored, shape)?;
-        if is_replaced && !is_plain(&stored.spec) {
-            let message = "the source's key changed, and the table's history cannot follow that";
-            return Err(Error::new(Code::InvalidAlter, message)
-                .with_hint("give the table another `name` in the pipeline file, or drop it"));
-        }
-        if is_replaced {
+        replaced = fixed_change(&stored, shape)?;
+        if let Some(change) = &replaced {
+            if shape.identity == Identity::None && stored.spec.keys != shape.keys() {
+                let message = "the source no longer has a usable replica identity, so the table is not updated";
+                let hint = format!(
+                    "to mirror only its inserts, drop this table; otherwise {}",
+                    source.identity_fix
+                );
+                return Err(Error::new(Code::SourceNotReady, message).with_hint(hint));
+            }
+            if !is_plain(&stored.spec) {
+                let message = format!(
+                    "the source changed {change}, and the table's history cannot follow that"
+                );
+                return Err(Error::new(Code::InvalidAlter, message)
+                    .with_hint("give the table another `name` in the pipeline file, or drop it"));
+            }
+            check_evolution(&stored)?;
             Box::pin(sink.tables().drop_table(table, false)).await?;
             session.forget_table(table);
         }
@@ -70,10 +82,18 @@ pub(super) async fn prepare(
         .with_hint("add a primary key to the source table"));
     }
     reconcile(session, table, columns_of(shape, &spec)?).await?;
-    if is_replaced {
-        let message = "the source's key changed, so the table was dropped and created again; readers of its change feed must start over";
+    if let Some(change) = replaced {
+        let message = format!(
+            "the source changed {change}, so the table was dropped and created again; readers of its change feed must start over"
+        );
         let warning = Warning::new("TABLE_RECREATED", message);
         session.warn(Some(table), warning).await?;
+    }
+    if existed && spec.stored_as_scd_type == ScdType::Two {
+        let message = "the table is copied again, so changes that it had not received yet are merged and dated at the copy";
+        session
+            .warn(Some(table), Warning::new("HISTORY_GAP", message))
+            .await?;
     }
     Ok((spec, existed))
 }
@@ -96,16 +116,31 @@ fn check_writer(session: &Session, spec: &TableSpec) -> Result<()> {
         .with_hint("give it another `name` in the pipeline file, or drop the existing table"))
 }
 
-fn has_key_of(stored: &ResolvedSpec, shape: &Shape) -> Result<bool> {
+/// What the source changed that no alter can follow.
+fn fixed_change(stored: &ResolvedSpec, shape: &Shape) -> Result<Option<String>> {
     let (spec, keys) = (&stored.spec, shape.keys());
-    let columns = columns_of(shape, spec)?;
-    let mut known = columns.iter().filter(|own| spec.keys.contains(&own.name));
-    let has_type = |own: &ColumnSpec| {
-        let column = stored.column(&own.name);
-        column.is_none_or(|known| known.column.type_name == own.type_name)
-    };
-    let keys = keys.iter().map(|key| renamed(spec, key));
-    Ok(keys.eq(&spec.keys) && known.all(has_type))
+    if !keys.iter().map(|key| renamed(spec, key)).eq(&spec.keys) {
+        return Ok(Some("its key".to_owned()));
+    }
+    for column in columns_of(shape, spec)? {
+        let Some(known) = stored.column(&column.name) else {
+            continue;
+        };
+        let (name, from, to) = (&column.name, known.column.data_type()?, column.data_type()?);
+        let is_fixed = spec.keys.contains(name) || spec.partition_by.contains(name);
+        if (is_fixed && from != to) || (is_excluded(spec, name) && !types::widens_to(&from, &to)) {
+            return Ok(Some(format!("the type of column {name}")));
+        }
+    }
+    Ok(None)
+}
+
+/// Dropping such a column would end its exclusion, so it stays declared.
+fn is_excluded(spec: &TableSpec, name: &String) -> bool {
+    spec.except_column_list
+        .iter()
+        .flatten()
+        .any(|own| own == name)
 }
 
 /// Follows a change without a copy. Returns why it needs one after all.
@@ -153,7 +188,36 @@ fn check_evolution(stored: &ResolvedSpec) -> Result<()> {
 }
 
 /// Removes the columns that the source lacks or has with an incompatible type, then adds and widens the others.
-async fn reconcile(session: &Session, table: &str, columns: Vec<ColumnSpec>) -> Result<()> {
+async fn reconcile(session: &mut Session, table: &str, columns: Vec<ColumnSpec>) -> Result<()> {
+    check_names(&columns)?;
+    let selected = session.host.sink.resolved(table).await?.spec.column_list;
+    remove_columns(session, table, &columns).await?;
+    for column in declare_columns(session, table, columns, selected).await? {
+        let message = format!(
+            "it was widened, which enables the Delta reader feature typeWidening; delta-rs and Polars reject that. \
+             To copy the table again without it, run `tidegate table drop {table}`"
+        );
+        let warning = Warning::new("READER_FEATURE", message).in_column(column);
+        session.warn(Some(table), warning).await?;
+    }
+    Ok(())
+}
+
+fn check_names(columns: &[ColumnSpec]) -> Result<()> {
+    let mut seen = BTreeSet::new();
+    match columns
+        .iter()
+        .find(|own| !seen.insert(own.name.to_lowercase()))
+    {
+        None => Ok(()),
+        Some(ColumnSpec { name, .. }) => Err(invalid(format!(
+            "column {name} differs from another only in case"
+        ))
+        .with_hint("rename it under source.columns in the pipeline file")),
+    }
+}
+
+async fn remove_columns(session: &Session, table: &str, columns: &[ColumnSpec]) -> Result<()> {
     let sink = &session.host.sink;
     let stored = sink.resolved(table).await?;
     let mut spec = stored.spec.clone();
@@ -163,7 +227,9 @@ async fn reconcile(session: &Session, table: &str, columns: Vec<ColumnSpec>) -> 
             Some(own) => types::widens_to(&known.data_type()?, &own.data_type()?),
             None => {
                 let mut metadata = spec.source.metadata_columns.values();
-                name.contains(RETIRED) || metadata.any(|own| own == name)
+                name.contains(RETIRED)
+                    || is_excluded(&spec, name)
+                    || metadata.any(|own| own == name)
             }
         };
         if !is_kept && is_plain(&spec) {
@@ -183,8 +249,17 @@ async fn reconcile(session: &Session, table: &str, columns: Vec<ColumnSpec>) -> 
         check_evolution(&stored)?;
         Box::pin(sink.tables().alter_table(table, spec)).await?;
     }
-    // A column that returns with another type must return to `column_list` too.
-    let selected = stored.spec.column_list;
+    Ok(())
+}
+
+/// Returns the widened columns. One that comes back with another type returns to `column_list` if it was `selected`.
+async fn declare_columns(
+    session: &Session,
+    table: &str,
+    columns: Vec<ColumnSpec>,
+    selected: Option<Vec<String>>,
+) -> Result<Vec<String>> {
+    let (sink, mut widened) = (&session.host.sink, Vec::new());
     let stored = sink.resolved(table).await?;
     let mut declared: Vec<_> = stored
         .columns
@@ -201,7 +276,10 @@ async fn reconcile(session: &Session, table: &str, columns: Vec<ColumnSpec>) -> 
             list.push(column.name.clone());
         }
         match declared.iter_mut().find(|own| own.name == column.name) {
-            Some(own) => *own = column,
+            Some(own) => {
+                widened.extend((own.type_name != column.type_name).then(|| own.name.clone()));
+                *own = column;
+            }
             None => declared.push(column),
         }
     }
@@ -212,5 +290,5 @@ async fn reconcile(session: &Session, table: &str, columns: Vec<ColumnSpec>) -> 
     if spec != stored.spec {
         Box::pin(sink.tables().alter_table(table, spec)).await?;
     }
-    Ok(())
+    Ok(widened)
 }

@@ -71,6 +71,31 @@ impl Session {
             .collect()
     }
 
+    /// Forgets the source tables that no longer exist, unless one was the only source of an existing table.
+    pub(crate) fn forget_sources_except(&mut self, live: &BTreeSet<String>) {
+        let is_left = |table: &String| {
+            let progress = self.checkpoint.tables.get(table);
+            self.stored.contains_key(table)
+                && progress.is_some_and(|own| own.sources.is_disjoint(live))
+        };
+        let is_kept = |source: &String| {
+            live.contains(source) || self.routes.get(source).into_iter().flatten().any(is_left)
+        };
+        let kept = self.checkpoint.sources.iter().filter(|own| is_kept(own));
+        let kept: BTreeSet<_> = kept.cloned().collect();
+        if kept.len() < self.checkpoint.sources.len() {
+            self.checkpoint.sources = kept;
+            self.routes.clear();
+            self.targets.clear();
+            self.collisions.clear();
+            self.route_known_sources();
+        }
+    }
+
+    pub(crate) fn selection_of(&self, table: &str) -> u64 {
+        self.targets.get(table).map_or(0, Target::selection)
+    }
+
     pub(crate) fn transform_of(&self, table: &str) -> Option<&str> {
         self.targets.get(table)?.transform.as_deref()
     }

@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tidegate_change::spec::{SourceFormat, TableMode};
+use tidegate_change::spec::{OnTruncate, SourceFormat, TableMode};
 use tidegate_change::{Result, TableSpec, capture};
 use tidegate_postgres::Address;
 use tidegate_server::config::SecretPlace;
@@ -84,6 +84,16 @@ pub(super) fn check_table(spec: &TableSpec) -> Result<()> {
             spec.source.format != SourceFormat::Postgres,
             "source.format",
             "remove it",
+        ),
+        (
+            spec.truncate_policy() != OnTruncate::Apply,
+            "on_truncate",
+            "a mirror applies truncates; to keep removed rows, set stored_as_scd_type: 2 or delete_mode: soft",
+        ),
+        (
+            spec.max_delete_fraction.is_some(),
+            "max_delete_fraction",
+            "it applies only to snapshots",
         ),
         (
             !metadata.all(is_known),

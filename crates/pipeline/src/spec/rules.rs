@@ -182,6 +182,10 @@ impl PipelineSpec {
             return Err(invalid("tables: expected at least one entry"));
         }
         for rule in &self.rules {
+            if rule.fields.contains_key("poll") {
+                return Err(Error::new(Code::Unsupported, "tables: poll is not supported")
+                    .with_hint("mirror the table through logical replication, or load its exports with mode: snapshot"));
+            }
             if rule.transform.is_some()
                 && !matches!(self.format, SourceFormat::Flat | SourceFormat::Delta)
             {
@@ -233,6 +237,14 @@ impl Target {
     /// Identifies the settings, so that a table is altered only when the pipeline file changes.
     pub(crate) fn digest(&self) -> Digest {
         Digest::of(json!(self.fields).to_string().as_bytes())
+    }
+
+    /// Identifies the settings that choose and name the source's columns.
+    pub(crate) fn selection(&self) -> u64 {
+        let source = self.fields.get("source");
+        let [columns, metadata] = ["columns", "metadata_columns"].map(|name| source?.get(name));
+        let settings = json!([self.fields.get("column_list"), columns, metadata]);
+        xxhash_rust::xxh3::xxh3_64(settings.to_string().as_bytes())
     }
 
     /// Lets the table accept records that name different source tables.

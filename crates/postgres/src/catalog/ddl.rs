@@ -96,7 +96,7 @@ fn table_doubt(known: &Shape, live: &Shape) -> Option<String> {
     let mut files = known.files.iter();
     let reason = if known.oid != live.oid {
         "another table took its name"
-    } else if known.identity != live.identity {
+    } else if known.identity != live.identity || known.primary_key != live.primary_key {
         "its key or replica identity changed"
     } else if known.membership != live.membership {
         "it was removed from the publication"

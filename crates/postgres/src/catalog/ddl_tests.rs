@@ -75,7 +75,7 @@ fn a_lagging_stream_is_read_by_the_right_columns_or_not_at_all() {
 fn a_new_file_means_new_values_only_if_a_column_was_altered() {
     let known = table(Identity::Key(vec![1]));
     let mut live = known.clone();
-    live.shape.files.values_mut().for_each(|file| *file += 1);
+    live.shape.files.values_mut().for_each(|file| file.0 += 1);
     assert_eq!(compare(&known.shape, None, &live), Verdict::Same);
     live.shape.columns[1].version += 1;
     let reason = "column v may have been rewritten".to_owned();

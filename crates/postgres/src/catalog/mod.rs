@@ -24,6 +24,8 @@ pub struct Table {
     pub rows: u64,
     /// The updates and deletes that the server's statistics have counted.
     pub modifications: u64,
+    /// How to give it a usable replica identity, if it has none.
+    pub identity_fix: String,
     /// By column number: the value in rows that are older than the column. None if partitions have their own.
     pub(crate) missing: BTreeMap<i16, Option<String>>,
     /// Generated columns that the log lacks.
@@ -53,10 +55,11 @@ struct Description {
     is_partitioned: bool,
     last_number: i16,
     attributes: Vec<Attribute>,
-    files: BTreeMap<u32, u32>,
+    files: BTreeMap<u32, (u32, u64)>,
     identity: char,
     leaf_identities: String,
     key: Vec<i16>,
+    primary_key: Option<u32>,
     missing_in_partitions: Vec<String>,
     memberships: Vec<(String, u32)>,
     rows: u64,
@@ -66,11 +69,48 @@ struct Description {
 }
 
 impl Description {
+    fn has_full_identity(&self) -> bool {
+        self.identity == 'f' || self.leaf_identities.contains('f')
+    }
+
+    /// A generated column that the identity needs and the log lacks.
+    fn conflicting_column(&self) -> Option<&str> {
+        let needs_all = self.has_full_identity() && self.server_version >= 180_000;
+        let mut omitted = self.attributes.iter().filter(|own| own.is_omitted);
+        let found = omitted.find(|own| needs_all || self.key.contains(&own.column.number));
+        found.map(|own| own.column.name.as_str())
+    }
+
+    fn identity_fix(&self) -> String {
+        let set = |kind| {
+            format!(
+                "run: ALTER TABLE {} REPLICA IDENTITY {kind};",
+                self.access.table
+            )
+        };
+        match (
+            self.conflicting_column(),
+            self.key.is_empty(),
+            self.is_partitioned,
+        ) {
+            (Some(column), ..) => format!(
+                "it includes the generated column {column}; use a primary key without that column, and {}",
+                set("DEFAULT")
+            ),
+            (None, true, false) => format!("add a primary key, or {}", set("FULL")),
+            (None, false, false) => set("DEFAULT"),
+            (None, true, true) => {
+                "add a primary key, or set REPLICA IDENTITY FULL on every partition".into()
+            }
+            (None, false, true) => {
+                "set REPLICA IDENTITY DEFAULT on it and on every partition".into()
+            }
+        }
+    }
+
     /// Errs towards [`Identity::None`], because publishing updates without a usable identity makes them fail.
     fn identity(&self) -> Identity {
-        let mut omitted = self.attributes.iter().filter(|own| own.is_omitted);
-        let has_full = self.identity == 'f' || self.leaf_identities.contains('f');
-        if has_full && self.server_version >= 180_000 && omitted.clone().next().is_some() {
+        if self.conflicting_column().is_some() {
             return Identity::None;
         }
         let logs_key =
@@ -78,7 +118,6 @@ impl Description {
         if !self.key.is_empty()
             && self.identity != 'n'
             && self.leaf_identities.chars().all(logs_key)
-            && !omitted.any(|own| self.key.contains(&own.column.number))
         {
             Identity::Key(self.key.clone())
         } else if self.leaf_identities == "f" {
@@ -89,7 +128,8 @@ impl Description {
     }
 
     fn into_table(self, slot: &Slot) -> Table {
-        let identity = self.identity();
+        let (identity, identity_fix) = (self.identity(), self.identity_fix());
+        let primary_key = self.primary_key.filter(|_| self.has_full_identity());
         let publication = slot.publication(&identity);
         let (omitted, kept): (Vec<_>, Vec<_>) =
             self.attributes.into_iter().partition(|own| own.is_omitted);
@@ -116,6 +156,7 @@ impl Description {
                 name: self.name,
                 is_partitioned: self.is_partitioned,
                 identity,
+                primary_key,
                 columns: kept.into_iter().map(|own| own.column).collect(),
                 last_number: self.last_number,
                 files: self.files,
@@ -123,6 +164,7 @@ impl Description {
             },
             rows: self.rows,
             modifications: self.modifications,
+            identity_fix,
             missing,
             omitted: omitted.into_iter().map(|own| own.column.name).collect(),
             publications: self.memberships.into_iter().map(|own| own.0).collect(),
@@ -141,7 +183,7 @@ impl Table {
     /// Whether the log has its changes. It lacks those of unlogged tables and foreign partitions.
     #[must_use]
     pub fn is_logged(&self) -> bool {
-        self.access.is_logged
+        self.access.unlogged.is_none() && !self.access.has_foreign
     }
 }
 
@@ -150,12 +192,15 @@ impl Table {
 /// # Errors
 /// Those of the connection.
 pub async fn list(connection: &mut Connection) -> Result<Vec<(u32, String)>> {
-    let sql = "SELECT c.oid, nspname || '.' || relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
+    let sql = "SELECT c.oid, nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
         WHERE relkind IN ('r', 'p') AND NOT relispartition AND relpersistence <> 't' AND c.oid >= 16384 \
-        AND nspname <> 'information_schema' ORDER BY 2";
+        AND nspname <> 'information_schema' ORDER BY 2, 3";
     let rows = connection.query(sql).await?;
-    let tables = rows.iter().map(|row| Ok((cell(row, 0)?, cell(row, 1)?)));
-    tables.collect()
+    let table = |row| {
+        let (schema, name): (String, String) = (cell(row, 1)?, cell(row, 2)?);
+        Ok((cell(row, 0)?, shape::source_name(&schema, &name)))
+    };
+    rows.iter().map(table).collect()
 }
 
 /// Describes those of the tables that still exist.
@@ -176,14 +221,14 @@ pub async fn describe(
     Ok(found.into_iter().map(|own| own.into_table(slot)).collect())
 }
 
-/// Whether a partition was empty when it joined its table. Rows that it brought along are not in the stream.
+/// Whether a partition was empty when it joined its table, and has not been truncated. The stream shows neither.
 ///
 /// # Errors
 /// Those of the connection.
 pub async fn is_new_partition(connection: &mut Connection, oid: u32) -> Result<bool> {
     let sql = format!(
         "SELECT c.oid::regclass, i.xmin, pg_relation_size(c.oid) = 0, i.xmin = t.xmin FROM pg_class c \
-         JOIN pg_inherits i ON inhrelid = c.oid JOIN pg_type t ON t.oid = reltype WHERE c.oid = {oid}"
+         JOIN pg_inherits i ON inhrelid = c.oid JOIN pg_type t ON t.oid = reltype WHERE c.oid = {oid} AND relfilenode = c.oid"
     );
     let Some(row) = connection.query(&sql).await?.pop() else {
         return Ok(false);

@@ -28,13 +28,15 @@ pub(crate) struct Access {
     role: String,
     owner: String,
     schema: String,
-    table: String,
+    pub(super) table: String,
     is_owner: bool,
     is_owner_superuser: bool,
     may_use_schema: bool,
     may_select: bool,
     has_row_security: bool,
-    pub(super) is_logged: bool,
+    /// The table or one of its partitions, if it is unlogged.
+    pub(super) unlogged: Option<String>,
+    pub(super) has_foreign: bool,
 }
 
 /// Something that prevents mirroring.
@@ -225,10 +227,11 @@ pub fn table_problems(table: &Table) -> Vec<Problem> {
 pub fn table_warnings(table: &Table) -> Vec<Warning> {
     let name = &table.access.table;
     if !table.is_logged() {
-        let message = format!(
-            "{name} is not mirrored, because it is unlogged or has an unlogged or foreign partition; \
-             run: ALTER TABLE {name} SET LOGGED;"
-        );
+        let reason = match &table.access.unlogged {
+            Some(own) => format!("{own} is unlogged; run: ALTER TABLE {own} SET LOGGED;"),
+            None => "it has a foreign partition".to_owned(),
+        };
+        let message = format!("{name} is not mirrored, because {reason}");
         return vec![Warning::new("SOURCE_TABLE_SKIPPED", message)];
     }
     let omitted = table.omitted.iter().map(|column| {
@@ -239,11 +242,19 @@ pub fn table_warnings(table: &Table) -> Vec<Warning> {
     let unidentified = (table.shape.identity == Identity::None).then(|| {
         let message = format!(
             "{name} has no usable replica identity, so its updates and deletes are not mirrored; {}",
-            table.identity_fix()
+            table.identity_fix
         );
         Warning::new("NO_REPLICA_IDENTITY", message)
     });
-    omitted.chain(unidentified).collect()
+    let is_fragile = table.shape.identity == Identity::Full && table.shape.is_partitioned;
+    let fragile = is_fragile.then(|| {
+        let message = format!(
+            "{name} has no key, and new partitions do not inherit REPLICA IDENTITY FULL; set it when you create one, \
+             or the database rejects its updates and deletes until the pipeline notices"
+        );
+        Warning::new("PARTITION_IDENTITY", message)
+    });
+    omitted.chain(unidentified).chain(fragile).collect()
 }
 
 impl Table {
@@ -251,17 +262,5 @@ impl Table {
     #[must_use]
     pub fn is_published(&self) -> bool {
         self.shape.membership.is_some() && self.publications.len() == 1
-    }
-
-    /// How to give it a replica identity.
-    #[must_use]
-    pub fn identity_fix(&self) -> String {
-        match self.shape.is_partitioned {
-            true => "add a primary key, or set REPLICA IDENTITY FULL on every partition".to_owned(),
-            false => format!(
-                "add a primary key, or run: ALTER TABLE {} REPLICA IDENTITY FULL;",
-                self.access.table
-            ),
-        }
     }
 }

@@ -8,9 +8,6 @@ use tidegate_change::types;
 
 use crate::wire::identifier;
 
-/// The key column that a table without a key is given.
-const ROW_ID: &str = "_row_id";
-
 const TEXT: u32 = 25;
 const VARCHAR: u32 = 1043;
 
@@ -43,7 +40,7 @@ pub(crate) struct Column {
     pub(crate) modifier: Option<i32>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_array: bool,
-    /// Hashes of an enum's labels, oldest first, or of a composite type's members.
+    /// Hashes of the members of the composite types within its type, and then of the enum labels, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) labels: Vec<i32>,
 }
@@ -58,12 +55,16 @@ pub struct Shape {
     pub(crate) is_partitioned: bool,
     /// How rows are identified.
     pub identity: Identity,
+    /// Under `REPLICA IDENTITY FULL`: the OID of the primary key. The log does not show whether it was missing for a time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) primary_key: Option<u32>,
     /// The published columns, in order.
     pub(crate) columns: Vec<Column>,
     /// The highest column number so far.
     pub(crate) last_number: i16,
-    /// The file of the table, or of each partition, by OID. A rewrite replaces it.
-    pub(crate) files: BTreeMap<u32, u32>,
+    /// By OID of the table or of each partition: its file, which a rewrite replaces, and a number that changes
+    /// whenever it is attached.
+    pub(crate) files: BTreeMap<u32, (u32, u64)>,
     /// The OID of its entry in the publication, which changes if it is removed and added again.
     pub(crate) membership: Option<u32>,
 }
@@ -106,11 +107,16 @@ fn decimal(modifier: i32) -> Option<DataType> {
         .then(|| DataType::Decimal128(precision, scale.cast_signed()))
 }
 
+/// A dot within a name would be taken for a separator.
+pub(crate) fn source_name(schema: &str, table: &str) -> String {
+    [schema, table].map(|part| part.replace('.', "_")).join(".")
+}
+
 impl Shape {
     /// `schema.table`, as `match` sees it.
     #[must_use]
     pub fn source(&self) -> String {
-        format!("{}.{}", self.schema, self.name)
+        source_name(&self.schema, &self.name)
     }
 
     /// The table in SQL, without the tables that inherit from it.
@@ -154,7 +160,7 @@ impl Shape {
             };
             Field::new(&column.name, data_type, true)
         };
-        let row_id = (!self.has_key()).then(|| Field::new(ROW_ID, DataType::Utf8, true));
+        let row_id = (!self.has_key()).then(|| Field::new(self.row_id(), DataType::Utf8, true));
         let columns = self.columns.iter().enumerate();
         columns.map(field).chain(row_id).collect()
     }
@@ -162,9 +168,24 @@ impl Shape {
     /// The key columns of the target table.
     #[must_use]
     pub fn keys(&self) -> Vec<String> {
-        let name = |at: usize| self.columns.get(at).map_or(ROW_ID, |own| &own.name);
-        let positions = self.key_positions().into_iter();
-        positions.map(|at| name(at).to_owned()).collect()
+        let name = |at: usize| self.columns.get(at).map(|own| own.name.clone());
+        let names = self.key_positions().into_iter().map(name);
+        names
+            .map(|name| name.unwrap_or_else(|| self.row_id()))
+            .collect()
+    }
+
+    /// The name of the key column that a table without a key is given.
+    fn row_id(&self) -> String {
+        let mut name = "_row_id".to_owned();
+        while self
+            .columns
+            .iter()
+            .any(|own| own.name.eq_ignore_ascii_case(&name))
+        {
+            name.push('_');
+        }
+        name
     }
 
     /// The partitions that an earlier shape lacks.

@@ -1,11 +1,11 @@
 -- Describes the tables whose OIDs are in {tables}. It takes no lock on them, so DDL does not block it.
-WITH RECURSIVE tree(root, oid) AS (
-  SELECT oid, oid FROM pg_class WHERE oid = ANY ({tables})
+WITH RECURSIVE tree(root, oid, attached) AS (
+  SELECT oid, oid, 0::int8 FROM pg_class WHERE oid = ANY ({tables})
   UNION ALL
-  SELECT root, inhrelid
+  SELECT root, inhrelid, attached + pg_inherits.xmin::text::int8
   FROM tree JOIN pg_inherits ON inhparent = tree.oid JOIN pg_class ON pg_class.oid = inhrelid AND relispartition
 ), leaves AS (
-  SELECT root, c.oid, relfilenode, relreplident, reltuples, relkind = 'r' AND relpersistence = 'p' AS is_logged
+  SELECT root, c.oid, attached, relfilenode, relreplident, reltuples, relkind, relpersistence
   FROM tree JOIN pg_class c ON c.oid = tree.oid WHERE relkind <> 'p'
 ), types(attrelid, attnum, depth, type, modifier, is_array) AS (
   -- Domains resolve to their base type, and one-dimensional arrays to their element type.
@@ -18,29 +18,46 @@ WITH RECURSIVE tree(root, oid) AS (
   WHERE typtype = 'd' OR (NOT is_array AND typinput = 'array_in'::regproc AND typdelim = ',')
 ), resolved AS (
   SELECT DISTINCT ON (attrelid, attnum) * FROM types ORDER BY attrelid, attnum, depth DESC
+), nested(attrelid, attnum, type) AS (
+  -- The user-defined types within each column's type.
+  SELECT attrelid, attnum, atttypid FROM pg_attribute WHERE attrelid = ANY ({tables}) AND atttypid >= 16384
+  UNION
+  SELECT n.attrelid, n.attnum, part
+  FROM nested n JOIN pg_type t ON t.oid = n.type, LATERAL (
+    SELECT typbasetype UNION ALL SELECT typelem
+    UNION ALL SELECT atttypid FROM pg_attribute m WHERE m.attrelid = typrelid
+    UNION ALL SELECT rngsubtype FROM pg_range WHERE t.oid IN (rngtypid, rngmultitypid)
+  ) parts(part)
+  WHERE part >= 16384
+), labels AS (
+  SELECT n.attrelid, n.attnum, array_agg(hashtext(label) ORDER BY place, label) AS labels
+  FROM nested n JOIN pg_type t ON t.oid = n.type, LATERAL (
+    SELECT e.oid, enumlabel || e.xmin::text FROM pg_enum e WHERE enumtypid = t.oid
+    UNION ALL SELECT 0, string_agg(m.attnum::text, ',' ORDER BY m.attnum)
+    FROM pg_attribute m WHERE m.attrelid = typrelid AND NOT attisdropped HAVING count(*) > 0
+  ) members(place, label)
+  GROUP BY 1, 2
 ), attributes AS (
   SELECT a.attrelid, json_agg(json_build_object(
     'column', json_build_object(
       'number', a.attnum, 'name', attname, 'type', atttypid::int8, 'version', a.xmin::text::int8,
       'base', nullif(t.oid, atttypid)::int8, 'modifier', nullif(modifier, -1), 'is_array', coalesce(is_array, false),
-      'labels', CASE
-        WHEN typtype = 'e' THEN ARRAY(SELECT hashtext(enumlabel) FROM pg_enum e WHERE enumtypid = t.oid ORDER BY e.oid)
-        WHEN typtype = 'c' THEN ARRAY(
-          SELECT hashtext(string_agg(m.attnum::text, ',' ORDER BY m.attnum))
-          FROM pg_attribute m WHERE m.attrelid = typrelid AND NOT m.attisdropped HAVING count(*) > 0)
-        ELSE '{}' END),
+      'labels', coalesce(labels, '{}')),
     'type_schema', typnamespace::regnamespace::text,
     'is_omitted', attgenerated = 'v' OR (attgenerated = 's' AND current_setting('server_version_num')::int < 180000),
     'missing', CASE WHEN atthasmissing THEN attmissingval::text END
   ) ORDER BY a.attnum) AS attributes
   FROM pg_attribute a
   LEFT JOIN resolved r ON (r.attrelid, r.attnum) = (a.attrelid, a.attnum)
+  LEFT JOIN labels l ON (l.attrelid, l.attnum) = (a.attrelid, a.attnum)
   JOIN pg_type t ON t.oid = coalesce(r.type, atttypid)
   WHERE a.attrelid = ANY ({tables}) AND a.attnum > 0 AND NOT attisdropped
   GROUP BY a.attrelid
 ), storage AS (
-  SELECT root, json_object_agg(oid, relfilenode::int8) AS files, string_agg(DISTINCT relreplident::text, '') AS identities,
-    bool_and(is_logged) AS is_logged, sum(greatest(reltuples, pg_stat_get_live_tuples(oid)))::int8 AS rows,
+  SELECT root, json_object_agg(oid, ARRAY[relfilenode::int8, attached]) AS files,
+    string_agg(DISTINCT relreplident::text, '') AS identities, bool_or(relkind = 'f') AS has_foreign,
+    min(oid::regclass::text) FILTER (WHERE relpersistence = 'u') AS unlogged,
+    sum(greatest(reltuples, pg_stat_get_live_tuples(oid)))::int8 AS rows,
     sum(pg_stat_get_tuples_updated(oid) + pg_stat_get_tuples_deleted(oid))::int8 AS modifications
   FROM leaves GROUP BY root
 )
@@ -51,6 +68,7 @@ SELECT c.oid::int8, nspname AS schema, relname AS name, relkind = 'p' AS is_part
     SELECT unnest(indkey[0:indnkeyatts - 1]) FROM pg_index
     WHERE indrelid = c.oid AND indimmediate AND indisvalid AND CASE relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END
   ) AS key,
+  (SELECT oid::int8 FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p') AS primary_key,
   ARRAY(
     SELECT DISTINCT attname FROM leaves JOIN pg_attribute ON attrelid = leaves.oid
     WHERE c.relkind = 'p' AND root = c.oid AND atthasmissing
@@ -67,7 +85,7 @@ SELECT c.oid::int8, nspname AS schema, relname AS name, relkind = 'p' AS is_part
     'is_owner_superuser', (SELECT rolsuper FROM pg_roles WHERE oid = relowner),
     'may_use_schema', has_schema_privilege(relnamespace, 'USAGE'),
     'may_select', coalesce(has_table_privilege(c.oid, 'SELECT'), false),
-    'has_row_security', row_security_active(c.oid), 'is_logged', coalesce(is_logged, true)
+    'has_row_security', row_security_active(c.oid), 'unlogged', unlogged, 'has_foreign', coalesce(has_foreign, false)
   ) AS access
 FROM pg_class c
 JOIN pg_namespace n ON n.oid = relnamespace

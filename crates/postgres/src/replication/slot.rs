@@ -38,19 +38,37 @@ struct SlotState {
     publications: usize,
 }
 
+fn prefix(pipeline: &str) -> String {
+    let letter = |c: char| match c.is_ascii_alphanumeric() {
+        true => c.to_ascii_lowercase(),
+        false => '_',
+    };
+    let name: String = pipeline.chars().take(32).map(letter).collect();
+    format!("tidegate_{name}_")
+}
+
 impl Slot {
     /// A slot that does not exist yet. `unique` keeps pipelines of one name in different lakes apart.
     #[must_use]
     pub fn new(pipeline: &str, unique: u32) -> Self {
-        let letter = |c: char| match c.is_ascii_alphanumeric() {
-            true => c.to_ascii_lowercase(),
-            false => '_',
-        };
-        let name: String = pipeline.chars().take(32).map(letter).collect();
         Self {
-            name: format!("tidegate_{name}_{unique:08x}"),
+            name: format!("{}{unique:08x}", prefix(pipeline)),
             server: None,
         }
+    }
+
+    /// The position that all running pipelines of this name have committed; none if none is running.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn confirmed(connection: &mut Connection, pipeline: &str) -> Result<Option<Lsn>> {
+        let sql = format!(
+            "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE active AND database = current_database() \
+             AND left(slot_name, -8) = {} AND confirmed_flush_lsn IS NOT NULL ORDER BY 1 LIMIT 1",
+            literal(&prefix(pipeline))
+        );
+        let row = connection.query(&sql).await?.pop();
+        row.map(|row| cell(&row, 0)).transpose()
     }
 
     pub(crate) fn publication(&self, identity: &Identity) -> String {
@@ -71,7 +89,8 @@ impl Slot {
              CASE WHEN safe_wal_size < 0 THEN 0 ELSE safe_wal_size END AS safe_bytes, \
              pg_current_wal_lsn() - '0/0' AS end, confirmed_flush_lsn - '0/0' AS confirmed, \
              coalesce(wal_status = 'lost', false) AS is_lost, \
-             (SELECT count(*) FROM pg_publication WHERE pubname IN ({publications})) AS publications \
+             (SELECT count(*) FROM pg_publication WHERE pubname IN ({publications}) AND pubinsert AND pubtruncate \
+             AND pubviaroot AND (pubname <> slot_name OR (pubupdate AND pubdelete))) AS publications \
              FROM pg_replication_slots WHERE slot_name = {} AND database = current_database()",
             literal(&self.name)
         );
@@ -185,7 +204,9 @@ impl Slot {
             Some(state) if state.confirmed > Some(needed) => {
                 "was advanced or recreated by another client"
             }
-            Some(state) if state.publications < 2 => "has lost a publication",
+            Some(state) if state.publications < 2 => {
+                "has a publication that was dropped or altered"
+            }
             Some(state) => {
                 return Ok(Retention {
                     retained_bytes: state.retained_bytes,

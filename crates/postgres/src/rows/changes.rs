@@ -70,7 +70,13 @@ pub fn translate(
         all.push(Changes::new(route, directory));
     }
     let (mut transaction, mut ordinal) = (Transaction::default(), 0);
+    let mut described = None;
     spool.replay(|message| {
+        // Before its first change, a partition is described directly after its root.
+        let partition = match &message {
+            Message::Relation(oid, _) => described.replace(*oid),
+            _ => described.take(),
+        };
         let oids = match &message {
             Message::Begin(begun) => {
                 (transaction, ordinal) = (*begun, 0);
@@ -99,7 +105,7 @@ pub fn translate(
         };
         for index in oids.iter().filter_map(|oid| targets.get(oid)).flatten() {
             if let Some(changes) = all.get_mut(*index) {
-                changes.accept(&message, stamp, relations)?;
+                changes.accept(&message, stamp, partition, relations)?;
             }
         }
         Ok(())
@@ -134,7 +140,13 @@ impl Changes {
         }
     }
 
-    fn accept(&mut self, message: &Message<'_>, stamp: Stamp, relations: &Relations) -> Result<()> {
+    fn accept(
+        &mut self,
+        message: &Message<'_>,
+        stamp: Stamp,
+        partition: Option<u32>,
+        relations: &Relations,
+    ) -> Result<()> {
         let route = &self.route;
         let snapshot = route.snapshot.as_ref().zip(stamp.xid);
         let is_copied = snapshot.is_some_and(|(snapshot, xid)| snapshot.sees(xid));
@@ -146,6 +158,12 @@ impl Changes {
                 self.multiset.is_truncated = true;
                 self.file
                     .push(SourceOperation::Truncate, stamp, &[], None)?;
+            }
+            Message::Change { oid, .. }
+                if partition
+                    .is_some_and(|own| own != *oid && !route.shape.files.contains_key(&own)) =>
+            {
+                self.doubt = Some("a partition was created and removed again".to_owned());
             }
             Message::Change {
                 oid,
@@ -273,11 +291,12 @@ impl Changes {
         !self.moves.is_empty()
     }
 
-    /// Reads the values that key changes lack from the database.
+    /// Reads the values that key changes lack from the database. Returns false if a row was gone, so that its
+    /// values are missing until a later event removes it.
     ///
     /// # Errors
     /// `UNAVAILABLE` if their transactions are not visible yet, or an error of the connection.
-    pub async fn look_up(&mut self, connection: &mut Connection, table: &Table) -> Result<()> {
+    pub async fn look_up(&mut self, connection: &mut Connection, table: &Table) -> Result<bool> {
         let moves = std::mem::take(&mut self.moves);
         let mut xids = moves.iter().filter_map(|own| own.stamp.xid).collect();
         if !await_visible(connection, &mut xids).await? {

@@ -50,14 +50,14 @@ impl Move {
     }
 }
 
-/// Completes and writes the events. Their transactions must be visible.
+/// Completes and writes the events. Their transactions must be visible. Returns whether every row was found.
 pub(super) async fn complete(
     connection: &mut Connection,
     table: &Table,
     moves: &[Move],
     file: &mut EventFile,
-) -> Result<()> {
-    let shape = &table.shape;
+) -> Result<bool> {
+    let (shape, mut has_all) = (&table.shape, true);
     let positions = shape.key_positions();
     for moves in moves.chunks(KEYS_PER_QUERY) {
         let tuple = |own: &Move| {
@@ -79,8 +79,10 @@ pub(super) async fn complete(
             found.insert(key.collect::<Vec<_>>(), row.as_slice());
         }
         for own in moves {
-            own.write(found.get(&own.key(&positions)).copied(), file)?;
+            let row = found.get(&own.key(&positions)).copied();
+            has_all &= row.is_some();
+            own.write(row, file)?;
         }
     }
-    Ok(())
+    Ok(has_all)
 }

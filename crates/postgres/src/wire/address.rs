@@ -91,7 +91,8 @@ impl Address {
             shown.extend((name != "password").then_some(pair));
         }
         if address.user.is_empty() {
-            return Err(invalid("expected a user name"));
+            let user = std::env::var("PGUSER").or_else(|_| std::env::var("USER"));
+            address.user = user.map_err(|_| invalid("expected a user name"))?;
         }
         if address.database.is_empty() {
             address.database.clone_from(&address.user);

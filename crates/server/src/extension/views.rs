@@ -54,6 +54,10 @@ pub struct PipelineView {
     pub paused_ms: Option<i64>,
     /// Unacknowledged warnings that belong to no single table.
     pub warnings: Vec<LastingWarning>,
+    /// The bytes of WAL that its replication slot keeps in the source database.
+    pub retained_wal_bytes: Option<u64>,
+    /// The bytes that the database may write before it invalidates the slot, if it has a limit.
+    pub safe_wal_bytes: Option<u64>,
     /// Its target tables.
     pub tables: Vec<PipelineTableView>,
 }

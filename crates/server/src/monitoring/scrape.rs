@@ -354,6 +354,23 @@ impl Scrape {
     }
 
     fn pipeline_lag(&mut self, view: &PipelineView) {
+        let slot = [
+            (
+                "pipeline_retained_wal_bytes",
+                "WAL that its replication slot keeps in the source database",
+                view.retained_wal_bytes,
+            ),
+            (
+                "pipeline_safe_wal_bytes",
+                "WAL that the database may write before it invalidates the slot",
+                view.safe_wal_bytes,
+            ),
+        ];
+        for (name, help, bytes) in slot {
+            if let Some(bytes) = bytes {
+                self.gauge(name, help, &[("pipeline", &view.name)], bytes as f64);
+            }
+        }
         for table in &view.tables {
             let labels = &[("pipeline", view.name.as_str()), ("table", &table.table)];
             let help = "Offsets, files or versions not yet committed";

@@ -58,11 +58,16 @@ pub(super) async fn events(context: &Context, name: &str) -> Result<()> {
     render::objects(context, &lines, &columns)
 }
 
+/// The pipeline's file as JSON, without secrets.
+pub(super) async fn definition(context: &Context, name: &str) -> Result<String> {
+    match context.cluster() {
+        Some(client) => client.get_pipeline_definition(name).await,
+        None => Ok(tidegate_pipeline::local_definition(&context.local, name)?.to_string()),
+    }
+}
+
 pub(super) async fn show(context: &Context, name: &str) -> Result<()> {
-    let json = match context.cluster() {
-        Some(client) => client.get_pipeline_definition(name).await?,
-        None => tidegate_pipeline::local_definition(&context.local, name)?.to_string(),
-    };
+    let json = definition(context, name).await?;
     let file: Sections = serde_json::from_str(&json)
         .map_err(|e| Error::corrupt("invalid stored pipeline file").with_source(e))?;
     if context.format != OutputFormat::Table {

@@ -5,6 +5,7 @@ mod mirror;
 mod output;
 mod running;
 mod seek;
+mod verify;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -75,6 +76,8 @@ pub(crate) enum Noun {
     },
     /// Move the positions of tables in a Kafka source, to accept a gap or to skip or repeat records.
     Seek(seek::Seek),
+    /// Compare the tables with their PostgreSQL source, allowing for changes in flight.
+    Verify(verify::Verify),
     /// Copy the tables of a PostgreSQL source again.
     Recopy(mirror::Recopy),
     /// Remove a pipeline and its replication slot, keeping its tables.
@@ -155,6 +158,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         Noun::Acknowledge { name, codes } => return acknowledge(context, &name.name, &codes).await,
         Noun::Seek(seek) => return Box::pin(seek::run(context, seek)).await,
         Noun::Recopy(recopy) => return Box::pin(mirror::recopy(context, recopy)).await,
+        Noun::Verify(verify) => return Box::pin(verify::run(context, verify)).await,
         Noun::List => return output::list(context, list(context).await?),
         Noun::Drop(Name { name }) => return remove(context, &name).await,
         Noun::Create { file, replace } => {

@@ -1,0 +1,23 @@
+"""One PostgreSQL server for each test process, and a database for each test."""
+
+import itertools
+
+import pytest
+from postgres_server import Database, Server
+from postgres_types import SETUP
+
+NUMBERS = itertools.count()
+
+
+@pytest.fixture(scope="session")
+def postgres(tmp_path_factory):
+    server = Server(tmp_path_factory.mktemp("postgres"))
+    yield server
+    server.close()
+
+
+@pytest.fixture
+def db(postgres, cli):
+    database = Database(postgres, f"db{next(NUMBERS)}", cli)
+    database.sql(SETUP)
+    return database
