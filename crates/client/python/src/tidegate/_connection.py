@@ -6,7 +6,7 @@ from pathlib import Path
 
 from ._cluster import Cluster
 from ._flows import FlowClient
-from ._local import LocalNode
+from ._local import LocalNode, default_binary
 from ._node import Credentials
 from ._upload import StrPath
 
@@ -63,7 +63,7 @@ def connect(
     if bool(endpoints) == bool(local):
         raise ValueError("expected either an endpoint or local=DIR")
     if local:
-        program = os.fspath(binary or os.environ.get("TIDEGATE_BINARY") or "tidegate")
+        program = os.fspath(binary or os.environ.get("TIDEGATE_BINARY") or default_binary())
         node = LocalNode(Path(local).expanduser(), program, _path(config, "CONFIG"))
         return Connection(Cluster([node.endpoint], Credentials(node.token), timeout, retry_timeout), node)
     credentials = Credentials(

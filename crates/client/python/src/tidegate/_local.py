@@ -1,6 +1,7 @@
 """A private node for `connect(local=...)`."""
 
 import hashlib
+import importlib.metadata
 import json
 import os
 import re
@@ -17,6 +18,15 @@ from ._errors import TidegateError
 
 _START_SECONDS = 120
 _STOP_SECONDS = 15
+
+
+def default_binary() -> str:
+    """Returns the program of the platform wheel, which is not on PATH unless its environment is activated."""
+    for distribution in importlib.metadata.distributions(name="tidegate"):
+        for file in distribution.files or []:
+            if file.parts[-2:] == ("bin", "tidegate") and Path(str(file.locate())).is_file():
+                return str(file.locate())
+    return "tidegate"
 
 
 class LocalNode:

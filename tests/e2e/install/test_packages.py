@@ -1,0 +1,37 @@
+"""The tarball and the wheel work outside the checkout."""
+
+import subprocess
+import sys
+import sysconfig
+import tarfile
+
+import pytest
+
+pytestmark = pytest.mark.timeout(900)
+
+
+def test_the_packaged_binary_runs_the_demo_and_serves_the_python_client(cli, repo, tmp_path):
+    command = [repo / "deploy/package", "--binary", cli.binary, "--output", tmp_path]
+    with tarfile.open(subprocess.check_output(command, text=True).strip()) as archive:
+        archive.extractall(tmp_path / "installed")
+    (root,) = (tmp_path / "installed").iterdir()
+    assert (root / "LICENSE").is_file()
+    assert "apply" in (root / "completions/tidegate.bash").read_text()
+
+    cli.binary = root / "bin/tidegate"
+    assert "customer" in cli.run("demo").stdout
+    captures = repo / "tests/captures"
+    cli.run("table", "create", "-f", captures / "specs/small-pg/orders.yaml")
+    result = cli.apply("orders", captures / "small-pg/pg_default/events.sch.jsonl.zst")
+    assert len(cli.rows("orders")) == result["inserted"] > 0
+
+    (wheel,) = tmp_path.glob("tidegate-*.whl")
+    assert not wheel.name.endswith("-any.whl")
+    python = tmp_path / "environment/bin/python"
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", python.parents[1]], check=True)
+    subprocess.run([sys.executable, "-m", "pip", "--python", python, "install", "-q", "--no-deps", wheel], check=True)
+    assert subprocess.check_output([python.with_name("tidegate"), "--version"]).startswith(b"tidegate ")
+    # The environment is not activated, and borrows the client's dependencies from that of the tests.
+    script = "import tidegate\nwith tidegate.connect(local='data') as lake: print(lake.read('orders').num_rows)"
+    env = {"PATH": "/usr/bin:/bin", "PYTHONPATH": sysconfig.get_path("purelib")}
+    assert int(subprocess.check_output([python, "-c", script], cwd=tmp_path, env=env)) == result["inserted"]
