@@ -184,14 +184,19 @@ pub(super) const FUNCTIONS: &[Definition] = &[
 
 fn initcap(a: &Row) -> Result<Value> {
     let words = a[0].text().split(' ').map(|word| {
-        let mut rest = word.chars();
-        let mut first = rest.next().into_iter().flat_map(char::to_uppercase);
+        let initial = word.chars().take(1);
+        // The whole word is converted, because a final sigma depends on the letter before it.
+        let lowercase = word.to_lowercase();
+        let rest = lowercase
+            .chars()
+            .skip(initial.clone().flat_map(char::to_lowercase).count());
+        let mut first = initial.flat_map(char::to_uppercase);
         first
             .next()
             .into_iter()
             .chain(first.flat_map(char::to_lowercase))
+            .chain(rest)
             .collect::<String>()
-            + &rest.as_str().to_lowercase()
     });
     Ok(words.collect::<Vec<_>>().join(" ").into())
 }

@@ -2,7 +2,7 @@
 
 use arrow::compute::kernels::cast_utils::parse_interval_month_day_nano;
 use arrow::datatypes::DataType;
-use datafusion_common::{Result, plan_err};
+use datafusion_common::{Result, exec_err, plan_err};
 use datafusion_functions::datetime::expr_fn::now;
 use tidegate_change::types::timestamp_utc;
 
@@ -66,7 +66,9 @@ pub(super) fn resolve(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> 
         ("timestamp_seconds", [value]) if value.data_type.is_integer() => {
             call("__timestamp_seconds", arguments)?
         }
-        ("timestamp_seconds", [value]) => super::numeric::number(value)?.to(&timestamp_utc())?,
+        ("timestamp_seconds", [value]) => {
+            whole_microseconds(super::numeric::number(value)?).to(&timestamp_utc())?
+        }
         ("timestampadd", [unit, count, start]) if is_ntz(start) => call(
             name,
             &[unit.clone(), count.clone(), start.to(&timestamp_utc())?],
@@ -87,6 +89,22 @@ pub(super) fn resolve(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> 
         ("window", [time, width, rest @ ..]) if rest.len() < 3 => window(time, width, rest)?,
         _ => return Ok(None),
     }))
+}
+
+/// Fails for a decimal number of seconds that a timestamp would have to round.
+fn whole_microseconds(seconds: Typed) -> Typed {
+    let DataType::Decimal128(_, 7..) = seconds.data_type else {
+        return seconds;
+    };
+    let body = Body::Strict(|a| {
+        let (unscaled, scale) = a[0].decimal();
+        match unscaled % 10_i128.pow(u32::from(scale.unsigned_abs()).saturating_sub(6)) {
+            0 => Ok(a[0].clone()),
+            _ => exec_err!("timestamp_seconds expects at most 6 fractional digits"),
+        }
+    });
+    let data_type = seconds.data_type.clone();
+    Typed::kernel("whole_microseconds", body, &[seconds], data_type)
 }
 
 fn parse(value: &Typed, pattern: &Typed, mode: CastMode, to: &DataType) -> Result<Typed> {
