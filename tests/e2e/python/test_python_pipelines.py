@@ -126,6 +126,40 @@ def test_change_feeds_snapshot_functions_and_append_flows(cli, pipeline):
     assert rows(cli, "SELECT * FROM seeds") == [(1, "a")]
 
 
+SEVERAL_STREAMS = """
+import dlt
+from pyspark.sql.functions import expr, lit
+
+@dlt.view
+def export():
+    return spark.readStream.table("old")
+
+@dlt.view
+def moves():
+    reader = spark.readStream.option("skipChangeCommits", True)
+    moved = reader.table("moved").withColumn("n", lit(0))
+    both = moved.selectExpr("source AS id", "'D' AS op", "seq").union(moved.selectExpr("target", "'I'", "seq"))
+    named = both.alias("m").join(spark.table("names").alias("n"), expr("m.id = n.id"))
+    return named.select("m.id", "name", "op", "seq")
+
+dlt.create_streaming_table("t")
+dlt.create_auto_cdc_flow("t", "export", ["id"], lit(0), name="backfill", once=True)
+dlt.create_auto_cdc_flow(
+    "t", "moves", ["id"], "seq", apply_as_deletes="op = 'D'", except_column_list=["op", "seq"], name="feed"
+)
+"""
+
+
+def test_a_backfill_and_a_stream_that_is_read_twice(cli, pipeline):
+    tables = """CREATE TABLE names AS SELECT * FROM VALUES (1, 'a'), (2, 'b'), (3, 'c') AS v(id, name);
+        CREATE TABLE old AS SELECT * FROM names WHERE id < 3;
+        CREATE TABLE moved AS SELECT 1 AS source, 3 AS target, 5 AS seq"""
+    cli.run("sql", tables)
+    cli.write("p.py", SEVERAL_STREAMS)
+    pipeline("p.py")
+    assert rows(cli, "SELECT * FROM t ORDER BY id") == [(2, "b"), (3, "c")]
+
+
 @pytest.mark.parametrize(
     ("body", "message"),
     [

@@ -25,8 +25,8 @@ class Conf:
             raise unsupported(f"time zone {value}", "the session time zone is UTC; use from_utc_timestamp")
         self._values[key] = str(value).lower() if isinstance(value, bool) else str(value)
 
-    def set_default(self, key: str, value: str, label: str | None = None) -> None:
-        self._values.setdefault(key, value)
+    def set_default(self, name: str, defaultValue: str, *presentation: object, **named: object) -> None:
+        self._values.setdefault(name, defaultValue)
 
 
 class FileInfo(NamedTuple):
@@ -59,7 +59,7 @@ class DbUtils:
 
     def __init__(self, conf: Conf) -> None:
         self.fs = SimpleNamespace(ls=_list)
-        self.widgets = SimpleNamespace(get=conf.get, text=conf.set_default)
+        self.widgets = SimpleNamespace(get=conf.get, text=conf.set_default, dropdown=conf.set_default)
 
     def __getattr__(self, name: str) -> Any:
         raise unsupported(f"dbutils.{name}")

@@ -34,6 +34,7 @@ class DataFrame(StandaloneDataFrame):
         (query,) = self._get_expressions(optimize=False)
         sources = self.session.sources
         _query.provide_metadata(query, {name for name, source in sources.items() if source.is_files})
+        _query.copy_shared_streams(query, {name for name, source in sources.items() if source.is_stream})
         text = _expressions.sql(_query.parenthesized(query))
         return re.sub(r"`(__source_\d+)`", lambda name: str(sources[name[1]].relation), text)
 
@@ -136,6 +137,9 @@ class DataFrame(StandaloneDataFrame):
         if isinstance(names, list | tuple) and all(isinstance(name, str) for name in names):
             on = [_quoted(self._existing(name) or name) for name in names]
             other = self._spelled_like_self(other, names)
+        elif on is not None:
+            # sqlframe would keep the alias that it gives to a function's result.
+            on = [Column(own.column_expression) for own in (on if isinstance(on, list | tuple) else [on])]
         return super().join(other, on, how or "inner", **options)
 
     def unionByName(self, other: Any, allowMissingColumns: bool = False) -> Any:
@@ -215,6 +219,8 @@ class DataFrame(StandaloneDataFrame):
             path = ".".join(identifier(part.name) for part in expression.parts[:-1])
             fields = self.session.describe(f"SELECT {path}.* FROM ({self.to_sql()})")
             return [_aliased(functions.expr(f"{path}.{identifier(name)}"), name) for name, _ in fields]
+        if isinstance(expression, exp.Literal):
+            return [_aliased(column, expression.name)]
         return [column]
 
 

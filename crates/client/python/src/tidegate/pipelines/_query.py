@@ -30,6 +30,23 @@ def _is_operation(node: Any) -> bool:
     return isinstance(node, exp.Connector) or (isinstance(node, _OPERATORS) and not isinstance(node, _NOT_OPERATORS))
 
 
+def copy_shared_streams(query: Any, streams: Collection[str]) -> None:
+    """Replaces each step that several others read by copies, if it holds a stream, which can be read only once."""
+    streaming = set(streams)
+    for step in query.ctes:
+        if any(table.name in streaming for table in step.find_all(exp.Table)):
+            streaming.add(step.alias)
+    for step in reversed(list(query.ctes)):
+        readers = [table for table in query.find_all(exp.Table) if table.name == step.alias]
+        if step.alias in streaming and len(readers) > 1:
+            for table in readers:
+                table.replace(step.this.subquery(table.alias_or_name))
+            steps = step.parent
+            step.pop()
+            if not steps.expressions:
+                steps.pop()
+
+
 def provide_metadata(query: Any, file_sources: Collection[str]) -> None:
     """Passes the hidden column `_metadata` from file sources up to each step that reads it."""
     steps = {cte.alias: cte.this for cte in query.ctes}

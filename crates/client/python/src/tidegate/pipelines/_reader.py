@@ -43,8 +43,12 @@ class Reader:
 
     def table(self, tableName: str) -> DataFrame:
         datasets = self._spark.datasets
-        relation = table_relation(datasets.relation(tableName), self._options, self._is_stream)
-        is_stream = self._is_stream or datasets.is_streaming_view(tableName)
+        name, options = datasets.relation(tableName), dict(self._options)
+        if is_streaming_view := datasets.is_streaming_view(tableName):
+            # The view's own reader decides, and fails on a change unless it skips it.
+            _take(options, "skipChangeCommits")
+        relation = table_relation(name, options, self._is_stream)
+        is_stream = self._is_stream or is_streaming_view
         return self._spark.frame(Source(relation, is_stream))
 
     def load(
