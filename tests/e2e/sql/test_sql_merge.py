@@ -136,8 +136,8 @@ def test_vacuum_follows_the_retention_of_the_table(cli):
     cli.run("sql", "ALTER TABLE t SET TBLPROPERTIES (delta.deletedFileRetentionDuration = 'interval 0 hours', a = 1)")
     assert {"key": "a", "value": "1"} in cli.json("sql", "SHOW TBLPROPERTIES t")
     assert any(row["path"].endswith(".parquet") for row in cli.json("sql", "VACUUM t DRY RUN"))
-    assert cli.json("sql", "SELECT * FROM t@v1; VACUUM t RETAIN 0 HOURS") == [{"n": 1}]
-    assert "EXPIRED" in cli.fails("sql", "SELECT * FROM t@v1")
+    assert cli.json("sql", "SELECT * FROM t@v0; VACUUM t RETAIN 0 HOURS") == [{"n": 1}]
+    assert "EXPIRED" in cli.fails("sql", "SELECT * FROM t@v0")
 
 
 def test_updates_through_every_node_of_a_cluster_are_serialized(cli, serve, free_port, eventually):

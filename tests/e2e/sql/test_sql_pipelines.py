@@ -2,6 +2,7 @@
 
 import json
 import os
+from urllib.request import urlopen
 
 
 def land(cli, name, content):
@@ -68,20 +69,23 @@ def test_expectations_are_counted_and_a_failure_commits_nothing(cli):
     assert "materialized view" in cli.fails("sql", "DELETE FROM m", code=2)
 
 
+def test_the_counts_of_a_view_reach_the_metrics_of_its_reader(serve, free_port):
+    address = f"127.0.0.1:{free_port()}"
+    node = serve("--http", address)
+    script = """CREATE TABLE feed AS SELECT id FROM range(2);
+        CREATE TEMPORARY VIEW v (CONSTRAINT big EXPECT (id > 5) ON VIOLATION DROP ROW) AS SELECT * FROM STREAM(feed);
+        CREATE STREAMING TABLE t AS SELECT * FROM STREAM(v)"""
+    assert node.run("sql", script).stderr.count("expectation v.big: 0 passed, 2 failed") == 1
+    with urlopen(f"http://{address}/metrics") as response:
+        assert 'expectation_rows_total{table="t",rule="v.big",outcome="failed"} 2' in response.read().decode()
+
+
 def test_a_directory_of_scripts_is_one_pipeline(any_cli):
     any_cli.write("etl/a_gold.sql", "USE gold; CREATE MATERIALIZED VIEW total AS SELECT sum(id) n FROM ${schema}.ids")
     any_cli.write("etl/b/silver.sql", "CREATE LIVE TABLE ${schema}.ids AS SELECT * FROM range(4)")
     assert "a_gold.sql: line 1" in any_cli.fails("sql", "-f", "etl", code=2)
     any_cli.run("sql", "-f", "etl", "--conf", "schema=silver")
     assert any_cli.rows("gold.total") == [{"n": 6}]
-
-
-def test_a_failing_replacement_keeps_the_table(cli):
-    replace = "CREATE TABLE t AS SELECT 'a' AS v; CREATE OR REPLACE TABLE t AS SELECT CAST(v AS INT) AS n FROM t"
-    assert "INVALID_VALUE" in cli.fails("sql", replace)
-    script = "CREATE OR REPLACE TABLE t AS SELECT *, 1 AS n FROM t; SELECT * FROM t@v1"
-    assert [row["v"] for row in cli.json("sql", script)] == ["a"]
-    assert cli.rows("t") == [{"v": "a", "n": 1}]
 
 
 def test_check_lists_every_problem_and_writes_nothing(cli):

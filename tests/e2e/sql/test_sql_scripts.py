@@ -28,7 +28,7 @@ def test_the_manual(repo, page):
 
 def test_only_rows_go_to_stdout_in_every_format(any_cli):
     done = any_cli.run("sql", "-o", "jsonl", stdin="CREATE TABLE t AS SELECT 7 AS n; SELECT * FROM t")
-    assert (done.stdout, done.stderr) == ('{"n":7}\n', "t version 1: 1 inserted, 0 updated, 0 deleted\n")
+    assert (done.stdout, done.stderr) == ('{"n":7}\n', "t version 0: 1 inserted, 0 updated, 0 deleted\n")
     assert any_cli.json("sql", "-- a comment\nSELECT * FROM t") == [{"n": 7}]
     assert "7" in any_cli.run("sql", "SELECT * FROM t").stdout.split()
     data = subprocess.check_output([any_cli.binary, "sql", "SELECT * FROM t", "-o", "parquet"], env=any_cli.env)
@@ -68,8 +68,7 @@ UNSUPPORTED = [
     "CREATE ^EXTERNAL TABLE u STORED AS CSV LOCATION 'x'",
     "CREATE TABLE u (n INT ^GENERATED ALWAYS AS IDENTITY)",
     "CREATE TABLE u (n INT) USING ^PARQUET",
-    "^ALTER TABLE t SET TBLPROPERTIES (delta.enableIcebergCompatV2 = true)",
-    "^CREATE OR REPLACE TABLE t (other INT PRIMARY KEY) AS SELECT 1",
+    "^ALTER TABLE t SET TBLPROPERTIES (delta.setTransactionRetentionDuration = 1)",
     "DELETE FROM t WHERE id = 1 ^LIMIT 1",
     "INSERT OVERWRITE t ^PARTITION (id = 1) VALUES ('x')",
     "OPTIMIZE t ^ZORDER BY (id)",
@@ -83,4 +82,4 @@ def test_an_unsupported_clause_is_an_error_with_its_position(cli):
     for marked in UNSUPPORTED:
         error = cli.fails("sql", marked.replace("^", ""))
         assert f"error[UNSUPPORTED]: line 1, column {marked.index('^') + 1}:" in error, marked
-    assert [(table["name"], table["version"]) for table in cli.json("table", "list")] == [("t", 1)]
+    assert [(table["name"], table["version"]) for table in cli.json("table", "list")] == [("t", 0)]

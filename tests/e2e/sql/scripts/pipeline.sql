@@ -40,7 +40,7 @@ CREATE OR REFRESH STREAMING TABLE totals AS SELECT id, count(*) AS n FROM STREAM
 SELECT (SELECT count(*) FROM pairs) AS pairs, count(*) AS firsts, count(page) AS pages FROM firsts;
 --> pairs,firsts,pages
 --> 4,3,2
-SELECT id, n, _change_type FROM table_changes('totals', 2) ORDER BY id, n;
+SELECT id, n, _change_type FROM table_changes('totals', 1) ORDER BY id, n;
 --> id,n,_change_type
 --> 2,1,delete
 --> 2,3,insert
@@ -56,7 +56,7 @@ INSERT INTO visits VALUES (4, 'd');
 REFRESH MATERIALIZED VIEW late_sum;
 SELECT total, (SELECT max(version) FROM (DESCRIBE HISTORY late_sum)) AS version FROM late_sum;
 --> total,version
---> 9,2
+--> 9,1
 
 -- Variables, WITH before a statement, struct fields and schema evolution.
 CREATE TABLE hives AS SELECT 1 AS id, named_struct('lane', 'elm', 'plot', 4) AS site;
