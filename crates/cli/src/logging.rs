@@ -9,16 +9,16 @@ use tracing_subscriber::EnvFilter;
 const NODE_FILTER: &str = "warn,openraft=error,tidegate::commit=info,tidegate::node=info";
 /// Stays on at any level, unless `TIDEGATE_LOG` names this target.
 const AUDIT_FILTER: &str = "tidegate::audit=info";
+/// A failed publication does not fail its command, so nothing else would show it.
+const COMMAND_FILTER: &str = "tidegate::iceberg=warn";
 
-/// Nodes always log; other commands only if `TIDEGATE_LOG` is set.
+/// Unless `TIDEGATE_LOG` is set, commands other than `serve` log only failures of Iceberg publication.
 pub(crate) fn start(is_node: bool) -> Result<()> {
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let Some(filter) = variable("TIDEGATE_LOG").or_else(|| is_node.then(|| NODE_FILTER.to_owned()))
-    else {
-        return Ok(());
-    };
+    let filter = variable("TIDEGATE_LOG").or_else(|| is_node.then(|| NODE_FILTER.to_owned()));
+    let filter = filter.map(|filter| format!("{AUDIT_FILTER},{filter}"));
     let log = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::new(format!("{AUDIT_FILTER},{filter}")))
+        .with_env_filter(EnvFilter::new(filter.as_deref().unwrap_or(COMMAND_FILTER)))
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal() && variable("NO_COLOR").is_none())
         // Otherwise a node would panic once its stderr is closed.

@@ -18,11 +18,11 @@ const HIVE_ESCAPED: &str = "\"#%'*/:=?\\\u{7f}{[]^";
 pub fn partition_directory<'a>(
     values: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
 ) -> String {
-    directory_of(values, hive_escape)
+    directory_of(values, '=', hive_escape)
 }
 
 /// As [`partition_directory`], with `_` for every character that a URL would escape: Iceberg readers disagree on how to
-/// decode paths. Partitions may therefore share a directory.
+/// decode paths. The name is `column-value`, because Polars would take that inexact value from `column=value`.
 pub(crate) fn plain_partition_directory<'a>(
     values: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
 ) -> String {
@@ -30,17 +30,18 @@ pub(crate) fn plain_partition_directory<'a>(
         true => c,
         false => '_',
     };
-    directory_of(values, |text, out| out.extend(text.chars().map(plain)))
+    directory_of(values, '-', |text, out| out.extend(text.chars().map(plain)))
 }
 
 fn directory_of<'a>(
     values: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
+    separator: char,
     escape: impl Fn(&str, &mut String),
 ) -> String {
     let mut directory = String::new();
     for (column, value) in values {
         escape(column, &mut directory);
-        directory.push('=');
+        directory.push(separator);
         match value {
             None | Some("") => directory.push_str(NULL_PARTITION),
             Some(value) => escape(value, &mut directory),
@@ -124,7 +125,7 @@ mod tests {
     #[test]
     fn plain_directories_need_no_encoding() {
         let directory = plain_partition_directory([("c d", Some("a:b/c%é-1.5")), ("n", None)]);
-        assert_eq!(directory, "c_d=a_b_c__-1.5/n=__HIVE_DEFAULT_PARTITION__/");
+        assert_eq!(directory, "c_d-a_b_c__-1.5/n-__HIVE_DEFAULT_PARTITION__/");
         assert_eq!(encode(&directory), directory);
     }
 

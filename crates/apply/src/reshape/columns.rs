@@ -38,8 +38,10 @@ impl ColumnPlan {
         let changes = after.column_changes.get(before.column_changes.len()..);
         let changes = changes.unwrap_or_default();
         let has_default = after.columns.iter().any(|own| own.column.default.is_some());
-        let gains_field_ids = after.spec.iceberg && !before.spec.iceberg;
-        if before.columns.is_empty() || (changes.is_empty() && !has_default && !gains_field_ids) {
+        // Iceberg needs field ids in every file. It also has other partition directories, which Polars cannot mix.
+        let changes_format = after.spec.iceberg != before.spec.iceberg
+            && (after.spec.iceberg || !after.spec.partition_by.is_empty());
+        if before.columns.is_empty() || (changes.is_empty() && !has_default && !changes_format) {
             return Ok(None);
         }
         let mut plan = Self {
@@ -68,7 +70,7 @@ impl ColumnPlan {
             });
         }
         let moves = |own: &TableColumn| successor(own).as_ref() != Some(&own.name);
-        let is_needed = stored.iter().any(moves) || plan.changes_values() || gains_field_ids;
+        let is_needed = stored.iter().any(moves) || plan.changes_values() || changes_format;
         Ok(is_needed.then_some(plan))
     }
 

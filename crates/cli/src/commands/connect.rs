@@ -86,33 +86,28 @@ impl<'a> Table<'a> {
             location,
             ..
         } = self;
-        Ok(match engine {
-            Engine::Spark => format!(
-                "CREATE SCHEMA IF NOT EXISTS `{schema}`;\n\
-                 CREATE TABLE `{schema}`.`{name}` USING DELTA LOCATION {location};"
-            ),
+        let create = format!(
+            "CREATE SCHEMA IF NOT EXISTS `{schema}`;\n\
+             CREATE TABLE `{schema}`.`{name}` USING DELTA LOCATION {location};"
+        );
+        let statements = match engine {
+            Engine::Spark => create,
             Engine::Databricks => format!(
-                "-- Needs a Unity Catalog external location that covers the path. Make it read-only.\n\
-                 CREATE SCHEMA IF NOT EXISTS `{schema}`;\n\
-                 CREATE TABLE `{schema}`.`{name}` USING DELTA LOCATION {};",
-                self.in_store("Databricks", &["s3", "gs", "abfss"])?
+                "-- Needs a Unity Catalog external location that covers the path. Make it read-only.\n{create}"
             ),
-            Engine::Trino => self.trino()?,
+            Engine::Trino => self.trino(),
             Engine::Athena => self.athena()?,
-            Engine::Snowflake => self.snowflake()?,
+            Engine::Snowflake => self.snowflake(),
             Engine::Bigquery => format!(
                 "-- Replace the connection with one that can read the location.\n\
                  CREATE EXTERNAL TABLE `{schema}.{name}`\n\
                  WITH CONNECTION `PROJECT.REGION.CONNECTION`\n\
-                 OPTIONS (format = 'DELTA_LAKE', uris = [{}]);",
-                self.in_store("BigQuery", &["gs", "s3"])?
+                 OPTIONS (format = 'DELTA_LAKE', uris = [{location}]);"
             ),
             Engine::Clickhouse => {
                 let function = match self.scheme() {
                     None => "deltaLakeLocal",
-                    Some(_) => self
-                        .in_store("ClickHouse", &["s3", "gs"])
-                        .map(|_| "deltaLake")?,
+                    Some(_) => "deltaLake",
                 };
                 format!("SELECT * FROM {function}({location});")
             }
@@ -125,14 +120,29 @@ impl<'a> Table<'a> {
                  frame = pyarrow.table(query.execute(\"SELECT * FROM t\").read_all()).to_pandas()",
                 json!(self.description.location)
             ),
+        };
+        let is_hosted = matches!(
+            engine,
+            Engine::Databricks | Engine::Athena | Engine::Snowflake | Engine::Bigquery
+        );
+        Ok(match is_hosted && self.scheme().is_none() {
+            true => format!(
+                "-- This engine cannot reach a local directory. Store the tables in its object store with --lake.\n{statements}"
+            ),
+            false => statements,
         })
     }
 
     fn through_catalog(&self, engine: Engine, url: &str) -> Result<String> {
-        self.require_iceberg("the catalog")?;
+        if self.description.iceberg.is_none() {
+            return Err(
+                Error::new(Code::InvalidArgument, "the catalog has only Iceberg tables")
+                    .with_hint("set `iceberg: true` in the table's spec"),
+            );
+        }
         if !url.starts_with("http://") && !url.starts_with("https://") {
             let message =
-                "--catalog: expected the node's HTTP address, such as http://127.0.0.1:7071";
+                "--catalog: expected the node's HTTP address, such as http://127.0.0.1:7480";
             return Err(Error::new(Code::InvalidArgument, message));
         }
         let uri = format!(
@@ -197,50 +207,71 @@ impl<'a> Table<'a> {
         })
     }
 
-    fn trino(&self) -> Result<String> {
+    fn trino(&self) -> String {
         let Self { schema, name, .. } = self;
-        if !self.description.spec.spec.partition_by.is_empty() {
-            let message =
-                "Trino's Delta connector can fail on partitioned tables with deletion vectors";
-            return Err(Error::new(Code::Unsupported, message)
-                .with_hint("set `iceberg: true`, and pass --catalog"));
-        }
+        let caution = match self.description.spec.spec.partition_by.is_empty() {
+            true => "",
+            false => {
+                "-- Trino 434 fails on the partition columns of Delta tables with deletion vectors. \
+                 Use `iceberg: true` and --catalog.\n"
+            }
+        };
         let url = match self.scheme() {
             Some(_) => self.location.clone(),
             None => literal(&format!("file://{}", self.description.location)),
         };
-        Ok(format!(
-            "-- Needs a Delta Lake catalog named delta, with delta.register-table-procedure.enabled=true.\n\
+        format!(
+            "{caution}-- Needs a Delta Lake catalog named delta, with delta.register-table-procedure.enabled=true.\n\
              CREATE SCHEMA IF NOT EXISTS delta.\"{schema}\";\n\
              CALL delta.system.register_table(schema_name => '{schema}', table_name => '{name}', table_location => {url});"
-        ))
+        )
     }
 
     fn athena(&self) -> Result<String> {
-        self.in_store("Athena", &["s3"])?;
-        let (database, name) = self.glue_table("Athena")?;
-        Ok(format!("SELECT * FROM \"{database}\".\"{name}\";"))
+        let (database, name) = self.glue_table().ok_or_else(|| {
+            Error::new(Code::InvalidArgument, "Athena needs an Iceberg table in AWS Glue")
+                .with_hint("set `iceberg: true` and glue_database in the spec; `table describe` shows failures")
+        })?;
+        Ok(format!(
+            "-- Tidegate has registered {} in Glue.\nSELECT * FROM \"{database}\".\"{name}\";",
+            self.location
+        ))
     }
 
-    fn snowflake(&self) -> Result<String> {
-        let (name, location) = (
-            self.name,
-            self.in_store("Snowflake", &["s3", "gs", "az", "abfss"])?,
-        );
-        if self.description.iceberg.is_none() {
-            return Ok(format!(
-                "-- Replace the external volume with one whose base URL is {location}.\n\
-                 CREATE CATALOG INTEGRATION IF NOT EXISTS delta_files CATALOG_SOURCE = OBJECT_STORE TABLE_FORMAT = DELTA ENABLED = TRUE;\n\
-                 CREATE ICEBERG TABLE {name} EXTERNAL_VOLUME = 'VOLUME' CATALOG = 'delta_files' BASE_LOCATION = '' AUTO_REFRESH = TRUE;"
-            ));
+    /// Snowflake's Delta reader rejects files with field ids, so a table that has Iceberg metadata is read by that.
+    fn snowflake(&self) -> String {
+        let Self { name, location, .. } = self;
+        let volume =
+            format!("-- Replace the external volume with one whose base URL is {location}.");
+        let create = format!("CREATE ICEBERG TABLE {name} EXTERNAL_VOLUME = 'VOLUME'");
+        let integration = |format: &str| {
+            format!(
+                "CREATE CATALOG INTEGRATION IF NOT EXISTS {format}_files CATALOG_SOURCE = OBJECT_STORE \
+                 TABLE_FORMAT = {format} ENABLED = TRUE;\n{create} CATALOG = '{format}_files'"
+            )
+        };
+        match (&self.description.iceberg, self.glue_table()) {
+            (None, _) => format!(
+                "{volume}\n{} BASE_LOCATION = '' AUTO_REFRESH = TRUE;",
+                integration("DELTA")
+            ),
+            (Some(_), Some((database, entry))) => format!(
+                "{volume}\n-- Replace the catalog with an integration for Glue.\n\
+                 {create} CATALOG = 'GLUE_INTEGRATION'\n  \
+                 CATALOG_NAMESPACE = '{database}' CATALOG_TABLE_NAME = '{entry}' AUTO_REFRESH = TRUE;"
+            ),
+            (Some(status), None) => {
+                let url = status.metadata_location.as_deref();
+                let file = url
+                    .and_then(|url| url.rsplit('/').next())
+                    .unwrap_or("v1.metadata.json");
+                format!(
+                    "{volume}\n-- This opens one version, until vacuum expires it. To follow the table, use --catalog or Glue.\n\
+                     {} METADATA_FILE_PATH = 'metadata/{file}';",
+                    integration("ICEBERG")
+                )
+            }
         }
-        // Snowflake's Delta reader rejects files with field ids.
-        let (database, entry) = self.glue_table("Snowflake without --catalog")?;
-        Ok(format!(
-            "-- Replace the catalog integration with one for Glue, and the external volume with one that covers {location}.\n\
-             CREATE ICEBERG TABLE {name} EXTERNAL_VOLUME = 'VOLUME' CATALOG = 'GLUE_INTEGRATION'\n  \
-             CATALOG_NAMESPACE = '{database}' CATALOG_TABLE_NAME = '{entry}' AUTO_REFRESH = TRUE;"
-        ))
     }
 
     fn scheme(&self) -> Option<&str> {
@@ -248,43 +279,13 @@ impl<'a> Table<'a> {
         url.map(|(scheme, _)| scheme)
     }
 
-    /// The location, if it is in a store that an engine can read.
-    fn in_store(&self, engine: &str, schemes: &[&str]) -> Result<&str> {
-        if self.scheme().is_some_and(|own| schemes.contains(&own)) {
-            return Ok(&self.location);
-        }
-        let (schemes, location) = (schemes.join("://, "), &self.description.location);
-        let message =
-            format!("{engine} needs a location in {schemes}://, but the table is in {location}");
-        Err(Error::new(Code::InvalidLocation, message)
-            .with_hint("store the tables there with --lake"))
-    }
-
-    fn require_iceberg(&self, reader: &str) -> Result<()> {
-        let missing = || {
-            Error::new(
-                Code::InvalidArgument,
-                format!("{reader} needs Iceberg metadata"),
-            )
-            .with_hint("set `iceberg: true` in the table's spec")
-        };
+    fn glue_table(&self) -> Option<(&str, &str)> {
         self.description
             .iceberg
-            .as_ref()
-            .map(drop)
-            .ok_or_else(missing)
-    }
-
-    fn glue_table(&self, reader: &str) -> Result<(&str, &str)> {
-        let entry = self
-            .description
-            .iceberg
-            .as_ref()
-            .and_then(|own| own.glue_table.as_ref());
-        entry.and_then(|entry| entry.split_once('.')).ok_or_else(|| {
-            Error::new(Code::InvalidArgument, format!("{reader} needs an entry in AWS Glue"))
-                .with_hint("set `iceberg: true` and glue_database in the spec; `table describe` shows failures")
-        })
+            .as_ref()?
+            .glue_table
+            .as_ref()?
+            .split_once('.')
     }
 }
 

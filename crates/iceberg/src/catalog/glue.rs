@@ -205,7 +205,7 @@ impl Glue {
         *request.method_mut() = "POST".parse().ok()?;
         *request.uri_mut() = self.endpoint.parse().ok()?;
         // Signing panics without these.
-        request.uri().scheme().and(request.uri().host())?;
+        request.uri().scheme().zip(request.uri().host())?;
         let headers = request.headers_mut();
         headers.insert(
             "content-type",

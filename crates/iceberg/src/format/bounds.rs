@@ -54,6 +54,8 @@ pub(crate) fn of_file(
             Some(None) => (Some(stats.num_records), None, None),
             Some(value) => (Some(0), value.clone(), value.clone()),
             None if !stats.null_count.contains_key(name) => continue,
+            // Delta rounds these bounds to milliseconds, and Spark answers MIN and MAX from Iceberg's.
+            None if matches!(field.data_type(), DataType::Timestamp(..)) => continue,
             None => (
                 stats.null_count.get(name).and_then(Value::as_u64),
                 stats.min_values.get(name).map(text_of),

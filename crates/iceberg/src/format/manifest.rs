@@ -46,7 +46,7 @@ pub(crate) struct Entry {
 /// A manifest in a manifest list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
-    url: String,
+    pub(crate) url: String,
     bytes: u64,
     content: Content,
     origin: Origin,

@@ -1,8 +1,10 @@
 //! Iceberg schemas, from Arrow fields with ids.
 
+use std::collections::BTreeSet;
+
 use arrow::datatypes::{DataType, Field, Fields};
 use serde_json::{Value, json};
-use tidegate_change::{Error, Result, types};
+use tidegate_change::{Code, Error, Result, types};
 use tidegate_delta::schema::FIELD_ID;
 
 /// The `fields` of a schema or struct. All are optional, as in the Delta schema.
@@ -12,6 +14,35 @@ pub(crate) fn fields_json(fields: &Fields) -> Result<Vec<Value>> {
         Ok(json!({"id": id_of(field)?, "name": field.name(), "required": false, "type": kind}))
     };
     fields.iter().map(|own| field(own)).collect()
+}
+
+/// Iceberg names a nested field by its dotted path, and readers reject a schema in which two fields have one name.
+pub(crate) fn require_distinct_names(fields: &Fields) -> Result<()> {
+    let mut names = BTreeSet::new();
+    let mut waiting: Vec<_> = fields.iter().map(|own| (own.name().clone(), own)).collect();
+    while let Some((name, field)) = waiting.pop() {
+        let data_type = match field.data_type() {
+            DataType::Map(entries, _) => entries.data_type(),
+            other => other,
+        };
+        let parts = match data_type {
+            DataType::Struct(members) => members.as_ref(),
+            DataType::List(element) => std::slice::from_ref(element),
+            _ => &[],
+        };
+        waiting.extend(
+            parts
+                .iter()
+                .map(|own| (format!("{name}.{}", own.name()), own)),
+        );
+        if let Some(name) = names.replace(name) {
+            let message = format!(
+                "Iceberg cannot tell the column {name} from the nested field with that path"
+            );
+            return Err(Error::new(Code::Unsupported, message).with_hint("rename the column"));
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn id_of(field: &Field) -> Result<i32> {

@@ -1,6 +1,7 @@
 //! Publishes a Delta version as an Iceberg snapshot.
 
 use arrow::datatypes::Schema;
+use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_change::{Code, Error, Kind, Random, Result};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 
@@ -12,10 +13,12 @@ use super::state::State;
 use super::{deletes, is_lost, read_json, write_json};
 use crate::format::manifest::{Origin, encode_list};
 use crate::format::metadata::{DELTA_TIME, DELTA_VERSION, Snapshot, TableMetadata};
-use crate::format::schema::fields_json;
+use crate::format::schema::{fields_json, require_distinct_names};
+use crate::names;
 
 /// Publications that may lose against others before one is reported as failed.
 const TRIES_MAX: usize = 5;
+const CONCURRENT_CHECKS: usize = 16;
 
 /// Publishes the versions of one table. Any number of publishers may run concurrently.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +31,8 @@ pub struct Publisher<'a> {
     pub random: &'a dyn Random,
     /// The time, ms since the epoch.
     pub now_ms: i64,
+    /// Whether to check that the files of the latest snapshot exist, at one request for each, and replace it if not.
+    pub checks_files: bool,
 }
 
 impl Publisher<'_> {
@@ -48,7 +53,15 @@ impl Publisher<'_> {
 
     async fn try_publish(&self, snapshot: &TableSnapshot) -> Result<Published> {
         let mut latest = Latest::find(self.root).await?;
-        let previous = self.continued(latest.published.take(), snapshot).await?;
+        let mut previous = self.continued(latest.published.take(), snapshot).await?;
+        if let Some(checked) = previous
+            .as_ref()
+            .filter(|own| self.checks_files && own.version <= snapshot.version)
+            && !self.is_intact(checked).await?
+        {
+            tracing::warn!("files of the last Iceberg snapshot are missing; publishing all files");
+            previous = None;
+        }
         if let Some(current) = previous
             .as_ref()
             .filter(|own| own.version >= snapshot.version)
@@ -76,13 +89,30 @@ impl Publisher<'_> {
             }
             written => written?,
         };
-        self.require_table(snapshot).await?;
         let next = Published::new(number, metadata)?;
+        self.require_table(snapshot, origin_of(&next.current))
+            .await?;
         latest.commit(self.root, &next).await?;
         if let Some(path) = state_path {
             self.root.delete(&path).await?;
         }
         Ok(next)
+    }
+
+    async fn is_intact(&self, published: &Published) -> Result<bool> {
+        let path = State::path(origin_of(&published.current));
+        let Some(state) = read_json::<State>(self.root, &path).await? else {
+            return Ok(false);
+        };
+        let manifests = state.manifests().map(|own| &own.url);
+        let deletes = state.deletes.iter().map(|own| &own.path);
+        let files = manifests
+            .chain(deletes)
+            .chain([&published.current.manifest_list]);
+        let paths: Vec<_> = files.map(|url| names::file_of_url(url)).collect();
+        let checks: Vec<_> = paths.iter().map(|path| self.root.exists(path)).collect();
+        let checks = stream::iter(checks).buffer_unordered(CONCURRENT_CHECKS);
+        checks.try_all(std::future::ready).await
     }
 
     /// The latest publication, unless the table was moved or replaced since, or its log was rolled back.
@@ -113,13 +143,20 @@ impl Publisher<'_> {
         Ok(is_in_log.then_some(latest))
     }
 
-    /// A drop deletes the latest commits first. Metadata written after that would be left behind.
-    async fn require_table(&self, snapshot: &TableSnapshot) -> Result<()> {
+    /// A drop deletes the latest commits first. Files written after that would keep the location from being reused.
+    async fn require_table(&self, snapshot: &TableSnapshot, draft: Origin) -> Result<()> {
         let commit = tidegate_delta::names::commit(snapshot.version);
-        match self.root.exists(&commit).await? {
-            true => Ok(()),
-            false => Err(dropped()),
+        if self.root.exists(&commit).await? {
+            return Ok(());
         }
+        let prefix = names::file(draft.sequence, draft.snapshot_id, "");
+        for file in self.root.list(names::FILES_DIRECTORY).await? {
+            let path = names::file_of_url(file.location.as_ref());
+            if path.starts_with(&prefix) {
+                self.root.delete(&path).await?;
+            }
+        }
+        Err(dropped())
     }
 
     fn empty_metadata(&self, snapshot: &TableSnapshot) -> TableMetadata {
@@ -222,5 +259,8 @@ fn readable_columns(snapshot: &TableSnapshot) -> Result<Schema> {
         )));
     }
     let columns = snapshot.schema().with_field_ids();
-    columns.ok_or_else(|| unsupported("another engine changed the columns".into()))
+    let columns =
+        columns.ok_or_else(|| unsupported("another engine changed the columns".into()))?;
+    require_distinct_names(columns.fields())?;
+    Ok(columns)
 }

@@ -2,10 +2,10 @@
 
 use tidegate_change::{Code, Error, TableVersion};
 use tidegate_delta::names;
-use tidegate_iceberg::{Expiry, GlueTable, Status, withdraw};
+use tidegate_iceberg::{Expiry, GlueTable, Publisher, Status, withdraw};
 
 use crate::reader::{check, check_current, metadata};
-use crate::table::{Table, publish};
+use crate::table::{Table, publish, publisher};
 
 async fn published_twice() -> Table {
     let mut table = Table::create().await;
@@ -101,6 +101,13 @@ async fn a_dropped_table_gets_no_metadata() {
         (error.code(), check(&table).await),
         (Code::TableNotFound, None)
     );
+    assert!(
+        !table
+            .paths()
+            .await
+            .iter()
+            .any(|path| path.contains("iceberg"))
+    );
 }
 
 #[tokio::test]
@@ -162,4 +169,27 @@ async fn only_a_later_version_withdraws_a_publication() {
             .any(|path| path.contains("iceberg") || path.contains("metadata")),
         "{paths:?}"
     );
+}
+
+#[tokio::test]
+async fn a_check_replaces_a_snapshot_that_has_lost_files() {
+    for part in [
+        "_tidegate/",
+        "list.avro",
+        "manifest.avro",
+        "deletes.parquet",
+        "no file",
+    ] {
+        let table = published_twice().await;
+        for path in table.paths().await.iter().filter(|own| own.contains(part)) {
+            table.root.delete(path).await.unwrap();
+        }
+        let checking = Publisher {
+            checks_files: true,
+            ..publisher(&table.root)
+        };
+        Box::pin(checking.publish(table.head())).await.unwrap();
+        check_current(&table).await;
+        assert_eq!(metadata(&table, 3).await.is_some(), part != "no file");
+    }
 }

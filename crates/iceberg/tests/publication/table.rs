@@ -30,13 +30,17 @@ pub(crate) struct Table {
 }
 
 pub(crate) async fn publish(root: &TableRoot, snapshot: &TableSnapshot) -> Result<Published> {
-    let publisher = Publisher {
+    Box::pin(publisher(root).publish(snapshot)).await
+}
+
+pub(crate) fn publisher(root: &TableRoot) -> Publisher<'_> {
+    Publisher {
         root,
         location: LOCATION,
         random: &SystemRandom,
         now_ms: 1,
-    };
-    Box::pin(publisher.publish(snapshot)).await
+        checks_files: false,
+    }
 }
 
 impl Table {

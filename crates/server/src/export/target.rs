@@ -8,8 +8,8 @@ use futures::TryStreamExt;
 use object_store::ObjectStoreExt;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tidegate_change::{Code, Error, Result};
-use tidegate_delta::TableRoot;
 use tidegate_delta::error::storage;
+use tidegate_delta::{TableRoot, names};
 
 use super::Exported;
 use crate::stores::{Address, RemoteStores};
@@ -75,6 +75,7 @@ impl Target {
 
     fn local(path: &Path) -> Result<(Self, Vec<String>)> {
         let failed = |e| Error::io(path.display(), e);
+        check_directory(path)?;
         fs::create_dir_all(path).map_err(failed)?;
         let directory = path.canonicalize().map_err(failed)?;
         let lock = fs::File::open(&directory).map_err(failed)?;
@@ -172,6 +173,25 @@ impl Target {
             Place::Remote(_) => delete_files(&self.staging, |_| true).await,
         }
     }
+}
+
+fn check_directory(path: &Path) -> Result<()> {
+    let absolute = std::path::absolute(path).map_err(|e| Error::io(path.display(), e))?;
+    let is_table = |directory: &Path| directory.join(names::LOG_DIRECTORY).is_dir();
+    let why = if path.is_file() {
+        "is a file"
+    } else if absolute.ancestors().any(is_table) {
+        "is within a Delta table"
+    } else if path
+        .canonicalize()
+        .is_ok_and(|own| std::env::current_dir().is_ok_and(|current| own == current))
+    {
+        "is the working directory, which an export would replace"
+    } else {
+        return Ok(());
+    };
+    let message = format!("location {}: {why}", path.display());
+    Err(Error::new(Code::InvalidLocation, message).with_hint("export to a new directory"))
 }
 
 /// Swaps two directories atomically, or by three renames on a file system that cannot, such as NFS.

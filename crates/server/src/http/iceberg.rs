@@ -202,6 +202,7 @@ async fn if_published(site: &Site, name: &str) -> Result<Option<String>> {
             .then(|| name.to_owned())),
         // It was dropped meanwhile.
         Err(error) if error.code() == Code::TableNotFound => Ok(None),
-        Err(error) => Err(error),
+        // One unreadable table must not hide the others. Loading it returns the error.
+        Err(_) => Ok(Some(name.to_owned())),
     }
 }

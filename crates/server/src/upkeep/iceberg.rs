@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidegate_change::spec::{Retention, TableSpec};
+use tidegate_change::spec::TableSpec;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_cluster::Stores;
 use tidegate_cluster::metadata::{TableId, TableStatus};
@@ -18,6 +18,8 @@ use super::spec_of;
 use crate::embedded::Embedded;
 use crate::lake::Lake;
 
+/// The log target, which commands show by default.
+const TARGET: &str = "tidegate::iceberg";
 /// The default of `iceberg_interval`.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// How long a publication is trusted to exist: Spark's `VACUUM` deletes the metadata of an idle table.
@@ -50,7 +52,9 @@ struct Progress {
     is_scheduled: bool,
     /// When the last one began, on the monotonic clock.
     started_ns: Option<u64>,
-    /// The version that it published, if it succeeded.
+    /// When one last found that the published files exist.
+    checked_ns: Option<u64>,
+    /// The version that the last one published, if it succeeded.
     done: Option<(String, TableVersion)>,
 }
 
@@ -78,17 +82,18 @@ impl Embedded {
         let _turn = turn.lock().await;
         let started_ns = Some(self.options.clock.monotonic_ns());
         publications.with(table, |own| {
-            (own.is_scheduled, own.started_ns) = (false, started_ns)
+            (own.is_scheduled, own.started_ns) = (false, started_ns);
         });
-        let done = match Box::pin(self.publish_head(table)).await {
-            Ok(done) => Some(done),
-            Err(error) if error.code() == Code::TableNotFound => None,
-            Err(error) => {
-                tracing::warn!(table, %error, hint = error.hint(), "Iceberg publication failed");
-                None
-            }
-        };
+        let done = Box::pin(self.publish_head(table)).await;
         publications.with(table, |own| own.done = done);
+    }
+
+    /// As [`Self::publish`], and replaces a snapshot that has lost files.
+    pub(super) async fn check_and_publish(&self, table: &str) {
+        self.upkeep
+            .publications
+            .with(table, |own| own.checked_ns = None);
+        self.publish(table).await;
     }
 
     /// Publishes what is outstanding for these tables, and for those that this process has committed to.
@@ -100,38 +105,58 @@ impl Embedded {
         }
     }
 
-    async fn publish_head(&self, table: &str) -> Result<(String, TableVersion)> {
-        let (_, state) = self.coordinator.known_table_named(table).await?;
-        if matches!(state.status, TableStatus::Dropping { .. }) {
-            return Err(Error::new(
-                Code::TableNotFound,
-                "the table is being dropped",
-            ));
-        }
-        let snapshot = self.coordinator.known_snapshot(table).await?;
+    /// Returns the table's id and latest version, unless that remains unpublished.
+    async fn publish_head(&self, table: &str) -> Option<(String, TableVersion)> {
+        let (location, snapshot) = self.head_to_publish(table).await?;
         if ever_had_iceberg(&snapshot) {
             let _running = self.upkeep.publications.running.acquire().await;
-            let root = self.lake().open(&state.location)?;
-            let url = self.lake().url(&state.location);
-            if let Err(error) = self.publish_version(table, (&root, &url), &snapshot).await {
-                if error.code() != Code::TableNotFound
-                    && let Err(error) =
-                        Status::record_failure(&root, snapshot.version, &error).await
-                {
-                    tracing::warn!(table, %error, "failed to record why an Iceberg publication failed");
+            if let Err(error) = self.publish_version(table, &location, &snapshot).await {
+                if error.code() != Code::TableNotFound {
+                    self.report_failure(table, (&location, snapshot.version), &error)
+                        .await;
                 }
-                return Err(error);
+                return None;
             }
         }
-        Ok((snapshot.metadata.id.clone(), snapshot.version))
+        Some((snapshot.metadata.id.clone(), snapshot.version))
+    }
+
+    /// The location and latest version of a table, unless it is being dropped or is unreadable.
+    async fn head_to_publish(&self, table: &str) -> Option<(String, Arc<TableSnapshot>)> {
+        let read = async {
+            let (_, state) = self.coordinator.known_table_named(table).await?;
+            Ok::<_, Error>((state, self.coordinator.known_snapshot(table).await?))
+        };
+        // Batches and scrapes report an unreadable table, which may have nothing to do with Iceberg.
+        let log =
+            |error: &Error| tracing::debug!(table, %error, "failed to read a table to publish");
+        let (state, snapshot) = Box::pin(read).await.inspect_err(log).ok()?;
+        let is_dropping = matches!(state.status, TableStatus::Dropping { .. });
+        (!is_dropping).then(|| (state.location.clone(), snapshot))
+    }
+
+    async fn report_failure(
+        &self,
+        table: &str,
+        (location, version): (&str, TableVersion),
+        error: &Error,
+    ) {
+        tracing::warn!(target: TARGET, table, %error, hint = error.hint(), "Iceberg publication failed");
+        let record =
+            async { Status::record_failure(&self.lake().open(location)?, version, error).await };
+        if let Err(error) = record.await {
+            tracing::warn!(target: TARGET, table, %error, "failed to record why an Iceberg publication failed");
+        }
     }
 
     async fn publish_version(
         &self,
         table: &str,
-        (root, location): (&TableRoot, &str),
+        location: &str,
         snapshot: &TableSnapshot,
     ) -> Result<()> {
+        let (root, url) = (self.lake().open(location)?, self.lake().url(location));
+        let (root, location) = (&root, url.as_str());
         let spec = spec_of(table, snapshot)?;
         let entry = glue_table(table, &spec);
         self.leave_glue(table, (root, location), entry.as_ref())
@@ -139,13 +164,19 @@ impl Embedded {
         if !spec.iceberg {
             return withdraw(root, snapshot.version).await;
         }
+        let (publications, now_ns) = (&self.upkeep.publications, self.options.clock.monotonic_ns());
+        let checks_files = publications.with(table, |own| self.since(own.checked_ns) >= TRUSTED);
         let publisher = Publisher {
+            checks_files,
             root,
             location,
             random: self.options.random.as_ref(),
             now_ms: self.options.clock.now_ms(),
         };
         let published = Box::pin(publisher.publish(snapshot)).await?;
+        if checks_files {
+            publications.with(table, |own| own.checked_ns = Some(now_ns));
+        }
         match entry {
             Some(entry) => self.glue()?.register(root, &entry, &published).await,
             None => Ok(()),
@@ -165,7 +196,7 @@ impl Embedded {
         };
         let deleted = async { self.glue()?.deregister(root, &entry, location).await };
         if let Err(error) = deleted.await {
-            tracing::warn!(table, %entry, %error, "failed to delete a Glue entry; delete it manually");
+            tracing::warn!(target: TARGET, table, %entry, %error, "failed to delete a Glue entry; delete it manually");
         }
         Ok(())
     }
@@ -182,7 +213,7 @@ impl Embedded {
                 self.lake().url(&state.location),
             );
             if let Err(error) = self.leave_glue(table, (&root, &url), None).await {
-                tracing::warn!(table, %error, "failed to look for a Glue entry to delete");
+                tracing::warn!(target: TARGET, table, %error, "failed to look for a Glue entry to delete");
             }
         }
         self.coordinator.drop_table(table, keep_files).await
@@ -198,30 +229,30 @@ impl Embedded {
 
     /// Claims the table's next publication, and returns how long it must wait. None if there is nothing to publish,
     /// or if one is waiting already.
-    pub(super) async fn schedule_publication(&self, table: &str) -> Result<Option<Duration>> {
-        let snapshot = self.coordinator.known_snapshot(table).await?;
+    pub(super) async fn schedule_publication(&self, table: &str) -> Option<Duration> {
+        let (_, snapshot) = self.head_to_publish(table).await?;
+        let publications = &self.upkeep.publications;
         if !ever_had_iceberg(&snapshot) {
             let started_ns = Some(self.options.clock.monotonic_ns());
             let done = Some((snapshot.metadata.id.clone(), snapshot.version));
-            self.upkeep
-                .publications
-                .with(table, |own| (own.started_ns, own.done) = (started_ns, done));
-            return Ok(None);
+            publications.with(table, |own| (own.started_ns, own.done) = (started_ns, done));
+            return None;
         }
-        let interval = spec_of(table, &snapshot)?
-            .iceberg_interval
-            .and_then(Retention::ms);
+        // The publication reports an invalid spec.
+        let interval = spec_of(table, &snapshot)
+            .ok()
+            .and_then(|spec| spec.iceberg_interval?.ms());
         let interval = interval.map_or(INTERVAL, |ms| Duration::from_millis(ms.unsigned_abs()));
-        Ok(self.upkeep.publications.with(table, |own| {
-            let wait = interval.saturating_sub(self.since_publication(own));
+        publications.with(table, |own| {
+            let wait = interval.saturating_sub(self.since(own.started_ns));
             (!std::mem::replace(&mut own.is_scheduled, true)).then_some(wait)
-        }))
+        })
     }
 
-    fn since_publication(&self, progress: &Progress) -> Duration {
+    fn since(&self, time_ns: Option<u64>) -> Duration {
         let now_ns = self.options.clock.monotonic_ns();
-        let since = |started_ns| Duration::from_nanos(now_ns.saturating_sub(started_ns));
-        progress.started_ns.map_or(Duration::MAX, since)
+        let since = |then_ns| Duration::from_nanos(now_ns.saturating_sub(then_ns));
+        time_ns.map_or(Duration::MAX, since)
     }
 
     /// Whether this process has recently published that version, or found nothing to publish.
@@ -235,7 +266,7 @@ impl Embedded {
                     .done
                     .as_ref()
                     .is_some_and(|done| done.0 == id && done.1 == version);
-                is_done && self.since_publication(own) < TRUSTED
+                is_done && self.since(own.started_ns) < TRUSTED
             })
     }
 

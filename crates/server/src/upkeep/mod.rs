@@ -82,7 +82,7 @@ impl Embedded {
     pub async fn vacuum(&self, table: &str, dry_run: bool) -> Result<VacuumReport> {
         if !dry_run {
             // Vacuum keeps every version from the last published one on.
-            self.publish(table).await;
+            self.check_and_publish(table).await;
         }
         let report = Box::pin(self.coordinator.vacuum(table, dry_run)).await;
         match dry_run {

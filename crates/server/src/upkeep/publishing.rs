@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tidegate_change::{Code, Result};
-
 use super::optimize::BackgroundUpkeep;
 use crate::group::{pause, within};
 
@@ -19,29 +17,22 @@ const TABLE_PAUSE: Duration = Duration::from_millis(50);
 impl BackgroundUpkeep {
     /// Publishes a table once its interval has passed, or at once when the node stops.
     pub(super) fn publish(&self, table: &str) {
-        let (own, table) = (self.clone(), table.to_owned());
+        let (embedded, table) = (Arc::clone(&self.embedded), table.to_owned());
+        let behind = Arc::clone(&self.behind);
         drop(self.threads.spawn(async move {
-            match own.publish_when_due(&table).await {
-                Err(error) if error.code() != Code::TableNotFound => {
-                    tracing::warn!(table, %error, "failed to schedule an Iceberg publication");
-                }
-                _ => {}
+            let Some(wait) = embedded.schedule_publication(&table).await else {
+                return Ok(());
+            };
+            within(wait, embedded.entrance.closed()).await;
+            let work = async move {
+                embedded.publish(&table).await;
+                Ok(())
+            };
+            if let Err(error) = behind.run(work).await {
+                tracing::warn!(%error, "an Iceberg publication was interrupted; retrying later");
             }
             Ok(())
         }));
-    }
-
-    async fn publish_when_due(&self, table: &str) -> Result<()> {
-        let Some(wait) = self.embedded.schedule_publication(table).await? else {
-            return Ok(());
-        };
-        within(wait, self.embedded.entrance.closed()).await;
-        let (embedded, table) = (Arc::clone(&self.embedded), table.to_owned());
-        let work = async move {
-            embedded.publish(&table).await;
-            Ok(())
-        };
-        self.behind.run(work).await
     }
 
     /// On the leader, publishes what a failure or a lost node left unpublished. A table whose version keeps changing
