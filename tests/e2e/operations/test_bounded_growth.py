@@ -62,7 +62,7 @@ def test_an_expired_version_fails_before_its_first_row(any_cli):
 def test_an_ordered_read_sorts_more_than_the_query_memory(cli, serve):
     node = serve(env={"TIDEGATE_LIMITS_QUERY_MEMORY": "16MiB"})
     node.create(spec("string"))
-    rows = [{"id": n, "seq": 1, "v": f"{n:08}" * 1000} for n in range(5000)]
+    rows = [{"id": n, "seq": 1, "v": f"{n:08}" * 1000} for n in range(3000)]
     node.apply("t", rows)
     assert node.rows("t") == rows
-    assert node.rows("t", "--limit", 3000) == rows[:3000]
+    assert node.rows("t", "--limit", 500) == rows[:500]

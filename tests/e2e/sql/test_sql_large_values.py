@@ -58,7 +58,9 @@ def test_a_window_that_does_not_fit_fails(cli, name):
 
 def test_a_statement_that_cannot_start_again_fails(cli):
     """A view with expectations counts the rows that are read, so it is read only once."""
-    query = f"CREATE TEMP VIEW v (CONSTRAINT ok EXPECT (id >= 0)) AS SELECT * FROM {MANY}; {COUNT} {BIG} JOIN v USING (k)"
+    query = (
+        f"CREATE TEMP VIEW v (CONSTRAINT ok EXPECT (id >= 0)) AS SELECT * FROM {MANY}; {COUNT} {BIG} JOIN v USING (k)"
+    )
     assert "the statement repeats large values" in run(cli, query)
 
 
@@ -69,3 +71,15 @@ def test_a_few_large_values_among_many_rows_are_no_error(cli):
         f"FROM {values} a JOIN range(40000) r ON a.id = r.id DIV 2)"
     )
     assert json.loads(run(cli, query)) == [{"n": 40000, "bytes": 4 * MB + 39995}]
+
+
+def test_statements_that_start_again_change_each_row_once(cli):
+    cli.run("sql", "CREATE TABLE t (id BIGINT, n BIGINT, s STRING, PRIMARY KEY (id))")
+    for statement in (
+        "INSERT INTO t SELECT id, 1, space(100000) FROM range(500)",
+        "UPDATE t SET n = n + 1 WHERE id % 5 > 0",
+        "MERGE INTO t USING range(450) r ON t.id = r.id WHEN MATCHED THEN UPDATE SET n = n + length(s)",
+    ):
+        cli.run("sql", statement)
+    totals = cli.json("sql", "SELECT count(*) AS rows, sum(n) AS n, sum(length(s)) AS bytes FROM t")
+    assert totals == [{"rows": 500, "n": 900 + 450 * 100_000, "bytes": 500 * 100_000}]
