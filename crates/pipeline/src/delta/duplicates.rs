@@ -120,7 +120,7 @@ impl Balance {
         let mut survivors = HashSet::new();
         let decide = |entries: &[Entry]| {
             if survives(entries, self.is_scanned, |removal| {
-                are_gone.set_bit(removal, true)
+                are_gone.set_bit(removal, true);
             }) {
                 survivors.extend(entries.first().map(|entry| entry.key));
             }
