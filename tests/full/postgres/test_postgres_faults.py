@@ -5,6 +5,7 @@ import json
 import os
 import random
 import resource
+import shutil
 import signal
 import threading
 import time
@@ -222,3 +223,31 @@ def test_another_node_takes_over_from_a_killed_or_frozen_owner(db, serve, free_p
     for table in TABLES:
         eventually(lambda table=table: db.differences(table) == [], 300)
     assert len(db.slots()) == 1
+
+
+@pytest.mark.parametrize("lost", ["INSERT INTO t VALUES (2, 2)", "CREATE VIEW unmirrored AS SELECT 1"])
+def test_a_server_that_was_restored_from_a_disk_snapshot_is_an_error(db, tmp_path, lost):
+    db.sql(TABLE)
+    db.sync()
+    db.server.stop(crash=False)
+    shutil.copytree(db.server.data, tmp_path / "snapshot")
+    db.server.start()
+    db.sql(lost)
+    db.sync()
+    db.server.close()
+    (tmp_path / "snapshot").rename(db.server.data)
+    db.server.start()
+    db.sql("INSERT INTO t VALUES (3, 3); INSERT INTO t SELECT n, 4 FROM generate_series(4, 10000) n")
+    assert "SOURCE_RESET" in db.sync(code=1)
+
+
+def test_a_copy_from_one_snapshot_yields_to_a_schema_change(db, eventually):
+    db.sql("CREATE TABLE t AS SELECT repeat('x', 1000) AS body FROM generate_series(1, 30000)")
+    db.pipeline(trigger="{max_events: 10}")
+    with db.running() as diagnostics:
+        eventually(lambda: "copied 10 " in diagnostics())
+        db.sql("SET lock_timeout = '20s'; ALTER TABLE t ADD n int")
+        eventually(lambda: "blocked a schema change" in diagnostics())
+    db.pipeline()
+    db.sync()
+    db.assert_mirrored("t")

@@ -11,8 +11,8 @@ use std::time::Duration;
 use tidegate_change::spec::ScdType;
 use tidegate_change::{Error, Result};
 use tidegate_postgres::{
-    Barrier, Chunk, CopyPlan, Identity, Lsn, Problem, Shape, Table, TableCopy, await_visible, mark,
-    table_problems, table_warnings,
+    Barrier, Chunk, CopyPlan, Identity, Lsn, Problem, Shape, Table, TableCopy, await_visible,
+    is_awaited, mark, table_problems, table_warnings,
 };
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
@@ -65,18 +65,18 @@ impl Copies {
         !self.waiting.is_empty() && self.running.len() < RUNNING_MAX
     }
 
-    pub(super) fn note_transactions(&mut self, xids: &mut Vec<u32>) {
+    pub(super) fn note_transactions(&mut self, xids: impl Iterator<Item = u32>) {
         match self.waiting.is_empty() {
             true => self.unseen.clear(),
-            false => self.unseen.append(xids),
+            false => self.unseen.extend(xids),
         }
     }
 
     pub(super) fn poll_interval(&self, now: Duration) -> Duration {
         match self.is_starting() {
             true if now < self.raised.0 + SLOW_WAIT => BARRIER_POLL,
-            true => Duration::from_secs(1),
-            false => Duration::MAX,
+            false if self.running.is_empty() => Duration::MAX,
+            _ => Duration::from_secs(1),
         }
     }
 
@@ -139,6 +139,22 @@ impl Driver<'_> {
         if (self.mirrors().get(table)).is_some_and(Mirror::is_copying_exactly) {
             self.forget(table);
         }
+    }
+
+    /// Ends the copies from one snapshot whose lock holds up the database's own work.
+    pub(super) async fn yield_locks(&mut self) -> Result<()> {
+        let mirrors = self
+            .mirrors()
+            .iter()
+            .filter(|(_, own)| own.is_copying_exactly());
+        for (table, shape) in
+            Vec::from_iter(mirrors.map(|(name, own)| (name.clone(), own.shape.clone())))
+        {
+            if is_awaited(&mut self.connection, &shape).await? {
+                self.recopy(&table, "its copy blocked a schema change");
+            }
+        }
+        Ok(())
     }
 
     /// Moves each table that needs a copy towards it. Returns whether any copy started.

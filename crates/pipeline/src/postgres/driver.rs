@@ -127,10 +127,25 @@ impl<'a> Driver<'a> {
             session.host.scratch()?,
             session.checkpoint.postgres.needed(),
         );
-        let opening = open_stream(session, &address, &mut connection, position, &scratch);
-        let stream = stop.guard(Box::pin(opening)).await?;
+        let opening = async {
+            let mut stream =
+                open_stream(session, &address, &mut connection, position, &scratch).await?;
+            let goal = mark(&mut connection).await?;
+            let capture = &session.checkpoint.postgres;
+            let (anchor, retention) = (capture.anchor, capture.retention.unwrap_or_default());
+            if let Some(start) = anchor.unconfirmed(retention.confirmed) {
+                stream.close().await?;
+                anchor
+                    .check(open_stream(session, &address, &mut connection, start, &scratch).await?)
+                    .await?;
+                stream =
+                    open_stream(session, &address, &mut connection, position, &scratch).await?;
+            }
+            Ok((stream, goal))
+        };
+        let (stream, goal) = stop.guard(Box::pin(opening)).await?;
         let mut driver = Self {
-            goal: mark(&mut connection).await?,
+            goal,
             started_at: session.host.elapsed(),
             session,
             address,
@@ -174,9 +189,10 @@ impl<'a> Driver<'a> {
     /// Commits one batch. Returns whether a single run is complete.
     async fn step(&mut self) -> Result<bool> {
         let stop = self.session.options.stop.clone();
-        let mut spool = stop.guard(self.stream.cut()).await?;
+        let spool = stop.guard(self.stream.cut()).await?;
         let began = self.session.host.elapsed();
         Self::refresh(self.session).await?;
+        self.yield_locks().await?;
         let chunks = self.take_chunks();
         // After the spool and the chunks were read, so that it shows all DDL that they reflect.
         let reads_catalog = spool.has_relations
@@ -191,8 +207,9 @@ impl<'a> Driver<'a> {
         }
         let capture = &mut self.session.checkpoint.postgres;
         capture.position = capture.position.max(Some(spool.end));
-        let has_news = reads_catalog || !spool.xids.is_empty();
-        self.copies.note_transactions(&mut spool.xids);
+        capture.anchor.advance(&spool);
+        let has_news = reads_catalog || spool.times_ms().is_some();
+        self.copies.note_transactions(spool.xids());
         let spool = Box::pin(self.commit(spool, chunks)).await?;
         self.release_positions();
         let has_started = Box::pin(self.advance_copies()).await?;
@@ -282,7 +299,7 @@ impl<'a> Driver<'a> {
     /// Sets each table's lag: in rows while it is copied, and else in bytes of WAL.
     fn measure(&mut self, spool: &Spool) {
         let now_ms = self.session.host.now_ms();
-        let (first_ms, last_ms) = spool.times_ms.unwrap_or((now_ms, now_ms));
+        let (first_ms, last_ms) = spool.times_ms().unwrap_or((now_ms, now_ms));
         let retention = self.session.checkpoint.postgres.retention;
         let end = retention.unwrap_or_default().end.max(spool.end);
         let has_backlog = spool.is_full || end.bytes_since(spool.end) > BACKLOG_BYTES_MIN;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use tidegate_postgres::{Former, Lsn, Retention, Shape, Slot, Snapshot};
+use tidegate_postgres::{Anchor, Former, Lsn, Retention, Shape, Slot, Snapshot};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -12,6 +12,7 @@ pub(crate) struct Capture {
     pub(super) slot: Slot,
     /// How far the stream has been read; none until the slot exists.
     pub(super) position: Option<Lsn>,
+    pub(super) anchor: Anchor,
     pub(crate) retention: Option<Retention>,
     /// By target table. One without an entry waits for its copy.
     pub(super) tables: BTreeMap<String, Mirror>,

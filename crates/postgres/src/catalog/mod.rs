@@ -221,6 +221,21 @@ pub async fn describe(
     Ok(found.into_iter().map(|own| own.into_table(slot)).collect())
 }
 
+/// Whether a session waits for an exclusive lock on a table or one of its partitions. All later queries wait behind it.
+///
+/// # Errors
+/// Those of the connection.
+pub async fn is_awaited(connection: &mut Connection, shape: &Shape) -> Result<bool> {
+    let sql = "SELECT relation FROM pg_locks JOIN pg_database d ON d.oid = database \
+        WHERE NOT granted AND mode = 'AccessExclusiveLock' AND relation IS NOT NULL AND datname = current_database()";
+    let rows = connection.query(sql).await?;
+    let oids = rows.iter().map(|row| cell(row, 0));
+    let oids = oids.collect::<Result<Vec<u32>>>()?;
+    Ok(oids
+        .iter()
+        .any(|oid| *oid == shape.oid || shape.files.contains_key(oid)))
+}
+
 /// Whether a partition was empty when it joined its table, and has not been truncated. The stream shows neither.
 ///
 /// # Errors

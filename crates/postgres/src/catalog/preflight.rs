@@ -6,7 +6,7 @@ use tidegate_change::{Code, Error, Result, Warning};
 use super::Table;
 use super::shape::Identity;
 use crate::Slot;
-use crate::wire::{Connection, cell, literal, malformed};
+use crate::wire::{Connection, cell, malformed};
 
 const SETTINGS: &str = "SELECT quote_ident(current_user) AS role, quote_ident(current_database()) AS database, \
     current_setting('wal_level') AS wal_level, pg_is_in_recovery() AS is_standby, \
@@ -177,9 +177,8 @@ impl Preflight {
         let others = self.idle_slots.iter().filter(|name| **name != own.name);
         let idle = others.map(|name| {
             format!(
-                "slot {name} is inactive and retains WAL; if its pipeline no longer exists, run: \
-                 SELECT pg_drop_replication_slot({});",
-                literal(name)
+                "slot {name} is inactive and retains WAL; if its pipeline no longer exists, run: {}",
+                Slot::named(name).removal()
             )
         });
         let unlimited = (!self.limits_wal).then(|| unlimited.to_owned());

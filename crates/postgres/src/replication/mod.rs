@@ -1,5 +1,6 @@
 //! Logical replication: the slot and its publications, the stream, and its messages.
 
+pub(crate) mod anchor;
 pub(crate) mod pgoutput;
 pub(crate) mod slot;
 pub(crate) mod stream;

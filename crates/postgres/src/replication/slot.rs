@@ -26,6 +26,9 @@ pub struct Retention {
     pub safe_bytes: Option<u64>,
     /// The end of the log.
     pub end: Lsn,
+    /// The position that the server knows to be committed.
+    #[serde(default)]
+    pub confirmed: Lsn,
 }
 
 #[derive(Deserialize)]
@@ -51,10 +54,7 @@ impl Slot {
     /// A slot that does not exist yet. `unique` keeps pipelines of one name in different lakes apart.
     #[must_use]
     pub fn new(pipeline: &str, unique: u32) -> Self {
-        Self {
-            name: format!("{}{unique:08x}", prefix(pipeline)),
-            server: None,
-        }
+        Self::named(&format!("{}{unique:08x}", prefix(pipeline)))
     }
 
     /// The position that all running pipelines of this name have committed; none if none is running.
@@ -69,6 +69,13 @@ impl Slot {
         );
         let row = connection.query(&sql).await?.pop();
         row.map(|row| cell(&row, 0)).transpose()
+    }
+
+    pub(crate) fn named(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            server: None,
+        }
     }
 
     pub(crate) fn publication(&self, identity: &Identity) -> String {
@@ -212,6 +219,7 @@ impl Slot {
                     retained_bytes: state.retained_bytes,
                     safe_bytes: state.safe_bytes,
                     end: state.end,
+                    confirmed: state.confirmed.unwrap_or_default(),
                 });
             }
         };
@@ -238,12 +246,16 @@ impl Slot {
             }
         };
         if shared < Some(read) {
-            let message = "the server's log lacks changes that were already read: it was replaced, restored or failed over";
-            return Err(Error::new(Code::SourceReset, message));
+            return Err(diverged());
         }
         self.server = Some((system, timeline));
         Ok(())
     }
+}
+
+pub(super) fn diverged() -> Error {
+    let message = "the server's log lacks changes that were already read: it was replaced, restored or failed over";
+    Error::new(Code::SourceReset, message)
 }
 
 /// Where a timeline ended, according to a history file; none if it is not an ancestor.

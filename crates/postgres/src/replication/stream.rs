@@ -10,7 +10,7 @@ use tidegate_change::{Code, Error, Result};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
-use super::pgoutput::{self, Message};
+use super::pgoutput::{self, Message, Transaction};
 use crate::wire::{self, Connection, Fields, SILENCE_MAX, literal, malformed, server_error};
 use crate::{Address, Lsn, Slot};
 
@@ -28,10 +28,7 @@ pub struct Spool {
     pub start: Lsn,
     /// Where the next spool starts.
     pub end: Lsn,
-    /// The ids of its transactions.
-    pub xids: Vec<u32>,
-    /// When the first and the last of them committed, in milliseconds.
-    pub times_ms: Option<(i64, i64)>,
+    pub(super) transactions: Vec<Transaction>,
     /// Whether it describes a table, as it does before the first change after any DDL.
     pub has_relations: bool,
     /// Whether it reached its size limit.
@@ -49,6 +46,18 @@ impl Spool {
             end: position,
             ..Self::default()
         }
+    }
+
+    /// The ids of its transactions.
+    pub fn xids(&self) -> impl Iterator<Item = u32> {
+        self.transactions.iter().map(|own| own.xid)
+    }
+
+    /// When its first and last transactions committed, in milliseconds; none if it is empty.
+    #[must_use]
+    pub fn times_ms(&self) -> Option<(i64, i64)> {
+        let (first, last) = (self.transactions.first()?, self.transactions.last()?);
+        Some((first.time_micros / 1000, last.time_micros / 1000))
     }
 
     pub(crate) fn push(&mut self, message: &[u8], directory: &Path) -> Result<()> {
@@ -321,9 +330,7 @@ impl Receiver {
         self.is_in_transaction = !self.is_in_transaction;
         match pgoutput::parse(fields.0)? {
             Message::Begin(transaction) => {
-                let time_ms = transaction.time_micros / 1000;
-                spool.times_ms.get_or_insert((time_ms, time_ms)).1 = time_ms;
-                spool.xids.push(transaction.xid);
+                spool.transactions.push(transaction);
                 spool.push(fields.0, &self.directory)?;
             }
             Message::Commit(end) => {

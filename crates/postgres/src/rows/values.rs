@@ -105,7 +105,8 @@ impl Values {
                     _ => Ok(()),
                 };
                 for element in found.into_iter().flatten() {
-                    outcome = outcome.and(elements.push(element.as_deref()));
+                    let pushed = elements.push(element.as_deref());
+                    outcome = outcome.and(pushed);
                 }
                 outcome
             }
@@ -162,7 +163,10 @@ pub(crate) fn array_elements(text: &str) -> Option<Vec<Option<Cow<'_, str>>>> {
             }
         };
         elements.push(element);
-        rest = after.strip_prefix(',').or(after.is_empty().then_some(""))?;
+        rest = match after {
+            "" => after,
+            _ => after.strip_prefix(',')?,
+        };
     }
     Some(elements)
 }

@@ -68,9 +68,17 @@ pub(crate) fn server_error(body: &[u8]) -> Error {
     let code = match &*state {
         "28000" | "28P01" | "42501" => Code::PermissionDenied,
         "3D000" => Code::NotFound,
+        "22021" | "22P05" => Code::InvalidValue,
         _ => Code::Unavailable,
     };
-    Error::new(code, format!("PostgreSQL: {message} (SQLSTATE {state})"))
+    let error = Error::new(code, format!("PostgreSQL: {message} (SQLSTATE {state})"));
+    match code {
+        Code::InvalidValue => error.with_hint(
+            "the database has text that cannot be converted to UTF-8, and its log names the table; correct the \
+             text, and run `tidegate pipeline recopy`",
+        ),
+        _ => error,
+    }
 }
 
 #[expect(clippy::disallowed_methods, reason = "network timeouts use real time")]

@@ -177,7 +177,7 @@ impl Verifier<'_> {
         let pipeline = status(self.context, self.spec.name()).await?;
         let own = pipeline.tables.iter().find(|own| own.table == table);
         let is_copying = own.is_some_and(|own| own.pending_count > 0 && own.lag_events.is_some());
-        let reason = filter_of(&spec).or(is_copying.then_some("it is being copied"));
+        let reason = filter_of(&spec).or_else(|| is_copying.then_some("it is being copied"));
         let mut comparison = Comparison::default();
         for round in (0..ROUNDS).filter(|_| reason.is_none()) {
             let earlier = std::mem::replace(&mut comparison, self.round(&table).await?);
@@ -283,7 +283,7 @@ fn compared_columns(resolved: &ResolvedSpec, export: &Export) -> Result<(Vec<Str
 /// A hash of the first columns of each row.
 fn key_hashes(batch: &RecordBatch, width: usize) -> Result<Vec<u64>> {
     let columns = batch.columns().iter().take(width);
-    let encoders = columns.map(|column| json::Encoder::new(column));
+    let encoders = columns.map(json::Encoder::new);
     let (encoders, mut text) = (encoders.collect::<Result<Vec<_>>>()?, Vec::new());
     let hash = |row| {
         text.clear();
