@@ -159,6 +159,14 @@ groups:
           summary: "The replication slot of {{ $labels.pipeline }} retains more than 10 GB of WAL, or over half of its limit."
           description: Resume, fix or drop the pipeline, and check the database for a long transaction.
 
+      - alert: TidegateIcebergLagging
+        expr: max by (job, table) (max_over_time(tidegate_iceberg_lag_seconds[1m])) > 900
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Iceberg readers of {{ $labels.table }} are more than 15 minutes behind."
+          description: Run `tidegate table describe {{ $labels.table }}` for the error. Vacuum is held back meanwhile.
+
       - alert: TidegateCompactionBacklog
         expr: max by (job, table) (tidegate_compaction_backlog_files) > 200
         for: 30m
