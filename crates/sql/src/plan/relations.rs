@@ -137,6 +137,13 @@ impl Planner<'_> {
         }
         let table = self.namespace.table(name, &self.reader);
         self.context.caller.require(Permission::Read(&table))?;
+        if is_location(&table) {
+            let error = Error::new(
+                Code::TableNotFound,
+                format!("table {table}: does not exist"),
+            );
+            return Err(error.with_hint("read a path with read_files('path') or delta.`path`"));
+        }
         Ok(table)
     }
 
