@@ -5,6 +5,7 @@ tests/full/spark-expressions records them. An answer has an `expression` or a `q
 
 import json
 import math
+import struct
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -96,6 +97,10 @@ def is_equal(found: Any, expected: Any) -> bool:
     if found != expected and all(str(value).startswith("double =") for value in (found, expected)):
         a, b = (float(value.removeprefix("double =")) for value in (found, expected))
         return a != b and math.isclose(a, b, rel_tol=FLOAT_TOLERANCE)
+    if found != expected and all(str(value).startswith("float =") for value in (found, expected)):
+        # Before version 19, Java writes some numbers with more digits than identify them.
+        a, b = (float(value.removeprefix("float =")) for value in (found, expected))
+        return a != b and struct.pack("f", a) == struct.pack("f", b)
     return bool(found == expected)
 
 
