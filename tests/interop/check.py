@@ -3,15 +3,18 @@
     check.py TIDEGATE DIRECTORY
 
 Each version has equal rows for Tidegate, deltalake and DuckDB, the latest one for Polars too; hidden
-columns show nowhere; the feed of tables with `change_data_feed: true` is equal for deltalake. Prints a
-line a table and fails when any comparison does, or when there was nothing to compare.
+columns show nowhere; the feed of tables with `change_data_feed: true` is equal for deltalake. Tables
+with `iceberg: true` are also read by PyIceberg and DuckDB. Prints a line a table and fails when any comparison does, or
+when there was nothing to compare.
 """
 
+import functools
 import pathlib
 import sys
 
 import pyarrow as pa
 
+import iceberg_readers
 import readers
 from rows import Bag
 from tidegate import Tidegate
@@ -56,6 +59,21 @@ def check_feed(tidegate, name, problems):
     return True
 
 
+def check_iceberg(tidegate, name, problems):
+    """Compares every snapshot with its Delta version. The latest one must be published."""
+    table = tidegate.describe(name)
+    if "iceberg" in table:
+        location = table["location"]
+        snapshots = iceberg_readers.snapshots(location)
+        if max(snapshots) != table["version"]:
+            problems.append(f"{name}: version {table['version']} is not published")
+        for version, snapshot in snapshots.items():
+            own = Bag(iceberg_readers.widened(tidegate.table("read", name, "--version", version)))
+            for reader, answer in iceberg_readers.READERS.items():
+                what = f"{name} version {version}, {reader} with Iceberg"
+                compare(what, own, functools.partial(answer, location, snapshot), Bag, problems)
+
+
 def compare(what, own, answer, bag, problems):
     try:
         found = bag(answer())
@@ -78,6 +96,7 @@ def check_all(tidegate):
         before = len(problems)
         versions = check_versions(tidegate, name, duckdb, problems)
         feed = "with feed" if check_feed(tidegate, name, problems) else "without feed"
+        check_iceberg(tidegate, name, problems)
         compared += versions
         print(f"{name}: {versions} versions {feed}, {len(problems) - before} problems")
     if compared == 0:

@@ -8,12 +8,13 @@ import polars
 import pyarrow as pa
 
 
-def open_duckdb():
-    """A connection with the delta extension, from its package and not from the network."""
-    connection = duckdb.connect(config={"allow_unsigned_extensions": "true"})
-    package = importlib.resources.files("duckdb_extension_delta")
-    extension = next(package.joinpath("extensions").rglob("delta.duckdb_extension"))
-    connection.execute(f"LOAD '{extension}'")
+def open_duckdb(extensions=("delta",)):
+    """A connection with extensions from their packages and not from the network."""
+    connection = duckdb.connect(config={"allow_unsigned_extensions": "true", "autoinstall_known_extensions": "false"})
+    for name in extensions:
+        package = importlib.resources.files(f"duckdb_extension_{name}")
+        extension = next(package.joinpath("extensions").rglob(f"{name}.duckdb_extension"))
+        connection.execute(f"LOAD '{extension}'")
     connection.execute("SET TimeZone = 'UTC'")
     return connection
 

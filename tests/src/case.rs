@@ -52,6 +52,13 @@ pub fn discover(folder: &Path) -> Result<Vec<Case>> {
 }
 
 impl Case {
+    /// The same case, for a table with or without Iceberg metadata.
+    #[must_use]
+    pub fn with_iceberg(mut self, iceberg: bool) -> Self {
+        self.spec["iceberg"] = iceberg.into();
+        self
+    }
+
     fn parse(text: &str) -> Result<Self> {
         let mut file: Map<String, Value> = serde_json::from_str(text)?;
         let mut field = |name: &str| file.remove(name).with_context(|| format!("no {name}"));
@@ -173,6 +180,7 @@ impl Case {
                 | "sequence_by"
                 | "ignore_null_updates"
                 | "columns_to_update"
+                | "iceberg"
                 | "on_invalid"
                 | "on_truncate"
                 | "source" => (name.as_str(), asked.clone()),

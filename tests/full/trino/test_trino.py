@@ -1,64 +1,18 @@
 """Trino's Delta Lake connector, with its default settings, returns the rows that the events determine."""
 
-import json
-import os
-import subprocess
-import urllib.request
 from pathlib import Path
 
 import pytest
+from trino_rig import running_trino
 
 ROWS = 40_000
 KEYS = {"long": lambda number: number, "string": lambda number: f"key-{number:06}"}
 
 
-class Trino:
-    def __init__(self, directory, port):
-        self.url, self.log = f"http://127.0.0.1:{port}", directory / "trino.log"
-        home = Path(os.environ["TRINO_HOME"])
-        for name in ("etc/catalog", "plugin", "metastore"):
-            (directory / name).mkdir(parents=True)
-        (directory / "plugin/delta-lake").symlink_to(home / "plugin/delta-lake")
-        (directory / "etc/config.properties").write_text(
-            "node.environment=test\nnode.bind-ip=127.0.0.1\nnode.internal-address=127.0.0.1\n"
-            f"http-server.http.port={port}\ndiscovery.uri={self.url}\ntracing.enabled=false\n"
-        )
-        (directory / "etc/catalog/delta.properties").write_text(
-            "connector.name=delta_lake\nhive.metastore=file\n"
-            f"hive.metastore.catalog.dir={directory.as_uri()}/metastore\ndelta.register-table-procedure.enabled=true\n"
-        )
-        java = ["java", "-Xmx2g", "-XX:TieredStopAtLevel=1", "-Djdk.attach.allowAttachSelf=true"]
-        command = [*java, "-Dconfig=etc/config.properties", "-cp", f"{home}/lib/*", "io.trino.server.TrinoServer"]
-        env = os.environ | {"AWS_EC2_METADATA_DISABLED": "true"}
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen(command, cwd=directory, env=env, stdout=log, stderr=log)
-
-    def has_started(self):
-        assert self.process.poll() is None, self.log.read_text()[-4000:]
-        return "SERVER STARTED" in self.log.read_text()
-
-    def sql(self, text):
-        headers = {"X-Trino-User": "test", "X-Trino-Catalog": "delta", "X-Trino-Schema": "lake"}
-        request, rows = urllib.request.Request(f"{self.url}/v1/statement", text.encode(), headers), []
-        while request:
-            with urllib.request.urlopen(request) as response:
-                page = json.load(response)
-            assert "error" not in page, page["error"]["message"]
-            rows += page.get("data", [])
-            request = "nextUri" in page and urllib.request.Request(page["nextUri"], headers=headers)
-        return rows
-
-
 @pytest.fixture(scope="module")
 def trino(tmp_path_factory, free_port, eventually):
-    trino = Trino(tmp_path_factory.mktemp("trino"), free_port())
-    try:
-        eventually(trino.has_started, 600)
-        trino.sql("CREATE SCHEMA lake")
+    with running_trino(tmp_path_factory.mktemp("trino"), free_port(), eventually) as trino:
         yield trino
-    finally:
-        trino.process.kill()
-        trino.process.wait()
 
 
 def load(cli, kind):

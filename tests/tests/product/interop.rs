@@ -10,9 +10,19 @@ use tidegate_tests::workspace;
 
 #[test]
 fn other_readers_see_equal_rows_and_changes_of_the_cases() -> Result<()> {
+    compare_cases(false)
+}
+
+#[test]
+fn iceberg_readers_see_the_rows_of_the_cases_too() -> Result<()> {
+    compare_cases(true)
+}
+
+fn compare_cases(iceberg: bool) -> Result<()> {
     let tidegate = Binary::new()?;
     let cases = case::discover(&workspace::tests_dir("cases"))?;
     for case in cases.into_iter().step_by(by_tier(5, 1)) {
+        let case = case.with_iceberg(iceberg);
         // What a case expects is checked elsewhere; here its table is wanted.
         if !case.expects_refusal() {
             case.run(&tidegate)?;

@@ -1,0 +1,74 @@
+"""`tidegate export` writes plain, sorted Parquet files, and replaces only its own."""
+
+import io
+import json
+import os
+from pathlib import Path
+
+import pyarrow.parquet
+from open_tables_rig import TYPED, assert_same, delta_rows, events, load, spec, typed_events
+
+
+def test_an_export_has_the_live_rows_of_one_version(any_cli):
+    cli, out = any_cli, any_cli.cwd / "out"
+    cli.create(spec(columns=TYPED, iceberg=None, partition_by=["day"]))
+    assert cli.json("export", "t", out)["rows"] == 0
+    assert pyarrow.parquet.read_table(out).column_names == list(TYPED)
+    load(cli, make=typed_events)
+    for version in ([], ["--version", 1]):
+        exported = cli.json("export", "t", out, *version)
+        rows = pyarrow.parquet.read_table(out)
+        assert_same(delta_rows(cli, "t", *version), rows)
+        assert rows["id"].to_pylist() == sorted(rows["id"].to_pylist())
+        assert json.loads((out / "_SUCCESS").read_text()) == exported
+    assert not list(cli.cwd.glob("_tidegate-export*"))
+
+
+def test_a_small_budget_gives_several_files_in_key_order(cli):
+    cli.create(spec(iceberg=None))
+    for first in (1, 0):
+        cli.apply("t", events(range(first, 30_000, 2), 1, note="x" * 300))
+    files = cli.json("export", "t", "out", "--memory", "1MiB")["files"]
+    keys = [key for name in files for key in pyarrow.parquet.read_table(cli.cwd / "out" / name)["id"].to_pylist()]
+    assert len(files) > 1 and files == sorted(files) and keys == list(range(30_000))
+
+
+def test_a_failed_export_leaves_the_previous_one(cli):
+    cli.create(spec(iceberg=None))
+    load(cli)
+    cli.run("export", "t", "out")
+    before = {path: path.read_bytes() for path in (cli.cwd / "out").iterdir()}
+    max(Path(cli.location("t")).glob("*.parquet")).write_bytes(b"damaged")
+    cli.fails("export", "t", "out", code=None)
+    assert {path: path.read_bytes() for path in (cli.cwd / "out").iterdir()} == before
+
+
+def test_other_files_are_never_replaced(cli):
+    cli.create(spec(iceberg=None))
+    cli.write("out/part-00000.parquet", "mine")
+    for location, why in [
+        ("out", "is not part of an export"),
+        ("out/part-00000.parquet", "is a file"),
+        (f"{cli.location('t')}/out", "is within a Delta table"),
+        (".", "is the working directory"),
+    ]:
+        assert why in cli.fails("export", "t", location)
+    assert os.listdir(cli.cwd / "out") == ["part-00000.parquet"]
+
+
+def test_a_file_that_arrived_during_a_killed_export_is_kept(cli):
+    cli.create(spec(iceberg=None))
+    cli.write("_tidegate-export-out/mine.txt", "mine")
+    cli.write(f"_tidegate-export-out/export-{0:016}-00000.parquet", "replaced")
+    [name] = cli.json("export", "t", "out")["files"]
+    assert sorted(os.listdir(cli.cwd / "out")) == ["_SUCCESS", name, "mine.txt"]
+
+
+def test_an_export_to_an_object_store(cli, aws):
+    cli.create(spec(iceberg=None))
+    load(cli)
+    cli.run("export", "t", "s3://lake/out/", "--version", 1)
+    [name] = cli.json("export", "t", "s3://lake/out")["files"]
+    assert [own.key for own in aws.bucket.objects.all()] == ["out/_SUCCESS", f"out/{name}"]
+    content = aws.bucket.Object(f"out/{name}").get()["Body"].read()
+    assert_same(delta_rows(cli), pyarrow.parquet.read_table(io.BytesIO(content)))

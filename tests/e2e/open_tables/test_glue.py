@@ -1,0 +1,60 @@
+"""Entries in AWS Glue, against a mock on loopback."""
+
+from open_tables_rig import alter, assert_same, delta_rows, events, load, spec
+from pyiceberg.catalog import load_catalog
+
+SPEC = spec("Shop.orders", glue_database="lake", deleted_file_retention="0s", maintenance="manual")
+NAME = SPEC["name"]
+
+
+def glue_rows(aws):
+    settings = {"glue.endpoint": aws.endpoint, "s3.endpoint": aws.endpoint, "client.region": "us-east-1"}
+    settings |= {"client.access-key-id": "test", "client.secret-access-key": "test"}
+    return load_catalog("glue", type="glue", **settings).load_table("lake.shop_orders").scan().to_arrow()
+
+
+def entries(aws, database="lake"):
+    return aws.glue.get_tables(DatabaseName=database)["TableList"]
+
+
+def test_an_entry_follows_its_table(cli, aws, free_port):
+    cli.env["TIDEGATE_LAKE"] = "s3://lake/tables"
+    cli.create(SPEC)
+    load(cli, NAME)
+    registered = delta_rows(cli, NAME)
+    assert_same(registered, glue_rows(aws))
+    columns = [(own["Name"], own["Type"]) for own in entries(aws)[0]["StorageDescriptor"]["Columns"]]
+    assert columns == [("id", "bigint"), ("seq", "bigint"), ("op", "string"), ("note", "string")]
+    assert '"lake"."shop_orders"' in cli.run("table", "connect", NAME, "--engine", "athena").stdout
+
+    # While Glue is unreachable, batches succeed and vacuum keeps what the entry needs.
+    down = {"AWS_ENDPOINT_URL_GLUE": f"http://127.0.0.1:{free_port()}"}
+    cli.apply(NAME, events(range(40), 4), env=down)
+    cli.run("optimize", NAME, "--full", env=down)
+    cli.run("vacuum", NAME, env=down)
+    status = cli.json("table", "describe", NAME)["iceberg"]
+    assert (status["version"], status["lag_versions"]) == (5, 2) and "GetTable failed" in status["error"]
+    assert_same(registered, glue_rows(aws))
+    cli.run("vacuum", NAME)
+    assert_same(delta_rows(cli, NAME), glue_rows(aws))
+
+    aws.glue.create_database(DatabaseInput={"Name": "other"})
+    alter(cli, SPEC | {"glue_database": "other"})
+    assert (len(entries(aws)), len(entries(aws, "other"))) == (0, 1)
+    cli.run("table", "drop", NAME, "--yes")
+    assert entries(aws, "other") == [] and list(aws.bucket.objects.all()) == []
+
+
+def test_an_entry_of_another_table_is_left_alone(cli, aws):
+    cli.create(SPEC | {"name": "shop_orders"})
+    before = entries(aws)
+    cli.create(SPEC)
+    cli.apply(NAME, events([1], 1))
+    assert "belongs to another table" in cli.json("table", "describe", NAME)["iceberg"]["error"]
+    cli.run("table", "drop", NAME, "--yes")
+    assert entries(aws) == before
+
+
+def test_a_missing_database_is_reported(cli, aws):
+    cli.create(SPEC | {"glue_database": "missing"})
+    assert "create the database" in cli.run("table", "describe", NAME).stdout
