@@ -13,18 +13,28 @@ pub fn read<T: DeserializeOwned>(what: &str, code: Code, text: &str) -> Result<T
 }
 
 fn refused(what: &str, code: Code, error: &serde_saphyr::Error) -> Error {
-    let text = error.to_string();
+    let text = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
+    let text = text
+        .replace("expected sequence start", "expected a list, such as [a, b]")
+        .replace(
+            "expected mapping start",
+            "expected fields, such as {name: value}",
+        )
+        .replace("unknown variant", "unknown value");
     let line = text
         .lines()
         .next()
         .unwrap_or(&text)
         .trim()
         .trim_start_matches("error: ");
-    // The list of all known names helps nobody; the nearest one does.
+    // The list of all known fields helps nobody; the nearest one does.
     let (message, known) = line.split_once(", expected").unwrap_or((line, ""));
     let built = Error::new(code, format!("failed to parse {what}: {message}"));
     match suggestion(message, known) {
         Some(name) => built.with_hint(format!("did you mean {name:?}?")),
+        None if message.contains("unknown value") && !known.is_empty() => {
+            built.with_hint(format!("expected{known}"))
+        }
         None => built,
     }
 }

@@ -199,7 +199,7 @@ impl<'de> Deserialize<'de> for ScdType {
 
 /// A column or a list of columns.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, expecting = "expected a name or a list of names")]
 pub enum OneOrMany {
     /// One column: the sequence has its type.
     One(String),
@@ -220,7 +220,10 @@ impl OneOrMany {
 
 /// For which columns a NULL is not authored (R-N2, R-N7).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged)]
+#[serde(
+    untagged,
+    expecting = "expected true, false, a list of columns or {except: [columns]}"
+)]
 pub enum IgnoreNull {
     /// None or all.
     Switch(bool),
@@ -280,7 +283,7 @@ impl Serialize for FeedMode {
 }
 
 #[derive(Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, expecting = "expected true, false or a word")]
 enum BoolOrWord {
     Bool(bool),
     Word(String),
@@ -325,7 +328,7 @@ impl Buckets {
 }
 
 #[derive(Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, expecting = "expected a positive number or auto")]
 enum NumberOrWord {
     Number(u32),
     Word(String),

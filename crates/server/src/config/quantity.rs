@@ -112,7 +112,7 @@ impl<'de> Deserialize<'de> for Span {
 }
 
 #[derive(Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, expecting = "expected a number, or one with a unit")]
 enum Written {
     Number(u64),
     Text(String),

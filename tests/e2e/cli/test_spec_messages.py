@@ -1,0 +1,18 @@
+"""Mistakes in a spec are reported in its own terms."""
+
+import pytest
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("name:\nkeys: [id]", "null is not allowed here"),
+        ("name: t\nkeys: {id: 1}", "expected a list"),
+        ("name: t\nsource: 3", "expected fields"),
+        ("name: t\nsequence_by: {a: 1}", "expected a name or a list of names"),
+        ("name: t\nbuckets: [1]", "expected a positive number or auto"),
+        ("name: t\non_invalid: whatever", "quarantine"),
+    ],
+)
+def test_a_message_says_what_was_expected(cli, text, message):
+    assert message in cli.fails("table", "create", "-f", "-", stdin=text, code=2)
