@@ -19,3 +19,6 @@ pub use publication::expiry::{Expiry, withdraw};
 pub use publication::latest::Published;
 pub use publication::publish::Publisher;
 pub use publication::status::Status;
+
+/// The target of the log records that commands show by default.
+pub const LOG_TARGET: &str = "tidegate::iceberg";

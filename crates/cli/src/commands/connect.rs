@@ -133,7 +133,8 @@ impl<'a> Table<'a> {
         })
     }
 
-    fn through_catalog(&self, engine: Engine, url: &str) -> Result<String> {
+    /// The catalog's URI, from the HTTP address of a node.
+    fn catalog_uri(&self, url: &str) -> Result<String> {
         if self.description.iceberg.is_none() {
             return Err(
                 Error::new(Code::InvalidArgument, "the catalog has only Iceberg tables")
@@ -145,16 +146,13 @@ impl<'a> Table<'a> {
                 "--catalog: expected the node's HTTP address, such as http://127.0.0.1:7480";
             return Err(Error::new(Code::InvalidArgument, message));
         }
-        let uri = format!(
-            "{}/iceberg",
-            url.trim_end_matches('/').trim_end_matches("/iceberg")
-        );
-        let (
-            Self {
-                namespace, name, ..
-            },
-            quoted,
-        ) = (self, literal(&uri));
+        let address = url.trim_end_matches('/').trim_end_matches("/iceberg");
+        Ok(format!("{address}/iceberg"))
+    }
+
+    fn through_catalog(&self, engine: Engine, url: &str) -> Result<String> {
+        let uri = self.catalog_uri(url)?;
+        let (namespace, name, quoted) = (self.namespace, self.name, literal(&uri));
         Ok(match engine {
             Engine::Spark => format!(
                 "-- Needs Iceberg's Spark runtime. With authentication, also set spark.sql.catalog.tidegate.token.\n\
@@ -229,8 +227,16 @@ impl<'a> Table<'a> {
 
     fn athena(&self) -> Result<String> {
         let (database, name) = self.glue_table().ok_or_else(|| {
-            Error::new(Code::InvalidArgument, "Athena needs an Iceberg table in AWS Glue")
-                .with_hint("set `iceberg: true` and glue_database in the spec; `table describe` shows failures")
+            let failure = self
+                .description
+                .iceberg
+                .as_ref()
+                .and_then(|own| own.error.as_deref());
+            Error::new(
+                Code::InvalidArgument,
+                "Athena needs an Iceberg table in AWS Glue",
+            )
+            .with_hint(failure.unwrap_or("set `iceberg: true` and glue_database in the spec"))
         })?;
         Ok(format!(
             "-- Tidegate has registered {} in Glue.\nSELECT * FROM \"{database}\".\"{name}\";",

@@ -23,7 +23,7 @@ impl Namespace {
         Self(text.replace(SEPARATOR, "."))
     }
 
-    /// The names that a table of this namespace may have in Tidegate, in order of precedence.
+    /// The names that a table of this namespace may have in Tidegate.
     #[must_use]
     pub fn candidates(&self, table: &str) -> Vec<String> {
         let plain = (self.0 == DEFAULT_NAMESPACE).then(|| table.to_owned());

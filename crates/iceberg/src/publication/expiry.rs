@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectMeta;
-use tidegate_change::{Kind, Result, TableVersion};
+use tidegate_change::{Result, TableVersion};
 use tidegate_delta::TableRoot;
 
-use super::is_lost;
 use super::latest::{Latest, Published};
+use super::{is_lost, retry_conflicts};
 use crate::catalog::glue::Registration;
 use crate::format::manifest::{decode_files, decode_list};
-use crate::names;
+use crate::{LOG_TARGET, names};
 
 /// Files that are deleted concurrently.
 const CONCURRENT_DELETES: usize = 16;
@@ -107,15 +107,9 @@ impl Expiry {
     /// sizes of those.
     ///
     /// # Errors
-    /// A storage error.
+    /// `COMMIT_CONFLICT` if publications were first repeatedly, or a storage error.
     pub async fn commit(&self, root: &TableRoot) -> Result<Vec<u64>> {
-        loop {
-            match self.drop_snapshots(root).await {
-                // A publication was first. Each round ends one, and they are seconds apart.
-                Err(error) if error.kind() == Kind::Conflict => {}
-                result => break result?,
-            }
-        }
+        retry_conflicts(|| self.drop_snapshots(root)).await?;
         let mut files = metadata_files(root).await?;
         files.retain(|(number, _)| *number < self.oldest.number);
         // ORDER: ascending and one at a time, which a stalled publisher relies on.
@@ -157,8 +151,12 @@ pub async fn withdraw(root: &TableRoot, version: TableVersion) -> Result<()> {
     }
     // A later version has turned Iceberg on again.
     let latest = Latest::find(root).await?.published;
-    if latest.is_some_and(|latest| latest.version > version) {
+    if latest.as_ref().is_some_and(|own| own.version > version) {
         return Ok(());
+    }
+    if let Some(latest) = &latest {
+        let location = &latest.metadata.location;
+        tracing::warn!(target: LOG_TARGET, location, "deleting the Iceberg table, because the spec no longer has `iceberg: true`");
     }
     root.delete(names::HINT).await?;
     // ORDER: ascending, so that the latest metadata file never becomes an older one.

@@ -16,8 +16,21 @@ pub(crate) mod status;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Kind, Result};
 use tidegate_delta::TableRoot;
+
+/// How often the next metadata file may go to another writer before that is reported.
+const TRIES_MAX: usize = 5;
+
+async fn retry_conflicts<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
+    for _ in 1..TRIES_MAX {
+        match attempt().await {
+            Err(error) if error.kind() == Kind::Conflict => {}
+            result => return result,
+        }
+    }
+    attempt().await
+}
 
 /// A JSON file; None if it is missing or corrupt, since publication can rebuild each of them.
 pub(crate) async fn read_json<T: DeserializeOwned>(

@@ -2,7 +2,7 @@
 
 use arrow::datatypes::Schema;
 use futures::{StreamExt, TryStreamExt, stream};
-use tidegate_change::{Code, Error, Kind, Random, Result};
+use tidegate_change::{Code, Error, Random, Result};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 
 use super::draft::Draft;
@@ -10,14 +10,12 @@ use super::latest::{Latest, Published, write_hint};
 use super::manifests::ManifestWriter;
 use super::plan::{self, Plan};
 use super::state::State;
-use super::{deletes, is_lost, read_json, write_json};
+use super::{deletes, is_lost, read_json, retry_conflicts, write_json};
 use crate::format::manifest::{Origin, encode_list};
 use crate::format::metadata::{DELTA_TIME, DELTA_VERSION, Snapshot, TableMetadata};
 use crate::format::schema::{fields_json, require_distinct_names};
 use crate::names;
 
-/// Publications that may lose against others before one is reported as failed.
-const TRIES_MAX: usize = 5;
 const CONCURRENT_CHECKS: usize = 16;
 
 /// Publishes the versions of one table. Any number of publishers may run concurrently.
@@ -42,13 +40,7 @@ impl Publisher<'_> {
     /// `UNSUPPORTED` if the version has a file without field ids, `TABLE_NOT_FOUND` if the table was dropped, or a
     /// storage error.
     pub async fn publish(&self, snapshot: &TableSnapshot) -> Result<Published> {
-        let mut tries = 1;
-        loop {
-            match self.try_publish(snapshot).await {
-                Err(error) if error.kind() == Kind::Conflict && tries < TRIES_MAX => tries += 1,
-                result => return result,
-            }
-        }
+        retry_conflicts(|| self.try_publish(snapshot)).await
     }
 
     async fn try_publish(&self, snapshot: &TableSnapshot) -> Result<Published> {

@@ -1,7 +1,7 @@
 //! How far Iceberg readers are behind the Delta log.
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::{Error, Result, TableVersion};
+use tidegate_change::{Result, TableVersion};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 
 use super::latest::Published;
@@ -85,10 +85,8 @@ impl Status {
     pub async fn record_failure(
         root: &TableRoot,
         version: TableVersion,
-        error: &Error,
+        message: String,
     ) -> Result<()> {
-        let hint = error.hint().map(|hint| format!("; {hint}"));
-        let message = format!("{}: {error}{}", error.code(), hint.unwrap_or_default());
         write_json(root, names::FAILURE, &Failure { version, message }).await
     }
 }

@@ -1,6 +1,6 @@
 //! Long histories, and damage that publication repairs.
 
-use tidegate_change::{Code, Error, TableVersion};
+use tidegate_change::{Code, TableVersion};
 use tidegate_delta::names;
 use tidegate_iceberg::{Expiry, GlueTable, Publisher, Status, withdraw};
 
@@ -137,8 +137,8 @@ async fn vacuum_keeps_the_version_in_glue_and_those_within_retention() {
 async fn a_failure_is_reported_until_its_version_is_published() {
     let mut table = published_twice().await;
     table.apply(1, |_| false).await;
-    let error = Error::new(Code::StorageFull, "no space left");
-    Status::record_failure(&table.root, table.head().version, &error)
+    let message = "STORAGE_FULL: no space left".to_owned();
+    Status::record_failure(&table.root, table.head().version, message)
         .await
         .unwrap();
     let status = Status::read(&table.root, table.head(), None, 5_000)

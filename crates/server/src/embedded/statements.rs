@@ -60,7 +60,9 @@ impl Embedded {
         {
             tracing::warn!(table = spec.name, %error, "failed to remove a table that was not created");
         }
-        self.write_catalog().and(created)
+        self.write_catalog()?;
+        self.publish(&spec.name).await;
+        created
     }
 
     async fn batch_of(&self, table: &str, edit: Edit) -> Result<IdentifiedBatch> {

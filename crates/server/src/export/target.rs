@@ -9,6 +9,7 @@ use object_store::ObjectStoreExt;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::error::storage;
+use tidegate_delta::store::LocalStore;
 use tidegate_delta::{TableRoot, names};
 
 use super::Exported;
@@ -21,6 +22,10 @@ const STAGING: &str = "_tidegate-export";
 
 pub(super) fn file_name(token: u64, number: u32) -> String {
     format!("export-{token:016x}-{number:05}.parquet")
+}
+
+fn is_of_export(name: &str) -> bool {
+    name == SUCCESS || is_data_file(name)
 }
 
 fn is_data_file(name: &str) -> bool {
@@ -60,10 +65,7 @@ impl Target {
             true => Self::remote(&Address::parse(location)?, stores).await?,
             false => Self::local(Path::new(path))?,
         };
-        if let Some(name) = names
-            .iter()
-            .find(|name| *name != SUCCESS && !is_data_file(name))
-        {
+        if let Some(name) = names.iter().find(|name| !is_of_export(name)) {
             let message =
                 format!("location {location}: contains {name}, which is not part of an export");
             return Err(Error::new(Code::InvalidLocation, message)
@@ -164,15 +166,29 @@ impl Target {
 
     pub(super) async fn clear_staging(&self) -> Result<()> {
         match &self.place {
-            Place::Local { staging, .. } => match fs::remove_dir_all(staging) {
-                Err(e) if e.kind() != io::ErrorKind::NotFound => {
-                    Err(Error::io(staging.display(), e))
-                }
-                _ => Ok(()),
-            },
+            Place::Local { staging, .. } if !staging.is_dir() => Ok(()),
+            Place::Local {
+                directory, staging, ..
+            } => {
+                let temporaries = LocalStore::new(staging).remove_temporaries(self.staging.path());
+                temporaries.map_err(|e| storage(staging.display(), e))?;
+                remove_export(staging, directory).map_err(|e| Error::io(staging.display(), e))
+            }
             Place::Remote(_) => delete_files(&self.staging, |_| true).await,
         }
     }
+}
+
+/// Deletes a staged or replaced export. Other files arrived while an export ran, and go back to `directory`.
+fn remove_export(staging: &Path, directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(staging)? {
+        let name = entry?.file_name();
+        match name.to_str().is_some_and(is_of_export) {
+            true => fs::remove_file(staging.join(name))?,
+            false => fs::rename(staging.join(&name), directory.join(&name))?,
+        }
+    }
+    fs::remove_dir(staging)
 }
 
 fn check_directory(path: &Path) -> Result<()> {

@@ -129,15 +129,22 @@ async fn load_table(
         Namespace::parse(&namespace).candidates(&table),
         embedded.member().state(),
     );
-    let missing = |why: &str| Error::new(Code::TableNotFound, format!("table {table}: {why}"));
-    let known = names.iter().find(|name| state.names.contains_key(*name));
-    let name = known
-        .or_else(|| names.last())
-        .ok_or_else(|| missing("does not exist"))?;
+    let known: Vec<_> = names
+        .iter()
+        .filter(|name| state.names.contains_key(*name))
+        .collect();
+    let name = known.first().copied().or_else(|| names.last());
+    let name = name.ok_or_else(|| Error::new(Code::TableNotFound, "invalid table name"))?;
     caller.require(Permission::Read(name))?;
+    if known.len() > 1 {
+        let message =
+            format!("{name} is ambiguous: it names both that table and the table {table}");
+        return Err(Error::new(Code::InvalidArgument, message).into());
+    }
     let snapshot = embedded.coordinator.known_snapshot(name).await?;
     if !resolved_spec(name, &snapshot)?.spec.iceberg {
-        return Err(missing("does not have `iceberg: true`").into());
+        let message = format!("table {name}: does not have `iceberg: true`");
+        return Err(Error::new(Code::TableNotFound, message).into());
     }
     let published =
         Published::latest(&embedded.reader().root(name)?, &snapshot.metadata.id).await?;

@@ -11,15 +11,14 @@ use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_cluster::Stores;
 use tidegate_cluster::metadata::{TableId, TableStatus};
 use tidegate_delta::{TableRoot, TableSnapshot, properties};
-use tidegate_iceberg::{Glue, GlueTable, Publisher, Status, withdraw};
+use tidegate_iceberg::{Glue, GlueTable, LOG_TARGET, Publisher, Status, withdraw};
+use tidegate_rpc::status::causes_of;
 use tokio::sync::Semaphore;
 
 use super::spec_of;
 use crate::embedded::Embedded;
 use crate::lake::Lake;
 
-/// The log target, which commands show by default.
-const TARGET: &str = "tidegate::iceberg";
 /// The default of `iceberg_interval`.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// How long a publication is trusted to exist: Spark's `VACUUM` deletes the metadata of an idle table.
@@ -141,11 +140,16 @@ impl Embedded {
         (location, version): (&str, TableVersion),
         error: &Error,
     ) {
-        tracing::warn!(target: TARGET, table, %error, hint = error.hint(), "Iceberg publication failed");
+        let parts = [format!("{}: {error}", error.code())]
+            .into_iter()
+            .chain(causes_of(error).pop());
+        let parts: Vec<_> = parts.chain(error.hint().map(str::to_owned)).collect();
+        let reason = parts.join("; ");
+        tracing::warn!(target: LOG_TARGET, table, reason, "Iceberg publication failed");
         let record =
-            async { Status::record_failure(&self.lake().open(location)?, version, error).await };
+            async { Status::record_failure(&self.lake().open(location)?, version, reason).await };
         if let Err(error) = record.await {
-            tracing::warn!(target: TARGET, table, %error, "failed to record why an Iceberg publication failed");
+            tracing::warn!(target: LOG_TARGET, table, %error, "failed to record why an Iceberg publication failed");
         }
     }
 
@@ -196,7 +200,7 @@ impl Embedded {
         };
         let deleted = async { self.glue()?.deregister(root, &entry, location).await };
         if let Err(error) = deleted.await {
-            tracing::warn!(target: TARGET, table, %entry, %error, "failed to delete a Glue entry; delete it manually");
+            tracing::warn!(target: LOG_TARGET, table, %entry, %error, "failed to delete a Glue entry; delete it manually");
         }
         Ok(())
     }
@@ -213,7 +217,7 @@ impl Embedded {
                 self.lake().url(&state.location),
             );
             if let Err(error) = self.leave_glue(table, (&root, &url), None).await {
-                tracing::warn!(target: TARGET, table, %error, "failed to look for a Glue entry to delete");
+                tracing::warn!(target: LOG_TARGET, table, %error, "failed to look for a Glue entry to delete");
             }
         }
         self.coordinator.drop_table(table, keep_files).await
