@@ -16,9 +16,10 @@ mod visibility;
 mod wire;
 
 pub use catalog::ddl::{Former, Verdict, compare};
+pub use catalog::partitions::NewPartitions;
 pub use catalog::preflight::{Preflight, Problem, table_problems, table_warnings};
 pub use catalog::shape::{Identity, Shape};
-pub use catalog::{Table, describe, is_awaited, is_new_partition, list};
+pub use catalog::{Table, describe, is_awaited, list};
 pub use lsn::Lsn;
 pub use replication::anchor::Anchor;
 pub use replication::slot::{Retention, Slot};

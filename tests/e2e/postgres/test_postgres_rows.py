@@ -20,6 +20,22 @@ def test_every_type_is_copied_and_streamed_whatever_the_role_settings(db, cli):
     assert ", ".join(f"c{number} {delta}" for number, (_, delta, _) in enumerate(TYPES)) in created[0]
 
 
+def found_by(db, error):
+    """The rows that the query in an error's hint returns."""
+    return sorted(db.sql(error.rpartition("to find the row, run:")[2].partition(";")[0]).splitlines())
+
+
+def test_the_error_for_an_invalid_key_leads_to_its_row(db):
+    db.sql("""
+        CREATE TABLE t (day date PRIMARY KEY, n numeric(3));
+        INSERT INTO t VALUES ('0001-01-01', 'NaN'), ('9999-12-31', 1), ('infinity', 2)""")
+    assert found_by(db, db.sync(code=1)) == ["infinity|2"]
+    db.sql("DELETE FROM t WHERE n <> 1")
+    db.cli.run("pipeline", "recopy", "shop", "--table", "shop.t")
+    db.sync()
+    db.assert_mirrored("t")
+
+
 def test_values_that_delta_cannot_represent_follow_the_policy(db, cli):
     db.sql("""
         CREATE TABLE t (id int PRIMARY KEY, d date, ts timestamptz, n numeric(5, 2), a int[]);
@@ -29,7 +45,9 @@ def test_values_that_delta_cannot_represent_follow_the_policy(db, cli):
     db.pipeline(
         "[{name: nulls}, {name: kept, on_unrepresentable: quarantine}, {name: strict, on_unrepresentable: fail}]"
     )
-    assert "INVALID_VALUE" in db.sync(code=1)
+    error = db.sync(code=1)
+    assert "INVALID_VALUE" in error
+    assert [row[0] for row in found_by(db, error)] == ["1", "2"]
     assert [list(row.values()) for row in cli.rows("nulls")][:2] == [[1] + [None] * 4, [2, None, None, "1.00", [1, 2]]]
     assert set(db.warnings("nulls")) == {"SET_TO_NULL"}
     assert ([row["id"] for row in cli.rows("kept")], len(cli.json("rejects", "kept"))) == ([3], 2)

@@ -35,6 +35,7 @@ fn route(mirror: &Mirror) -> Route {
     Route {
         shape: mirror.shape.clone(),
         former: mirror.former.clone(),
+        new_partitions: mirror.new_partitions.clone(),
         epoch: mirror.epoch,
         from: mirror.next,
         snapshot: mirror.snapshot.clone(),
@@ -48,6 +49,11 @@ impl Share {
         let chunk = self.chunk.as_ref().and_then(|chunk| chunk.file.as_ref());
         let changes = format!("changes from {}", spool.start);
         let files = [(self.changes.as_ref(), changes.as_str()), (chunk, "copy")];
+        let staged = files.iter().filter_map(|(file, _)| *file);
+        let unrepresentable = staged.flat_map(|file| file.unrepresentable.iter().copied());
+        let invalid_rows = mirror
+            .shape
+            .unrepresentable_rows(&unrepresentable.collect());
         let files = files.into_iter().filter_map(|(file, name)| {
             let input = SourceInput::Path(file?.path.to_path_buf());
             Some(source_file(name, input, Some(FileFormat::Arrow)))
@@ -63,6 +69,7 @@ impl Share {
                 .filter_map(|(name, at)| Some((name, at?.0)))
                 .collect(),
             keys: mirror.shape.keys(),
+            invalid_rows,
             ..Delivery::default()
         };
         (!delivery.files.is_empty()).then_some(delivery)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tidegate_change::{Result, Warning};
-use tidegate_postgres::{Table, Verdict, compare, is_new_partition, mark, table_warnings};
+use tidegate_postgres::{Table, Verdict, compare, mark, table_warnings};
 
 use super::driver::Driver;
 use super::target;
@@ -67,16 +67,20 @@ impl Driver<'_> {
     }
 
     async fn follow(&mut self, table: &str, source: Table) -> Result<()> {
-        let Some(mirror) = self.session.checkpoint.postgres.tables.get(table) else {
+        let selection = self.session.selection_of(table);
+        let Some(mirror) = self.session.checkpoint.postgres.tables.get_mut(table) else {
             return Ok(());
         };
         let mut verdict = compare(&mirror.shape, mirror.former.as_ref(), &source);
-        for partition in source.shape.partitions_since(&mirror.shape) {
-            if !is_new_partition(&mut self.connection, partition).await? {
-                verdict = Verdict::Recopy("a partition with rows was attached".to_owned());
+        let partitions = source.shape.partitions_since(&mirror.shape);
+        if !partitions.is_empty() {
+            let (new, known) = (mirror.new_partitions.get_or_insert_default(), &mirror.shape);
+            if !new.admit(&mut self.connection, known, &partitions).await? {
+                let reason = "a new partition was truncated, or attached with rows";
+                verdict = Verdict::Recopy(reason.to_owned());
             }
         }
-        if mirror.selection != self.session.selection_of(table) {
+        if mirror.selection != selection {
             verdict = Verdict::Recopy("the pipeline file selects other columns".to_owned());
         }
         match verdict {

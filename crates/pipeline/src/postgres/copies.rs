@@ -319,6 +319,7 @@ impl Driver<'_> {
         Mirror {
             shape: source.shape.clone(),
             former: None,
+            new_partitions: None,
             epoch: self.next_version(table),
             selection: self.session.selection_of(table),
             next: start,

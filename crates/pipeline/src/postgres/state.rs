@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use tidegate_postgres::{Anchor, Former, Lsn, Retention, Shape, Slot, Snapshot};
+use tidegate_postgres::{Anchor, Former, Lsn, NewPartitions, Retention, Shape, Slot, Snapshot};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -26,6 +26,8 @@ pub(super) struct Mirror {
     pub(super) shape: Shape,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) former: Option<Former>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) new_partitions: Option<NewPartitions>,
     /// The table's version when its latest copy began. Its events outrank those of earlier copies.
     pub(super) epoch: i64,
     /// The pipeline file's choice of columns at that time.
@@ -90,6 +92,7 @@ impl Mirror {
         self.next = self.next.max(to);
         let next = self.next;
         self.former.take_if(|former| former.until <= next);
+        self.new_partitions.take_if(|new| new.until <= next);
         if self.copy.is_none() && self.complete <= next {
             self.snapshot = None;
         }

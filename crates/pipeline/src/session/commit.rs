@@ -33,6 +33,19 @@ pub(crate) struct Delivery {
     pub(crate) snapshot: Option<Snapshot>,
     /// What the views of the transform found.
     pub(crate) view_counts: ViewCounts,
+    /// A query that finds the rows with invalid values in the source database.
+    pub(crate) invalid_rows: Option<String>,
+}
+
+/// An error may not quote a row, and a line of a temporary file does not identify one.
+fn locate(error: Error, delivery: Option<&Delivery>) -> Error {
+    let query = delivery.and_then(|own| own.invalid_rows.as_ref());
+    let Some(query) = query.filter(|_| error.code() == Code::InvalidValue) else {
+        return error;
+    };
+    let advice = error.hint().map(|hint| format!("{hint}; "));
+    let advice = advice.unwrap_or_default();
+    error.with_hint(format!("{advice}to find the row, run: {query};"))
 }
 
 impl Session {
@@ -67,7 +80,7 @@ impl Session {
                 Err(error) if error.code() == Code::Fenced || self.is_stop(&error) => {
                     return Err(error);
                 }
-                Err(error) => self.fail(&table, &error),
+                Err(error) => self.fail(&table, &locate(error, deliveries.get(&table))),
             }
         }
         self.release_ddl();

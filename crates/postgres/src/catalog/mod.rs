@@ -1,13 +1,14 @@
 //! Reads the definitions of tables. The log has no DDL, so a change is found by comparing them.
 
 pub(crate) mod ddl;
+pub(crate) mod partitions;
 pub(crate) mod preflight;
 pub(crate) mod shape;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
-use tidegate_change::{Code, Result};
+use tidegate_change::Result;
 
 use crate::Slot;
 use crate::rows::values::array_elements;
@@ -234,29 +235,4 @@ pub async fn is_awaited(connection: &mut Connection, shape: &Shape) -> Result<bo
     Ok(oids
         .iter()
         .any(|oid| *oid == shape.oid || shape.files.contains_key(oid)))
-}
-
-/// Whether a partition was empty when it joined its table, and has not been truncated. The stream shows neither.
-///
-/// # Errors
-/// Those of the connection.
-pub async fn is_new_partition(connection: &mut Connection, oid: u32) -> Result<bool> {
-    let sql = format!(
-        "SELECT c.oid::regclass, i.xmin, pg_relation_size(c.oid) = 0, i.xmin = t.xmin FROM pg_class c \
-         JOIN pg_inherits i ON inhrelid = c.oid JOIN pg_type t ON t.oid = reltype WHERE c.oid = {oid} AND relfilenode = c.oid"
-    );
-    let Some(row) = connection.query(&sql).await?.pop() else {
-        return Ok(false);
-    };
-    let (name, xid) = (cell::<String>(&row, 0)?, cell::<u32>(&row, 1)?);
-    let (is_empty, was_created) = (cell::<char>(&row, 2)? == 't', cell::<char>(&row, 3)? == 't');
-    if is_empty || !was_created {
-        return Ok(is_empty);
-    }
-    // One transaction may have created, filled and attached it.
-    let sql = format!("SELECT 1 FROM {name} WHERE xmin = '{xid}'::xid LIMIT 1");
-    match connection.query(&sql).await {
-        Err(error) if error.code() == Code::PermissionDenied => Ok(false),
-        rows => Ok(rows?.is_empty()),
-    }
 }

@@ -1,6 +1,6 @@
 //! What is stored about a source table, and the Delta types of its columns.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use serde::{Deserialize, Serialize};
@@ -107,6 +107,23 @@ fn decimal(modifier: i32) -> Option<DataType> {
         .then(|| DataType::Decimal128(precision, scale.cast_signed()))
 }
 
+/// The SQL condition under which Delta cannot represent a value as this type.
+fn is_unrepresentable(value: &str, data_type: &DataType) -> String {
+    match data_type {
+        DataType::Date32 | DataType::Timestamp(..) => format!(
+            "{value} NOT BETWEEN '0001-01-01 00:00:00+00' AND '9999-12-31 23:59:59.999999+00'"
+        ),
+        DataType::Decimal128(..) => format!("{value} = 'NaN'"),
+        DataType::List(field) => {
+            let element = is_unrepresentable("e", field.data_type());
+            format!(
+                "array_ndims({value}) > 1 OR EXISTS (SELECT FROM unnest({value}) e WHERE {element})"
+            )
+        }
+        _ => "false".to_owned(),
+    }
+}
+
 /// A dot within a name would be taken for a separator.
 pub(crate) fn source_name(schema: &str, table: &str) -> String {
     [schema, table].map(|part| part.replace('.', "_")).join(".")
@@ -131,6 +148,22 @@ impl Shape {
         let columns = positions.into_iter().filter_map(|at| self.columns.get(at));
         let names: Vec<_> = columns.map(|column| identifier(&column.name)).collect();
         names.join(", ")
+    }
+
+    /// A query for the rows with a value that Delta cannot represent in one of some columns; none without columns.
+    /// If any of them is a key, only those count, because the others may become NULL.
+    #[must_use]
+    pub fn unrepresentable_rows(&self, positions: &BTreeSet<usize>) -> Option<String> {
+        let (fields, mut chosen) = (self.fields(), self.key_positions());
+        chosen.retain(|at| positions.contains(at));
+        if chosen.is_empty() {
+            chosen.extend(positions);
+        }
+        let conditions: Vec<_> = (chosen.iter().filter_map(|at| fields.get(*at)))
+            .map(|field| is_unrepresentable(&identifier(field.name()), field.data_type()))
+            .collect();
+        let (relation, condition) = (self.relation(), conditions.join(" OR "));
+        (!conditions.is_empty()).then(|| format!("SELECT * FROM {relation} WHERE {condition}"))
     }
 
     /// Whether the source identifies rows by a key.

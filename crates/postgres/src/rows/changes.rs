@@ -12,7 +12,7 @@ use super::multiset::{self, Multiset};
 use crate::catalog::ddl::{Origin, bind};
 use crate::replication::pgoutput::{Cell, Message, Relation, Transaction};
 use crate::wire::{Connection, malformed};
-use crate::{Former, Identity, Lsn, Shape, Snapshot, Spool, Table, await_visible};
+use crate::{Former, Identity, Lsn, NewPartitions, Shape, Snapshot, Spool, Table, await_visible};
 
 /// Most bytes of key changes that wait for a lookup in one batch.
 const MOVED_BYTES_MAX: usize = 32 << 20;
@@ -28,6 +28,8 @@ pub struct Route {
     pub shape: Shape,
     /// Its earlier columns.
     pub former: Option<Former>,
+    /// Its latest partitions.
+    pub new_partitions: Option<NewPartitions>,
     /// The first member of the events' sequence.
     pub epoch: i64,
     /// The table already has the transactions that committed before this.
@@ -150,6 +152,8 @@ impl Changes {
         let route = &self.route;
         let snapshot = route.snapshot.as_ref().zip(stamp.xid);
         let is_copied = snapshot.is_some_and(|(snapshot, xid)| snapshot.sees(xid));
+        let is_doubted = (route.new_partitions.as_ref().zip(partition).zip(stamp.xid))
+            .is_some_and(|((new, partition), xid)| new.doubts(partition, xid));
         match message {
             Message::Relation(..) => self.binding = None,
             _ if stamp.lsn < route.from || is_copied || self.doubt.is_some() => {}
@@ -164,6 +168,9 @@ impl Changes {
                     .is_some_and(|own| own != *oid && !route.shape.files.contains_key(&own)) =>
             {
                 self.doubt = Some("a partition was created and removed again".to_owned());
+            }
+            Message::Change { .. } if is_doubted => {
+                self.doubt = Some("a new partition may have been emptied again".to_owned());
             }
             Message::Change {
                 oid,

@@ -1,5 +1,6 @@
 //! Writes the events of one table to an Arrow file, in source format `postgres`.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
 use std::io::BufWriter;
@@ -39,6 +40,8 @@ pub(crate) struct Stamp {
 pub struct Staged {
     /// An Arrow IPC stream.
     pub path: TempPath,
+    /// The positions of the columns with a value that Delta cannot represent.
+    pub unrepresentable: BTreeSet<usize>,
 }
 
 struct Controls {
@@ -56,6 +59,7 @@ pub(crate) struct EventFile {
     /// The position of each key column, and its previous values.
     old_keys: Vec<(usize, Values)>,
     controls: Vec<Controls>,
+    unrepresentable: BTreeSet<usize>,
     bytes: usize,
     output: Option<(StreamWriter<BufWriter<File>>, TempPath)>,
 }
@@ -94,6 +98,7 @@ impl EventFile {
             columns,
             old_keys,
             controls: Vec::new(),
+            unrepresentable: BTreeSet::new(),
             bytes: 0,
             output: None,
         }
@@ -116,7 +121,10 @@ impl EventFile {
             unchanged.extend((cell == Some(Cell::Unchanged)).then_some(name));
             match values.push(text) {
                 Ok(()) => {}
-                Err(Failure::Unrepresentable) => unrepresentable.push(name),
+                Err(Failure::Unrepresentable) => {
+                    unrepresentable.push(name);
+                    self.unrepresentable.insert(position);
+                }
                 Err(_) => return Err(malformed(&format!("value in column {name}"))),
             }
         }
@@ -207,6 +215,9 @@ impl EventFile {
             .finish()
             .and_then(|()| writer.flush())
             .map_err(failed)?;
-        Ok(Some(Staged { path }))
+        Ok(Some(Staged {
+            path,
+            unrepresentable: self.unrepresentable,
+        }))
     }
 }

@@ -22,6 +22,7 @@ fn changes(identity: Identity, messages: &[Vec<u8>], complete: Option<Lsn>) -> R
     let route = Route {
         shape: table(identity).shape,
         former: None,
+        new_partitions: None,
         epoch: 1,
         from: Lsn(0),
         snapshot: None,
