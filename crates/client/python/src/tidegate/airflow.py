@@ -1,4 +1,4 @@
-"""Airflow 3 integration. Needs the `airflow` extra."""
+"""Integration with Airflow 2.10 and later. Needs the `airflow` extra."""
 
 import asyncio
 import hashlib
@@ -8,11 +8,24 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any
 
-from airflow.sdk import BaseHook, BaseOperator
-from airflow.sdk.exceptions import TaskDeferred
 from airflow.triggers.base import BaseTrigger, TriggerEvent
+from asgiref.sync import sync_to_async
 
 from . import Batch, Connection, TidegateError, connect
+
+# These moved to the task SDK in different releases.
+try:
+    from airflow.sdk import BaseOperator
+except ImportError:
+    from airflow.models import BaseOperator
+try:
+    from airflow.sdk import BaseHook
+except ImportError:
+    from airflow.hooks.base import BaseHook
+try:
+    from airflow.sdk.exceptions import TaskDeferred
+except ImportError:
+    from airflow.exceptions import TaskDeferred
 
 __all__ = ["TidegateApplyOperator", "TidegateBatchTrigger", "TidegateHook", "task_batch_id"]
 
@@ -63,7 +76,9 @@ class TidegateBatchTrigger(BaseTrigger):  # type: ignore[misc]
         return "tidegate.airflow.TidegateBatchTrigger", arguments
 
     async def run(self) -> AsyncIterator[TriggerEvent]:
-        with _connect(await TidegateHook.aget_connection(self.conn_id)) as connection:
+        # Before Airflow 3.1 there is only the blocking call, which needs asgiref's thread in the triggerer.
+        lookup = getattr(TidegateHook, "aget_connection", None) or sync_to_async(TidegateHook.get_connection)
+        with _connect(await lookup(self.conn_id)) as connection:
             while True:
                 # Sleep first: Airflow fails a task that resumes before its executor has reported the deferral.
                 await asyncio.sleep(self.poll_interval)
