@@ -23,14 +23,14 @@ const KEPT_DOMAINS: [&str; 5] = [
 ];
 
 /// What a batch builds on.
-pub(super) struct Base {
+pub(super) struct StartingVersion {
     /// The head, or an empty table with the new definition.
     pub(super) snapshot: Arc<TableSnapshot>,
     /// The actions that turn the head into `snapshot`.
     actions: Vec<Action>,
 }
 
-impl Base {
+impl StartingVersion {
     /// The actions of the whole commit, which may name a domain only once.
     pub(super) fn followed_by(self, batch: Vec<Action>) -> Vec<Action> {
         let mut actions = self.actions;
@@ -48,9 +48,9 @@ impl Coordinator {
         &self,
         open: &OpenTry<'_>,
         replacement: Option<&TableSpec>,
-    ) -> Result<Base> {
+    ) -> Result<StartingVersion> {
         let Some(spec) = replacement else {
-            return Ok(Base {
+            return Ok(StartingVersion {
                 snapshot: self.head_snapshot(open.id, open.table).await?,
                 actions: Vec::new(),
             });
@@ -62,7 +62,7 @@ impl Coordinator {
         if open.table.head.is_none() {
             let actions = TableDefinition::create(&spec, &open.id.0, now_ms)?.actions();
             let snapshot = Arc::new(TableSnapshot::first(&actions)?);
-            return Ok(Base { snapshot, actions });
+            return Ok(StartingVersion { snapshot, actions });
         }
         let head = self.head_snapshot(open.id, open.table).await?;
         check_replaceable(open.table, &head, &spec.spec)?;
@@ -89,7 +89,7 @@ fn check_replaceable(table: &TableState, head: &TableSnapshot, spec: &TableSpec)
     Err(Error::new(Code::InvalidAlter, message).with_hint("drop the table, then create it"))
 }
 
-fn replace(head: &TableSnapshot, spec: &ResolvedSpec, now_ms: i64) -> Result<Base> {
+fn replace(head: &TableSnapshot, spec: &ResolvedSpec, now_ms: i64) -> Result<StartingVersion> {
     // Only the protocol and the column ids carry over, because neither may go back.
     let mut configuration = head.metadata.configuration.clone();
     configuration.retain(|name, _| {
@@ -116,7 +116,7 @@ fn replace(head: &TableSnapshot, spec: &ResolvedSpec, now_ms: i64) -> Result<Bas
     actions.extend(removed.map(Action::Remove));
     let mut snapshot = TableSnapshot::first(&definition.actions())?;
     snapshot.version = head.version;
-    Ok(Base {
+    Ok(StartingVersion {
         snapshot: Arc::new(snapshot),
         actions,
     })

@@ -250,7 +250,7 @@ impl Driver<'_> {
             self.session.succeed(table);
         }
         if let Some(news) = news {
-            self.tell(table, &news);
+            self.report_progress(table, &news);
             if is_copied {
                 self.copies.cancel(table);
                 self.goal = self.goal.max(complete);

@@ -280,7 +280,7 @@ impl Driver<'_> {
         } else {
             "resuming the copy of"
         };
-        self.tell(table, &format!("{verb} {}", source.shape.source()));
+        self.report_progress(table, &format!("{verb} {}", source.shape.source()));
         let plan = CopyPlan {
             table: source,
             epoch,

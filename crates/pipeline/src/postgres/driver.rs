@@ -349,7 +349,7 @@ impl<'a> Driver<'a> {
     pub(super) fn recopy(&mut self, table: &str, reason: &str) {
         self.forget(table);
         let message = format!("copying it again, because {reason}");
-        self.tell(table, &message);
+        self.report_progress(table, &message);
         let now_ms = self.session.host.now_ms();
         self.session.note(PipelineEvent {
             table: Some(table.to_owned()),
@@ -357,7 +357,7 @@ impl<'a> Driver<'a> {
         });
     }
 
-    pub(super) fn tell(&self, table: &str, message: &str) {
+    pub(super) fn report_progress(&self, table: &str, message: &str) {
         let text = format!("table {table}: {message}");
         self.session.notify(Event::Progress(&text));
     }
