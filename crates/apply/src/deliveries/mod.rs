@@ -134,7 +134,7 @@ impl Deliveries {
             if history.is_revised_by(file) {
                 warnings.push(Warning::new(
                     "FILE_NAME_REUSED",
-                    "a file has the name and some of the records of an earlier one, but is neither a copy nor an extension, so they were appended again; if it is a correction, restore the table to the version before the earlier file",
+                    "a file has the name and some of the records of an earlier one, but is neither a copy nor an extension, so they were appended again; if it is a correction, restore the table to the version before the earlier file, otherwise give files unique names",
                 ));
             }
             match history.admit(file) {
