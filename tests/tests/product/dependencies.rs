@@ -22,7 +22,7 @@ const SINGLE: [&str; 11] = [
 ];
 
 /// Second versions that the dependencies bring and that no choice of ours avoids, with the reason.
-const SEVERAL: [(&str, &str); 23] = [
+const SEVERAL: [(&str, &str); 24] = [
     ("block-buffer", "follows digest"),
     ("crypto-common", "follows digest"),
     ("digest", "follows md-5 and sha2"),
@@ -40,6 +40,7 @@ const SEVERAL: [(&str, &str); 23] = [
     ("foldhash", "follows hashbrown"),
     ("getrandom", "ring, rand and tempfile are on three majors"),
     ("hashbrown", "dashmap, lru and indexmap are on three majors"),
+    ("heck", "the macros of apache-avro and clap differ"),
     ("itertools", "datafusion and delta_kernel differ"),
     ("phf", "follows chrono-tz"),
     ("phf_shared", "follows phf"),
