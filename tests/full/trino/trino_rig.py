@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import subprocess
+import time
 import urllib.request
 from pathlib import Path
 
@@ -36,12 +37,16 @@ class Trino:
         assert self.process.poll() is None, self.log.read_text()[-4000:]
         return "SERVER STARTED" in self.log.read_text()
 
-    def sql(self, text):
+    def sql(self, text, retries=60):
         headers = {"X-Trino-User": "test", "X-Trino-Catalog": "delta", "X-Trino-Schema": "lake"}
         request, rows = urllib.request.Request(f"{self.url}/v1/statement", text.encode(), headers), []
         while request:
             with urllib.request.urlopen(request) as response:
                 page = json.load(response)
+            # A server that has started announces its catalogs to itself a few seconds later.
+            if retries and page.get("error", {}).get("errorName") == "NO_NODES_AVAILABLE":
+                time.sleep(1)
+                return self.sql(text, retries - 1)
             assert "error" not in page, page["error"]["failureInfo"]
             rows += page.get("data", [])
             request = "nextUri" in page and urllib.request.Request(page["nextUri"], headers=headers)
