@@ -15,7 +15,7 @@ use crate::metadata::{
     TableId, TableState, Watermark,
 };
 
-/// Executions of one batch before the caller is told that it always loses.
+/// Maximum attempts of one batch before it fails with a conflict.
 pub(super) const TRIES_MAX: u32 = 32;
 
 /// What a commit does to the table's progress.

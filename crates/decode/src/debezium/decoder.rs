@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use tidegate_change::source::{Place, SourceOperation};
+use tidegate_change::source::Place;
 use tidegate_change::spec::SourceFormat;
-use tidegate_change::{Code, Error, Result, Warning};
+use tidegate_change::{Code, Error, Result, Warning, capture};
 
 use super::avro_json::{is_flattened_avro_json, plain_line};
 use super::image::is_document;
@@ -179,7 +179,7 @@ impl Decoder<'_> {
             return self.add_avro_json(line, place);
         }
         let op = plain(record.op).unwrap_or_default();
-        let Some(operation) = operation_of(op) else {
+        let Some(operation) = capture::operation(op) else {
             match other_class(&record, op) {
                 Some(class) => {
                     if class == "schema_change" {
@@ -332,18 +332,6 @@ impl Decoder<'_> {
             None => self.offsets.push((topic.to_owned(), partition, next)),
         }
     }
-}
-
-/// The operation that Debezium's letter stands for.
-fn operation_of(op: &str) -> Option<SourceOperation> {
-    Some(match op {
-        "c" => SourceOperation::Upsert,
-        "u" => SourceOperation::Update,
-        "r" => SourceOperation::Copy,
-        "d" => SourceOperation::Delete,
-        "t" => SourceOperation::Truncate,
-        _ => return None,
-    })
 }
 
 /// The class of a record that is no row event.

@@ -14,7 +14,7 @@ use super::warnings;
 use crate::findings::Findings;
 use crate::names::{fold, same_name};
 
-/// Most changes of each kind that wait for rows. Any further one raises its warning at once.
+/// Most changes of each kind that wait for rows. Exceeding it raises a warning.
 const WAITING_MAX: usize = 256;
 
 /// The schema changes that a later batch may depend on.

@@ -33,7 +33,7 @@ const RETRY_BYTES_PER_SECOND: u64 = 4 << 20;
 pub(super) struct Driver<'a> {
     pub(super) session: &'a mut Session,
     pub(super) address: Address,
-    /// For everything but the stream and the copies.
+    /// For SQL queries. The stream and the copies have their own connections.
     pub(super) connection: Connection,
     pub(super) stream: Stream,
     pub(super) relations: Relations,

@@ -88,7 +88,7 @@ fn has_statistics(data_type: &DataType) -> bool {
         )
 }
 
-/// A condition that holds for every value of a column of the rows.
+/// A condition that is true for all of a column's values in these rows.
 fn within_bounds(
     value: Expr,
     rows: &[RecordBatch],
