@@ -1,0 +1,1 @@
+//! Reads tables and their changes from MySQL.
