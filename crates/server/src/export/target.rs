@@ -136,14 +136,34 @@ impl Target {
                 self.staging.write(SUCCESS, summary).await?;
                 exchange(staging, directory).map_err(|e| Error::io(directory.display(), e))
             }
-            Place::Remote(root) => {
-                let copied = self.copy_in(root, &exported.files).await;
-                if let Err(error) = copied {
-                    delete_files(root, |name| exported.files.iter().any(|own| own == name)).await?;
-                    return Err(error);
+            Place::Remote(root) => self.commit(root, &exported.files, summary).await,
+        }
+    }
+
+    /// Writing `_SUCCESS` is the commit. Afterwards, or after a failure, only the files that it lists remain.
+    async fn commit(&self, root: &TableRoot, files: &[String], summary: Vec<u8>) -> Result<()> {
+        let is_new = |name: &str| files.iter().any(|own| own == name);
+        let failure = match self.copy_in(root, files).await {
+            Err(error) => Some(error),
+            Ok(()) => match root.write(SUCCESS, summary.clone()).await {
+                Ok(()) => None,
+                // The write may have succeeded although its response was lost.
+                Err(error) => {
+                    let stored = root
+                        .read_if_there(SUCCESS)
+                        .await
+                        .map_err(with_two_exports)?;
+                    stored.is_none_or(|own| own != summary).then_some(error)
                 }
-                root.write(SUCCESS, summary).await?;
-                delete_files(root, |name| exported.files.iter().all(|own| own != name)).await
+            },
+        };
+        let deleted = delete_files(root, |name| is_new(name) == failure.is_some()).await;
+        match (failure, deleted) {
+            (None, deleted) => deleted.map_err(with_two_exports),
+            (Some(error), Ok(())) => Err(error),
+            (Some(error), Err(cleanup)) => {
+                tracing::warn!(error = %cleanup, "failed to delete the files of a failed export");
+                Err(with_two_exports(error))
             }
         }
     }
@@ -177,6 +197,12 @@ impl Target {
             Place::Remote(_) => delete_files(&self.staging, |_| true).await,
         }
     }
+}
+
+fn with_two_exports(error: Error) -> Error {
+    error.with_hint(
+        "the location may hold the files of two exports; read only those that _SUCCESS lists, or export again",
+    )
 }
 
 /// Deletes a staged or replaced export. Other files arrived while an export ran, and go back to `directory`.
