@@ -12,6 +12,11 @@ use crate::commands::{
     serve, table, token,
 };
 
+const COMMON: &str = "Common options";
+const MEMORY: &str = "Memory";
+const SECURITY: &str = "Authentication and TLS";
+const FORMER: &str = "Former names";
+
 /// Keeps Delta Lake tables equal to their sources by applying change events.
 #[derive(Debug, Parser)]
 #[command(
@@ -31,127 +36,61 @@ pub(crate) struct Cli {
 /// Options of every command.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct GlobalOptions {
-    /// Local data directory; tables are stored in DIR/lake [default: ./tidegate-data].
-    #[arg(
-        long,
-        global = true,
-        value_name = "DIR",
-        env = "TIDEGATE_LOCAL",
-        help_heading = "Global options"
-    )]
+    /// Local data directory [default: ./tidegate-data].
+    ///
+    /// Tables are stored in DIR/lake.
+    #[arg(long, global = true, value_name = "DIR", env = "TIDEGATE_LOCAL", help_heading = COMMON)]
     pub(crate) local: Option<PathBuf>,
-    /// Store tables here instead of DIR/lake: a directory, or an s3://, gs:// or az:// URL.
-    /// The data directory remembers a URL. All nodes of a cluster must use the same lake.
-    #[arg(
-        long,
-        global = true,
-        value_name = "URL",
-        env = "TIDEGATE_LAKE",
-        help_heading = "Global options"
-    )]
+    /// Directory or s3://, gs:// or az:// URL of the tables.
+    ///
+    /// Replaces DIR/lake. The data directory remembers a URL. All nodes of a cluster must use the same lake.
+    #[arg(long, global = true, value_name = "URL", env = "TIDEGATE_LAKE", help_heading = COMMON)]
     pub(crate) lake: Option<String>,
-    /// Connect to a cluster through any of its nodes, as http://HOST:PORT.
-    #[arg(
-        long,
-        global = true,
-        value_name = "URL",
-        env = "TIDEGATE_ENDPOINT",
-        help_heading = "Global options"
-    )]
+    /// Any node of a cluster, as http://HOST:PORT.
+    #[arg(long, global = true, value_name = "URL", env = "TIDEGATE_ENDPOINT", help_heading = COMMON)]
     pub(crate) endpoint: Option<String>,
-    /// Configuration file (YAML or JSON). Commands other than `serve` use its data, lake, memory and stores.
-    #[arg(
-        long,
-        global = true,
-        value_name = "FILE",
-        env = "TIDEGATE_CONFIG",
-        help_heading = "Global options"
-    )]
+    /// Configuration file, YAML or JSON.
+    ///
+    /// Commands other than `serve` use its data, lake, memory and stores.
+    #[arg(long, global = true, value_name = "FILE", env = "TIDEGATE_CONFIG", help_heading = COMMON)]
     pub(crate) config: Option<PathBuf>,
-    /// File with the access token. Without it, the token is taken from TIDEGATE_TOKEN.
-    #[arg(
-        long,
-        global = true,
-        value_name = "FILE",
-        env = "TIDEGATE_TOKEN_FILE",
-        hide_short_help = true,
-        help_heading = "Global options"
-    )]
-    pub(crate) token_file: Option<PathBuf>,
-    /// CA certificate (PEM) used to verify the server.
-    #[arg(
-        long,
-        global = true,
-        value_name = "FILE",
-        env = "TIDEGATE_CA_CERT",
-        hide_short_help = true,
-        help_heading = "Global options"
-    )]
-    pub(crate) ca_cert: Option<PathBuf>,
-    /// Former name of --ca-cert.
-    #[arg(
-        long,
-        global = true,
-        value_name = "FILE",
-        env = "TIDEGATE_AUTHORITY",
-        hide_short_help = true,
-        help_heading = "Global options"
-    )]
-    pub(crate) authority: Option<PathBuf>,
-    /// Client certificate (PEM) for mutual TLS.
-    #[arg(
-        long,
-        global = true,
-        value_name = "FILE",
-        env = "TIDEGATE_CLIENT_CERTIFICATE",
-        hide_short_help = true,
-        help_heading = "Global options"
-    )]
-    pub(crate) client_certificate: Option<PathBuf>,
-    /// Private key (PEM) of the client certificate.
-    #[arg(
-        long,
-        global = true,
-        value_name = "FILE",
-        env = "TIDEGATE_CLIENT_KEY",
-        hide_short_help = true,
-        help_heading = "Global options"
-    )]
-    pub(crate) client_key: Option<PathBuf>,
     /// Output format.
-    #[arg(short, long, global = true, value_enum, default_value_t = Form::Table, help_heading = "Global options")]
+    #[arg(long, global = true, short, value_enum, default_value_t = Form::Table, help_heading = COMMON)]
     pub(crate) output: Form,
-    /// In CSV output, prefix text that a spreadsheet would run as a formula with an apostrophe.
-    #[arg(
-        long,
-        global = true,
-        hide_short_help = true,
-        help_heading = "Global options"
-    )]
-    pub(crate) escape_formulas: bool,
     /// Print only results and errors.
-    #[arg(short, long, global = true, help_heading = "Global options")]
+    #[arg(long, global = true, short, help_heading = COMMON)]
     pub(crate) quiet: bool,
-    /// Memory limit of the whole process, at least 512MiB. Defaults to 80% of the container's or machine's memory.
-    #[arg(long, global = true, value_name = "SIZE", env = "TIDEGATE_MEMORY_LIMIT", value_parser = bytes, hide_short_help = true, help_heading = "Global options")]
-    pub(crate) memory_limit: Option<Bytes>,
+    /// In CSV output, prefix text that a spreadsheet would run as a formula with an apostrophe.
+    #[arg(long, global = true, hide_short_help = true, help_heading = COMMON)]
+    pub(crate) escape_formulas: bool,
+    /// Wait for the data directory's lock instead of failing.
+    #[arg(long, global = true, hide_short_help = true, help_heading = COMMON)]
+    pub(crate) wait_lock: bool,
     /// Memory budget of a batch, such as 512MiB; the excess spills to disk. Defaults to a quarter of
     /// the machine's memory, up to 1GiB.
-    #[arg(
-        long,
-        global = true,
-        value_name = "SIZE",
-        env = "TIDEGATE_MEMORY",
-        value_parser = bytes,
-        help_heading = "Global options"
-    )]
+    #[arg(long, global = true, value_name = "SIZE", env = "TIDEGATE_MEMORY", value_parser = bytes, hide_short_help = true, help_heading = MEMORY)]
     pub(crate) memory: Option<Bytes>,
+    /// Memory limit of the whole process, at least 512MiB. Defaults to 80% of the container's or machine's memory.
+    #[arg(long, global = true, value_name = "SIZE", env = "TIDEGATE_MEMORY_LIMIT", value_parser = bytes, hide_short_help = true, help_heading = MEMORY)]
+    pub(crate) memory_limit: Option<Bytes>,
     /// Memory budget of the file metadata and key index caches. Defaults to half of --memory.
-    #[arg(long, global = true, value_name = "SIZE", env = "TIDEGATE_CACHE_MEMORY", value_parser = bytes, hide_short_help = true, help_heading = "Global options")]
+    #[arg(long, global = true, value_name = "SIZE", env = "TIDEGATE_CACHE_MEMORY", value_parser = bytes, hide_short_help = true, help_heading = MEMORY)]
     pub(crate) cache_memory: Option<Bytes>,
-    /// Wait for the data directory's lock instead of failing.
-    #[arg(long, global = true, help_heading = "Global options")]
-    pub(crate) wait_lock: bool,
+    /// File with the access token. Without it, the token is taken from TIDEGATE_TOKEN.
+    #[arg(long, global = true, value_name = "FILE", env = "TIDEGATE_TOKEN_FILE", hide_short_help = true, help_heading = SECURITY)]
+    pub(crate) token_file: Option<PathBuf>,
+    /// CA certificate (PEM) used to verify the server.
+    #[arg(long, global = true, value_name = "FILE", env = "TIDEGATE_CA_CERT", hide_short_help = true, help_heading = SECURITY)]
+    pub(crate) ca_cert: Option<PathBuf>,
+    /// Client certificate (PEM) for mutual TLS.
+    #[arg(long, global = true, value_name = "FILE", env = "TIDEGATE_CLIENT_CERTIFICATE", hide_short_help = true, help_heading = SECURITY)]
+    pub(crate) client_certificate: Option<PathBuf>,
+    /// Private key (PEM) of the client certificate.
+    #[arg(long, global = true, value_name = "FILE", env = "TIDEGATE_CLIENT_KEY", hide_short_help = true, help_heading = SECURITY)]
+    pub(crate) client_key: Option<PathBuf>,
+    /// Former name of --ca-cert.
+    #[arg(long, global = true, value_name = "FILE", env = "TIDEGATE_AUTHORITY", hide_short_help = true, help_heading = FORMER)]
+    pub(crate) authority: Option<PathBuf>,
 }
 
 fn bytes(text: &str) -> Result<Bytes, String> {
@@ -185,11 +124,16 @@ impl From<Form> for OutputFormat {
     }
 }
 
-/// The nouns and the short verbs.
+/// The commands, with the most common first.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run an example: two days of changes to a customers table.
     Demo(demo::Arguments),
+    /// Copy the tables of a PostgreSQL database, and keep them in sync.
+    Mirror(crate::commands::pipeline::Mirror),
+    /// Keep many tables in sync with Kafka, PostgreSQL, a landing zone or a Delta table.
+    #[command(subcommand)]
+    Pipeline(crate::commands::pipeline::Noun),
     /// Detect the format of a file, and print a table spec for it.
     Init(crate::commands::init::Arguments),
     /// Create, list, describe, alter and drop tables.
@@ -222,11 +166,6 @@ pub(crate) enum Command {
     /// List, show, wait for and cancel batches.
     #[command(subcommand)]
     Batch(batch::Noun),
-    /// Copy the tables of a PostgreSQL database, and keep them in sync.
-    Mirror(crate::commands::pipeline::Mirror),
-    /// Keep many tables in sync with Kafka, PostgreSQL, a landing zone or a Delta table.
-    #[command(subcommand)]
-    Pipeline(crate::commands::pipeline::Noun),
     /// Run a server node.
     Serve(serve::Arguments),
     /// Show and change the members of a cluster.
