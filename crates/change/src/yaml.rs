@@ -1,32 +1,83 @@
 //! What users write as YAML or JSON; an unknown field is refused with the nearest known name.
 
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::{Code, Error, Result};
+
+/// The parser's phrases, and what they mean to the author of a file.
+const PHRASES: [(&str, &str); 8] = [
+    ("expected sequence start", "expected a list, such as [a, b]"),
+    (
+        "expected mapping start",
+        "expected fields, such as {name: value}",
+    ),
+    ("expected string scalar", "expected text"),
+    (
+        "externally tagged enum expected scalar or mapping",
+        "expected a word",
+    ),
+    ("invalid boolean", "expected true or false"),
+    ("invalid floating point", "expected a number"),
+    ("expected f64", "expected a number"),
+    ("unknown variant", "unknown value"),
+];
+
+/// Integer types, and their values.
+const INTEGERS: [(&str, &str); 8] = [
+    ("u8", "a small whole number"),
+    ("u16", "a whole number up to 65535"),
+    ("u32", "a whole number up to 4294967295"),
+    ("u64", "a whole number"),
+    ("usize", "a whole number"),
+    ("i8", "an integer from -128 to 127"),
+    ("i32", "an integer"),
+    ("i64", "an integer"),
+];
 
 /// Reads a text; `what` names it in errors.
 ///
 /// # Errors
 /// An error of the code, with line and field.
 pub fn read<T: DeserializeOwned>(what: &str, code: Code, text: &str) -> Result<T> {
-    serde_saphyr::from_str(text).map_err(|error| refused(what, code, &error))
+    serde_saphyr::from_str(text).map_err(|error| refused(what, code, &first_line(&error)))
 }
 
-fn refused(what: &str, code: Code, error: &serde_saphyr::Error) -> Error {
+/// Reads a value that was built from the user's input. Errors have no position, which would be in generated text.
+///
+/// # Errors
+/// An error of the code.
+pub fn read_value<T: DeserializeOwned>(what: &str, code: Code, value: &Value) -> Result<T> {
+    serde_saphyr::from_str(&value.to_string()).map_err(|error| {
+        let line = first_line(&error);
+        let located = line.strip_prefix("line ");
+        let reason = located.and_then(|rest| Some(rest.split_once(": ")?.1));
+        refused(what, code, reason.unwrap_or(&line))
+    })
+}
+
+/// A deserialization message without the names of Rust types and parser events.
+#[must_use]
+pub fn in_plain_words(message: &str) -> String {
+    let mut text = message.to_owned();
+    for (phrase, plain) in PHRASES {
+        text = text.replace(phrase, plain);
+    }
+    for (integer, values) in INTEGERS {
+        for verb in ["invalid", "expected"] {
+            text = text.replace(&format!("{verb} {integer}"), &format!("expected {values}"));
+        }
+    }
+    text
+}
+
+fn first_line(error: &serde_saphyr::Error) -> String {
     let text = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
-    let text = text
-        .replace("expected sequence start", "expected a list, such as [a, b]")
-        .replace(
-            "expected mapping start",
-            "expected fields, such as {name: value}",
-        )
-        .replace("unknown variant", "unknown value");
-    let line = text
-        .lines()
-        .next()
-        .unwrap_or(&text)
-        .trim()
-        .trim_start_matches("error: ");
+    let line = text.lines().next().unwrap_or_default();
+    in_plain_words(line.trim().trim_start_matches("error: "))
+}
+
+fn refused(what: &str, code: Code, line: &str) -> Error {
     // The list of all known fields helps nobody; the nearest one does.
     let (message, known) = line.split_once(", expected").unwrap_or((line, ""));
     let built = Error::new(code, format!("failed to parse {what}: {message}"));

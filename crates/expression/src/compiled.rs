@@ -425,9 +425,10 @@ fn planning_refused(dialect: Dialect, sql: &str, error: &DataFusionError) -> Err
             None => error,
         };
     }
+    let reason = lower_first(&crate::with_sql_types(line));
     Error::new(
         Code::InvalidExpression,
-        format!("expression {}: {}", quoted(sql), lower_first(line)),
+        format!("expression {}: {reason}", quoted(sql)),
     )
 }
 

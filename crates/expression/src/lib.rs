@@ -25,8 +25,10 @@ mod overflow;
 mod parse;
 pub mod spark;
 mod spec;
+mod type_words;
 
 pub use compiled::{Compiled, FailedRow, Verdicts};
 pub use expansion::{expanded_size, inlined_size};
 pub use spec::check_conditions;
 pub use tidegate_change::{Error, Result};
+pub use type_words::with_sql_types;

@@ -27,6 +27,7 @@ use crate::script::{Script, ScriptFile, ScriptPart, settings};
 use crate::session::Session;
 use crate::syntax::statement::Statement;
 use crate::syntax::{Fragment, Located};
+use crate::wording::in_sql_terms;
 use crate::{ddl, dml, flows, inspect, views};
 
 /// Runs SQL on the tables of a directory or a node.
@@ -226,7 +227,7 @@ impl Context {
             self.view_counts = ViewCounts::default();
             let outcome = bound.bound(self.execute(statement)).await;
             self.caller.conclude(outcome.as_ref().err());
-            let outcome = outcome.map_err(|error| at(start, error))?;
+            let outcome = outcome.map_err(|error| at(start, in_sql_terms(error)))?;
             last = Some(outcome.with_notes(expectation_notes(&self.view_counts.report())));
         }
         let last = last.ok_or_else(|| invalid("expected a SQL statement, found none"))?;

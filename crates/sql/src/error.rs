@@ -6,9 +6,11 @@ use arrow::error::ArrowError;
 use datafusion::common::{DataFusionError, SchemaError};
 use datafusion::sql::sqlparser::tokenizer::Location;
 use tidegate_change::{Code, Error, HIDDEN_PREFIX};
+use tidegate_expression::with_sql_types;
 use tidegate_rpc::status::{causes_of, error_from};
 
 use crate::sources::RESCUED_DATA;
+use crate::wording::in_sql_terms;
 
 pub(crate) const MEMORY_HINT: &str =
     "raise --memory, or limits.query_memory on a node; memory_limit caps both";
@@ -45,12 +47,12 @@ pub(crate) fn from_datafusion(error: DataFusionError) -> Error {
     let mut chain = std::iter::successors(Some(first), |error| (*error).source());
     if let Some(own) = chain.find_map(|error| error.downcast_ref::<Error>()) {
         // DataFusion shares one error between partitions, so it cannot be moved out.
-        return error_from(
+        return in_sql_terms(error_from(
             own.code().as_str(),
             &own.to_string(),
             own.hint().unwrap_or_default(),
             causes_of(own),
-        );
+        ));
     }
     let error = error.iter().next().unwrap_or(&error);
     let converted = match error.find_root() {
@@ -117,11 +119,7 @@ pub(crate) fn unknown_column(name: &str, known: &[String]) -> Error {
 
 /// The first line of a message, which may go on with a dump of the syntax tree.
 fn sentence(text: &str) -> String {
-    text.lines()
-        .next()
-        .unwrap_or_default()
-        .trim_end_matches('.')
-        .chars()
-        .take(400)
-        .collect()
+    let line = text.lines().next().unwrap_or_default();
+    let start: String = line.trim_end_matches('.').chars().take(400).collect();
+    with_sql_types(&start)
 }

@@ -31,6 +31,7 @@ mod session;
 mod sources;
 mod syntax;
 mod views;
+mod wording;
 
 pub use engine::{Engine, ParsedScript, configure, split};
 pub use flight::install;

@@ -112,7 +112,7 @@ fn read_file(path: &Path) -> Result<Config> {
     if let Ok(mut settings) = yaml::read(&what, Code::InvalidArgument, &text)
         && aliases::merge_duplicates(&mut settings, &tree(&Config::default())?)?
     {
-        return yaml::read(&what, Code::InvalidArgument, &settings.to_string());
+        return yaml::read_value(&what, Code::InvalidArgument, &settings);
     }
     yaml::read(&what, Code::InvalidArgument, &text)
 }
@@ -134,8 +134,9 @@ fn with_environment(
             *place = parsed(&text, &leaf.value);
         }
         config = serde_json::from_value(values).map_err(|e| {
+            let reason = yaml::in_plain_words(&e.to_string());
             let message = format!("variable {variable}: invalid value");
-            Error::new(Code::InvalidArgument, message).with_source(e)
+            Error::new(Code::InvalidArgument, message).with_source(reason)
         })?;
     }
     Ok(config)

@@ -100,11 +100,7 @@ fn find_name(known: &[String], name: &str) -> Result<String> {
 }
 
 pub(crate) fn parse_spec(fields: &Value) -> Result<TableSpec> {
-    yaml::read(
-        "the table definition",
-        Code::InvalidSpec,
-        &fields.to_string(),
-    )
+    yaml::read_value("the table definition", Code::InvalidSpec, fields)
 }
 
 pub(crate) fn columns_of(schema: &Schema) -> Result<Vec<ColumnDefinition>> {

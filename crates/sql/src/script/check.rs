@@ -20,6 +20,7 @@ use crate::syntax::statement::{
     DmlKind, Flow, FlowKind, Name, Statement, TableCommand, TableDefinition,
 };
 use crate::views::Materialization;
+use crate::wording::in_sql_terms;
 
 /// What checking a script found.
 #[derive(Debug, Default)]
@@ -89,7 +90,7 @@ fn all_problems(part: &ScriptPart, mut errors: Vec<Error>) -> Vec<Error> {
     errors.sort_by_key(alternatives::position);
     let explained = errors
         .into_iter()
-        .map(|error| alternatives::explained(part, error));
+        .map(|error| alternatives::explained(part, in_sql_terms(error)));
     explained.map(|error| part.locate(error)).collect()
 }
 
