@@ -7,9 +7,7 @@ use tidegate_change::{Code, Result, TableSpec};
 use tidegate_decode::DecodePlan;
 
 use crate::composing::Composer;
-use crate::load;
 use crate::merging::MergeIntake;
-use crate::merging::part::MergePart;
 use crate::plan::{BatchContext, BatchTable, COMPOSER, MergePlan};
 use crate::read::settle::{Settled, Settlement, settle};
 use crate::read::spec::ReadSpec;
@@ -41,7 +39,7 @@ async fn run(work: &Work) -> Result<Manifest> {
     if let Some(snapshot) = &mut spec.snapshot {
         snapshot.known.clone_from(&known);
     }
-    let (events, settled) = read_all(work, spec, &means).await?;
+    let (mut part, settled) = read_all(work, spec, &means)?;
     if let Some(manifest) = Manifest::of_reshape(work, &settled)? {
         return Ok(manifest);
     }
@@ -52,51 +50,32 @@ async fn run(work: &Work) -> Result<Manifest> {
     }
     let plan = MergePlan::new(&table, settled).await?;
     let mut composer = Composer::new(&table, &plan, &means)?;
-    let merged = match events {
-        Events::Merged(merged) => *merged,
-        Events::Waiting(mut part) => {
-            for rejects in part.take_rejects() {
-                composer.take_rejects(rejects?)?;
-            }
-            let mut intake = MergeIntake::new(&table, &plan, &means)?;
-            intake.take_part(*part)?;
-            intake.take_matches(matches);
-            intake.merge().await?
-        }
-    };
-    composer.take_part(merged).await?;
+    for rejects in part.take_rejects() {
+        composer.take_rejects(rejects?)?;
+    }
+    let mut intake = MergeIntake::new(&table, &plan, &means)?;
+    intake.take_part(part)?;
+    intake.take_matches(matches);
+    composer.take_part(intake.merge().await?).await?;
     composer.sweep().await?;
     let decision = decide_feed(&[composer.outline()]);
     composer.compose(decision).await
 }
 
-/// The events of a batch whose sources are read.
-enum Events {
-    Waiting(Box<ReadPart>),
-    Merged(Box<MergePart>),
-}
-
 /// Reads all sources until their columns are known.
-async fn read_all(
-    work: &Work,
-    mut spec: ReadSpec,
-    means: &PhaseMeans,
-) -> Result<(Events, Settled)> {
+fn read_all(work: &Work, mut spec: ReadSpec, means: &PhaseMeans) -> Result<(ReadPart, Settled)> {
     let sources = (0u32..).zip(&work.sources);
     let sources: Vec<NumberedSource<'_>> = sources
         .map(|(number, source)| NumberedSource { number, source })
         .collect();
     loop {
-        if let Some((merged, settled)) = Box::pin(load::stream(work, &spec, &sources)).await? {
-            return Ok((Events::Merged(Box::new(merged)), settled));
-        }
         if let Some(known) = spec.known_rows() {
             known.reset();
         }
         let mut part = read(work.attempt, &spec, &sources, means)?;
         match settle(&spec, std::mem::take(&mut part.summaries))? {
             Settlement::ReadAgain(next) => spec = *next,
-            Settlement::Settled(settled) => return Ok((Events::Waiting(Box::new(part)), *settled)),
+            Settlement::Settled(settled) => return Ok((part, *settled)),
         }
     }
 }

@@ -32,7 +32,6 @@ mod expectations;
 mod foreign;
 mod history;
 mod index_rebuild;
-mod load;
 mod lookup;
 mod merging;
 mod plan;
@@ -60,6 +59,7 @@ pub mod phases {
     pub use crate::composing::Composer;
     pub use crate::composing::part_stage::PartStage;
     pub use crate::events::bucket_set::BucketSet;
+    pub use crate::events::ranges::splitters::{KeySample, Splitters};
     pub use crate::merging::MergeIntake;
     pub use crate::merging::part::{MergePart, PartBatch, PartKind, PartialManifest};
     pub use crate::plan::{BatchContext, BatchTable, COMPOSER, MergePlan};

@@ -3,7 +3,8 @@
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::events::spilled_slices::WHOLE_SHARE;
+/// A whole batch, in the unit in which merged slices are counted.
+pub(crate) const WHOLE_SHARE: u64 = 1 << 32;
 
 /// What is done to a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -55,7 +56,7 @@ pub(crate) struct Progressing {
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
     progress: BatchProgress,
-    /// Part of the space of key hashes that is merged, of [`WHOLE_SHARE`].
+    /// The part of the batch that is merged, of [`WHOLE_SHARE`].
     share: u64,
 }
 
@@ -104,7 +105,7 @@ impl Progressing {
         });
     }
 
-    /// One more part of the key hashes, of [`WHOLE_SHARE`], is merged.
+    /// One more part of the batch, of [`WHOLE_SHARE`], is merged.
     pub(crate) fn merged(&self, share: u64) {
         self.change(|state| {
             state.share = (state.share + share).min(WHOLE_SHARE);

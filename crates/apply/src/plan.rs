@@ -1,13 +1,14 @@
 //! What all phases of a batch agree on: the table as the batch sees it, what is read of the sources, and
 //! what is merged.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
-use tidegate_change::spec::TableMode;
+use tidegate_change::spec::{FeedMode, TableMode};
 use tidegate_change::{AttemptId, Error, Result};
 use tidegate_delta::actions::Action;
 use tidegate_delta::{TableDefinition, TableRoot, TableSnapshot};
@@ -216,7 +217,17 @@ impl Numbers {
 
     /// The rules of the merge.
     pub(crate) fn rules(&self, table: &TableView) -> Result<Arc<MergeRules>> {
-        MergeRules::new(&table.layout, &table.resolved.spec, self.context(table)).map(Arc::new)
+        self.own_rules(table).map(Arc::new)
+    }
+
+    /// The same, to be adjusted.
+    pub(crate) fn own_rules(&self, table: &TableView) -> Result<MergeRules> {
+        let mut spec = Cow::Borrowed(&table.resolved.spec);
+        // Without stored rows a batch can only insert, which needs no change files (R-C8).
+        if spec.change_data_feed == FeedMode::True && table.snapshot.files.is_empty() {
+            spec.to_mut().change_data_feed = FeedMode::Inferred;
+        }
+        MergeRules::new(&table.layout, &spec, self.context(table))
     }
 
     /// The rules for rows that only a truncate reaches. An append table gets a truncate only from a second snapshot of

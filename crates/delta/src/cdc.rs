@@ -29,7 +29,7 @@ pub mod change_type {
     pub const DELETE: &str = "delete";
 }
 
-/// Writes changes, one file for each partition that they touch, numbered from `first_number` on.
+/// Writes changes, one file for each partition that they touch, numbered by `next_number`.
 ///
 /// The batches have the table's columns and [`CHANGE_TYPE`]; no file is written for no rows.
 ///
@@ -39,7 +39,7 @@ pub async fn write_changes(
     root: &TableRoot,
     schema: &TableSchema,
     attempt: AttemptId,
-    first_number: u32,
+    mut next_number: impl FnMut() -> u32 + Send,
     changes: &[RecordBatch],
 ) -> Result<Vec<CdcFile>> {
     let mut partitions = std::collections::BTreeMap::<_, Vec<RecordBatch>>::new();
@@ -55,8 +55,8 @@ pub async fn write_changes(
         }
     }
     let mut files = Vec::with_capacity(partitions.len());
-    for (number, (partition, rows)) in (first_number..).zip(partitions) {
-        let name = names::change_file(attempt, number);
+    for (partition, rows) in partitions {
+        let name = names::change_file(attempt, next_number());
         let relative = format!(
             "{}/{}{name}",
             names::CHANGE_DIRECTORY,

@@ -48,8 +48,10 @@ def load(cli, kind, order, *options):
 
 
 @pytest.mark.parametrize("kind", KEYS)
-def test_optimize_clusters_a_shuffled_load(cli, kind):
+def test_optimize_clusters_overlapping_batches(cli, kind):
     keys = load(cli, kind, "hash(n)", "--memory", "16MiB")
+    columns = ", ".join(f"{value} AS {name}" for name, value in KEYS[kind].items())
+    cli.apply("t", export(cli, "more.parquet", f"SELECT {columns}, 2 AS seq FROM range(0, {ROWS}, 3) t(n)"))
     cli.run("optimize", "t", "--full")
     assert_clustered(cli, keys, ROWS)
 
@@ -74,7 +76,7 @@ def test_sorted_changes_meet_stored_rows_and_an_unsorted_tail(cli):
 
 
 @pytest.mark.parametrize("spec", [{"keys": ["id"], "sequence_by": "id"}, {"mode": "append"}])
-def test_maintenance_clusters_keyed_tables_once(cli, spec):
+def test_a_shuffled_load_needs_no_compaction(cli, spec):
     cli.env["RAYON_NUM_THREADS"] = "2"
     cli.create({"name": "t"} | spec)
     noise = " || ".join(f"sha256(n || '{salt}')" for salt in "abc")
@@ -84,4 +86,4 @@ def test_maintenance_clusters_keyed_tables_once(cli, spec):
     if "keys" in spec:
         assert_clustered(cli, ["id"], ROWS)
     cli.apply("t", [{"id": -1}])
-    assert cli.json("table", "describe", "t")["version"] == (3 if "keys" in spec else 2)
+    assert cli.json("table", "describe", "t")["version"] == 2

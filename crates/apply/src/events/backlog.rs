@@ -1,44 +1,39 @@
-//! Events that were read and wait for the merge: in memory as they came, and once they exceed their share
-//! of it in temporary files by ranges of the key hash. Sorted input keeps its key ranges instead.
+//! Events that were read and wait for the merge. They stay in memory as they arrived until they exceed their share of
+//! it. Then they are partitioned by key range and written to a temporary file, as one run.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::{Array, RecordBatch};
-use rayon::iter::{IntoParallelIterator, ParallelIterator};
 use tidegate_change::spec::TableLayout;
-use tidegate_change::{Error, KeyHash, Result};
+use tidegate_change::{Error, Result};
 use tidegate_merge::{EventKind, PayloadColumn};
 
 use crate::events::bucket_set::BucketSet;
 use crate::events::event_part::{EventPart, EventSchema};
-use crate::events::ordered::{Key, KeyRanges, OrderedEvents, OrderedPart};
-use crate::events::partition::{Picked, Regrouped, places_by_group};
+use crate::events::ranges::piece::{Piece, cut_run, spill_run};
+use crate::events::ranges::queue::SliceQueue;
+use crate::events::ranges::splitters::{Key, KeySample, SAMPLES_PER_RANGE, Sampler, Splitters};
 use crate::limits::Limits;
 use crate::spill;
 use crate::spill::{SpillDirectory, SpilledBatch};
+use crate::tasks::at_once;
 
-/// Bits of the key hash that tell ranges apart when events go to files.
-const RANGE_BITS: u32 = 6;
-/// Events from which a batch in memory is checked for key order.
-pub(crate) const ORDERED_EVENTS_MIN: u64 = 100_000;
-/// The size of a temporary file of sorted input. Each is deleted as soon as it is merged.
-const ORDERED_FILE_BYTES: u64 = 256 << 20;
-/// Ranges of the key hash.
-pub(crate) const RANGES: usize = 1 << RANGE_BITS;
-
-/// The range of a key hash, by its top bits: the order of ranges is that of buckets.
-pub(crate) fn range_of(hash: KeyHash) -> usize {
-    usize::try_from(hash.0 >> (u64::BITS - RANGE_BITS)).unwrap_or(0)
-}
+/// Events from which a batch is partitioned by key range even if it fits in memory.
+pub(crate) const RANGED_EVENTS_MIN: u64 = 100_000;
+/// The ranges of a full run. A range of all runs together fits in a slice until a batch is about 16 times its memory.
+const RUN_RANGES: usize = 256;
+/// The least size of a range in a run, which keeps the overhead of a piece small.
+const RANGE_BYTES_MIN: usize = 32 << 10;
+/// The least interval between sampled events, which keeps the bounds of pieces small even for very long keys.
+const SAMPLE_INTERVAL_MIN: usize = 16;
+/// Keys that a reader samples from its events in memory.
+const HELD_SAMPLES: usize = 4096;
 
 /// A place among the events of a backlog.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cursor {
-    ordered: usize,
-    range: usize,
-    batch: usize,
+    piece: usize,
     part: usize,
 }
 
@@ -51,14 +46,12 @@ pub(crate) struct Backlog {
     /// In memory, in order of arrival.
     parts: Vec<EventPart>,
     bytes: usize,
-    /// In files, by range of the key hash, in order of arrival; empty while nothing is.
-    ranges: Vec<Vec<SpilledBatch>>,
-    /// The key ranges of `ordered`; None once the input turned out not to be sorted.
-    key_ranges: Option<KeyRanges>,
-    /// Parts of sorted input in files, with their first keys, in order of arrival.
-    ordered: Vec<(Key, SpilledBatch)>,
-    /// The largest part that can be merged without being split.
-    part_bytes_max: usize,
+    /// In files, run by run.
+    pieces: Vec<Piece>,
+    splitters: Splitters,
+    /// The parts of all runs so far.
+    arrivals: usize,
+    piece_bytes_max: usize,
     /// Which payload columns some part carries (R-N5).
     carried: Vec<bool>,
     events: u64,
@@ -72,21 +65,10 @@ pub(crate) struct Backlog {
 /// Events that are ready to be merged.
 #[derive(Debug)]
 pub(crate) enum Waiting {
-    /// In memory.
+    /// Few, and in memory.
     Held(Vec<EventPart>),
-    /// In files.
-    Spilled(SpilledEvents),
-    /// In disjoint key ranges.
-    Ordered(OrderedEvents),
-}
-
-/// Events in files, by range of the key hash.
-#[derive(Debug)]
-pub(crate) struct SpilledEvents {
-    /// By range.
-    pub ranges: Vec<Vec<SpilledBatch>>,
-    /// How to read them.
-    pub reader: Arc<EventReader>,
+    /// Partitioned by key range.
+    Ranges(SliceQueue),
 }
 
 /// What reading events from files needs to know.
@@ -118,16 +100,11 @@ impl EventReader {
     /// # Errors
     /// `STORAGE_FULL`, or what else the disk says.
     pub(crate) fn encode(&self, part: &EventPart) -> Result<(Vec<u8>, usize, usize)> {
-        encode(&self.schema, part)
+        let encoded = spill::encode(&self.schema.to_batch(part)?)?;
+        // A part may be a slice of larger columns, so its own size would be too high.
+        let bytes = encoded.len() + part.len() * EventPart::LIST_BYTES;
+        Ok((encoded, part.len(), bytes))
     }
-}
-
-fn encode(schema: &EventSchema, part: &EventPart) -> Result<(Vec<u8>, usize, usize)> {
-    Ok((
-        spill::encode(&schema.to_batch(part)?)?,
-        part.len(),
-        part.bytes(),
-    ))
 }
 
 /// The events that are no key changes with open columns.
@@ -156,10 +133,10 @@ impl Backlog {
             layout: layout.clone(),
             parts: Vec::new(),
             bytes: 0,
-            ranges: Vec::new(),
-            key_ranges: Some(KeyRanges::default()),
-            ordered: Vec::new(),
-            part_bytes_max: limits.slice_bytes(1),
+            pieces: Vec::new(),
+            splitters: Splitters::default(),
+            arrivals: 0,
+            piece_bytes_max: limits.slice_bytes(at_once()) / 4,
             carried: vec![false; layout.payload_columns().count()],
             events: 0,
             has_key_changes: false,
@@ -194,120 +171,50 @@ impl Backlog {
         self.has_incomplete = self.has_incomplete
             || (part.clues.is_some() && (0..part.len()).any(|event| part.is_incomplete(event)));
         self.parts.push(part);
-        // Sorted parts gain nothing from waiting, and the next ones can reuse their memory.
-        if self.bytes > self.held_bytes_max || !self.ordered.is_empty() {
-            self.spill()?;
+        if self.bytes > self.held_bytes_max {
+            let (run, reader) = (self.cut_held()?, self.reader());
+            let pieces = spill_run(run, &self.layout, &reader, self.piece_bytes_max)?;
+            self.pieces.extend(pieces);
         }
         Ok(())
     }
 
-    /// The first keys of the parts in memory, if the input is still sorted with them.
-    fn check_order(&mut self) -> Result<Option<Vec<Key>>> {
-        let fits = self
-            .parts
-            .iter()
-            .all(|part| part.bytes() <= self.part_bytes_max);
-        let firsts = match &mut self.key_ranges {
-            Some(ranges) if fits && !self.has_key_changes => ranges.add_all(&self.parts)?,
-            _ => None,
-        };
-        if firsts.is_none() {
-            self.key_ranges = None;
-        }
-        Ok(firsts)
-    }
-
-    /// Moves everything from memory to a file.
-    fn spill(&mut self) -> Result<()> {
-        let firsts = self.check_order()?;
-        let parts = std::mem::take(&mut self.parts);
+    /// Takes the parts in memory as pieces, by range.
+    fn cut_held(&mut self) -> Result<Vec<Vec<Piece>>> {
+        let range_bytes = (self.held_bytes_max / RUN_RANGES).max(RANGE_BYTES_MIN);
+        let row_bytes = (self.bytes / self.held_rows().max(1)).max(1);
+        let interval = (range_bytes / row_bytes / SAMPLES_PER_RANGE).max(SAMPLE_INTERVAL_MIN);
+        let sample = self.sample_held(interval)?;
+        self.splitters.refine(&sample);
+        let (parts, arrival) = (std::mem::take(&mut self.parts), self.arrivals);
+        self.arrivals += parts.len();
         self.bytes = 0;
-        if let Some(firsts) = firsts {
-            return self.spill_ordered(firsts, parts);
-        }
-        self.spill_by_hash(parts)?;
-        self.repartition_ordered()
+        cut_run(parts, &self.layout, &self.splitters, arrival)
     }
 
-    fn spill_ordered(&mut self, firsts: Vec<Key>, parts: Vec<EventPart>) -> Result<()> {
-        let schema = EventSchema::new(&self.layout);
-        let file = match self.ordered.last().map(|(_, batch)| batch.file()) {
-            Some(file) if file.bytes() < ORDERED_FILE_BYTES => Arc::clone(file),
-            _ => Arc::new(self.directory.file()?),
-        };
-        for (first, part) in firsts.into_iter().zip(parts) {
-            let (bytes, rows, size) = encode(&schema, &part)?;
-            self.ordered.push((
-                first,
-                SpilledBatch::new(&file, file.append(&bytes)?, (rows, size)),
-            ));
-        }
-        Ok(())
+    fn held_rows(&self) -> usize {
+        self.parts.iter().map(EventPart::len).sum()
     }
 
-    /// Partitions the sorted start of an unsorted input by hash, ahead of the events that arrived later.
-    fn repartition_ordered(&mut self) -> Result<()> {
-        if self.ordered.is_empty() {
-            return Ok(());
+    fn sample_held(&self, interval: usize) -> Result<Vec<Key>> {
+        let mut sampler = Sampler::new(interval);
+        for part in &self.parts {
+            sampler.add(&part.keys)?;
         }
-        let later = std::mem::take(&mut self.ranges);
-        let reader = self.reader();
-        let (mut parts, mut bytes) = (Vec::new(), 0);
-        for (_, batch) in std::mem::take(&mut self.ordered) {
-            parts.push(reader.load(&batch)?);
-            bytes += batch.bytes;
-            if bytes > self.held_bytes_max {
-                self.spill_by_hash(std::mem::take(&mut parts))?;
-                bytes = 0;
-            }
-        }
-        self.spill_by_hash(parts)?;
-        for (range, later) in self.ranges.iter_mut().zip(later) {
-            range.extend(later);
-        }
-        Ok(())
+        Ok(sampler.finish())
     }
 
-    fn spill_by_hash(&mut self, parts: Vec<EventPart>) -> Result<()> {
-        if parts.is_empty() {
-            return Ok(());
-        }
-        if self.ranges.is_empty() {
-            self.ranges = vec![Vec::new(); RANGES];
-        }
-        let schema = EventSchema::new(&self.layout);
-        let source = Regrouped {
-            parts: &parts,
-            layout: &self.layout,
-        };
-        let encoded = |places: Vec<(usize, usize)>| match places.is_empty() {
-            true => Ok(None),
-            false => encode(&schema, &source.gather(&Picked::Places(places))?).map(Some),
-        };
-        let file = self.directory.file()?;
-        let mut written = Vec::with_capacity(RANGES);
-        let mut places = places_by_group(&parts, RANGES, range_of).into_iter();
-        let at_once = rayon::current_num_threads().max(1);
-        // A few ranges at a time, so that memory holds little besides the parts.
-        loop {
-            let few: Vec<_> = places.by_ref().take(at_once).collect();
-            if few.is_empty() {
-                break;
-            }
-            let few: Vec<_> = few.into_par_iter().map(encoded).collect::<Result<_>>()?;
-            for own in few {
-                written.push(match own {
-                    Some((bytes, rows, size)) => Some((file.append(&bytes)?, (rows, size))),
-                    None => None,
-                });
-            }
-        }
-        let file = Arc::new(file);
-        for (range, own) in self.ranges.iter_mut().zip(written) {
-            let batch = own.map(|(extent, batch)| SpilledBatch::new(&file, extent, batch));
-            range.extend(batch);
-        }
-        Ok(())
+    /// The distribution of all keys.
+    ///
+    /// # Errors
+    /// `INTERNAL` for keys without an order.
+    pub(crate) fn sample(&self) -> Result<KeySample> {
+        let interval = self.held_rows().div_ceil(HELD_SAMPLES).max(1);
+        let held = self.sample_held(interval)?.into_iter();
+        let held = held.map(|key| (key, interval as u64));
+        let spilled = self.pieces.iter();
+        let spilled = spilled.map(|piece| (piece.first.clone(), piece.rows as u64));
+        Ok(KeySample::of(held.chain(spilled).collect()))
     }
 
     /// Calls with all events, part by part.
@@ -324,19 +231,14 @@ impl Backlog {
     ///
     /// # Errors
     /// Disk failures.
-    pub(crate) fn part(&self, mut number: usize) -> Result<Option<Cow<'_, EventPart>>> {
-        let load = |batch| self.reader().load(batch).map(|part| Some(Cow::Owned(part)));
-        if let Some((_, batch)) = self.ordered.get(number) {
-            return load(batch);
+    pub(crate) fn part(&self, number: usize) -> Result<Option<Cow<'_, EventPart>>> {
+        match self.pieces.get(number) {
+            Some(piece) => Ok(Some(Cow::Owned(piece.load(&self.reader())?))),
+            None => Ok(self
+                .parts
+                .get(number - self.pieces.len())
+                .map(Cow::Borrowed)),
         }
-        number -= self.ordered.len();
-        for range in &self.ranges {
-            if let Some(batch) = range.get(number) {
-                return load(batch);
-            }
-            number -= range.len();
-        }
-        Ok(self.parts.get(number).map(Cow::Borrowed))
     }
 
     /// Takes out the key changes that lack values; their filled copies come back by [`Self::take`].
@@ -390,36 +292,22 @@ impl Backlog {
         at: &mut Cursor,
         wanted: &BucketSet,
     ) -> Result<Option<RecordBatch>> {
-        while let Some((_, batch)) = self.ordered.get(at.ordered) {
-            at.ordered += 1;
-            if let Some(own) = wanted.pick(batch.load()?)? {
-                return Ok(Some(own));
-            }
-        }
-        while let Some(batches) = self.ranges.get(at.range) {
-            let next = batches.get(at.batch);
-            let Some(batch) = next.filter(|_| wanted.meets_range(at.range, RANGES)) else {
-                *at = Cursor {
-                    range: at.range + 1,
-                    batch: 0,
-                    ..*at
-                };
-                continue;
-            };
-            at.batch += 1;
-            if let Some(own) = wanted.pick(batch.load()?)? {
+        let keys = self.layout.key_columns().count();
+        while let Some(piece) = self.pieces.get(at.piece) {
+            at.piece += 1;
+            if let Some(batch) = piece.spilled()
+                && wanted.may_hold(&piece.first, &piece.last)
+                && let Some(own) = wanted.pick(batch.load()?, keys)?
+            {
                 return Ok(Some(own));
             }
         }
         while let Some(part) = self.parts.get(at.part) {
             at.part += 1;
-            let events = wanted.events(&part.hashes);
-            let own = match events.len() {
-                0 => continue,
-                all if all == part.len() => EventSchema::new(&self.layout).to_batch(part)?,
-                _ => EventSchema::new(&self.layout).to_batch(&part.take(&events)?)?,
-            };
-            return Ok(Some(own));
+            let batch = EventSchema::new(&self.layout).to_batch(part)?;
+            if let Some(own) = wanted.pick(batch, keys)? {
+                return Ok(Some(own));
+            }
         }
         Ok(None)
     }
@@ -446,7 +334,7 @@ impl Backlog {
 
     /// Whether some events are in files.
     pub(crate) fn has_spilled(&self) -> bool {
-        !self.ranges.is_empty() || !self.ordered.is_empty()
+        !self.pieces.is_empty()
     }
 
     /// How the events in files are read.
@@ -459,34 +347,17 @@ impl Backlog {
         })
     }
 
-    /// All events, in memory if they fit.
+    /// All events. The last run stays in memory.
     ///
     /// # Errors
     /// As [`Self::take`].
     pub(crate) fn finish(mut self) -> Result<Waiting> {
-        if (self.has_spilled() || self.events >= ORDERED_EVENTS_MIN)
-            && let Some(firsts) = self.check_order()?
-        {
-            let reader = self.reader();
-            let held = self
-                .parts
-                .into_iter()
-                .map(|part| OrderedPart::Held(Box::new(part)));
-            let spilled = self
-                .ordered
-                .into_iter()
-                .map(|(first, batch)| (first, OrderedPart::Spilled(batch)));
-            let parts: BTreeMap<_, _> = firsts.into_iter().zip(held).chain(spilled).collect();
-            let parts = parts.into_values().collect();
-            return Ok(Waiting::Ordered(OrderedEvents { parts, reader }));
-        }
-        if !self.has_spilled() {
+        if !self.has_spilled() && self.events < RANGED_EVENTS_MIN {
             return Ok(Waiting::Held(self.parts));
         }
-        self.spill()?;
-        Ok(Waiting::Spilled(SpilledEvents {
-            reader: self.reader(),
-            ranges: self.ranges,
-        }))
+        let (held, reader) = (self.cut_held()?, self.reader());
+        self.pieces.extend(held.into_iter().flatten());
+        let queue = SliceQueue::new(self.pieces, reader, self.layout);
+        Ok(Waiting::Ranges(queue))
     }
 }

@@ -4,6 +4,7 @@
 //! from), `old_key` (R-K6), `clues`, then by payload column its `value` and whether it is `authored`. Old keys, clues and
 //! payload columns that no event has are left out.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{
@@ -72,6 +73,10 @@ impl Places {
 }
 
 impl EventPart {
+    /// Bytes of each event outside the Arrow columns.
+    pub(crate) const LIST_BYTES: usize =
+        size_of::<KeyHash>() + size_of::<EventKind>() + size_of::<u64>();
+
     /// Takes the events out of a classified part of a source.
     ///
     /// # Errors
@@ -106,8 +111,7 @@ impl EventPart {
         let payload = self.payload.iter().filter_map(|p| p.values.as_ref());
         let old = self.old_keys.iter().flat_map(|old| old.columns());
         let columns = self.keys.iter().chain([&self.sequence]).chain(&self.clues);
-        let own = size_of::<KeyHash>() + size_of::<EventKind>() + size_of::<u64>();
-        allocated_bytes(columns.chain(payload).chain(old)) + self.len() * own
+        allocated_bytes(columns.chain(payload).chain(old)) + self.len() * Self::LIST_BYTES
     }
 
     /// Whether the event changes its key and leaves a column open that the old key may fill (R-K6).
@@ -132,6 +136,33 @@ impl EventPart {
         all.filter(|(_, event)| self.lacks_values(*event))
             .map(|(row, _)| row)
             .collect()
+    }
+
+    /// Consecutive events, which share their columns with this part.
+    pub(crate) fn slice(&self, events: Range<usize>) -> Self {
+        let (start, len) = (events.start, events.len());
+        let slice = |array: &ArrayRef| array.slice(start, len);
+        let payload = self.payload.iter().map(|column| PayloadColumn {
+            values: column.values.as_ref().map(slice),
+            authored: column.authored.as_ref().map(|bits| bits.slice(start, len)),
+        });
+        let old_keys = self.old_keys.as_ref().map(|old| old.slice(start, len));
+        Self {
+            keys: self.keys.iter().map(slice).collect(),
+            hashes: self.hashes[events.clone()].to_vec(),
+            sequence: slice(&self.sequence),
+            kinds: self.kinds[events.clone()].to_vec(),
+            payload: payload.collect(),
+            old_keys: old_keys.filter(|old| old.null_count() < old.len()),
+            clues: self.clues.as_ref().map(slice),
+            places: Places {
+                sources: match &self.places.sources {
+                    Sources::One(source) => Sources::One(*source),
+                    Sources::Each(sources) => Sources::Each(sources[events.clone()].to_vec()),
+                },
+                rows: self.places.rows[events].to_vec(),
+            },
+        }
     }
 
     /// Some of the events.

@@ -4,7 +4,6 @@ pub(crate) mod backlog;
 pub(crate) mod bucket_set;
 mod clues;
 pub(crate) mod event_part;
-pub(crate) mod ordered;
 pub(crate) mod partition;
+pub(crate) mod ranges;
 pub(crate) mod regrouping;
-pub(crate) mod spilled_slices;

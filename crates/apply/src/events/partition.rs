@@ -111,7 +111,7 @@ fn into_slice(part: EventPart, payload_rows: Option<UInt32Array>) -> Slice {
 }
 
 /// `(part, event of the part)` by group.
-pub(crate) fn places_by_group(
+fn places_by_group(
     parts: &[EventPart],
     groups: usize,
     group_of: impl Fn(KeyHash) -> usize,

@@ -15,12 +15,11 @@ use crate::events::backlog::EventReader;
 use crate::events::event_part::EventPart;
 use crate::events::partition::{Slice, one_slice};
 use crate::events::regrouping::Regrouping;
-use crate::events::spilled_slices::Chunk;
 use crate::lookup;
 use crate::lookup::need::Need;
 use crate::slice;
 use crate::slice::{SliceMeans, SliceOutput};
-use crate::spill::SpilledBatch;
+use crate::spill::{SpilledBatch, batched};
 use crate::table::TableView;
 use crate::{history, snapshot};
 
@@ -36,7 +35,7 @@ const PIECES: usize = 32;
 pub(crate) async fn run(
     means: &SliceMeans,
     reader: Arc<EventReader>,
-    chunk: Chunk,
+    batches: Vec<SpilledBatch>,
     piece_bytes: usize,
 ) -> Result<SliceOutput> {
     let SliceMeans { table, rules, .. } = means;
@@ -46,7 +45,7 @@ pub(crate) async fn run(
             reader: &reader,
             piece_bytes,
         },
-        uncut: vec![chunk.batches],
+        uncut: vec![batches],
         ready: Vec::new(),
     };
     let pieces = std::iter::from_fn(move || pieces.next_slice().transpose());
@@ -92,9 +91,10 @@ impl Pieces<'_> {
             };
             match finer {
                 Some(finer) => self.uncut.extend(finer.into_iter().rev()),
-                None => self
-                    .ready
-                    .extend(few_at_once(piece, piece_bytes).into_iter().rev()),
+                None => {
+                    let groups = batched(piece, |batch| batch.bytes, piece_bytes);
+                    self.ready.extend(groups.into_iter().rev());
+                }
             }
         }
         let Some(batches) = self.ready.pop() else {
@@ -104,23 +104,6 @@ impl Pieces<'_> {
         let parts: Vec<EventPart> = parts.collect::<Result<_>>()?;
         one_slice(&parts, &table.layout).map(Some)
     }
-}
-
-/// Batches in groups of about these bytes; a single batch is never cut.
-fn few_at_once(piece: Vec<SpilledBatch>, bytes_max: usize) -> Vec<Vec<SpilledBatch>> {
-    let mut groups: Vec<Vec<SpilledBatch>> = Vec::new();
-    let mut bytes = usize::MAX;
-    for batch in piece {
-        bytes = bytes.saturating_add(batch.bytes);
-        match groups.last_mut() {
-            Some(group) if bytes <= bytes_max => group.push(batch),
-            Some(_) | None => {
-                bytes = batch.bytes;
-                groups.push(vec![batch]);
-            }
-        }
-    }
-    groups
 }
 
 /// What the pieces so far came to.

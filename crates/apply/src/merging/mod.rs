@@ -3,27 +3,25 @@
 pub(crate) mod dispatch;
 pub(crate) mod hot_keys;
 pub(crate) mod key_changes;
+mod lanes;
 pub(crate) mod merged;
-pub(crate) mod ordered;
 pub(crate) mod part;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use tidegate_change::Result;
 use tokio::task::JoinSet;
 
-use crate::events::backlog::{Backlog, Cursor, SpilledEvents, Waiting};
+use crate::events::backlog::{Backlog, Cursor, Waiting};
 use crate::events::bucket_set::BucketSet;
 use crate::events::event_part::EventPart;
 use crate::events::partition::{Cut, Slice, one_slice, slice_by_bucket};
-use crate::events::spilled_slices::{Next, SliceQueue, WHOLE_SHARE};
 use crate::history;
 use crate::limits::Limits;
 use crate::merging::merged::Merged;
 use crate::merging::part::MergePart;
-use crate::observer::Progressing;
+use crate::observer::{Progressing, WHOLE_SHARE};
 use crate::plan::{BatchTable, MergePlan, Numbers};
 use crate::read::ReadPart;
 use crate::slice::{self, Matches, SliceMeans, Sliced};
@@ -168,8 +166,7 @@ impl Merging<'_> {
                     false => self.run_slices(slices, merged).await?,
                 }
             }
-            Waiting::Ordered(events) => self.run_ordered(events, merged).await?,
-            Waiting::Spilled(events) => self.run_spilled(events, threads, merged).await?,
+            Waiting::Ranges(queue) => self.run_lanes(queue, merged).await?,
         }
         let mut rest = Output::default();
         rest.take_files(self.means.files.finish().await?)?;
@@ -301,73 +298,5 @@ impl Merging<'_> {
             self.progressing.merged(share);
         }
         Ok(done)
-    }
-
-    /// Runs slices out of files, a few at a time.
-    async fn run_spilled(
-        &self,
-        events: SpilledEvents,
-        at_once: usize,
-        merged: &mut Merged,
-    ) -> Result<()> {
-        let mut tasks = JoinSet::new();
-        let queue = SliceQueue::new(events, self.limits.slice_bytes(at_once));
-        let run = self.run_queue(queue, at_once, &mut tasks, merged).await;
-        // As above; the temporary files go with the last task that reads them.
-        tasks.shutdown().await;
-        run
-    }
-
-    async fn run_queue(
-        &self,
-        mut queue: SliceQueue,
-        at_once: usize,
-        tasks: &mut JoinSet<Result<(u64, Sliced)>>,
-        merged: &mut Merged,
-    ) -> Result<()> {
-        let slice_bytes = self.limits.slice_bytes(at_once);
-        let stored_bytes = self.limits.stored_bytes(at_once);
-        let mut cut: VecDeque<Slice> = VecDeque::new();
-        loop {
-            while tasks.len() < at_once {
-                let means = self.means.clone();
-                // Before others, since their events are in memory.
-                if let Some(part) = cut.pop_front() {
-                    tasks.spawn(async move {
-                        let done = history::merge_whole(&means, part).await?;
-                        Ok((0, Sliced::Merged(Box::new(done))))
-                    });
-                    continue;
-                }
-                let Some(next) = queue.next()? else { break };
-                let reader = Arc::clone(queue.reader());
-                tasks.spawn(async move {
-                    let (Next::Slice(chunk) | Next::HotKey(chunk)) = &next;
-                    let share = chunk.share;
-                    let done = match next {
-                        Next::Slice(chunk) => {
-                            let parts = chunk.load(&reader)?;
-                            let slice = one_slice(&parts, &means.table.layout)?;
-                            drop((parts, chunk));
-                            dispatch::run(&means, slice, stored_bytes).await?
-                        }
-                        Next::HotKey(chunk) => {
-                            let run = hot_keys::run(&means, reader, chunk, slice_bytes);
-                            Sliced::Merged(Box::new(run.await?))
-                        }
-                    };
-                    Ok((share, done))
-                });
-            }
-            let Some(joined) = tasks.join_next().await else {
-                return Ok(());
-            };
-            let (share, done) = joined.map_err(died)??;
-            match done {
-                Sliced::Merged(output) => merged.take(*output).await?,
-                Sliced::Cut(parts) => cut.extend(parts),
-            }
-            self.progressing.merged(share);
-        }
     }
 }

@@ -112,6 +112,17 @@ pub(crate) fn source_bytes(sources: &[NumberedSource<'_>]) -> Option<u64> {
 }
 
 impl ReadPart {
+    /// Takes the summaries, with a sample of the keys from which the batch is divided among several owners.
+    ///
+    /// # Errors
+    /// `INTERNAL` for keys without an order.
+    pub fn take_sampled_summaries(&mut self) -> Result<Vec<ReadSummary>> {
+        if let Some((summary, backlog)) = self.summaries.first_mut().zip(self.backlog.as_ref()) {
+            summary.keys = backlog.sample()?;
+        }
+        Ok(std::mem::take(&mut self.summaries))
+    }
+
     /// The next events of some buckets, as a record batch of bounded size; None behind the last.
     ///
     /// # Errors

@@ -14,6 +14,8 @@ use tidegate_delta::actions::DomainMetadata;
 use super::mismatch::explained;
 use crate::classify::{Classifier, nanoseconds};
 use crate::deliveries::{Comparison, Fingerprint};
+use crate::events::backlog::RANGED_EVENTS_MIN;
+use crate::events::ranges::splitters::Splitters;
 use crate::read::spec::{DDL_DOMAIN, ReadCounts, ReadSpec};
 use crate::read::summary::{ReadSummary, RefusedEvent};
 use crate::reject::refusal;
@@ -54,6 +56,9 @@ pub struct Settled {
     /// Whether the batch or the table's journal has key changes that carry values (R-K6). Their keys lie in
     /// different buckets, so the batch has one owner for all of them.
     pub carries: bool,
+    /// Set if the buckets of this batch are key ranges instead of ranges of the key hash.
+    #[serde(default)]
+    pub splitters: Option<Splitters>,
     /// Sequences of truncates, as JSON text.
     pub truncates: BTreeSet<String>,
     /// Counts.
@@ -183,6 +188,10 @@ fn conclude(
         domains,
         carried: all.carried,
         carries: all.has_open_changes || spec.has_key_changes,
+        splitters: all
+            .keys
+            .splitters()
+            .filter(|_| all.events >= RANGED_EVENTS_MIN),
         truncates: all.truncates,
         source,
         counts: ReadCounts {

@@ -15,6 +15,7 @@ use tidegate_decode::Findings;
 use crate::classify::Classified;
 use crate::deliveries::Fingerprint;
 use crate::events::event_part::EventPart;
+use crate::events::ranges::splitters::KeySample;
 
 /// What a source holds, events apart.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -65,6 +66,9 @@ pub struct ReadSummary {
     /// The format that a source without valid events looks like.
     #[serde(default)]
     pub format_hint: Option<String>,
+    /// The keys of all sources of a reader, in one of its summaries, if the batch runs on several workers.
+    #[serde(default)]
+    pub keys: KeySample,
 }
 
 /// An event that refuses its batch.
@@ -201,6 +205,7 @@ impl ReadSummary {
         self.unread += other.unread;
         self.valid += other.valid;
         self.format_hint = self.format_hint.take().or(other.format_hint);
+        self.keys.merge(other.keys);
         self.ignored += other.ignored;
         ExpectationCounts::add_all(&mut self.expectations, &other.expectations);
         self.timing.add(&other.timing);

@@ -78,7 +78,7 @@ impl SliceMeans {
     /// As [`Self::new`].
     pub(crate) fn revise(&mut self, numbers: &Numbers, revisions: Revisions) -> Result<()> {
         let table = &*self.table;
-        let rules = MergeRules::new(&table.layout, &table.resolved.spec, numbers.context(table))?;
+        let rules = numbers.own_rules(table)?;
         self.rules = Arc::new(rules.with_revisions(revisions));
         self.history = history_rules(table, numbers, &self.rules)?;
         Ok(())

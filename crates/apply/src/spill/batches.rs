@@ -36,11 +36,6 @@ impl SpilledBatch {
         }
     }
 
-    /// The file that holds the batch.
-    pub(crate) fn file(&self) -> &Arc<SpillFile> {
-        &self.file
-    }
-
     /// The batch.
     ///
     /// # Errors
@@ -77,4 +72,25 @@ fn decode(bytes: Vec<u8>) -> Result<RecordBatch> {
         .decode(&mut Buffer::from_vec(bytes))
         .map_err(|e| Error::corrupt("failed to decode events from Arrow IPC").with_source(e))?
         .ok_or_else(|| Error::corrupt("the Arrow IPC stream is empty"))
+}
+
+/// Groups consecutive items up to a size. An item above that size is a group of its own.
+pub(crate) fn batched<T>(
+    items: Vec<T>,
+    size: impl Fn(&T) -> usize,
+    size_max: usize,
+) -> Vec<Vec<T>> {
+    let (mut groups, mut total) = (Vec::<Vec<T>>::new(), 0usize);
+    for item in items {
+        let own = size(&item);
+        total = total.saturating_add(own);
+        match groups.last_mut() {
+            Some(group) if total <= size_max => group.push(item),
+            Some(_) | None => {
+                total = own;
+                groups.push(vec![item]);
+            }
+        }
+    }
+    groups
 }

@@ -7,7 +7,7 @@ use tidegate_change::Result;
 
 use crate::allocated::allocated_bytes;
 use crate::spill;
-use crate::spill::{SpillDirectory, SpilledBatch};
+use crate::spill::{SpillDirectory, SpilledBatch, batched};
 
 /// Record batches of one schema, in order.
 #[derive(Debug)]
@@ -119,18 +119,8 @@ impl KeptBatches {
     pub(crate) fn take_groups(&mut self) -> Vec<KeptGroup> {
         self.rows = 0;
         self.bytes = 0;
-        let mut groups: Vec<Vec<SpilledBatch>> = Vec::new();
-        let mut bytes = usize::MAX;
-        for batch in std::mem::take(&mut self.spilled) {
-            bytes = bytes.saturating_add(batch.bytes);
-            match groups.last_mut() {
-                Some(group) if bytes <= self.bytes_max => group.push(batch),
-                Some(_) | None => {
-                    bytes = batch.bytes;
-                    groups.push(vec![batch]);
-                }
-            }
-        }
+        let spilled = std::mem::take(&mut self.spilled);
+        let groups = batched(spilled, |batch| batch.bytes, self.bytes_max);
         let held = std::mem::take(&mut self.held);
         let mut groups: Vec<KeptGroup> = groups.into_iter().map(KeptGroup::Spilled).collect();
         if !held.is_empty() {

@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 
 use tidegate_change::{AttemptId, Code, Error, Result};
 
-pub(crate) use batches::{SpilledBatch, encode};
+pub(crate) use batches::{SpilledBatch, batched, encode};
 
 use crate::limits::Limits;
 
@@ -143,11 +143,6 @@ impl SpillFile {
             .write_all_at(bytes, extent.start)
             .map_err(|e| failed(&self.path, e))?;
         Ok(extent)
-    }
-
-    /// Bytes appended so far.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.length.load(Ordering::Relaxed)
     }
 
     /// The bytes at a place.

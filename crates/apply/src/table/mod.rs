@@ -58,8 +58,6 @@ pub(crate) struct TableView {
     pub now_ms: i64,
     /// Names of the batch's sources.
     pub sources: Vec<Arc<str>>,
-    /// Number of the attempt's first file on this node; numbers of change files begin with it too.
-    pub first_file: u32,
     next_file: AtomicU32,
     /// Floors that may still go beside their data files.
     floors_left: AtomicU32,
@@ -129,7 +127,6 @@ impl TableView {
             attempt: attempt.id,
             now_ms,
             sources: attempt.sources,
-            first_file: attempt.first_file,
             next_file: AtomicU32::new(attempt.first_file),
             floors_left: AtomicU32::new(LATER_FLOORS_MAX),
         })

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{Counters, Error, Result};
 use tidegate_delta::actions::{Action, AddFile, CdcFile};
 use tidegate_delta::dv::{self, DeletionVector, Remains};
-use tidegate_delta::{cdc, path};
 use tidegate_index::{Entry, FileRef, IndexHash, RunDescriptor, RunWriter};
 
 use crate::limits::Limits;
@@ -115,6 +114,7 @@ impl AttemptOutput {
     /// `STORAGE_FULL` or what else the disk says; `INTERNAL` when a key is placed twice.
     pub(crate) async fn take(&mut self, mut output: Output) -> Result<()> {
         self.adds.append(&mut output.adds);
+        self.changes.append(&mut output.changes);
         self.states.append(&mut output.states);
         for (path, rows) in output.dead {
             self.dead.add(path, rows)?;
@@ -268,7 +268,7 @@ impl AttemptOutput {
 
     /// Whether there are change rows.
     pub(crate) fn has_feed(&self) -> bool {
-        self.feed.rows() > 0
+        self.feed.rows() > 0 || !self.changes.is_empty()
     }
 
     /// Whether nothing was written and no row dies.
@@ -291,16 +291,9 @@ impl AttemptOutput {
             return Ok(());
         }
         for group in groups {
-            let rows = group.load()?;
-            let own = u32::try_from(self.changes.len()).unwrap_or(u32::MAX);
-            let number = table.first_file.saturating_add(own);
-            let (root, schema) = (&table.root, &table.schema);
-            for file in cdc::write_changes(root, schema, table.attempt, number, &rows).await? {
-                self.counters.files_written += 1;
-                self.counters.bytes_written += u64::try_from(file.size).unwrap_or_default();
-                self.written.push(path::decode(&file.path)?);
-                self.changes.push(file);
-            }
+            let mut output = Output::default();
+            output.write_changes(table, &group.load()?).await?;
+            self.take(output).await?;
         }
         Ok(())
     }

@@ -8,8 +8,8 @@ use arrow::compute::{max, min};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, UInt32Type};
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::{Counters, Error, Result};
-use tidegate_delta::actions::AddFile;
-use tidegate_delta::{PartitionValues, names, split_by_partition};
+use tidegate_delta::actions::{AddFile, CdcFile};
+use tidegate_delta::{PartitionValues, cdc, names, path, split_by_partition};
 use tidegate_index::IndexHash;
 
 use crate::allocated::allocated_bytes;
@@ -59,6 +59,8 @@ pub(crate) struct Output {
     pub placed: Vec<(IndexHash, Placed)>,
     /// Change rows.
     pub feed: Vec<RecordBatch>,
+    /// Change files that are written already.
+    pub changes: Vec<CdcFile>,
     /// More change rows, which may be on disk.
     pub kept_feed: Option<KeptBatches>,
     /// Positions of the stored state of the slice's keys, by file, if the other keys will be swept.
@@ -117,6 +119,38 @@ impl Output {
                 });
                 self.take_files(place.ended)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Writes the change rows now if this slice alone makes the commit need change files (R-C8), so that they do not wait
+    /// in a temporary file.
+    ///
+    /// # Errors
+    /// Storage failures.
+    pub(crate) async fn write_certain_feed(&mut self, table: &TableView) -> Result<()> {
+        if self.dead.is_empty() || self.placed_rows.is_empty() {
+            return Ok(());
+        }
+        let rows = std::mem::take(&mut self.feed);
+        self.write_changes(table, &rows).await
+    }
+
+    /// Writes change rows to one file for each partition.
+    ///
+    /// # Errors
+    /// Storage failures.
+    pub(crate) async fn write_changes(
+        &mut self,
+        table: &TableView,
+        rows: &[RecordBatch],
+    ) -> Result<()> {
+        let (root, schema, number) = (&table.root, &table.schema, || table.next_file());
+        for file in cdc::write_changes(root, schema, table.attempt, number, rows).await? {
+            self.counters.files_written += 1;
+            self.counters.bytes_written += u64::try_from(file.size).unwrap_or_default();
+            self.written.push(path::decode(&file.path)?);
+            self.changes.push(file);
         }
         Ok(())
     }

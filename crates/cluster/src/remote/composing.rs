@@ -43,7 +43,7 @@ impl Attempt<'_> {
         };
         let rejects = self.stage_rejects(&merging, &mut readings).await?;
         let all = 0..self.buckets();
-        let tasks = self.owner_tasks(slice::from_ref(&all), owners_max)?;
+        let tasks = self.owner_tasks(&merging, slice::from_ref(&all), owners_max)?;
         let mut owners = self.merge(&merging, &mut readings, tasks).await?;
         let mut decided = None;
         loop {

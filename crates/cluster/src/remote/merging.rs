@@ -15,6 +15,7 @@ use tidegate_change::Result;
 use super::attempt::Attempt;
 use super::board::Board;
 use super::reading::Reading;
+use super::sharing::consecutive;
 use crate::placement::Seat;
 use crate::worker::{CallError, Called, Fetch, Fetched, MergeOrder, MergeOutcome, ReaderAt};
 
@@ -60,11 +61,17 @@ impl Attempt<'_> {
     /// Owners for some buckets.
     pub(super) fn owner_tasks(
         &self,
+        merging: &Merging<'_>,
         buckets: &[Range<u32>],
         owners_max: usize,
     ) -> Result<Vec<OwnerTask>> {
-        let owners = self.owners_of(buckets, owners_max)?.into_iter();
+        let owners = match merging.plan.settled.splitters {
+            // One key range each, so that the files of different owners do not overlap.
+            Some(_) => consecutive(buckets, self.some_seats(owners_max)?),
+            None => self.owners_of(buckets, owners_max)?,
+        };
         Ok(owners
+            .into_iter()
             .map(|(seat, buckets)| OwnerTask {
                 seat,
                 owner: self.next_owner(),
@@ -84,7 +91,7 @@ impl Attempt<'_> {
             true => 1,
             false => usize::MAX,
         };
-        self.owner_tasks(&lost.buckets, owners_max)
+        self.owner_tasks(merging, &lost.buckets, owners_max)
     }
 
     /// Merges until all tasks are done, by whomever.

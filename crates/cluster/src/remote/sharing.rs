@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crate::placement::Seat;
 
@@ -24,6 +25,22 @@ pub(super) fn shared_out(sources: &[(u32, u64)], seats: &[Seat]) -> BTreeMap<Sea
     shares
 }
 
+/// Divides buckets into consecutive shares of about equal length. Seats without a share are left out.
+pub(super) fn consecutive(
+    buckets: &[Range<u32>],
+    seats: Vec<Seat>,
+) -> Vec<(Seat, Vec<Range<u32>>)> {
+    let buckets: Vec<u32> = buckets.iter().cloned().flatten().collect();
+    let count = seats.len();
+    let share = |(number, seat): (usize, Seat)| {
+        let own = &buckets[number * buckets.len() / count..(number + 1) * buckets.len() / count];
+        let ranges = own.chunk_by(|a, b| a + 1 == *b);
+        let ranges = ranges.map(|run| run[0]..run[run.len() - 1] + 1);
+        (!own.is_empty()).then(|| (seat, ranges.collect()))
+    };
+    seats.into_iter().enumerate().filter_map(share).collect()
+}
+
 /// Owners of a batch with that many bytes of sources.
 pub(super) fn owners_count(bytes: u64, owner_bytes: u64, workers: usize) -> usize {
     let worth = bytes.div_ceil(owner_bytes.max(1));
@@ -43,6 +60,18 @@ mod tests {
             incarnation: 1,
             endpoint: String::new(),
         }
+    }
+
+    #[test]
+    fn consecutive_shares_cover_the_buckets_once() {
+        let shares = |buckets: &[Range<u32>]| -> Vec<Vec<(u32, u32)>> {
+            let shares = consecutive(buckets, vec![seat(1), seat(2), seat(3)]).into_iter();
+            let ends = |own: Vec<Range<u32>>| own.iter().map(|own| (own.start, own.end)).collect();
+            shares.map(|(_, own)| ends(own)).collect()
+        };
+        let expected = [vec![(0, 3)], vec![(3, 4), (10, 12)], vec![(12, 16)]];
+        assert_eq!(shares(&[0..4, 10..16]), expected);
+        assert_eq!(shares(&[4..5, 5..6]), [[(4, 5)], [(5, 6)]]);
     }
 
     #[test]

@@ -65,6 +65,7 @@ impl Worker {
                     part,
                     buckets: order.buckets.clone(),
                     of,
+                    splitters: order.plan.settled.splitters.clone(),
                 },
             };
             self.fetch_at(&reader, fetch).await

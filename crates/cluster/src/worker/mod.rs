@@ -215,8 +215,14 @@ impl Worker {
     fn rows_of(&self, fetch: &Fetch) -> Called<Rows> {
         let session = self.session(&fetch.token)?;
         Ok(match &fetch.what {
-            Fetched::Events { part, buckets, of } => {
-                events(session.read(*part)?, BucketSet::new(buckets, *of))
+            Fetched::Events {
+                part,
+                buckets,
+                of,
+                splitters,
+            } => {
+                let wanted = BucketSet::new(buckets, *of).with_splitters(splitters.clone());
+                events(session.read(*part)?, wanted)
             }
             Fetched::Rejects { part } => rejects(session.read(*part)?),
             Fetched::Merged { owner, kind } => merged(session.merged(*owner)?, *kind),
@@ -269,7 +275,7 @@ impl WorkerLink for Worker {
             .collect();
         let (means, share) = self.means(watcher);
         let mut part = read(order.token.attempt, &order.spec, &sources, &means)?;
-        let summaries = std::mem::take(&mut part.summaries);
+        let summaries = part.take_sampled_summaries()?;
         let part = Held::new(part, share.settle());
         session.hold_read(order.part, order.spec.round, part);
         Ok(summaries)

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidegate_apply::phases::{FeedDecision, FeedOutline, MergePlan, PartKind, ReadSpec};
+use tidegate_apply::phases::{FeedDecision, FeedOutline, MergePlan, PartKind, ReadSpec, Splitters};
 use tidegate_apply::work::SourceFile;
 use tidegate_change::{AttemptId, TableVersion};
 
@@ -127,6 +127,9 @@ pub enum Fetched {
         buckets: Vec<Range<u32>>,
         /// Buckets of the table.
         of: u32,
+        /// Set if the buckets are key ranges.
+        #[serde(default)]
+        splitters: Option<Splitters>,
     },
     /// Quarantined events of what was read.
     Rejects {

@@ -1,7 +1,7 @@
 //! Change files for a commit that only swaps existing data files, such as a restore.
 
 use bytes::Bytes;
-use tidegate_change::{AttemptId, Code, Error, Kind, Result};
+use tidegate_change::{AttemptId, Code, Kind, Result};
 
 use super::FeedReader;
 use super::epoch::Epoch;
@@ -74,7 +74,7 @@ async fn write(
     let reader = FeedReader::new(log, after);
     let mut changes = VersionChanges::of_commit(&reader, &commit, Epoch::paired(after)?).await?;
     let columns: Vec<_> = (0..=after.schema().arrow().fields().len()).collect();
-    let mut files = Vec::new();
+    let (mut files, mut written) = (Vec::new(), 0);
     loop {
         let (mut buffer, mut bytes) = (Vec::new(), 0);
         while bytes < BUFFER_BYTES
@@ -86,8 +86,10 @@ async fn write(
                     .map_err(|e| error::arrow_internal("failed to select change columns", e))?,
             );
         }
-        let number =
-            u32::try_from(files.len()).map_err(|_| Error::internal("too many change files"))?;
+        let number = || {
+            written += 1;
+            written - 1
+        };
         files.extend(write_changes(log.root(), after.schema(), attempt, number, &buffer).await?);
         if bytes < BUFFER_BYTES {
             return Ok(files);

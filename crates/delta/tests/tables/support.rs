@@ -299,7 +299,9 @@ impl Table {
         let mut columns = batch.columns().to_vec();
         columns.push(Arc::new(StringArray::from(types)));
         let batch = RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).unwrap();
-        let files = cdc::write_changes(self.root(), &schema, attempt, 0, &[batch])
+        let mut numbers = 0..;
+        let number = || numbers.next().unwrap();
+        let files = cdc::write_changes(self.root(), &schema, attempt, number, &[batch])
             .await
             .unwrap();
         files.into_iter().map(Action::Cdc).collect()
