@@ -17,7 +17,7 @@ class Floor(Peer):
         if self.keys != ["order_id"] or self.columns["order_id"] != "long":
             sys.exit("the floor is known for one integer key")
         binary = Path(self.settings["binary"]).with_name("floor")
-        command = [binary, "batches", "--base", self.table / "base", "--table", self.table]
+        command = [binary, "--base", self.table / "base", "--table", self.table]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.answer()
 

@@ -1,4 +1,4 @@
-"""What the engines of `benches/run` have in common: their shape, the settings of a run, and what is measured.
+"""What the engines of `benches/run compare` have in common: their shape, the settings of a run, and what is measured.
 
 An engine is a program: `prepare SETTINGS TABLE BASE` loads a table, `apply SETTINGS TABLE CHANGES…` applies batches
 one after the other, `check SETTINGS TABLE` says how DuckDB reads the rows. Each prints a line of JSON for each thing

@@ -22,11 +22,15 @@ print(usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024)
 """
 
 
-def arguments(description: str | None, rows: int = 10_000_000) -> argparse.Namespace:
+def argument_parser(description: str | None, rows: int = 10_000_000) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("--bin", type=Path, required=True, help="the tidegate binary")
     parser.add_argument("--rows", type=int, default=rows, help="rows in the table")
-    return parser.parse_args()
+    return parser
+
+
+def arguments(description: str | None, rows: int = 10_000_000) -> argparse.Namespace:
+    return argument_parser(description, rows).parse_args()
 
 
 def orders(rows: int, revision: str = "0") -> str:
@@ -76,6 +80,12 @@ class Tidegate:
         spec = self.directory / "spec.json"
         spec.write_text(json.dumps({"name": name, "keys": ["id"], "maintenance": "manual", **fields}))
         self.measure("table", "create", "-f", spec)
+
+    def alter(self, name: str, **fields: object) -> None:
+        """Changes fields of the table that was created last."""
+        spec = self.directory / "spec.json"
+        spec.write_text(json.dumps(json.loads(spec.read_text()) | fields))
+        self.measure("table", "alter", name, "-f", spec)
 
     def dump(self, table: str) -> list[str]:
         path = self.directory / "dump.parquet"

@@ -84,9 +84,7 @@ def main() -> None:
         directory = seed(old, table)
         removes, expired = age(directory, new.directory / "data/lake/t", options.commits)
         print(f"aged: {removes} removed files, {expired} expired objects, {checkpoints(directory)}", flush=True)
-        spec = old.directory / "spec.json"
-        spec.write_text(spec.read_text().replace("manual", "auto"))
-        old.measure("table", "alter", "t", "-f", spec)
+        old.alter("t", maintenance="auto")
         old.measure("optimize", "t")
 
         padded, _ = last_checkpoint(directory)

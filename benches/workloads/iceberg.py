@@ -8,12 +8,13 @@ import time
 from pathlib import Path
 
 from _node import node
-from _orders import COLUMNS, Tidegate, arguments, cpu_seconds, export, orders
+from _orders import COLUMNS, Tidegate, argument_parser, cpu_seconds, export, orders
+from _report import add_record_option, publish, table
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "interop"))
 from readers import open_duckdb
 
-BATCHES, PERIODS = 500, 5
+PERIODS = 5
 
 
 def changes(rows: int, batch: int) -> str:
@@ -22,23 +23,23 @@ def changes(rows: int, batch: int) -> str:
     return f"SELECT *, {batch} AS seq FROM ({orders(rows, str(batch)).replace(f'range({rows})', keys)})"
 
 
-def await_publication(table: Path) -> None:
-    version = max(int(path.stem) for path in (table / "_delta_log").glob("*.json"))
+def await_publication(location: Path) -> None:
+    version = max(int(path.stem) for path in (location / "_delta_log").glob("*.json"))
     while True:
-        number = (table / "metadata/version-hint.text").read_text()
-        snapshots = json.loads((table / f"metadata/v{number}.metadata.json").read_text())["snapshots"]
+        number = (location / "metadata/version-hint.text").read_text()
+        snapshots = json.loads((location / f"metadata/v{number}.metadata.json").read_text())["snapshots"]
         if int(snapshots[-1]["summary"]["tidegate.delta-version"]) >= version:
             return
         time.sleep(0.005)
 
 
-def batch_seconds(tidegate: Tidegate, rows: int, iceberg: bool) -> list[float]:
-    """The mean CPU time of a batch in each period, compaction included."""
+def batch_seconds(tidegate: Tidegate, rows: int, length: int, iceberg: bool) -> list[float]:
+    """The mean CPU time of a batch in each period of `length` batches, compaction included."""
     tidegate.directory.mkdir()
     tidegate.create("orders", sequence_by="seq", maintenance="auto", iceberg=iceberg, iceberg_interval="1ms")
     source = tidegate.directory / "batch.parquet"
     tidegate.measure("apply", "orders", export(f"SELECT *, 0 AS seq FROM ({orders(rows)})", source))
-    means, length = [], BATCHES // PERIODS
+    means = []
     with node(tidegate) as server:
         for period in range(PERIODS):
             start = server.cpu_seconds()
@@ -58,17 +59,23 @@ def scan(relation: str) -> tuple[float, object]:
 
 
 def main() -> None:
-    options = arguments(__doc__)
+    parser = argument_parser(__doc__)
+    parser.add_argument("--batches", type=int, default=500, help=f"batches in all, a multiple of {PERIODS}")
+    add_record_option(parser)
+    options = parser.parse_args()
+    length = options.batches // PERIODS
     with tempfile.TemporaryDirectory() as scratch:
-        plain = batch_seconds(Tidegate(options.bin, Path(scratch, "plain")), options.rows, False)
-        published = batch_seconds(Tidegate(options.bin, Path(scratch, "iceberg")), options.rows, True)
-        for period, (without, own) in enumerate(zip(plain, published, strict=True), 1):
-            print(f"Period {period}: {without:.4f} s CPU a batch, {own:.4f} s with Iceberg, {own / without - 1:+.0%}")
-        table = f"{scratch}/iceberg/data/lake/orders"
-        (delta, expected), (iceberg, found) = scan(f"delta_scan('{table}')"), scan(f"iceberg_scan('{table}')")
-        if found != expected:
-            sys.exit("results differ")
-        print(f"Scan: Delta {delta:.3f} s CPU, Iceberg {iceberg:.3f} s, ratio {iceberg / delta:.2f}; results equal")
+        plain = batch_seconds(Tidegate(options.bin, Path(scratch, "plain")), options.rows, length, False)
+        published = batch_seconds(Tidegate(options.bin, Path(scratch, "iceberg")), options.rows, length, True)
+        location = f"{scratch}/iceberg/data/lake/orders"
+        (delta, expected), (iceberg, found) = scan(f"delta_scan('{location}')"), scan(f"iceberg_scan('{location}')")
+    if found != expected:
+        sys.exit("results differ")
+    names = [f"Mean of batches {period * length + 1} to {(period + 1) * length}" for period in range(PERIODS)]
+    figures = zip([*names, "DuckDB scan"], [*plain, delta], [*published, iceberg], strict=True)
+    lines = ([name, without, own, own / without] for name, without, own in figures)
+    header = [f"CPU seconds on {options.rows:,} rows", "Delta", "Iceberg", "Ratio"]
+    publish("iceberg", table(header, lines), options.record)
 
 
 if __name__ == "__main__":

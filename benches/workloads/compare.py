@@ -1,8 +1,7 @@
-"""Applies the same batches with Tidegate and with other engines, compares the tables, and says what each cost.
+"""The same batches on Tidegate and on other engines, Spark and Hudi among them, with every column compared.
 
-CPU is user and system time of an engine's processes; `tidegate` is a process a batch, start included, `tidegate-node`
-and all others stay between batches. The first batches of a size are not counted: engines on Java need some six to be
-warm. An engine that fails, or takes too long for a batch, is reported as such.
+Changes are 70% updates, 20% inserts and 10% deletes. `tidegate` starts a process for each batch; `tidegate-node` and
+all other engines stay running. Engines on Java need about six batches to warm up.
 """
 
 import argparse
@@ -14,15 +13,17 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
+from statistics import median
 
-HERE = Path(__file__).resolve().parent
-TESTS = HERE.parent / "tests"
-sys.path.insert(0, str(TESTS / "interop"))
+import duckdb
+from _report import table
 
-import duckdb  # noqa: E402
-import report  # noqa: E402
+BENCHES = Path(__file__).resolve().parents[1]
+TESTS = BENCHES.parent / "tests"
+sys.path.append(str(TESTS / "interop"))
 from readers import open_duckdb  # noqa: E402
 
+FIGURES = {"cpu_s": "CPU s", "wall_s": "Wall s", "peak_mib": "Peak MiB", "written_mib": "Written MiB"}
 READERS = [TESTS / "interop" / "requirements.txt"]
 SPARK = [*READERS, TESTS / "spark" / "requirements.txt"]
 OWN = {"is_node": False, "form": "parquet"}
@@ -52,30 +53,23 @@ def numbers(text):
     return [int(number) for number in text.split(",")]
 
 
-def add_load_arguments(parser):
-    """What says which table and batches there are, and where everything lies."""
-    parser.add_argument("--target", required=True, type=Path, help=argparse.SUPPRESS)
-    parser.add_argument("--binaries", type=Path, help="directory of `tidegate` and `make-load`; else they are built")
+def arguments():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--bin", required=True, type=Path, help="the tidegate binary, with make-load next to it")
     parser.add_argument("--distribution", default="uniform", choices=["uniform", "zipf", "recent"])
     parser.add_argument("--keys", default="int", choices=["int", "string", "composite"])
     parser.add_argument("--partition-by", default="", help="columns by which the Delta tables are partitioned")
-    parser.add_argument("--feed", default="inferred", choices=["inferred", "true"], help="the Delta tables' change feed")
+    parser.add_argument("--feed", default="inferred", choices=["inferred", "true"], help="the change feed setting")
     parser.add_argument("--data", type=Path, default=Path("target/bench-data"), help="made once and kept")
     parser.add_argument("--work", type=Path, default=Path("target/bench-work"), help="emptied first")
-
-
-def arguments():
-    parser = argparse.ArgumentParser(prog="benches/run", description=__doc__)
-    add_load_arguments(parser)
-    parser.add_argument("--engines", default="tidegate,tidegate-debezium,delta-rs", help=f"of {', '.join(ENGINES)}; or all")
+    parser.add_argument("--engines", default="tidegate,tidegate-debezium,delta-rs", help=", ".join([*ENGINES, "all"]))
     parser.add_argument("--rows", type=numbers, default=[10_000_000], help="rows of the table before the first batch")
     parser.add_argument("--events", type=numbers, default=[1_000_000], help="events of a batch")
     parser.add_argument("--batches", type=int, default=4, help="batches of each size")
     parser.add_argument("--warm-up", type=int, default=1, help="how many of them are not counted")
-    parser.add_argument("--threads", type=int, default=os.cpu_count(), help="of DuckDB and Spark; others take all cores")
+    parser.add_argument("--threads", type=int, default=os.cpu_count(), help="for DuckDB and Spark")
     parser.add_argument("--memory", default="8g", help="most memory of Java")
     parser.add_argument("--patience", type=int, default=600, help="seconds that a batch may take")
-    parser.add_argument("--out", type=Path, default=Path("target/bench-report"), help="where report.json and report.html go")
     options = parser.parse_args()
     all_engines = [name for name in ENGINES if name != "floor"]
     options.engines = all_engines if options.engines == "all" else options.engines.split(",")
@@ -102,7 +96,7 @@ class Load:
         path = self.directory / name
         if not path.exists():
             unfinished = path.with_name(f"{name}.unfinished")
-            make = [self.options.binaries / "make-load", what, "--rows", self.rows, "--keys", self.options.keys]
+            make = [self.options.bin.with_name("make-load"), what, "--rows", self.rows, "--keys", self.options.keys]
             subprocess.run([*map(str, make), *map(str, more), "--out", unfinished], check=True)
             unfinished.rename(path)
         return path
@@ -117,7 +111,7 @@ class Load:
 
 def spec(options, form):
     """The table's spec as Tidegate takes it."""
-    command = [options.binaries / "make-load", "spec", "--keys", options.keys, "--format", form]
+    command = [options.bin.with_name("make-load"), "spec", "--keys", options.keys, "--format", form]
     described = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
     described["change_data_feed"] = options.feed
     if options.partition_by:
@@ -137,7 +131,7 @@ def settings(options):
         "threads": options.threads,
         "memory": options.memory,
         "scratch": str(options.work.resolve() / "scratch"),
-        "binary": str(options.binaries.resolve() / "tidegate"),
+        "binary": str(options.bin.resolve()),
         "specs": specs,
     }
 
@@ -152,8 +146,8 @@ class Engine:
     def __init__(self, options, name, common):
         self.options, self.name = options, name
         self.program, environment, requirements, own = ENGINES[name]
-        requirements = requirements or [HERE / "peers" / "requirements" / f"{Path(environment).name}.txt"]
-        directory = options.target.resolve() / environment
+        requirements = requirements or [BENCHES / "peers" / "requirements" / f"{Path(environment).name}.txt"]
+        directory = Path(os.environ["CARGO_TARGET_DIR"], environment)
         subprocess.run(["bash", TESTS / "interop" / "environment", directory, *requirements], check=True)
         self.python = directory / "bin" / "python"
         self.environment = dict(os.environ)
@@ -167,7 +161,7 @@ class Engine:
 
     def run(self, step, *paths, patience=None):
         """Runs a step; a dictionary for each line that it prints."""
-        program = HERE / "peers" / f"{self.program}.py"
+        program = BENCHES / "peers" / f"{self.program}.py"
         command = [self.python, program, step, self.settings, self.home / "table", *paths]
         log = self.home / f"{step}.log"
         with log.open("w") as errors:
@@ -225,34 +219,34 @@ def measure(options, name, load, common):
     return found
 
 
-def write_report(options, found):
-    """Writes what is known so far, so that it outlives a run that is ended; its text."""
-    said = report.Report(options, found)
-    (options.out / "report.json").write_text(json.dumps(found, indent=1))
-    (options.out / "report.html").write_text(said.page((HERE / "look.css").read_text()))
-    return said.text()
+def report(options, events, found):
+    """The medians of each engine for one size of batch."""
+    lines = []
+    for one in found:
+        costs = [cost for cost in one["batches"] if cost["events"] == events][options.warm_up :]
+        if costs:
+            medians = [median(cost[name] for cost in costs) for name in FIGURES]
+            lines.append([one["engine"], *medians, one["load"]["cpu_s"], one["load"]["peak_mib"]])
+    title = f"{events:,} changes on {found[0]['rows']:,} rows"
+    return table([title, *FIGURES.values(), "Load, CPU s", "Load, peak MiB"], lines)
 
 
 def main():
     options = arguments()
-    options.out.mkdir(parents=True, exist_ok=True)
-    common, found, differ = settings(options), [], False
+    common, failures = settings(options), []
     for rows in options.rows:
         load = Load(options, rows)
         shutil.rmtree(options.work, ignore_errors=True)
         options.work.mkdir(parents=True)
-        contents = set()
-        for name in options.engines:
-            found.append(measure(options, name, load, common))
-            contents.add(json.dumps(found[-1]["contents"]))
-            said = write_report(options, found)
-        differ |= len(contents - {"null"}) > 1
-    print(f"\n{said}\n\n{options.out}/report.html")
-    if differ:
-        sys.exit("the engines' tables differ")
-    print("all tables hold the same rows")
-    if any(one["failure"] for one in found):
-        sys.exit("not every engine went through")
+        found = [measure(options, name, load, common) for name in options.engines]
+        for events in options.events:
+            print(f"\n{report(options, events, found)}\n", flush=True)
+        failures += [f"{one['engine']} failed: {one['failure']}" for one in found if one["failure"]]
+        if len({json.dumps(one["contents"]) for one in found if one["contents"]}) > 1:
+            failures.append(f"the tables of {rows:,} rows differ")
+    if failures:
+        sys.exit("\n".join(failures))
+    print("All tables hold the same rows.")
 
 
 if __name__ == "__main__":

@@ -1,0 +1,60 @@
+"""Results as Markdown tables, which `--record` also stores in docs/benchmarks.md."""
+
+import argparse
+import math
+import re
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from html import escape
+from pathlib import Path
+
+DOCS = Path(__file__).resolve().parents[2] / "docs"
+COLORS = ["#0b6e99", "#9aa5ad"]
+LABEL_WIDTH, BAR_WIDTH, BAR_HEIGHT = 90, 520, 18
+
+
+def add_record_option(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--record", action="store_true", help="store the results in docs/benchmarks.md")
+
+
+def shown(value: object) -> str:
+    """A cell. Fractional numbers get three significant digits."""
+    if isinstance(value, float) and 0 < abs(value) < 100:
+        return f"{value:.{2 - math.floor(math.log10(abs(value)))}f}"
+    if isinstance(value, int | float):
+        return f"{value:,.0f}"
+    return "" if value is None else str(value)
+
+
+def table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    head, *body = ("| " + " | ".join(map(shown, row)) + " |" for row in [header, *rows])
+    return "\n".join([head, "|---" * len(header) + "|", *body])
+
+
+def publish(name: str, text: str, record: bool) -> None:
+    """Prints results. With `record`, they replace the lines between `<!-- name -->` and `<!-- /name -->`."""
+    print(f"\n{text}\n", flush=True)
+    if record:
+        page, start, end = DOCS / "benchmarks.md", f"<!-- {name} -->\n", f"<!-- /{name} -->"
+        updated, count = re.subn(f"(?s){start}.*{end}", lambda _: f"{start}\n{text}\n\n{end}", page.read_text())
+        if not count:
+            sys.exit(f"{page} has no section for {name}")
+        page.write_text(updated)
+
+
+def record_chart(title: str, groups: Mapping[str, Mapping[str, float]]) -> None:
+    """Draws docs/images/benchmarks.svg, with one bar for each engine of each workload."""
+    longest = max(value for bars in groups.values() for value in bars.values())
+    parts, y = [f'<text x="16" y="24" font-size="15">{escape(title)}</text>'], 28
+    for name, bars in groups.items():
+        y += 24
+        parts.append(f'<text x="16" y="{y}" font-weight="bold">{escape(name)}</text>')
+        for (engine, value), color in zip(bars.items(), COLORS, strict=True):
+            y += BAR_HEIGHT
+            width = max(1, round(value / longest * BAR_WIDTH))
+            parts.append(f'<text x="16" y="{y}">{escape(engine)}</text>')
+            parts.append(f'<rect x="{LABEL_WIDTH}" y="{y - 12}" width="{width}" height="14" fill="{color}"/>')
+            parts.append(f'<text x="{LABEL_WIDTH + width + 6}" y="{y}">{shown(value)}</text>')
+    size = f'width="{LABEL_WIDTH + BAR_WIDTH + 70}" height="{y + 16}"'
+    head = f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="13">'
+    (DOCS / "images/benchmarks.svg").write_text("\n".join([head, f'<rect {size} fill="white"/>', *parts, "</svg>\n"]))
