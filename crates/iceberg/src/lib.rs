@@ -14,7 +14,7 @@ mod publication;
 
 pub use catalog::glue::{Glue, GlueTable};
 pub use catalog::rest;
-pub use names::is_metadata_file;
+pub use names::{DIRECTORIES, is_metadata_file};
 pub use publication::expiry::{Expiry, withdraw};
 pub use publication::latest::Published;
 pub use publication::publish::Publisher;

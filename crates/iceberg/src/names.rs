@@ -9,6 +9,8 @@ pub(crate) const METADATA_DIRECTORY: &str = "metadata";
 pub(crate) const HINT: &str = "metadata/version-hint.text";
 /// Directory of all other files. Spark's `VACUUM` skips it.
 pub(crate) const FILES_DIRECTORY: &str = "_tidegate/iceberg";
+/// The directories that publication writes to.
+pub const DIRECTORIES: [&str; 2] = [METADATA_DIRECTORY, FILES_DIRECTORY];
 /// What Glue was last told.
 pub(crate) const GLUE: &str = "_tidegate/iceberg/glue.json";
 /// Why a publication last failed.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_delta::{CreateOutcome, TableRoot};
 
+use super::TRIES_MAX;
 use crate::format::metadata::{Snapshot, TableMetadata};
 use crate::names;
 
@@ -82,11 +83,7 @@ impl Latest {
         let hint = hint.and_then(|bytes| std::str::from_utf8(&bytes).ok()?.trim().parse().ok());
         let mut found = read_from(root, hint).await?;
         if found.is_none() {
-            let files = root.list(names::METADATA_DIRECTORY).await?;
-            let numbers = files
-                .iter()
-                .filter_map(|own| names::metadata_number(own.location.as_ref()));
-            found = read_from(root, numbers.max()).await?;
+            found = read_from(root, highest_number(root).await?).await?;
         }
         Ok(Self {
             number: found.as_ref().map(|(number, _)| *number),
@@ -126,19 +123,40 @@ impl Latest {
             CreateOutcome::Exists => return Err(conflict()),
             CreateOutcome::Unknown(error) => return Err(error),
         }
-        // Vacuum deletes metadata files in ascending order. Without its predecessor, the name may have been free only
-        // because this publisher was stalled, and then the hint must not lead there.
-        if let Some(previous) = self.number
-            && !root.exists(&names::metadata(previous)).await?
-        {
+        // The name may have been free only because this publisher was stalled and vacuum deleted the file that had it.
+        // Then the hint must not lead there. Vacuum deletes in ascending order, so the predecessor is missing too.
+        let was_taken = match self.number {
+            Some(previous) => !root.exists(&names::metadata(previous)).await?,
+            None => highest_number(root).await? > Some(next.number),
+        };
+        if was_taken {
             return Err(conflict());
         }
         write_hint(root, next.number).await
     }
 }
 
-pub(super) async fn write_hint(root: &TableRoot, number: u64) -> Result<()> {
-    root.write(names::HINT, number.to_string()).await
+/// Points the hint to a metadata file. A slow write may replace the hint of a later file, which is then restored.
+pub(super) async fn write_hint(root: &TableRoot, mut number: u64) -> Result<()> {
+    for _ in 0..TRIES_MAX {
+        root.write(names::HINT, number.to_string()).await?;
+        let (own, next) = (names::metadata(number), names::metadata(number + 1));
+        let (exists, has_successor) = futures::try_join!(root.exists(&own), root.exists(&next))?;
+        if exists && !has_successor {
+            break;
+        }
+        match highest_number(root).await? {
+            Some(highest) if highest > number => number = highest,
+            _ => break,
+        }
+    }
+    Ok(())
+}
+
+async fn highest_number(root: &TableRoot) -> Result<Option<u64>> {
+    let files = root.list(names::METADATA_DIRECTORY).await?;
+    let paths = files.iter().map(|own| own.location.as_ref());
+    Ok(paths.filter_map(names::metadata_number).max())
 }
 
 /// The last of the consecutive metadata files that begin with `first`.

@@ -11,7 +11,7 @@ use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_cluster::Stores;
 use tidegate_cluster::metadata::{TableId, TableStatus};
 use tidegate_delta::{TableRoot, TableSnapshot, properties};
-use tidegate_iceberg::{Glue, GlueTable, LOG_TARGET, Publisher, Status, withdraw};
+use tidegate_iceberg::{DIRECTORIES, Glue, GlueTable, LOG_TARGET, Publisher, Status, withdraw};
 use tidegate_rpc::status::causes_of;
 use tokio::sync::Semaphore;
 
@@ -87,12 +87,29 @@ impl Embedded {
         publications.with(table, |own| own.done = done);
     }
 
-    /// As [`Self::publish`], and replaces a snapshot that has lost files.
+    /// As [`Self::publish`], and repairs what lost files or a killed publication left.
     pub(super) async fn check_and_publish(&self, table: &str) {
+        if let Err(error) = self.remove_temporaries(table).await {
+            tracing::warn!(table, %error, "failed to delete temporary Iceberg files");
+        }
         self.upkeep
             .publications
             .with(table, |own| own.checked_ns = None);
         self.publish(table).await;
+    }
+
+    async fn remove_temporaries(&self, table: &str) -> Result<()> {
+        let Some((location, _)) = self.head_to_publish(table).await else {
+            return Ok(());
+        };
+        let publications = &self.upkeep.publications;
+        let turn = publications.with(table, |own| Arc::clone(&own.turn));
+        let _turn = turn.lock().await;
+        for directory in DIRECTORIES {
+            let path = format!("{location}/{directory}");
+            self.lake().remove_temporaries(&path)?;
+        }
+        Ok(())
     }
 
     /// Publishes what is outstanding for these tables, and for those that this process has committed to.

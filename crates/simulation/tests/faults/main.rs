@@ -1,4 +1,5 @@
-//! Faults at every durable step of an apply and of a vacuum: crashes, full disks, directories that refuse writes.
+//! Faults at every durable step of a batch, a compaction, a vacuum and an Iceberg publication: kills, full disks and
+//! read-only directories.
 
 #![expect(
     clippy::unwrap_used,
@@ -9,6 +10,7 @@
 mod compaction;
 mod crashes;
 mod disks;
+mod iceberg;
 mod lost_index;
 mod table;
 mod vacuum;

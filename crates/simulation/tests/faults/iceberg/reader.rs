@@ -1,6 +1,7 @@
 //! Reads an Iceberg table as the spec says, and compares it with the Delta versions.
 
 use std::collections::BTreeSet;
+use std::fs;
 
 use apache_avro::Reader;
 use arrow::array::{AsArray, RecordBatch};
@@ -8,25 +9,43 @@ use arrow::datatypes::Int64Type;
 use bytes::Bytes;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::Value;
+use tidegate_change::TableVersion;
+use tidegate_delta::TableSnapshot;
+use tidegate_query::ReadOptions;
+use tidegate_simulation::drivers::embedded::runtime;
 
-use crate::table::{LOCATION, Table};
+use super::table::Table;
 
-async fn bytes(table: &Table, url: &Value) -> Bytes {
-    let path = url.as_str().unwrap().strip_prefix(LOCATION).unwrap();
-    let read = table.root.read(&path[1..]).await;
+/// The ids of a Delta version, in ascending order.
+pub(super) fn delta_rows(table: &Table, snapshot: &TableSnapshot) -> Vec<i64> {
+    runtime().block_on(async {
+        let mut rows =
+            tidegate_query::read(&table.root, snapshot, &ReadOptions::default()).unwrap();
+        let mut ids = Vec::new();
+        while let Some(batch) = rows.next_batch().await.unwrap() {
+            ids.extend(longs(&batch, "id"));
+        }
+        ids.sort_unstable();
+        ids
+    })
+}
+
+fn bytes(table: &Table, url: &Value) -> Bytes {
+    let path = url.as_str().unwrap().strip_prefix(&table.location).unwrap();
+    let read = fs::read(table.file(&path[1..])).map(Bytes::from);
     read.unwrap_or_else(|_| panic!("a snapshot refers to the deleted file {url}"))
 }
 
-async fn records(table: &Table, url: &Value) -> Vec<Value> {
-    let bytes = bytes(table, url).await;
+fn records(table: &Table, url: &Value) -> Vec<Value> {
+    let bytes = bytes(table, url);
     let records = Reader::new(bytes.as_ref()).unwrap();
     records
         .map(|record| record.unwrap().try_into().unwrap())
         .collect()
 }
 
-async fn batches(table: &Table, file: &Value) -> Vec<RecordBatch> {
-    let bytes = bytes(table, &file["file_path"]).await;
+fn batches(table: &Table, file: &Value) -> Vec<RecordBatch> {
+    let bytes = bytes(table, &file["file_path"]);
     assert_eq!(file["file_size_in_bytes"], bytes.len());
     let reader = ParquetRecordBatchReaderBuilder::try_new(bytes)
         .unwrap()
@@ -45,10 +64,10 @@ fn longs(batch: &RecordBatch, name: &str) -> Vec<i64> {
 }
 
 /// Checks that a snapshot has the rows of its Delta version and no dangling deletes, and returns that version.
-async fn check_snapshot(table: &Table, snapshot: &Value) -> usize {
+fn check_snapshot(table: &Table, snapshot: &Value) -> TableVersion {
     let mut entries = Vec::new();
-    for manifest in records(table, &snapshot["manifest-list"]).await {
-        entries.extend(records(table, &manifest["manifest_path"]).await);
+    for manifest in records(table, &snapshot["manifest-list"]) {
+        entries.extend(records(table, &manifest["manifest_path"]));
     }
     entries.retain(|entry| entry["status"] != 2);
     let (data, deletes): (Vec<_>, Vec<_>) = entries
@@ -56,7 +75,7 @@ async fn check_snapshot(table: &Table, snapshot: &Value) -> usize {
         .partition(|own| own["data_file"]["content"] == 0);
     let mut deleted = BTreeSet::new();
     for entry in deletes {
-        for batch in batches(table, &entry["data_file"]).await {
+        for batch in batches(table, &entry["data_file"]) {
             let urls = batch["file_path"].as_string::<i32>().iter().flatten();
             for (url, position) in urls.zip(longs(&batch, "pos")) {
                 let target = data.iter().find(|own| own["data_file"]["file_path"] == url);
@@ -74,7 +93,7 @@ async fn check_snapshot(table: &Table, snapshot: &Value) -> usize {
     let mut rows = Vec::new();
     for file in data.iter().map(|entry| &entry["data_file"]) {
         let url = file["file_path"].as_str().unwrap();
-        let batches = batches(table, file).await;
+        let batches = batches(table, file);
         let all = (0..).zip(batches.iter().flat_map(|batch| longs(batch, "id")));
         rows.extend(
             all.filter(|(at, _)| !deleted.contains(&(url.to_owned(), *at)))
@@ -84,12 +103,9 @@ async fn check_snapshot(table: &Table, snapshot: &Value) -> usize {
     rows.sort_unstable();
     let number =
         |name: &str| -> usize { snapshot["summary"][name].as_str().unwrap().parse().unwrap() };
-    let version = number("tidegate.delta-version");
-    assert_eq!(
-        rows,
-        Vec::from_iter(table.versions[version].1.iter().copied()),
-        "version {version}"
-    );
+    let version = TableVersion(number("tidegate.delta-version") as u64);
+    let expected = delta_rows(table, &table.snapshot(Some(version)));
+    assert_eq!(rows, expected, "version {version}");
     assert_eq!(
         number("total-records") - number("total-position-deletes"),
         rows.len()
@@ -97,41 +113,43 @@ async fn check_snapshot(table: &Table, snapshot: &Value) -> usize {
     version
 }
 
-pub(crate) async fn metadata(table: &Table, number: u64) -> Option<Value> {
-    let path = format!("metadata/v{number}.metadata.json");
-    let bytes = table.root.read_if_there(&path).await.unwrap()?;
-    Some(serde_json::from_slice(&bytes).unwrap())
-}
-
-/// Checks every snapshot of the latest metadata file, and returns the Delta version of the current one.
-pub(crate) async fn check(table: &Table) -> Option<usize> {
-    let paths = table.paths().await;
+/// Checks every snapshot of the latest metadata file and of the hinted one. Returns the current Delta version.
+pub(super) fn check(table: &Table) -> Option<TableVersion> {
+    let paths = table.paths("metadata/v");
     let numbers = paths.iter().filter_map(|path| {
         path.strip_prefix("metadata/v")?
             .strip_suffix(".metadata.json")?
             .parse()
             .ok()
     });
-    let latest = metadata(table, numbers.max()?).await.unwrap();
-    let mut versions = Vec::new();
-    for snapshot in latest["snapshots"].as_array().unwrap() {
-        versions.push(check_snapshot(table, snapshot).await);
+    let latest = numbers.max()?;
+    if let Some(hinted) = hint(table).filter(|number| *number != latest) {
+        check_snapshot(table, &current_snapshot(table, hinted));
     }
+    let metadata = table.metadata(latest).unwrap();
+    let snapshots = metadata["snapshots"].as_array().unwrap().iter();
+    let mut versions: Vec<_> = snapshots.map(|own| check_snapshot(table, own)).collect();
     assert!(versions.is_sorted(), "{versions:?}");
     versions.pop()
 }
 
 /// Checks that readers who follow the hint see the latest version.
-pub(crate) async fn check_current(table: &Table) {
-    let head = table.versions.len() - 1;
-    assert_eq!(check(table).await, Some(head));
-    let hint = table.root.read("metadata/version-hint.text").await.unwrap();
-    let hinted = metadata(table, str::from_utf8(&hint).unwrap().parse().unwrap())
-        .await
-        .unwrap();
-    let snapshots = hinted["snapshots"].as_array().unwrap();
-    let current = snapshots
-        .iter()
-        .find(|own| own["snapshot-id"] == hinted["current-snapshot-id"]);
-    assert_eq!(check_snapshot(table, current.unwrap()).await, head);
+pub(super) fn check_current(table: &Table) {
+    let head = table.head().version;
+    assert_eq!(check(table), Some(head));
+    let current = current_snapshot(table, hint(table).unwrap());
+    assert_eq!(check_snapshot(table, &current), head);
+}
+
+fn hint(table: &Table) -> Option<u64> {
+    let text = fs::read_to_string(table.file("metadata/version-hint.text")).ok()?;
+    Some(text.parse().unwrap())
+}
+
+fn current_snapshot(table: &Table, number: u64) -> Value {
+    let metadata = table.metadata(number);
+    let metadata = metadata.unwrap_or_else(|| panic!("the hint names the deleted file {number}"));
+    let mut snapshots = metadata["snapshots"].as_array().unwrap().iter();
+    let current = snapshots.find(|own| own["snapshot-id"] == metadata["current-snapshot-id"]);
+    current.unwrap().clone()
 }
