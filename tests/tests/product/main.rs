@@ -4,6 +4,7 @@
 mod append;
 mod captures;
 mod cases;
+mod client_example;
 mod dependencies;
 mod endpoint;
 mod floors;
