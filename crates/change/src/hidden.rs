@@ -1,6 +1,6 @@
 //! Physical columns of data files that the Delta schema does not name, so that readers skip them.
 //!
-//! They let the table alone rebuild index and state (table format: "Hidden columns").
+//! They let the table alone rebuild index and state.
 
 use std::sync::Arc;
 

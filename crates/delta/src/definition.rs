@@ -1,6 +1,6 @@
 //! What a table declares of itself: protocol, metadata and clustering, from a spec.
 //!
-//! Source: the table format's "Protocol" and "Table properties".
+//! `docs/table-format.md` describes the result.
 
 mod other_writers;
 

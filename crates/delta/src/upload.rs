@@ -230,7 +230,6 @@ mod tests {
         }
     }
 
-    /// Fault 50, as far as the process lives.
     #[tokio::test]
     async fn an_upload_that_fails_is_taken_back() {
         let store = Arc::new(RefusingStore::default());

@@ -64,7 +64,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Fault 31: a full disk under a node's log, of a follower and of the leader.
+/// A full disk under a node's log, of a follower and of the leader.
 fn fill_disks(cluster: &mut Cluster, signals: &Signals) -> Result<Vec<SmallDisk>> {
     let mut disks = Vec::new();
     for leads in [false, true] {
@@ -113,7 +113,7 @@ fn cut_short(path: &Path) -> Result<()> {
     Ok(log.set_len(length / 3 + 1_234)?)
 }
 
-/// Fault 32: a log that lacks its end, which nobody may believe.
+/// A log that lacks its end, which nobody may believe.
 fn tear_log(cluster: &mut Cluster, signals: &Signals) -> Result<()> {
     let node = cluster.follower()?;
     let old = cluster.node_id(node)?;

@@ -1,5 +1,5 @@
 //! What a commit says about the table beside its files: watermark, horizons, truncates, and the pointers
-//! to hidden state, index and rejects (commit protocol 2.3, table format "Hidden state").
+//! to hidden state, index and rejects.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

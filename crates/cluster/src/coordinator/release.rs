@@ -1,4 +1,4 @@
-//! A table out of quarantine, once its reason is gone (commit protocol 2.5, K21).
+//! A table out of quarantine, once its reason is gone.
 
 use futures::TryFutureExt;
 use tidegate_change::{Result, TableVersion};

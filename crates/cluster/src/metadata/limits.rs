@@ -1,4 +1,4 @@
-//! The bounds of the replicated state (commit protocol 2.10).
+//! The bounds of the replicated state.
 
 /// Batch marks that a table remembers.
 pub const BATCH_MARKS_MAX: usize = 256;

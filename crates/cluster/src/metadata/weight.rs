@@ -1,4 +1,4 @@
-//! How much of the state a table takes, so that it has a bound (commit protocol 2.10).
+//! How much of the state a table takes, so that it has a bound.
 
 use super::limits::TABLE_BYTES_MAX;
 use super::{

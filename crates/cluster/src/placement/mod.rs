@@ -9,7 +9,7 @@
 //! - `registry`: what the leader hears from workers, and what the placement should be by it.
 //!
 //! Whatever changes the workers raises the epoch; work that names an older epoch than a worker knows is
-//! refused there (commit protocol 2.4, 2.6 K17).
+//! refused there.
 
 mod dead;
 mod keeper;

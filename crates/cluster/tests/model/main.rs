@@ -1,4 +1,4 @@
-//! Explicit-state model of the commit protocol (commit protocol 2.9).
+//! Explicit-state model of the commit protocol.
 //!
 //! Breadth-first search over everything that coordinators, stores, foreign writers and garbage collection may
 //! do, with the product's own state machine inside: every entry goes through `metadata::apply`. The rules must

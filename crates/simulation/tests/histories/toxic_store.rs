@@ -61,7 +61,6 @@ impl Lake {
     }
 }
 
-/// Faults 39, 40, 41 and 42.
 #[tokio::test]
 async fn ambiguous_answers_are_settled_by_the_slot() {
     for toxin in [
@@ -101,7 +100,6 @@ async fn lost_answers_of_the_log_do_not_fill_a_table() {
     assert_eq!(lake.submit(0).await.unwrap().version.0, 1);
 }
 
-/// Fault 44.
 #[tokio::test]
 async fn a_store_that_is_down_leaves_the_batch_prepared() {
     let lake = lake().await;
@@ -118,7 +116,6 @@ async fn a_store_that_is_down_leaves_the_batch_prepared() {
     assert_eq!(lake.submit(1).await.unwrap().version.0, 2);
 }
 
-/// Fault 46.
 #[tokio::test]
 async fn a_stale_listing_is_no_reason_for_quarantine() {
     let lake = lake().await;
@@ -129,7 +126,7 @@ async fn a_stale_listing_is_no_reason_for_quarantine() {
     assert_eq!(lake.submit(2).await.unwrap().version.0, 3);
 }
 
-/// Fault 48: a store on which a taken name can be taken again is refused.
+/// A store on which a taken name can be taken again is refused.
 #[tokio::test]
 async fn the_probe_tells_stores_apart() {
     let store = ToxicStore::new(Arc::new(InMemory::new()), 1);
@@ -142,7 +139,7 @@ async fn the_probe_tells_stores_apart() {
     assert_eq!(error.code(), Code::UnsafeStore);
 }
 
-/// Fault 45: lengths are checked.
+/// Lengths are checked.
 #[tokio::test]
 async fn short_answers_are_failures() {
     let toxic = ToxicStore::new(Arc::new(InMemory::new()), 1);

@@ -1,4 +1,4 @@
-//! Vacuum: what no version inside retention needs goes (commit protocol 2.8).
+//! Vacuum: what no version inside retention needs goes.
 //!
 //! A version is kept as long as it, or the one that replaced it, is younger than `deleted_file_retention`;
 //! the oldest of them is the `base`. [`rules`] says which files go. The order is what makes it safe:

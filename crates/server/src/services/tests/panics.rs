@@ -1,4 +1,4 @@
-//! Fault 7: a task of a node panics, at each durable step of a batch and of its log. The node goes on, or ends with
+//! A task of a node panics, at each durable step of a batch and of its log. The node goes on, or ends with
 //! the reason; it is never half alive.
 
 use std::io;
