@@ -1,6 +1,6 @@
 """Runs the workspace's Rust tests concurrently, each in its own process and with a timeout.
 
-The whole workspace is always built, so selecting a package never rebuilds dependencies with other features.
+It finds the test programs in Cargo's messages, which `tests/run` saves when it builds them.
 """
 
 import argparse
@@ -19,6 +19,18 @@ from pathlib import Path
 
 # These need root. `tests/run --full partitions` selects them by name.
 PRIVILEGED = "tests/cluster partitions::"
+# The slowest tests start first, so that no core is idle at the end. The report of a run lists them.
+SLOWEST = [
+    "tests/cluster cases::",
+    "simulation/histories every_point::",
+    "simulation/faults crashes::",
+    "tests/product cases::",
+    "tests/product interop::",
+    "tests/product object_stores::a_lake",
+    "tests/cluster ",
+]
+# The process groups of the running tests.
+RUNNING: set[int] = set()
 
 
 @dataclass
@@ -29,10 +41,17 @@ class Test:
     is_unit: bool
     seconds: float = 0.0
 
+    def rank(self) -> tuple[int, bool, str]:
+        """Unit tests are short, and go last."""
+        slow = (number for number, prefix in enumerate(SLOWEST) if self.label.startswith(prefix))
+        return next(slow, len(SLOWEST)), self.is_unit, self.label
+
 
 def discover(package: str | None, ignored: bool) -> Iterator[Test]:
-    build = "cargo test --workspace --tests --locked --no-run --quiet --message-format=json-render-diagnostics"
-    for line in subprocess.check_output(build.split(), text=True).splitlines():
+    artifacts = Path(os.environ.get("TIDEGATE_TEST_ARTIFACTS", ""))
+    if not artifacts.is_file():
+        sys.exit("the tests are not built; run tests/run without --no-build")
+    for line in artifacts.read_text().splitlines():
         artifact = json.loads(line)
         if not artifact.get("executable") or not artifact["profile"]["test"]:
             continue
@@ -52,17 +71,23 @@ def list_tests(executable: str, *options: str) -> set[str]:
     return {line.removesuffix(": test") for line in lines if line.endswith(": test")}
 
 
+def stop(group: int) -> None:
+    RUNNING.discard(group)
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(group, signal.SIGKILL)
+
+
 def passes(test: Test, timeout: int) -> bool:
     start = time.monotonic()
     with tempfile.TemporaryFile("w+", errors="replace") as log:
-        process = subprocess.Popen(test.command, cwd=test.directory, stdout=log, stderr=log, start_new_session=True)
+        process = subprocess.Popen(test.command, cwd=test.directory, stdout=log, stderr=log, process_group=0)
+        RUNNING.add(process.pid)
         try:
             failure = "FAILED" if process.wait(timeout) else None
         except subprocess.TimeoutExpired:
             failure = f"TIMED OUT after {timeout} s"
         # Also stops any node that the test left running.
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
+        stop(process.pid)
         test.seconds = time.monotonic() - start
         if failure:
             log.seek(0)
@@ -75,7 +100,7 @@ def main() -> int:
     parser.add_argument("filters", nargs="*", help="run tests whose label contains one of these")
     parser.add_argument("--package")
     parser.add_argument("--ignored", action="store_true", help="run only ignored tests")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count())
+    parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
     parser.add_argument("--timeout", type=int, default=600, help="seconds per test")
     options = parser.parse_args()
     tests = [
@@ -84,10 +109,15 @@ def main() -> int:
         if any(text in test.label for text in options.filters or [""])
         and (PRIVILEGED in options.filters or not test.label.startswith(PRIVILEGED))
     ]
-    # Short unit tests go last, to fill the cores evenly.
-    tests.sort(key=lambda test: (test.is_unit, test.label))
+    tests.sort(key=Test.rank)
     with ThreadPoolExecutor(options.jobs) as pool:
-        passed = sum(pool.map(lambda test: passes(test, options.timeout), tests))
+        try:
+            passed = sum(pool.map(lambda test: passes(test, options.timeout), tests))
+        except KeyboardInterrupt:
+            pool.shutdown(wait=False, cancel_futures=True)
+            for group in RUNNING.copy():
+                stop(group)
+            return 130
     for test in sorted(tests, key=lambda test: -test.seconds)[:20]:
         print(f"{test.seconds:6.1f} s  {test.label}")
     print(f"{passed} passed, {len(tests) - passed} failed")

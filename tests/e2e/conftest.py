@@ -1,8 +1,11 @@
 """Fixtures that drive the `tidegate` binary as a user would."""
 
+import collections
 import importlib.resources
 import json
+import math
 import os
+import random
 import socket
 import subprocess
 import time
@@ -11,6 +14,23 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
+# The slowest tests start first, so that no core is idle at the end. The report of a run lists them.
+SLOWEST = ["test_a_real_capture", "test_packages.py", "test_format_1.py", "test_six_pipelines", "test_manual_examples"]
+# Below the ports of the Rust tests, and those that the system gives to outgoing connections.
+PORTS = range(10_000, 20_000)
+
+
+def pytest_collection_modifyitems(config, items):
+    samples, unwanted = collections.defaultdict(list), []
+    for item in items:
+        if (marker := item.get_closest_marker("sampled")) and os.environ.get("TIDEGATE_TEST_TIER") != "full":
+            samples[item.originalname, marker.args[0]].append(item)
+    for (name, share), variants in samples.items():
+        random.Random(os.environ.get("TIDEGATE_TEST_SEED", "0") + name).shuffle(variants)
+        unwanted += variants[math.ceil(len(variants) / share) :]
+    config.hook.pytest_deselected(items=unwanted)
+    items[:] = [item for item in items if item not in unwanted]
+    items.sort(key=lambda item: not any(name in item.nodeid for name in SLOWEST))
 
 
 class Cli:
@@ -67,6 +87,40 @@ class Cli:
         return self.json("table", "describe", table)["location"].removeprefix("file://")
 
 
+class Cluster:
+    """Nodes with one lake. `nodes` are the metadata nodes, on `ports`."""
+
+    def __init__(self, serve, eventually, ports, arguments, env):
+        self.serve, self.eventually, self.ports, self.env = serve, eventually, ports, env
+        self.arguments = ["--peers", ",".join(f"http://127.0.0.1:{port}" for port in ports), *arguments]
+        self.nodes = [None] * len(ports)
+
+    def start(self, number, *args, lake="lake", **options):
+        """Starts or restarts a metadata node."""
+        arguments = [*self.arguments, "--lake", lake, *args]
+        node = self.serve(*arguments, data=f"node{number}", port=self.ports[number], env=self.env, **options)
+        self.nodes[number] = node
+        return node
+
+    def start_worker(self, name, lake="lake", env=None, **options):
+        arguments = [*self.arguments, "--lake", lake, "--roles", "worker"]
+        return self.serve(*arguments, data=name, env=self.env | (env or {}), **options)
+
+    def status(self, number=0):
+        """The members as a metadata node reports them; empty while it cannot."""
+        return json.loads(self.nodes[number].run("cluster", "status", "-o", "json", code=None).stdout or "{}")
+
+    def wait(self, workers=0):
+        """Waits until every metadata node sees all voters, and at least this many workers."""
+
+        def is_ready(number):
+            live = [node for node in self.status(number).get("nodes", []) if node["state"] == "live"]
+            roles = collections.Counter(role for node in live for role in node["roles"])
+            return roles["voter"] == len(self.nodes) and roles["worker"] >= workers
+
+        self.eventually(lambda: all(map(is_ready, range(len(self.nodes)))))
+
+
 @pytest.fixture(scope="session")
 def repo():
     return ROOT
@@ -79,12 +133,28 @@ def binary():
 
 @pytest.fixture(scope="session")
 def free_port():
-    def pick():
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            return probe.getsockname()[1]
+    """Picks ports. A socket in the abstract namespace reserves each one against the other test processes."""
+    reservations = collections.deque()
 
-    return pick
+    def pick():
+        if len(reservations) > 100:
+            reservations.popleft().close()
+        for port in random.SystemRandom().sample(PORTS, 100):
+            reservation = socket.socket(socket.AF_UNIX)
+            try:
+                reservation.bind(f"\0tidegate-test-port-{port}")
+                with socket.socket() as probe:
+                    probe.bind(("127.0.0.1", port))
+            except OSError:
+                reservation.close()
+            else:
+                reservations.append(reservation)
+                return port
+        pytest.fail(f"no free port in {PORTS}")
+
+    yield pick
+    for reservation in reservations:
+        reservation.close()
 
 
 @pytest.fixture(scope="session")
@@ -135,6 +205,43 @@ def serve(cli, free_port, eventually):
     for process in processes:
         process.kill()
         process.wait()
+
+
+@pytest.fixture
+def start_cluster(serve, free_port, eventually):
+    """Starts a cluster's metadata nodes and waits. All nodes get `args` and `env`; `roles` is by node number."""
+
+    def start(*args, voters=3, roles=None, env=None):
+        cluster = Cluster(serve, eventually, [free_port() for _ in range(voters)], args, env or {})
+        for number in range(voters):
+            cluster.start(number, *(["--roles", roles[number]] if number in (roles or {}) else []))
+        cluster.wait()
+        return cluster
+
+    return start
+
+
+@pytest.fixture(scope="session")
+def aws_server():
+    from mock_aws import MockAws
+
+    mock = MockAws()
+    yield mock
+    mock.server.shutdown()
+
+
+@pytest.fixture
+def aws(aws_server, cli):
+    """A `MockAws` with an empty state, which `cli` and its nodes use."""
+    aws_server.reset()
+    cli.env |= aws_server.env
+    return aws_server
+
+
+@pytest.fixture
+def s3(aws):
+    """The empty bucket `landing`."""
+    return aws.s3.create_bucket(Bucket="landing")
 
 
 @pytest.fixture(params=["embedded", "server"])

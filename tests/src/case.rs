@@ -16,6 +16,7 @@ use tidegate_change::history::as_of_filter;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::types::parse_type;
 use tidegate_change::{Snapshot, TableSpec};
+use tidegate_simulation::tier::by_tier;
 
 use crate::harness::{Answer, EventFile, FeedRequest, Harness};
 use crate::value::{self, Bag};
@@ -47,6 +48,22 @@ pub fn discover(folder: &Path) -> Result<Vec<Case>> {
         }
     }
     ensure!(!cases.is_empty(), "no case in {}", folder.display());
+    cases.sort_by(|a, b| a.id.cmp(&b.id));
+    Ok(cases)
+}
+
+/// All cases in the full tier, and otherwise a quarter. Each `path` through the product gets its own sample, which
+/// `TIDEGATE_TEST_SEED` changes.
+///
+/// # Errors
+/// As [`discover`], or if the seed is not a number.
+pub fn sample(path: &str) -> Result<Vec<Case>> {
+    let mut cases = discover(&crate::workspace::tests_dir("cases"))?;
+    let seed = std::env::var("TIDEGATE_TEST_SEED").map_or(Ok(0), |text| text.parse::<u64>());
+    let seed = seed.context("TIDEGATE_TEST_SEED: expected a number")?;
+    let mix = |seed: u64, byte| seed.wrapping_mul(31).wrapping_add(u64::from(byte));
+    cases.shuffle(&mut StdRng::seed_from_u64(path.bytes().fold(seed, mix)));
+    cases.truncate(cases.len().div_ceil(by_tier(4, 1)));
     cases.sort_by(|a, b| a.id.cmp(&b.id));
     Ok(cases)
 }

@@ -33,6 +33,7 @@ fn find_all<F: Display>(
 }
 
 #[test]
+#[ignore = "slow: run by `tests/run --full seeds`"]
 fn every_deliberate_bug_is_found() {
     find_all(Mutant::OF_BATCHES, |mutant| {
         let path = match mutant {

@@ -52,6 +52,7 @@ def test_a_tombstone_after_its_delete_is_not_an_event(cli):
     assert (result["events"], result["other"], warnings(result)) == (1, {"null": 1}, [])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed, by", [(1, None), (2, None), (3, None), (4, "_source_offset")])
 def test_a_lagging_reader_of_compacted_partitions_gets_the_source_rows(cli, seed, by):
     pick, rows, logs, read = random.Random(seed), {}, [[], [], []], [0, 0, 0]

@@ -54,6 +54,7 @@ def check_against_one_batch(cli, kind, batches):
     assert cli.rows("t") == cli.rows("once")
 
 
+@pytest.mark.sampled(3)
 @kinds
 @headers
 def test_every_distribution_of_a_chain_over_batches_gives_the_same_rows(cli, kind, has_headers):
@@ -97,6 +98,7 @@ def workload(rng, has_headers):
     return rows, partitions
 
 
+@pytest.mark.sampled(3)
 @kinds
 @pytest.mark.parametrize("seed, has_headers, memory", [(1, True, "1GiB"), (2, False, "1GiB"), (3, True, "1MiB")])
 def test_lagging_partitions_with_redelivery_equal_the_database_without_a_warning(cli, kind, seed, has_headers, memory):

@@ -12,7 +12,16 @@ import pytest
         ("name: t\nsequence_by: {a: 1}", "expected a name or a list of names"),
         ("name: t\nbuckets: [1]", "expected a positive number or auto"),
         ("name: t\non_invalid: whatever", "quarantine"),
+        ("name: t\nmax_rejects: -1", "expected a whole number"),
+        ("name: t\nstored_as_scd_type: two", "expected a small whole number"),
+        ("name: t\niceberg: 3", "expected true or false"),
+        ("name: t\nmode: [cdc]", "expected a word"),
+        ("name: t\nlog_retention: [1]", "expected text"),
     ],
 )
 def test_a_message_says_what_was_expected(cli, text, message):
     assert message in cli.fails("table", "create", "-f", "-", stdin=text, code=2)
+
+
+def test_a_variable_says_what_was_expected(cli):
+    assert "expected a whole number" in cli.fails("config", "show", env={"TIDEGATE_LIMITS_STREAMS": "many"}, code=2)

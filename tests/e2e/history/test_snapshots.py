@@ -96,13 +96,12 @@ def test_an_empty_snapshot_warns_and_a_zero_byte_csv_fails(cli):
     assert (result["deleted"], [own["code"] for own in result["warnings"]]) == (2, ["EMPTY_SNAPSHOT"])
 
 
-def test_an_scd_2_table_is_resynced_over_workers(serve, free_port, eventually, tmp_path):
-    port, env = free_port(), {"TIDEGATE_CLUSTER_BYTES_PER_WORKER": "1"}
-    cluster = ("--peers", f"http://127.0.0.1:{port}", "--lake", tmp_path / "lake")
-    node = serve(*cluster, "--roles", "meta,coordinator", port=port, env=env)
+def test_an_scd_2_table_is_resynced_over_workers(start_cluster):
+    cluster = start_cluster(voters=1, roles={0: "meta,coordinator"}, env={"TIDEGATE_CLUSTER_BYTES_PER_WORKER": "1"})
     for name in ("worker-1", "worker-2"):
-        serve(*cluster, "--roles", "worker", data=name, env=env)
-    eventually(lambda: node.run("cluster", "status", "-o", "json", code=None).stdout.count('"worker"') >= 2)
+        cluster.start_worker(name)
+    cluster.wait(workers=2)
+    [node] = cluster.nodes
     streamed = {"mode": "cdc", "sequence_by": "seq", "except_column_list": ["seq"], "keys": ["v"]}
     node.create(spec(("seq", "long"), stored_as_scd_type=2, max_delete_fraction=0.2, **streamed))
     content = rows([f"k{key:02}" for key in range(50)])

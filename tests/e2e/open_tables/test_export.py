@@ -6,6 +6,8 @@ import os
 from pathlib import Path
 
 import pyarrow.parquet
+import pytest
+from mock_aws import DENIED
 from open_tables_rig import TYPED, assert_same, delta_rows, events, load, spec, typed_events
 
 
@@ -72,3 +74,45 @@ def test_an_export_to_an_object_store(cli, aws):
     assert [own.key for own in aws.bucket.objects.all()] == ["out/_SUCCESS", f"out/{name}"]
     content = aws.bucket.Object(f"out/{name}").get()["Body"].read()
     assert_same(delta_rows(cli), pyarrow.parquet.read_table(io.BytesIO(content)))
+
+
+def export_with_a_fault(cli, aws, is_faulty, is_done=False):
+    """Replaces an export while some requests fail. Returns the files before, the command and the files after."""
+
+    def files():
+        return {own.key.removeprefix("out/"): own.get()["Body"].read() for own in aws.bucket.objects.all()}
+
+    def fail(request, forward):
+        response = forward() if is_done or not is_faulty(request) else None
+        return DENIED if is_faulty(request) else response
+
+    cli.create(spec(iceberg=None))
+    load(cli)
+    cli.run("export", "t", "s3://lake/out", "--version", 1)
+    before, aws.intercept = files(), fail
+    return before, cli.run("export", "t", "s3://lake/out", code=None), files()
+
+
+def writes(prefix):
+    return lambda request: request.method == "PUT" and request.path.startswith(f"/lake/out/{prefix}")
+
+
+@pytest.mark.parametrize(
+    ("prefix", "is_done"), [("_tidegate-export", False), ("export-", False), ("export-", True), ("_SUCCESS", False)]
+)
+def test_a_failed_export_leaves_the_previous_one_in_an_object_store(cli, aws, prefix, is_done):
+    before, done, after = export_with_a_fault(cli, aws, writes(prefix), is_done)
+    assert done.returncode == 1 and after == before
+
+
+def test_an_export_whose_last_response_is_lost_is_complete(cli, aws):
+    before, done, after = export_with_a_fault(cli, aws, writes("_SUCCESS"), is_done=True)
+    assert done.returncode == 0 and after != before
+    assert set(after) == {"_SUCCESS", *json.loads(after["_SUCCESS"])["files"]}
+
+
+def test_files_that_cannot_be_deleted_are_reported(cli, aws):
+    _, done, after = export_with_a_fault(cli, aws, lambda request: request.method in ("POST", "DELETE"))
+    assert done.returncode == 1 and "two exports" in done.stderr
+    [name] = json.loads(after["_SUCCESS"])["files"]
+    assert_same(delta_rows(cli), pyarrow.parquet.read_table(io.BytesIO(after[name])))

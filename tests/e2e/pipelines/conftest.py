@@ -1,4 +1,4 @@
-"""A mock Kafka cluster, a mock S3 server, and pipelines that run in the background."""
+"""A mock Kafka cluster, and pipelines that run in the background."""
 
 import json
 import subprocess
@@ -53,23 +53,3 @@ def background(cli):
     for process in processes:
         process.kill()
         process.wait()
-
-
-@pytest.fixture
-def s3(cli):
-    """A client of a local S3 server with the empty bucket `landing`. Points `cli` at the server."""
-    import boto3
-    from moto.server import ThreadedMotoServer
-
-    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
-    server.start()
-    endpoint = f"http://127.0.0.1:{server.get_host_and_port()[1]}"
-    keys = {"aws_access_key_id": "test", "aws_secret_access_key": "test"}
-    cli.env |= {name.upper(): value for name, value in keys.items()}
-    cli.env |= {"AWS_ENDPOINT": endpoint, "AWS_REGION": "us-east-1", "AWS_ALLOW_HTTP": "true"}
-    bucket = boto3.resource("s3", endpoint_url=endpoint, region_name="us-east-1", **keys).create_bucket(
-        Bucket="landing"
-    )
-    yield bucket
-    bucket.objects.delete()
-    server.stop()

@@ -71,8 +71,9 @@ def rows(cli, table):
 
 def events_applied(cli, table):
     """The events in all batches of a table. Merging is idempotent, so only this count reveals a repeat."""
-    total = 0
-    for path in (cli.cwd / cli.location(table) / "_delta_log").glob("*.json"):
-        info = json.loads(path.read_text().splitlines()[0])["commitInfo"]
-        total += int(info.get("operationMetrics", {}).get("numSourceRows", 0))
-    return total
+    return sum(events_in(path.read_text()) for path in (cli.cwd / cli.location(table) / "_delta_log").glob("*.json"))
+
+
+def events_in(commit):
+    info = json.loads(commit.splitlines()[0])["commitInfo"]
+    return int(info.get("operationMetrics", {}).get("numSourceRows", 0))

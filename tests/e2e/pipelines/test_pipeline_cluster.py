@@ -37,13 +37,8 @@ def test_create_pause_resume_replace_and_drop_keep_secrets_out(cli, serve, kafka
         assert path.is_dir() or b"sesame" not in path.read_bytes(), path
 
 
-def test_six_pipelines_spread_over_three_nodes_and_stay_exact(cli, serve, free_port, kafka, db, eventually):
-    ports, tables = [free_port() for _ in range(3)], "abcdef"
-    peers = ",".join(f"http://127.0.0.1:{port}" for port in ports)
-    sent = Counter()
-
-    def start(port, *args):
-        return serve("--peers", peers, "--lake", cli.cwd / "lake", *args, data=f"node-{port}", port=port)
+def test_six_pipelines_spread_over_three_nodes_and_stay_exact(cli, start_cluster, kafka, db, eventually):
+    cluster, tables, sent = start_cluster(roles={2: "meta,coordinator"}), "abcdef", Counter()
 
     def ask(node, *command):
         done = node.run(*command, "-o", "json", code=None)
@@ -65,9 +60,8 @@ def test_six_pipelines_spread_over_three_nodes_and_stay_exact(cli, serve, free_p
             eventually(lambda table=table: rows(node, table) == db.rows(table))
         assert {table: events_applied(node, table) for table in tables} == sent
 
-    a, b, c = start(ports[0]), start(ports[1]), start(ports[2], "--roles", "meta,coordinator")
-    eventually(lambda: sum("voter" in own["roles"] for own in ask(a, "cluster", "status").get("nodes", [])) == 3)
-    ids = {member["endpoint"]: member["node_id"] for member in eventually(lambda: ask(a, "cluster", "status"))["nodes"]}
+    a, b, c = cluster.nodes
+    ids = {member["endpoint"]: member["node_id"] for member in eventually(cluster.status)["nodes"]}
     send()
     for table in tables:
         file = pipeline(cli, kafka.source(), [{"match": table}], name=table, trigger={"interval": "500ms"})
@@ -82,13 +76,13 @@ def test_six_pipelines_spread_over_three_nodes_and_stay_exact(cli, serve, free_p
     b.process.wait()
     settle(a, c)
     check(a)
-    b = start(b.port)
+    b = cluster.start(1)
     settle(a, b, c)
     a.run("cluster", "drain", ids[c.endpoint])
     settle(a, b)
     c.process.kill()
     c.process.wait()
-    c = start(c.port, "--roles", "meta,coordinator")
+    c = cluster.start(2, "--roles", "meta,coordinator")
     settle(a, b, c)
     a.process.terminate()
     assert a.process.wait() == 0
@@ -126,16 +120,21 @@ def test_a_bronze_silver_gold_chain_survives_kill_9(cli, serve, kafka, db, event
     assert sorted(history) == sorted((row["id"], row["v"], row["_commit_version"]) for row in written)
 
 
-def test_workers_download_objects_themselves(cli, serve, free_port, s3, eventually):
-    port = free_port()
+def test_workers_download_objects_themselves(cli, start_cluster, aws, s3, eventually):
+    def note_downloads(request, forward):
+        if request.method == "GET" and "Credential=worker/" in request.headers.get("Authorization", ""):
+            downloaded.add(request.path)
+        return forward()
+
+    downloaded, aws.intercept = set(), note_downloads
     config = cli.write("node.yaml", "sources: {prefixes: ['s3://landing/in']}\ncluster: {bytes_per_worker: 16}\n")
-    shared = ("--config", config, "--peers", f"http://127.0.0.1:{port}", "--lake", cli.cwd / "lake")
-    node = serve(*shared, "--roles", "meta,coordinator", port=port)
-    serve(*shared, "--roles", "worker", data="worker")
+    cluster = start_cluster("--config", config, voters=1, roles={0: "meta,coordinator"})
+    cluster.start_worker("worker", env={"AWS_ACCESS_KEY_ID": "worker"})
+    cluster.wait(workers=1)
     for n in range(4):
         s3.put_object(Key=f"in/a/{n}.csv", Body=f"id,v\n{n},{n}\n")
+    [node] = cluster.nodes
     file = pipeline(cli, {"path": "s3://landing/in"}, [{"keys": ["id"], "sequence_by": "v"}])
     node.run("pipeline", "create", "-f", file)
     eventually(lambda: rows(node, "a") == [{"id": n, "v": n} for n in range(4)])
-    # Only a download creates this directory for so small a batch.
-    assert (cli.cwd / "worker/work-spill").is_dir()
+    assert downloaded == {f"/landing/in/a/{n}.csv" for n in range(4)}

@@ -2,12 +2,15 @@
 
 import io
 import json
+import re
+import signal
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
-from pipeline_events import by_table, events_applied, once, pipeline, rows, status
+from mock_aws import DENIED
+from pipeline_events import by_table, events_applied, events_in, once, pipeline, rows, status
 
 TYPED = {"schema": [{"name": "id", "type": "long"}, {"name": "v", "type": "long"}]}
 
@@ -89,18 +92,35 @@ def test_added_dropped_and_restored_tables_are_backfilled(cli, kafka, db):
     assert [line["events"] for line in once(cli, file).values()] == [0] * 4
 
 
-def test_kill_9_neither_loses_nor_repeats_events(cli, kafka, db, background, eventually):
-    file = pipeline(cli, kafka.source(), trigger={"interval": "50ms", "max_events": 20})
-    for _ in range(4):
-        kafka.send("shop.all", db.workload(["a", "b"], 58))
-        before = rows(cli, "a")
-        process = background(file)
-        eventually(lambda before=before: rows(cli, "a") != before)
+@pytest.mark.parametrize("step", ["data file", "commit", "response to the commit"])
+def test_kill_9_neither_loses_nor_repeats_events(cli, kafka, db, background, aws, step):
+    """The kill comes at a request of table `a`, in its second batch."""
+
+    def kill_at_step(request, forward):
+        is_commit = re.fullmatch(r"/lake/tables/a/_delta_log/\d+\.json", request.path)
+        is_data = re.fullmatch(r"/lake/tables/a/[^/]+\.parquet", request.path)
+        if request.method != "PUT" or not (is_data if step == "data file" else is_commit):
+            return forward()
+        if step == "response to the commit":
+            forward()
+        started.wait()
         process.kill()
-        process.wait()
+        return DENIED
+
+    cli.env["TIDEGATE_LAKE"] = "s3://lake/tables"
+    file, started = pipeline(cli, kafka.source()), threading.Event()
+    kafka.send("shop.all", db.workload(["a", "b"], 20))
+    once(cli, file)
+    kafka.send("shop.all", db.workload(["a", "b"], 20))
+    plain, aws.intercept = aws.intercept, kill_at_step
+    process = background(file)
+    started.set()
+    assert process.wait(120) == -signal.SIGKILL
+    aws.intercept = plain
     once(cli, file)
     assert (cli.rows("a"), cli.rows("b")) == (db.rows("a"), db.rows("b"))
-    assert events_applied(cli, "a") + events_applied(cli, "b") == 240
+    commits = [own for own in aws.bucket.objects.all() if re.search(r"_delta_log/\d+\.json$", own.key)]
+    assert sum(events_in(own.get()["Body"].read()) for own in commits) == 2 * 22
 
 
 @pytest.mark.parametrize("start", ["latest", "2200-01-01T00:00:00Z"])

@@ -75,12 +75,10 @@ def test_a_stream_is_sent_again_when_the_node_dies_during_the_batch(serve, event
         assert lake.describe("t").rows == count
 
 
-def test_calls_follow_a_redirect_and_survive_the_leader(serve, free_port, eventually):
-    ports = [free_port() for _ in range(3)]
-    shared = "--peers", ",".join(f"http://127.0.0.1:{port}" for port in ports), "--lake", "lake"
-    nodes = [serve(*shared, data=f"meta-{port}", port=port) for port in ports]
-    worker = serve(*shared, "--roles", "worker", data="worker")
-    eventually(lambda: nodes[0].run("cluster", "status", "-o", "json", code=None).stdout.count('"voter"') == 3)
+def test_calls_follow_a_redirect_and_survive_the_leader(start_cluster):
+    cluster = start_cluster()
+    nodes, worker = list(cluster.nodes), cluster.start_worker("worker")
+    cluster.wait(workers=4)
     with tidegate.connect(worker.endpoint) as lake:
         lake.create_table(SPEC)
         assert lake.endpoint != worker.endpoint

@@ -106,9 +106,15 @@ def is_expressible(case):
 
 
 CASES = [json.loads(path.read_text()) for path in sorted(Path(__file__).parents[2].glob("cases/*.json"))]
+EXPRESSIBLE = [case for case in CASES if is_expressible(case)]
 
 
-@pytest.mark.parametrize("case", [case for case in CASES if is_expressible(case)], ids=lambda case: case["id"])
+def test_the_filter_keeps_most_cases():
+    assert len(EXPRESSIBLE) >= 69
+
+
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize("case", EXPRESSIBLE, ids=lambda case: case["id"])
 def test_scenario(cli, case):
     spec, error = case["spec"], case["expect"].get("error")
     columns = ", ".join(f"`{name}` {spec['types'][name]}" for name in spec["source_columns"])

@@ -140,11 +140,8 @@ def test_vacuum_follows_the_retention_of_the_table(cli):
     assert "EXPIRED" in cli.fails("sql", "SELECT * FROM t@v0")
 
 
-def test_updates_through_every_node_of_a_cluster_are_serialized(cli, serve, free_port, eventually):
-    ports = [free_port() for _ in range(3)]
-    options = ("--peers", ",".join(f"http://127.0.0.1:{port}" for port in ports), "--lake", cli.cwd / "lake")
-    nodes = [serve(*options, data=f"node-{port}", port=port) for port in ports]
-    eventually(lambda: all(node.run("sql", "SHOW TABLES", code=None).returncode == 0 for node in nodes))
+def test_updates_through_every_node_of_a_cluster_are_serialized(start_cluster):
+    nodes = start_cluster().nodes
     nodes[0].run("sql", "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (1, 0)")
     with ThreadPoolExecutor(3) as pool:
         list(pool.map(lambda node: node.run("sql", "UPDATE t SET n = n + 1 WHERE id = 1;" * 3), nodes))

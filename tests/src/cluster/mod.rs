@@ -5,6 +5,8 @@ mod processes;
 
 use std::ffi::{OsStr, OsString};
 use std::net::TcpListener;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::sync::Arc;
@@ -241,7 +243,12 @@ pub(crate) fn free_port() -> Result<u16> {
     for _ in 0..span {
         let n = NEXT.fetch_add(1, Ordering::Relaxed);
         let port = PORTS.start + (start.wrapping_mul(37).wrapping_add(n)) % span;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        // Reserves the port against the other test processes, until this one exits.
+        let name = SocketAddr::from_abstract_name(format!("tidegate-test-port-{port}"))?;
+        if let Ok(reservation) = UnixDatagram::bind_addr(&name)
+            && TcpListener::bind(("127.0.0.1", port)).is_ok()
+        {
+            std::mem::forget(reservation);
             return Ok(port);
         }
     }

@@ -117,8 +117,7 @@ fn runs_everything() -> bool {
     std::env::var("TIDEGATE_WORKERS").is_ok_and(|all| all == "all")
 }
 
-/// All jobs, or each case (every fourth in the default tier) in one cell of the sample, which all cells get some of, and
-/// some captures.
+/// All jobs, or each case in one cell of the sample, and some captures.
 fn jobs<'a>(cases: &'a [Case], captures: &'a [Capture]) -> Vec<(Job<'a>, Cell)> {
     if runs_everything() {
         let all = cases.iter().map(Job::Case);
@@ -130,7 +129,7 @@ fn jobs<'a>(cases: &'a [Case], captures: &'a [Capture]) -> Vec<(Job<'a>, Cell)> 
     }
     let sample = sample();
     let cell = |number: usize| sample.get(number % sample.len()).copied();
-    let of_cases = cases.iter().step_by(by_tier(4, 1)).enumerate();
+    let of_cases = cases.iter().enumerate();
     let of_cases = of_cases.filter_map(|(number, case)| Some((Job::Case(case), cell(number)?)));
     // The large one takes as long as all others together.
     let of_captures = captures
@@ -334,8 +333,11 @@ fn run_all(
 }
 
 #[test]
-fn every_case_and_capture_gives_the_same_tables_on_a_cluster_of_processes() -> Result<()> {
-    let cases = case::discover(&workspace::tests_dir("cases"))?;
+fn cases_and_captures_give_the_same_tables_on_a_cluster_of_processes() -> Result<()> {
+    let cases = match runs_everything() {
+        true => case::discover(&workspace::tests_dir("cases"))?,
+        false => case::sample("cluster")?,
+    };
     let captures = [PG_DEFAULT, PG_STRING, LARGE_PG];
     let jobs: Vec<(usize, (Job<'_>, Cell))> =
         jobs(&cases, &captures).into_iter().enumerate().collect();

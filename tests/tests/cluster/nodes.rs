@@ -64,15 +64,16 @@ fn every_node_of_three_takes_any_call() -> Result<()> {
 /// What befalls the cluster, one after the other, while the stream runs.
 fn befall(cluster: &mut Cluster, signals: &Signals) -> Result<()> {
     wait_for_progress(signals, 3)?;
-    // Fault 5: a leader that is paused and comes back believing that it leads.
+    // A leader that is paused and comes back believing that it leads.
     let paused = cluster.leader()?;
     cluster.signal(paused, "-STOP")?;
-    std::thread::sleep(Duration::from_secs(3));
+    let others: Vec<usize> = (0..3).filter(|number| *number != paused).collect();
+    cluster.leader_among(&others)?;
     wait_for_progress(signals, 1)?;
     cluster.signal(paused, "-CONT")?;
     cluster.wait_for_voters(3)?;
     wait_for_progress(signals, 3)?;
-    // Fault 2: all at once.
+    // All at once.
     for number in 0..3 {
         cluster.kill(number)?;
     }
@@ -81,7 +82,7 @@ fn befall(cluster: &mut Cluster, signals: &Signals) -> Result<()> {
     }
     cluster.wait_for_voters(3)?;
     wait_for_progress(signals, 3)?;
-    // Faults 10 and 11: one after the other is asked to stop, and starts again.
+    // One after the other is asked to stop, and starts again.
     for number in 0..3 {
         let code = cluster.terminate(number)?;
         ensure!(code == Some(0), "node {number} ended with {code:?}");
@@ -90,7 +91,7 @@ fn befall(cluster: &mut Cluster, signals: &Signals) -> Result<()> {
         cluster.wait_for_voters(3)?;
     }
     wait_for_progress(signals, 3)?;
-    // Fault 34: a node without its directory is a new one; the old id never comes back.
+    // A node without its directory is a new one; the old id never comes back.
     let (lost, old) = (0, cluster.node_id(0)?);
     cluster.kill(lost)?;
     cluster.forget_data(lost)?;

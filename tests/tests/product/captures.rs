@@ -4,15 +4,13 @@ use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
+use tidegate_simulation::tier::by_tier;
 use tidegate_tests::capture::{Capture, CapturedTable, LARGE_PG, PG_DEFAULT, PG_STRING};
 use tidegate_tests::difference::{self, Difference};
 use tidegate_tests::embedded::InProcess;
 use tidegate_tests::harness::{EventFile, Harness};
 use tidegate_tests::readers;
 use tidegate_tests::workspace;
-
-/// Orders in which a stream is given besides its own.
-const SEEDS: u64 = 3;
 
 fn expected(capture: &Capture) -> Result<std::collections::BTreeMap<Difference, String>> {
     let folder = workspace::tests_dir("captures/expected-differences");
@@ -93,7 +91,7 @@ fn check_end(
 fn equals_its_source_in_any_order(capture: &Capture) -> Result<()> {
     let lines = capture.lines()?;
     for table in capture.tables()? {
-        for seed in 0..SEEDS {
+        for seed in by_tier(1..2, 0..3) {
             let mut random = StdRng::seed_from_u64(seed);
             let mut records = capture.records_for(&table, &lines);
             // In its own order but cut elsewhere, then shuffled with some records twice.

@@ -1,4 +1,4 @@
-//! Every scenario case on disk, end to end, as written and in other orders and batches.
+//! Every scenario case on the command line, and samples in other orders and batches and in little memory.
 
 use std::sync::Mutex;
 
@@ -49,7 +49,7 @@ fn every_case_passes_on_the_command_line() -> Result<()> {
 
 #[test]
 fn order_free_cases_pass_in_any_order_and_batching() -> Result<()> {
-    let mut cases = case::discover(&workspace::tests_dir("cases"))?;
+    let mut cases = case::sample("shuffled")?;
     cases.retain(|case| case.order_free);
     check_all(&cases, |case| {
         (0..by_tier(4, 20)).try_for_each(|seed| {
@@ -63,8 +63,8 @@ fn order_free_cases_pass_in_any_order_and_batching() -> Result<()> {
 }
 
 #[test]
-fn every_case_passes_in_little_memory() -> Result<()> {
-    let cases = case::discover(&workspace::tests_dir("cases"))?;
+fn cases_pass_in_little_memory() -> Result<()> {
+    let cases = case::sample("little memory")?;
     check_all(&cases, |case| {
         [0, LITTLE_MEMORY]
             .into_iter()

@@ -45,10 +45,10 @@ fn check(case: &Case, served: &Served) -> Result<()> {
 }
 
 #[test]
-fn every_case_passes_against_one_node_with_the_answers_of_embedded_mode() -> Result<()> {
+fn cases_pass_against_one_node_with_the_answers_of_embedded_mode() -> Result<()> {
     let served = Served::start()?;
     let mut failures = Vec::new();
-    let cases = case::discover(&workspace::tests_dir("cases"))?;
+    let cases = case::sample("node")?;
     for case in &cases {
         // The node has one clock for all tables.
         served.client()?.set_clock(None);

@@ -2,11 +2,9 @@
 //! the captures are compared where they are made.
 
 use anyhow::Result;
-use tidegate_simulation::tier::by_tier;
 use tidegate_tests::binary::Binary;
 use tidegate_tests::case;
 use tidegate_tests::readers;
-use tidegate_tests::workspace;
 
 #[test]
 fn other_readers_see_equal_rows_and_changes_of_the_cases() -> Result<()> {
@@ -20,8 +18,7 @@ fn iceberg_readers_see_the_rows_of_the_cases_too() -> Result<()> {
 
 fn compare_cases(iceberg: bool) -> Result<()> {
     let tidegate = Binary::new()?;
-    let cases = case::discover(&workspace::tests_dir("cases"))?;
-    for case in cases.into_iter().step_by(by_tier(5, 1)) {
+    for case in case::sample(if iceberg { "Iceberg" } else { "Delta" })? {
         let case = case.with_iceberg(iceberg);
         // What a case expects is checked elsewhere; here its table is wanted.
         if !case.expects_refusal() {

@@ -228,6 +228,8 @@ fn a_worker_that_dies_in_any_phase_costs_only_time() -> Result<()> {
 struct Pauser {
     grid: OnceLock<Weak<Grid>>,
     hits: AtomicU64,
+    /// Held during the pause.
+    pausing: tokio::sync::Mutex<()>,
 }
 
 const PAUSED: NodeId = NodeId(2);
@@ -239,6 +241,7 @@ impl CallHook for Pauser {
         if !is_met || self.hits.fetch_add(1, Ordering::SeqCst) > 0 {
             return;
         }
+        let _pausing = self.pausing.lock().await;
         if let Some(grid) = self.grid.get().and_then(Weak::upgrade) {
             grid.displace(PAUSED);
         }
@@ -247,7 +250,6 @@ impl CallHook for Pauser {
     }
 }
 
-/// Fault 6 of the plan of tests: a worker that is paused past its epoch and goes on.
 #[test]
 fn a_worker_that_pauses_past_its_epoch_is_refused() -> Result<()> {
     let pauser = Arc::new(Pauser::default());
@@ -256,7 +258,7 @@ fn a_worker_that_pauses_past_its_epoch_is_refused() -> Result<()> {
     pauser.grid.set(Arc::downgrade(&grid)).ok().context("set")?;
     ledger.batch(EVENTS)?;
     ensure!(pauser.hits.load(Ordering::SeqCst) > 0, "nobody paused");
-    std::thread::sleep(Duration::from_millis(400));
+    drop(pauser.pausing.blocking_lock());
     ledger.batch(EVENTS)?;
     ledger.rejects_are_those_without_a_key()?;
     // Work of the old placement is refused by whoever knows the newer one.

@@ -82,8 +82,8 @@ fn all_of(count: usize, one: impl Fn(usize) -> Result<()> + Sync) -> Result<()> 
 }
 
 #[test]
-fn every_case_passes_on_workers() -> Result<()> {
-    let cases = case::discover(&workspace::tests_dir("cases"))?;
+fn cases_pass_on_workers() -> Result<()> {
+    let cases = case::sample("workers")?;
     all_of(cases.len(), |number| {
         let case = cases.get(number).context("no case")?;
         for (workers, buckets) in pairs(number) {

@@ -1,0 +1,11 @@
+"""The help leads with what most users need."""
+
+import pytest
+
+
+@pytest.mark.parametrize("command", [[], ["apply"], ["table", "create"]], ids=" ".join)
+def test_only_the_long_help_has_rare_options_and_former_names(cli, command):
+    short, long = (cli.run(*command, flag).stdout for flag in ("-h", "--help"))
+    assert "--endpoint" in short and "--memory" not in short and "--authority" not in short
+    headings = ["Options:", "Common options:", "Memory:", "Authentication and TLS:", "Former names:"]
+    assert [line for line in long.splitlines() if line in headings] == headings
