@@ -1,4 +1,4 @@
-"""make_released_tables.py BINARY: writes released-tables.tar.xz. BINARY must be built from commit f4962b8."""
+"""make_released_tables.py BINARY: writes released-tables.tar.xz. BINARY must be 0.1.0 with storage format 1."""
 
 import json
 import subprocess

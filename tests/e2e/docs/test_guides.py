@@ -6,9 +6,11 @@ import pytest
 from transcript import follow
 
 DOCS = Path(__file__).parents[3] / "docs"
+REFERENCE = ["semantics", "debezium", "deduplication", "snapshots", "restore", "verify-and-repair"]
+PAGES = [*sorted(DOCS.glob("guides/*.md")), *(DOCS / f"{name}.md" for name in REFERENCE)]
 
 
-@pytest.mark.parametrize("page", [*sorted(DOCS.glob("guides/*.md")), DOCS / "semantics.md"], ids=lambda page: page.stem)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_a_page_prints_what_it_shows(page, tmp_path, binary):
     text = page.read_text()
     assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0

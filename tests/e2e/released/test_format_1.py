@@ -1,4 +1,4 @@
-"""Data and interfaces of the released commit f4962b8 (format 1) keep working.
+"""Data and interfaces of release 0.1.0 with storage format 1 keep working.
 
 `data.tar.xz` holds a data directory and a stopped three-node cluster. `answers.json.xz` holds what the released
 binary returned on them. Never regenerate either file. Results may gain fields; rows may not.
@@ -18,7 +18,7 @@ import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
-FIXTURE = Path(__file__).parent / "f4962b8"
+FIXTURE = Path(__file__).parent / "format-1"
 STORED = json.loads(lzma.decompress((FIXTURE / "answers.json.xz").read_bytes()))
 PLAN, ANSWERS = STORED["plan"], STORED["answers"]
 # The stored Raft membership fixes the ports.

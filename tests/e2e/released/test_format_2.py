@@ -1,4 +1,4 @@
-"""A data directory written by commit c6d4f27 (format 2) opens and continues. Never regenerate it.
+"""A data directory of storage format 2 opens and continues. Never regenerate it.
 
 Each table received 1.csv and 2.csv as the batches b1 and b2. `latest` was then restored, and received b2 again.
 """
@@ -24,7 +24,7 @@ def test_table_opens_and_continues(cli, table, version, before, after):
     def snapshot(number):
         return ["--snapshot", "--snapshot-version", number] if table == "dump" else []
 
-    with tarfile.open(Path(__file__).parent / "c6d4f27/data.tar.xz") as archive:
+    with tarfile.open(Path(__file__).parent / "format-2/data.tar.xz") as archive:
         archive.extractall(cli.cwd)
     assert [row["v"] for row in cli.rows(table)] == before.split()
     assert cli.apply(table, "2.csv", "--batch-id", "b2", *snapshot(2))["version"] == version

@@ -31,7 +31,7 @@ def test_a_deletion_vector_on_a_file_of_an_earlier_release_warns_until_the_file_
         warnings = cli.json("table", "describe", "history")["warnings"]
         return {warning["code"]: warning["message"] for warning in warnings}
 
-    with tarfile.open(repo / "tests/e2e/released/c6d4f27/data.tar.xz") as archive:
+    with tarfile.open(repo / "tests/e2e/released/format-2/data.tar.xz") as archive:
         archive.extractall(cli.cwd)
     assert "optimize TABLE --full" in warnings_after(100)["COLUMN_INDEX"]
     cli.run("table", "acknowledge", "history")
