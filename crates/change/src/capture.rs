@@ -1,4 +1,4 @@
-//! The control columns of changes that a pipeline captures from a database: source format `postgres`.
+//! The control columns of changes that a pipeline captures from a database: source format `database`.
 
 use arrow::datatypes::DataType;
 

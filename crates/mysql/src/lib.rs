@@ -1,1 +1,26 @@
-//! Reads tables and their changes from MySQL.
+//! Reads a MySQL database: its catalog, its rows and its binlog. The `pipeline` crate commits what is read.
+//!
+//! - `wire` connects and runs queries.
+//! - `catalog` describes tables, checks settings and grants, and decides how a schema change is followed.
+//! - `binlog` receives events, counts transactions by their GTIDs, and spools the committed ones.
+//! - `rows` decodes copied and logged rows into the same typed values.
+
+mod binlog;
+mod catalog;
+mod rows;
+#[cfg(test)]
+mod samples;
+mod wire;
+
+pub use binlog::bookmark::{Bookmark, History, executed};
+pub use binlog::spool::Spool;
+pub use binlog::stream::Stream;
+pub use catalog::ddl::{Former, Verdict, compare};
+pub use catalog::preflight::{Preflight, table_problems, table_warnings};
+pub use catalog::shape::Shape;
+pub use catalog::statement::Effect;
+pub use catalog::{Name, Table, describe, is_awaited, list};
+pub use rows::changes::{Route, translate};
+pub use rows::charset::Charsets;
+pub use rows::copy::TableCopy;
+pub use wire::{Connection, Row, identifier, literal};

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{Digest, Error, LastingWarnings, Result};
 use tidegate_cluster::metadata::TableId;
 
-use crate::postgres::Capture;
+use crate::database::{mysql, postgres};
 use crate::report::Failure;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -21,8 +21,10 @@ pub(crate) struct Checkpoint {
     pub(crate) sources: BTreeSet<String>,
     pub(crate) tables: BTreeMap<String, TableProgress>,
     pub(crate) topics: BTreeMap<String, TopicProgress>,
-    #[serde(skip_serializing_if = "Capture::is_unused")]
-    pub(crate) postgres: Capture,
+    #[serde(skip_serializing_if = "postgres::Capture::is_unused")]
+    pub(crate) postgres: postgres::Capture,
+    #[serde(skip_serializing_if = "mysql::Capture::is_unused")]
+    pub(crate) mysql: mysql::Capture,
     /// The ledger of mixed files that all their tables have committed.
     pub(crate) ledger: Option<i64>,
     /// Files: the source tables of each Kafka topic in the dumps, for records that name none.

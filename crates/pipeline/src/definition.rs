@@ -1,9 +1,9 @@
 //! A pipeline file as it is shown to clients.
 
 use serde_json::Value;
+use tidegate_capture::Address;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::PipelineRecord;
-use tidegate_postgres::Address;
 use tidegate_server::config::SecretPlace;
 use url::Url;
 

@@ -11,7 +11,7 @@ use tidegate_server::Reader;
 use crate::host::Host;
 use crate::report::Failure;
 use crate::spec::{PipelineSpec, Source, Target};
-use crate::{delta, files, kafka, postgres};
+use crate::{database, delta, files, kafka};
 
 /// Key columns and number of records by source table. The empty name counts invalid records.
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ pub async fn discover(host: &Host, spec: &PipelineSpec) -> Result<Vec<v1::Pipeli
     let inventory = match &spec.source {
         Source::Unspecified => return Err(Source::missing()),
         Source::Kafka(source) => kafka::inventory(host, spec, source).boxed(),
-        Source::Postgres(source) => postgres::inventory(host, spec, source).boxed(),
+        Source::Database(source) => database::inventory(host, spec, source).boxed(),
         Source::Files(paths) => files::inventory(host, spec, paths).boxed(),
         Source::Delta(table) => delta::inventory(host, table).boxed(),
     };

@@ -1,7 +1,7 @@
-//! Pipelines: continuous ingestion from Kafka, PostgreSQL, directories and Delta tables into many tables.
+//! Pipelines: continuous ingestion from Kafka, PostgreSQL, MySQL, directories and Delta tables into many tables.
 //!
 //! - `spec` parses the pipeline file, and `routing` finds the table of a record.
-//! - `kafka`, `postgres`, `files` and `delta` are the sources. Each cuts batches and hands them to a `session`, which
+//! - `kafka`, `database`, `files` and `delta` are the sources. Each cuts batches and hands them to a `session`, which
 //!   creates tables and commits rows together with source positions, under a fenced epoch.
 //! - `log` drives sources that are ordered logs, such as `kafka`, and `seek` moves positions in them.
 //! - `checkpoint` is the pipeline's own progress, and `history` its events. `status`, `report` and `local` present
@@ -10,6 +10,7 @@
 
 mod activity;
 mod checkpoint;
+mod database;
 mod definition;
 mod delta;
 mod discover;
@@ -21,7 +22,6 @@ mod local;
 mod log;
 mod manage;
 mod node;
-mod postgres;
 mod report;
 mod routing;
 mod run;
@@ -34,13 +34,13 @@ mod warnings;
 mod watch;
 
 pub use activity::Activity;
+pub use database::{Database, Export, RECOPY};
 pub use delta::ExternalTable;
 pub use discover::discover;
 pub use host::{Host, TransformInput, Transformer};
 pub use local::{local_definition, local_events, local_pipelines};
 pub use manage::{create, create_caught_up, names, remove};
 pub use node::install;
-pub use postgres::{Database, Export, RECOPY};
 pub use report::{Failure, Report, TableReport};
 pub use run::{Event, Observer, RunOptions, run, run_once};
 pub use seek::seek;

@@ -4,10 +4,10 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineChange, PipelineEventKind as Kind};
 use tidegate_server::stores::Address;
 
+use crate::database::Release;
 use crate::delta::is_location;
 use crate::files::local_path;
 use crate::host::Host;
-use crate::postgres::Release;
 use crate::report::{Failure, Report};
 use crate::run::run_once;
 use crate::spec::{PipelineSpec, Source};
@@ -134,7 +134,7 @@ pub(crate) fn check_source(host: &Host, spec: &PipelineSpec) -> Result<()> {
         Source::Unspecified => return Err(Source::missing()),
         Source::Files(paths) => paths.as_slice(),
         Source::Delta(table) if is_location(table) => std::slice::from_ref(table),
-        Source::Delta(_) | Source::Kafka(_) | Source::Postgres(_) => &[],
+        Source::Delta(_) | Source::Kafka(_) | Source::Database(_) => &[],
     };
     for location in locations {
         if Address::is_one(location)

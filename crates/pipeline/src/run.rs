@@ -13,7 +13,7 @@ use crate::host::{Host, backoff};
 use crate::report::{Failure, Report};
 use crate::session::Session;
 use crate::spec::{PipelineSpec, Source};
-use crate::{delta, files, kafka, local, postgres};
+use crate::{database, delta, files, kafka, local};
 
 /// Progress of a run.
 #[derive(Clone, Copy, Debug)]
@@ -111,7 +111,7 @@ async fn own(mut host: Host, spec: PipelineSpec, options: RunOptions) -> Result<
         let outcome = match &source {
             Source::Unspecified => Err(Source::missing()),
             Source::Kafka(spec) => kafka::run(&mut session, spec).boxed().await,
-            Source::Postgres(spec) => postgres::run(&mut session, spec).boxed().await,
+            Source::Database(spec) => database::run(&mut session, spec).boxed().await,
             Source::Files(paths) => files::run(&mut session, paths).boxed().await,
             Source::Delta(table) => delta::run(&mut session, table).boxed().await,
         };

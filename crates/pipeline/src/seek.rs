@@ -4,9 +4,9 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineChange, PipelineRecord};
 use tidegate_rpc::v1;
 
+use crate::database::{self, RECOPY};
 use crate::host::Host;
 use crate::kafka::Kafka;
-use crate::postgres::{self, RECOPY};
 use crate::run::RunOptions;
 use crate::session::Session;
 use crate::spec::{PipelineSpec, Source};
@@ -25,11 +25,11 @@ pub async fn seek(
     let name = &request.name;
     let known = record(host, name).await?;
     let spec = spec_of(host, request, &known)?;
-    // None for PostgreSQL, whose only move is a new copy.
+    // None for a database, whose only move is a new copy.
     let kafka = match &spec.source {
-        Source::Postgres(_) => None,
+        Source::Database(_) => None,
         _ if request.to == RECOPY => {
-            let message = format!("pipeline {name}: only a PostgreSQL source can be copied again");
+            let message = format!("pipeline {name}: only a database source can be copied again");
             return Err(Error::new(Code::Unsupported, message));
         }
         Source::Kafka(kafka) => Some(Kafka::connect(host, &spec, kafka)?),
@@ -84,7 +84,7 @@ async fn execute(
     by: Option<&str>,
 ) -> Result<Vec<v1::PipelineMove>> {
     let Some(kafka) = kafka else {
-        let moves = postgres::recopy(session, request, by)?;
+        let moves = database::recopy(session, request, by)?;
         return session.save().await.map(|()| moves);
     };
     let moves = Box::pin(log::seek(session, kafka, request)).await?;

@@ -79,7 +79,7 @@ impl<'a> Status<'a> {
 
     /// What its replication slot retains, as last measured.
     pub(crate) fn retention(&self) -> Option<Retention> {
-        self.checkpoint.postgres.retention
+        self.checkpoint.postgres.log.retention
     }
 
     /// The status without partitions.

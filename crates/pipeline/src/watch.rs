@@ -13,7 +13,7 @@ use crate::log::{Log, measure_lag};
 use crate::run::RunOptions;
 use crate::session::Session;
 use crate::spec::{PipelineSpec, Source};
-use crate::{delta, files, postgres};
+use crate::{database, delta, files};
 
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// The wait is at least this many times as long as the measurement, which lists every file of a directory.
@@ -80,9 +80,9 @@ impl Watcher<'_> {
             Source::Unspecified => return Err(Source::missing()),
             Source::Files(paths) => Box::pin(files::measure(&mut session, paths)).await?,
             Source::Delta(table) => Box::pin(delta::measure(&mut session, table)).await?,
-            Source::Postgres(source) => {
-                Box::pin(postgres::measure(&mut session, source)).await?;
-                checkpoint.postgres.retention = session.checkpoint.postgres.retention;
+            Source::Database(source) => {
+                Box::pin(database::measure(&mut session, source)).await?;
+                checkpoint.postgres.log.retention = session.checkpoint.postgres.log.retention;
             }
             Source::Kafka(source) => {
                 let kafka = match self.kafka.take() {

@@ -7,7 +7,6 @@
 //! - `visibility` decides when a copy may start, and which transactions it contains.
 
 mod catalog;
-mod lsn;
 mod replication;
 mod rows;
 #[cfg(test)]
@@ -17,16 +16,13 @@ mod wire;
 
 pub use catalog::ddl::{Former, Verdict, compare};
 pub use catalog::partitions::NewPartitions;
-pub use catalog::preflight::{Preflight, Problem, table_problems, table_warnings};
+pub use catalog::preflight::{Preflight, table_problems, table_warnings};
 pub use catalog::shape::{Identity, Shape};
 pub use catalog::{Table, describe, is_awaited, list};
-pub use lsn::Lsn;
 pub use replication::anchor::Anchor;
 pub use replication::slot::{Retention, Slot};
 pub use replication::stream::{Spool, Stream};
-pub use rows::changes::{Changes, Relations, Route, translate};
-pub use rows::copy::{Chunk, CopyPlan, TableCopy};
-pub use rows::events::Staged;
-pub use rows::values::json_value;
+pub use rows::changes::{Moves, Relations, Route, translate};
+pub use rows::copy::TableCopy;
 pub use visibility::{Barrier, Snapshot, await_visible, mark};
-pub use wire::{Address, Connection};
+pub use wire::{Connection, Row, identifier, literal};

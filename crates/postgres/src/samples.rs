@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BufMut;
+use tidegate_capture::Cell;
 
 use crate::catalog::shape::Column;
-use crate::replication::pgoutput::Cell;
 use crate::{Identity, Shape, Table};
 
 pub(crate) const OID: u32 = 20_000;

@@ -4,10 +4,10 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tidegate_capture::{Lsn, sleep};
 use tidegate_change::{Error, Result};
 
-use crate::Lsn;
-use crate::wire::{Connection, cell, malformed, sleep};
+use crate::wire::{Connection, cell, malformed};
 
 /// The transactions whose changes a query sees.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ pub async fn await_visible(connection: &mut Connection, xids: &mut Vec<u32>) -> 
 
 /// Passes once every transaction that had written before it was raised has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Barrier(u64);
+pub struct Barrier(pub u64);
 
 impl Barrier {
     /// Takes a transaction id. A snapshot's `xmax` would not do, because running transactions can be above it.

@@ -38,8 +38,8 @@ pub enum SourceFormat {
     /// The change feed of a Delta table.
     #[serde(rename = "delta")]
     Delta,
-    /// Changes that a pipeline captures from PostgreSQL.
-    #[serde(rename = "postgres")]
+    /// Changes that a pipeline captures from PostgreSQL or MySQL.
+    #[serde(rename = "database")]
     Postgres,
 }
 

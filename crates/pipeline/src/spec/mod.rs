@@ -1,8 +1,8 @@
 //! The pipeline file: one source, a trigger, and rules that map source tables to target tables.
 
+mod database;
 mod exports;
 mod kafka;
-mod postgres;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -11,16 +11,19 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer};
+use tidegate_capture::Dialect;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result, yaml};
 use tidegate_decode::FileFormat;
 
+pub(crate) use database::DatabaseSpec;
+pub use database::MirrorFile;
 pub(crate) use exports::{Export, ExportNames};
 pub(crate) use kafka::{KafkaSpec, RegistrySpec, Start, is_secret, resolve};
-pub use postgres::MirrorFile;
-pub(crate) use postgres::PostgresSpec;
 pub(crate) use rules::{Target, pattern};
 
+use database as postgres;
+use database::DatabaseSection;
 use rules::{Fields, Rule};
 
 const FILE_BYTES_MAX: usize = 256 << 10;
@@ -54,7 +57,7 @@ pub(crate) enum Source {
     /// The file leaves it to the command line.
     Unspecified,
     Kafka(Box<KafkaSpec>),
-    Postgres(Box<PostgresSpec>),
+    Database(Box<DatabaseSpec>),
     Files(Vec<String>),
     Delta(String),
 }
@@ -97,8 +100,8 @@ struct Document {
 struct SourceSection {
     format: Option<SourceFormat>,
     kafka: Option<Box<KafkaSpec>>,
-    postgres: Option<Box<PostgresSpec>>,
-    mysql: Option<serde::de::IgnoredAny>,
+    postgres: Option<DatabaseSection>,
+    mysql: Option<DatabaseSection>,
     path: Option<String>,
     delta: Option<String>,
     starting_version: Option<u64>,
@@ -138,22 +141,31 @@ impl PipelineSpec {
         let json: serde_json::Value = yaml::read("the pipeline file", Code::InvalidSpec, text)?;
         let section = document.source;
         let base = section.path.clone();
-        if section.mysql.is_some() {
-            return Err(tidegate_postgres::Address::mysql_refusal());
+        let mut sources = [
+            section
+                .kafka
+                .map(|own| (Source::Kafka(own), SourceFormat::Flat)),
+            section
+                .postgres
+                .map(|own| own.into_source(Dialect::Postgres)),
+            section.mysql.map(|own| own.into_source(Dialect::Mysql)),
+            section
+                .path
+                .map(|own| (Source::Files(vec![own]), SourceFormat::Flat)),
+            section
+                .delta
+                .map(|own| (Source::Delta(own), SourceFormat::Delta)),
+        ]
+        .into_iter()
+        .flatten();
+        let (source, format) = sources
+            .next()
+            .unwrap_or((Source::Unspecified, SourceFormat::Flat));
+        if sources.next().is_some() {
+            return Err(invalid(
+                "source: expected only one of kafka, postgres, mysql, path and delta",
+            ));
         }
-        let sections = (section.kafka, section.postgres, section.path, section.delta);
-        let (source, format) = match sections {
-            (None, None, None, None) => (Source::Unspecified, SourceFormat::Flat),
-            (Some(kafka), None, None, None) => (Source::Kafka(kafka), SourceFormat::Flat),
-            (None, Some(own), None, None) => (Source::Postgres(own), SourceFormat::Postgres),
-            (None, None, Some(path), None) => (Source::Files(vec![path]), SourceFormat::Flat),
-            (None, None, None, Some(table)) => (Source::Delta(table), SourceFormat::Delta),
-            _ => {
-                return Err(invalid(
-                    "source: expected only one of kafka, postgres, path and delta",
-                ));
-            }
-        };
         let spec = Self {
             name: document.name,
             json: json.to_string(),
@@ -196,7 +208,7 @@ impl PipelineSpec {
         self.source = match sources {
             [] => return Ok(self),
             _ if self.reads_database() => {
-                let message = "files cannot replace source.postgres";
+                let message = "files cannot replace a database source";
                 return Err(Error::new(Code::InvalidArgument, message));
             }
             [table] if is_delta => Source::Delta(table.clone()),
@@ -231,12 +243,16 @@ impl PipelineSpec {
                     "source.format: expected delta or flat for a Delta table, found {format}"
                 )));
             }
-            (Source::Postgres(postgres), SourceFormat::Postgres) => postgres.validate()?,
-            (Source::Postgres(_), _) => {
-                return Err(invalid("source.format cannot be used with source.postgres"));
+            (Source::Database(database), SourceFormat::Postgres) => database.validate()?,
+            (Source::Database(_), _) => {
+                return Err(invalid(
+                    "source.format cannot be used with a database source",
+                ));
             }
             (_, SourceFormat::Postgres) => {
-                return Err(invalid("source.format: postgres requires source.postgres"));
+                return Err(invalid(
+                    "source.format: database requires source.postgres or source.mysql",
+                ));
             }
             (Source::Kafka(_) | Source::Files(_), SourceFormat::Delta) => {
                 return Err(invalid("source.format: delta requires source.delta"));
@@ -254,7 +270,7 @@ impl Source {
         match self {
             Self::Unspecified => String::new(),
             Self::Kafka(kafka) => format!("kafka {}", kafka.topics.join(", ")),
-            Self::Postgres(postgres) => postgres.describe(),
+            Self::Database(database) => database.describe(),
             Self::Files(paths) => match paths.as_slice() {
                 [path] => format!("path {path}"),
                 _ => format!("{} paths", paths.len()),
@@ -264,7 +280,7 @@ impl Source {
     }
 
     pub(crate) fn missing() -> Error {
-        invalid("source: expected one of kafka, postgres, path and delta")
+        invalid("source: expected one of kafka, postgres, mysql, path and delta")
             .with_hint("add one to the file, or pass files to `pipeline apply`")
     }
 }

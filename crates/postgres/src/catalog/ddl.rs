@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tidegate_capture::Lsn;
 use tidegate_change::types::widens_to;
 
 use super::Table;
 use super::shape::{Column, Identity, Shape};
-use crate::Lsn;
 use crate::replication::pgoutput::Relation;
 
 /// The columns that a table had before changes that the stream has not reached yet.
@@ -53,7 +53,7 @@ pub fn compare(known: &Shape, former: Option<&Former>, table: &Table) -> Verdict
     if let Some(reason) = table_doubt(known, live).or_else(|| column_doubt(known, table)) {
         return Verdict::Recopy(reason);
     }
-    if known.fields() == live.fields() && known.last_number == live.last_number {
+    if known.layout().fields == live.layout().fields && known.last_number == live.last_number {
         return Verdict::Same;
     }
     let mut former = former.cloned().unwrap_or_else(|| Former {

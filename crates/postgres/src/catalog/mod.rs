@@ -8,10 +8,10 @@ pub(crate) mod shape;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
+use tidegate_capture::{array_elements, source_name};
 use tidegate_change::Result;
 
 use crate::Slot;
-use crate::rows::values::array_elements;
 use crate::wire::{Connection, cell, literal};
 use preflight::Access;
 use shape::{Column, Identity, Shape};
@@ -199,7 +199,7 @@ pub async fn list(connection: &mut Connection) -> Result<Vec<(u32, String)>> {
     let rows = connection.query(sql).await?;
     let table = |row| {
         let (schema, name): (String, String) = (cell(row, 1)?, cell(row, 2)?);
-        Ok((cell(row, 0)?, shape::source_name(&schema, &name)))
+        Ok((cell(row, 0)?, source_name(&schema, &name)))
     };
     rows.iter().map(table).collect()
 }

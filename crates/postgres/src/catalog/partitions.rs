@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tidegate_capture::Lsn;
 use tidegate_change::Result;
 
 use crate::wire::{Connection, cell};
-use crate::{Lsn, Shape, mark};
+use crate::{Shape, mark};
 
 /// New partitions whose first changes the stream may not have reached yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

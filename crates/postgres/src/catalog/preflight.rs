@@ -1,6 +1,7 @@
 //! Checks settings and grants without changing anything, and gives the SQL that fixes each problem.
 
 use serde::Deserialize;
+use tidegate_capture::Problem;
 use tidegate_change::{Code, Error, Result, Warning};
 
 use super::Table;
@@ -19,8 +20,6 @@ const SETTINGS: &str = "SELECT quote_ident(current_user) AS role, quote_ident(cu
         OR (rolname = 'rds_replication' AND pg_has_role(oid, 'MEMBER'))) AS may_replicate, \
     ARRAY(SELECT slot_name FROM pg_replication_slots WHERE NOT active AND slot_name LIKE 'tidegate\\_%' \
         AND database = current_database()) AS idle_slots";
-/// Problems that an error spells out; the SQL covers all.
-const LISTED_MAX: usize = 12;
 
 /// What the role may do with a table. Names are quoted for SQL.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -37,48 +36,6 @@ pub(crate) struct Access {
     /// The table or one of its partitions, if it is unlogged.
     pub(super) unlogged: Option<String>,
     pub(super) has_foreign: bool,
-}
-
-/// Something that prevents mirroring.
-#[derive(Debug)]
-pub struct Problem {
-    message: String,
-    fix: String,
-}
-
-impl Problem {
-    fn when(holds: bool, message: impl Into<String>, fix: impl Into<String>) -> Option<Self> {
-        holds.then(|| Self {
-            message: message.into(),
-            fix: fix.into(),
-        })
-    }
-
-    /// Fails with all problems at once.
-    ///
-    /// # Errors
-    /// `SOURCE_NOT_READY` if there is any.
-    pub fn check(problems: &[Self]) -> Result<()> {
-        if problems.is_empty() {
-            return Ok(());
-        }
-        let (mut messages, mut fixes) = (Vec::new(), Vec::new());
-        for Self { message, fix } in problems {
-            for (list, text) in [(&mut messages, message), (&mut fixes, fix)] {
-                if !list.contains(text) && !text.is_empty() {
-                    list.push(text.clone());
-                }
-            }
-        }
-        let more = messages.len().saturating_sub(LISTED_MAX);
-        messages.truncate(LISTED_MAX);
-        messages.extend((more > 0).then(|| format!("and {more} more")));
-        let error = Error::new(Code::SourceNotReady, messages.join("; "));
-        Err(match fixes.is_empty() {
-            true => error,
-            false => error.with_hint(format!("run as an administrator: {}", fixes.join(" "))),
-        })
-    }
 }
 
 /// The server's settings and the role's attributes.

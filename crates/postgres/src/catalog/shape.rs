@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use serde::{Deserialize, Serialize};
+use tidegate_capture::{Layout, source_name};
 use tidegate_change::types;
 
 use crate::wire::identifier;
@@ -124,11 +125,6 @@ fn is_unrepresentable(value: &str, data_type: &DataType) -> String {
     }
 }
 
-/// A dot within a name would be taken for a separator.
-pub(crate) fn source_name(schema: &str, table: &str) -> String {
-    [schema, table].map(|part| part.replace('.', "_")).join(".")
-}
-
 impl Shape {
     /// `schema.table`, as `match` sees it.
     #[must_use]
@@ -137,7 +133,8 @@ impl Shape {
     }
 
     /// The table in SQL, without the tables that inherit from it.
-    pub(crate) fn relation(&self) -> String {
+    #[must_use]
+    pub fn relation(&self) -> String {
         let only = if self.is_partitioned { "" } else { "ONLY " };
         let (schema, name) = (identifier(&self.schema), identifier(&self.name));
         format!("{only}{schema}.{name}")
@@ -154,7 +151,7 @@ impl Shape {
     /// If any of them is a key, only those count, because the others may become NULL.
     #[must_use]
     pub fn unrepresentable_rows(&self, positions: &BTreeSet<usize>) -> Option<String> {
-        let (fields, mut chosen) = (self.fields(), self.key_positions());
+        let (fields, mut chosen) = (self.layout().fields, self.key_positions());
         chosen.retain(|at| positions.contains(at));
         if chosen.is_empty() {
             chosen.extend(positions);
@@ -172,18 +169,18 @@ impl Shape {
         matches!(self.identity, Identity::Key(_))
     }
 
-    /// The positions of the key among [`Self::fields`].
+    /// The positions of the key among the columns.
     pub(crate) fn key_positions(&self) -> Vec<usize> {
         let Identity::Key(numbers) = &self.identity else {
-            return vec![self.columns.len()];
+            return Vec::new();
         };
         let position = |number: &i16| self.columns.iter().position(|own| own.number == *number);
         numbers.iter().filter_map(position).collect()
     }
 
-    /// The columns of the target table.
+    /// The columns and the key of the target table.
     #[must_use]
-    pub fn fields(&self) -> Vec<Field> {
+    pub fn layout(&self) -> Layout {
         let keys = self.key_positions();
         let field = |(position, column): (usize, &Column)| {
             // An array cannot be a key.
@@ -193,32 +190,8 @@ impl Shape {
             };
             Field::new(&column.name, data_type, true)
         };
-        let row_id = (!self.has_key()).then(|| Field::new(self.row_id(), DataType::Utf8, true));
-        let columns = self.columns.iter().enumerate();
-        columns.map(field).chain(row_id).collect()
-    }
-
-    /// The key columns of the target table.
-    #[must_use]
-    pub fn keys(&self) -> Vec<String> {
-        let name = |at: usize| self.columns.get(at).map(|own| own.name.clone());
-        let names = self.key_positions().into_iter().map(name);
-        names
-            .map(|name| name.unwrap_or_else(|| self.row_id()))
-            .collect()
-    }
-
-    /// The name of the key column that a table without a key is given.
-    fn row_id(&self) -> String {
-        let mut name = "_row_id".to_owned();
-        while self
-            .columns
-            .iter()
-            .any(|own| own.name.eq_ignore_ascii_case(&name))
-        {
-            name.push('_');
-        }
-        name
+        let fields = self.columns.iter().enumerate().map(field).collect();
+        Layout::new(self.source(), fields, keys)
     }
 
     /// The partitions that an earlier shape lacks.

@@ -4,10 +4,11 @@
 //! that one delivers the same transactions again.
 
 use serde::{Deserialize, Serialize};
+use tidegate_capture::Lsn;
 use tidegate_change::Result;
 
 use super::slot::diverged;
-use crate::{Lsn, Spool, Stream};
+use crate::{Spool, Stream};
 
 /// The last stretch of the log that was read. It has one transaction, at its start, or none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

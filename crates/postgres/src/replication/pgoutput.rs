@@ -1,34 +1,12 @@
 //! The messages of the `pgoutput` plugin, protocol version 1, which has only committed transactions.
 
+use tidegate_capture::{Cell, Lsn};
 use tidegate_change::Result;
 
-use crate::Lsn;
 use crate::wire::{Fields, malformed};
 
 /// PostgreSQL counts microseconds from 2000-01-01.
 const EPOCH_MICROS: i64 = 946_684_800_000_000;
-
-/// One value of a row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cell<'a> {
-    Null,
-    /// A TOAST value that an update did not touch.
-    Unchanged,
-    Text(&'a str),
-}
-
-impl<'a> Cell<'a> {
-    pub(crate) fn of(text: Option<&'a str>) -> Self {
-        text.map_or(Self::Null, Self::Text)
-    }
-
-    pub(crate) fn text(self) -> Option<&'a str> {
-        match self {
-            Self::Text(text) => Some(text),
-            Self::Null | Self::Unchanged => None,
-        }
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SentColumn {

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tidegate_capture::{Lsn, sleep};
 use tidegate_change::{Code, Error, Result};
 
-use crate::wire::{Connection, cell, identifier, literal, sleep};
-use crate::{Identity, Lsn, Table};
+use crate::wire::{Connection, cell, identifier, literal};
+use crate::{Identity, Table};
 
 /// A replication slot with two publications: one of all changes, and one for tables without a replica identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

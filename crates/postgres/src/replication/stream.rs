@@ -1,29 +1,25 @@
 //! Receives the stream in the background and spools it to disk, so that a transaction may exceed memory.
 
-use std::fs::File;
-use std::io::{BufReader, BufWriter, Read, Seek, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::BufMut;
+use tidegate_capture::{Address, Lsn, SILENCE_MAX, SpoolFile, sleep};
 use tidegate_change::{Code, Error, Result};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::pgoutput::{self, Message, Transaction};
-use crate::wire::{self, Connection, Fields, SILENCE_MAX, literal, malformed, server_error};
-use crate::{Address, Lsn, Slot};
+use crate::Slot;
+use crate::wire::{Connection, Fields, literal, malformed, server_error};
 
-const SPOOL_BYTES_MAX: u64 = 256 << 20;
 /// Status updates keep `wal_sender_timeout` from ending the stream while nothing is read.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whole transactions, as `pgoutput` messages in a temporary file.
 #[derive(Debug, Default)]
 pub struct Spool {
-    file: Option<BufWriter<File>>,
-    bytes: u64,
-    messages: u64,
+    pub(crate) file: SpoolFile,
     /// It has every transaction that committed from `start` up to, but not at, `end`.
     pub start: Lsn,
     /// Where the next spool starts.
@@ -33,10 +29,6 @@ pub struct Spool {
     pub has_relations: bool,
     /// Whether it reached its size limit.
     pub is_full: bool,
-}
-
-fn spool_error(error: std::io::Error) -> Error {
-    Error::io("the spool of the replication stream", error)
 }
 
 impl Spool {
@@ -58,42 +50,6 @@ impl Spool {
     pub fn times_ms(&self) -> Option<(i64, i64)> {
         let (first, last) = (self.transactions.first()?, self.transactions.last()?);
         Some((first.time_micros / 1000, last.time_micros / 1000))
-    }
-
-    pub(crate) fn push(&mut self, message: &[u8], directory: &Path) -> Result<()> {
-        let file = match &mut self.file {
-            Some(file) => file,
-            None => {
-                let file = tempfile::tempfile_in(directory).map_err(spool_error)?;
-                self.file.insert(BufWriter::with_capacity(256 << 10, file))
-            }
-        };
-        self.bytes += message.len() as u64;
-        self.messages += 1;
-        file.write_all(&(message.len() as u32).to_be_bytes())
-            .and_then(|()| file.write_all(message))
-            .map_err(spool_error)
-    }
-
-    /// Reads the messages back, once.
-    pub(crate) fn replay(
-        &mut self,
-        mut visit: impl FnMut(Message<'_>) -> Result<()>,
-    ) -> Result<()> {
-        let Some(file) = self.file.take() else {
-            return Ok(());
-        };
-        let mut file = file.into_inner().map_err(|e| spool_error(e.into_error()))?;
-        file.rewind().map_err(spool_error)?;
-        let mut file = BufReader::with_capacity(256 << 10, file);
-        let (mut length, mut message) = ([0; 4], Vec::new());
-        for _ in 0..self.messages {
-            file.read_exact(&mut length).map_err(spool_error)?;
-            message.resize(u32::from_be_bytes(length) as usize, 0);
-            file.read_exact(&mut message).map_err(spool_error)?;
-            visit(pgoutput::parse(&message)?)?;
-        }
-        Ok(())
     }
 }
 
@@ -147,7 +103,7 @@ impl Stream {
             if connection.query(&busy).await?.is_empty() {
                 break;
             }
-            wire::sleep(Duration::from_millis(100)).await;
+            sleep(Duration::from_millis(100)).await;
         }
         let publications = literal(&slot.publications().join(","));
         let sql = format!(
@@ -248,7 +204,7 @@ impl Receiver {
         mut inbox: mpsc::UnboundedReceiver<Request>,
         progress: watch::Sender<(Lsn, bool)>,
     ) -> Result<()> {
-        let mut tick = Box::pin(wire::sleep(Duration::ZERO));
+        let mut tick = Box::pin(sleep(Duration::ZERO));
         let mut silence = Duration::ZERO;
         loop {
             self.drain(&progress).await?;
@@ -259,7 +215,7 @@ impl Receiver {
                     Some(Request::Close) | None => break,
                 },
                 () = &mut tick => {
-                    tick = Box::pin(wire::sleep(STATUS_INTERVAL));
+                    tick = Box::pin(sleep(STATUS_INTERVAL));
                     silence += STATUS_INTERVAL * u32::from(!self.spool.is_full);
                     if silence > SILENCE_MAX {
                         return Err(Error::new(Code::TimedOut, "the replication stream has stalled"));
@@ -324,18 +280,18 @@ impl Receiver {
             (tag, true) => {
                 spool.has_relations |= tag == Some(&b'R');
                 self.changes_left = self.changes_left.saturating_sub(1);
-                return spool.push(fields.0, &self.directory).map(|()| false);
+                return spool.file.push(fields.0, &self.directory).map(|()| false);
             }
         }
         self.is_in_transaction = !self.is_in_transaction;
         match pgoutput::parse(fields.0)? {
             Message::Begin(transaction) => {
                 spool.transactions.push(transaction);
-                spool.push(fields.0, &self.directory)?;
+                spool.file.push(fields.0, &self.directory)?;
             }
             Message::Commit(end) => {
                 spool.end = spool.end.max(end);
-                spool.is_full = self.changes_left == 0 || spool.bytes >= SPOOL_BYTES_MAX;
+                spool.is_full = self.changes_left == 0 || spool.file.is_full();
             }
             _ => return Err(malformed("transaction")),
         }

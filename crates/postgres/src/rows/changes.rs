@@ -3,16 +3,14 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use tidegate_change::source::SourceOperation;
+use tidegate_capture::{Cell, Changes, Lsn, Stamp};
 use tidegate_change::{Code, Error, Result};
 
-use super::events::{EventFile, Staged, Stamp};
 use super::lookup::{self, Move};
-use super::multiset::{self, Multiset};
 use crate::catalog::ddl::{Origin, bind};
-use crate::replication::pgoutput::{Cell, Message, Relation, Transaction};
+use crate::replication::pgoutput::{self, Message, Relation, Transaction};
 use crate::wire::{Connection, malformed};
-use crate::{Former, Identity, Lsn, NewPartitions, Shape, Snapshot, Spool, Table, await_visible};
+use crate::{Former, NewPartitions, Shape, Snapshot, Spool, Table, await_visible};
 
 /// Most bytes of key changes that wait for a lookup in one batch.
 const MOVED_BYTES_MAX: usize = 32 << 20;
@@ -40,19 +38,21 @@ pub struct Route {
     pub complete: Option<Lsn>,
 }
 
+/// Key changes that lack values, which only the database has.
+#[derive(Debug, Default)]
+pub struct Moves {
+    pub(super) list: Vec<Move>,
+    bytes: usize,
+}
+
 /// One table's share of a spool.
-#[derive(Debug)]
-pub struct Changes {
+struct Translation {
     route: Route,
     keys: Vec<usize>,
     /// The number of columns in the stream's rows, and the origin of each of ours.
     binding: Option<(usize, Vec<Origin>)>,
-    pub(super) file: EventFile,
-    pub(super) moves: Vec<Move>,
-    moved_bytes: usize,
-    multiset: Multiset,
-    /// Why the table must be copied again instead.
-    pub doubt: Option<String>,
+    changes: Changes,
+    moves: Moves,
 }
 
 /// Returns the changes of each route, in order.
@@ -64,16 +64,17 @@ pub fn translate(
     relations: &mut Relations,
     routes: Vec<Route>,
     directory: &Path,
-) -> Result<Vec<Changes>> {
+) -> Result<Vec<(Changes, Moves)>> {
     let mut targets: HashMap<u32, Vec<usize>> = HashMap::new();
     let mut all = Vec::new();
     for route in routes {
         targets.entry(route.shape.oid).or_default().push(all.len());
-        all.push(Changes::new(route, directory));
+        all.push(Translation::new(route, directory));
     }
     let (mut transaction, mut ordinal) = (Transaction::default(), 0);
     let mut described = None;
-    spool.replay(|message| {
+    std::mem::take(&mut spool.file).replay(|message| {
+        let message = pgoutput::parse(message)?;
         // Before its first change, a partition is described directly after its root.
         let partition = match &message {
             Message::Relation(oid, _) => described.replace(*oid),
@@ -103,21 +104,19 @@ pub fn translate(
             lsn: transaction.commit,
             ordinal,
             time_micros: transaction.time_micros,
-            xid: Some(transaction.xid),
+            xid: Some(transaction.xid.into()),
         };
         for index in oids.iter().filter_map(|oid| targets.get(oid)).flatten() {
-            if let Some(changes) = all.get_mut(*index) {
-                changes.accept(&message, stamp, partition, relations)?;
+            if let Some(translation) = all.get_mut(*index) {
+                translation.accept(&message, stamp, partition, relations)?;
             }
         }
         Ok(())
     })?;
-    for changes in &mut all {
-        if changes.multiset.has_overflowed && changes.multiset.open > 0 {
-            changes.doubt = Some("it has no key, and a batch changed too many rows".to_owned());
-        }
-    }
-    Ok(all)
+    Ok(all
+        .into_iter()
+        .map(|own| (own.changes, own.moves))
+        .collect())
 }
 
 fn project<'a>(origins: &'a [Origin], row: &[Cell<'a>]) -> Vec<Cell<'a>> {
@@ -128,17 +127,14 @@ fn project<'a>(origins: &'a [Origin], row: &[Cell<'a>]) -> Vec<Cell<'a>> {
     origins.iter().map(cell).collect()
 }
 
-impl Changes {
+impl Translation {
     fn new(route: Route, directory: &Path) -> Self {
         Self {
             keys: route.shape.key_positions(),
             binding: None,
-            file: EventFile::new(&route.shape, route.epoch, directory),
+            changes: Changes::new(route.shape.layout(), route.epoch, directory),
             route,
-            moves: Vec::new(),
-            moved_bytes: 0,
-            multiset: Multiset::default(),
-            doubt: None,
+            moves: Moves::default(),
         }
     }
 
@@ -149,28 +145,23 @@ impl Changes {
         partition: Option<u32>,
         relations: &Relations,
     ) -> Result<()> {
-        let route = &self.route;
-        let snapshot = route.snapshot.as_ref().zip(stamp.xid);
+        let (route, xid) = (&self.route, stamp.xid.map(|xid| xid as u32));
+        let snapshot = route.snapshot.as_ref().zip(xid);
         let is_copied = snapshot.is_some_and(|(snapshot, xid)| snapshot.sees(xid));
-        let is_doubted = (route.new_partitions.as_ref().zip(partition).zip(stamp.xid))
+        let is_doubted = (route.new_partitions.as_ref().zip(partition).zip(xid))
             .is_some_and(|((new, partition), xid)| new.doubts(partition, xid));
         match message {
             Message::Relation(..) => self.binding = None,
-            _ if stamp.lsn < route.from || is_copied || self.doubt.is_some() => {}
-            Message::Truncate(_) => {
-                self.multiset = Multiset::default();
-                self.multiset.is_truncated = true;
-                self.file
-                    .push(SourceOperation::Truncate, stamp, &[], None)?;
-            }
+            _ if stamp.lsn < route.from || is_copied || self.changes.doubt.is_some() => {}
+            Message::Truncate(_) => self.changes.truncate(stamp)?,
             Message::Change { oid, .. }
                 if partition
                     .is_some_and(|own| own != *oid && !route.shape.files.contains_key(&own)) =>
             {
-                self.doubt = Some("a partition was created and removed again".to_owned());
+                self.changes.doubt = Some("a partition was created and removed again".to_owned());
             }
             Message::Change { .. } if is_doubted => {
-                self.doubt = Some("a new partition may have been emptied again".to_owned());
+                self.changes.doubt = Some("a new partition may have been emptied again".to_owned());
             }
             Message::Change {
                 oid,
@@ -179,7 +170,7 @@ impl Changes {
                 is_update,
             } => {
                 let Some((count, origins)) = self.take_binding(*oid, relations)? else {
-                    self.doubt =
+                    self.changes.doubt =
                         Some("its columns changed in a way that the log does not explain".into());
                     return Ok(());
                 };
@@ -222,10 +213,6 @@ impl Changes {
                 *cell = *before;
             }
         }
-        let operation = match is_update {
-            true => SourceOperation::Update,
-            false => SourceOperation::Upsert,
-        };
         let is_keyed = self.route.shape.has_key();
         let is_identified = |row: &[Cell<'_>]| match is_keyed {
             true => (self.keys.iter()).all(|at| matches!(row.get(*at), Some(Cell::Text(_)))),
@@ -234,115 +221,50 @@ impl Changes {
         if !old.into_iter().chain(new.as_deref()).all(is_identified)
             || (!is_keyed && is_update && old.is_none())
         {
-            self.doubt = Some("a change in the log does not identify its row".to_owned());
+            self.changes.doubt = Some("a change in the log does not identify its row".to_owned());
             return Ok(());
         }
-        match is_keyed {
-            true => self.change_keyed(operation, stamp, old, new.as_deref()),
-            false => self.change_keyless(operation, stamp, old, new),
-        }
-    }
-
-    fn change_keyed(
-        &mut self,
-        operation: SourceOperation,
-        stamp: Stamp,
-        old: Option<&[Cell<'_>]>,
-        new: Option<&[Cell<'_>]>,
-    ) -> Result<()> {
-        let has_left = |old: &&[Cell<'_>]| {
-            new.is_none_or(|new| self.keys.iter().any(|at| old.get(*at) != new.get(*at)))
+        let inherits = self.route.complete.is_some_and(|at| stamp.lsn >= at);
+        let moved = old.zip(new.as_deref()).filter(|(old, new)| {
+            !inherits && new.contains(&Cell::Unchanged) && self.changes.changes_key(old, new)
+        });
+        let Some((old, new)) = moved else {
+            return self.changes.change(stamp, old, new.as_deref(), is_update);
         };
-        let old = old.filter(has_left);
-        if let Some(old) = old {
-            self.file.delete(stamp, old)?;
-        }
-        let Some(new) = new else { return Ok(()) };
-        let old = old.filter(|_| new.contains(&Cell::Unchanged));
-        if old.is_none() || self.route.complete.is_some_and(|at| stamp.lsn >= at) {
-            return self.file.push(operation, stamp, new, old);
-        }
         let sizes = new.iter().map(|cell| cell.text().map_or(0, str::len) + 32);
-        self.moved_bytes += sizes.sum::<usize>();
-        self.moves.push(Move::new(stamp, new));
-        if self.moved_bytes > MOVED_BYTES_MAX {
-            self.doubt = Some("too many keys changed while it was copied".to_owned());
+        self.moves.bytes += sizes.sum::<usize>();
+        self.moves.list.push(Move::new(stamp, new));
+        if self.moves.bytes > MOVED_BYTES_MAX {
+            self.changes.doubt = Some("too many keys changed while it was copied".to_owned());
         }
-        Ok(())
+        self.changes.file.delete(stamp, old)
     }
+}
 
-    fn change_keyless(
-        &mut self,
-        operation: SourceOperation,
-        stamp: Stamp,
-        old: Option<&[Cell<'_>]>,
-        new: Option<Vec<Cell<'_>>>,
-    ) -> Result<()> {
-        if let Some(old) = old {
-            self.multiset.delete(multiset::hash(old), stamp);
-        }
-        let Some(new) = new else { return Ok(()) };
-        let hash = multiset::hash(&new);
-        if self.route.shape.identity == Identity::Full {
-            self.multiset.insert(hash, stamp);
-        }
-        let id = multiset::row_id(hash, stamp.lsn, stamp.ordinal);
-        let mut row: Vec<Cell<'_>> = new;
-        row.push(Cell::Text(&id));
-        self.file.push(operation, stamp, &row, None)
-    }
-
-    /// Whether key changes wait for [`Self::look_up`].
+impl Moves {
+    /// Whether there are none.
     #[must_use]
-    pub fn needs_lookup(&self) -> bool {
-        !self.moves.is_empty()
+    pub fn is_empty(&self) -> bool {
+        self.list.is_empty()
     }
 
-    /// Reads the values that key changes lack from the database. Returns false if a row was gone, so that its
+    /// Reads their values from the database, and adds their events. Returns false if a row was gone, so that its
     /// values are missing until a later event removes it.
     ///
     /// # Errors
     /// `UNAVAILABLE` if their transactions are not visible yet, or an error of the connection.
-    pub async fn look_up(&mut self, connection: &mut Connection, table: &Table) -> Result<bool> {
-        let moves = std::mem::take(&mut self.moves);
-        let mut xids = moves.iter().filter_map(|own| own.stamp.xid).collect();
-        if !await_visible(connection, &mut xids).await? {
+    pub async fn look_up(
+        self,
+        connection: &mut Connection,
+        table: &Table,
+        changes: &mut Changes,
+    ) -> Result<bool> {
+        let xids = self.list.iter().filter_map(|own| own.stamp.xid);
+        if !await_visible(connection, &mut xids.map(|xid| xid as u32).collect()).await? {
             let message = "a committed transaction is not visible to queries yet";
             return Err(Error::new(Code::Unavailable, message)
                 .with_hint("check the database's synchronous standbys"));
         }
-        lookup::complete(connection, table, &moves, &mut self.file).await
-    }
-
-    /// Whether deletes without a key wait for [`Self::offer`].
-    #[must_use]
-    pub fn needs_rows(&self) -> bool {
-        self.multiset.open > 0 && !self.multiset.is_truncated
-    }
-
-    /// Deletes the row with this id, if a delete has its values. Offer each row of the target table.
-    ///
-    /// # Errors
-    /// `IO`.
-    pub fn offer(&mut self, id: &str) -> Result<()> {
-        let Some(stamp) = self.multiset.claim(id) else {
-            return Ok(());
-        };
-        let mut row = vec![Cell::Null; self.route.shape.columns.len()];
-        row.push(Cell::Text(id));
-        self.file.delete(stamp, &row)
-    }
-
-    /// The events, and the number of deletes that found no row.
-    ///
-    /// # Errors
-    /// `IO`.
-    pub fn finish(mut self) -> Result<(Option<Staged>, usize)> {
-        if self.multiset.open > 0 {
-            for id in self.multiset.take_inserts() {
-                self.offer(&id)?;
-            }
-        }
-        Ok((self.file.finish()?, self.multiset.open))
+        lookup::complete(connection, table, &self.list, &mut changes.file).await
     }
 }

@@ -5,12 +5,11 @@
 
 use std::collections::HashMap;
 
+use tidegate_capture::{Cell, EventFile, Stamp};
 use tidegate_change::Result;
 use tidegate_change::source::SourceOperation;
 
-use super::events::{EventFile, Stamp};
 use crate::Table;
-use crate::replication::pgoutput::Cell;
 use crate::wire::{Connection, literal};
 
 const KEYS_PER_QUERY: usize = 100;

@@ -1,10 +1,7 @@
-//! Turns the text of rows into files of typed events, the same for the copy and the stream.
+//! Reads the text of rows, the same for the copy and the stream.
 
 pub(crate) mod changes;
 pub(crate) mod copy;
-pub(crate) mod events;
 mod lookup;
-mod multiset;
 #[cfg(test)]
 mod tests;
-pub(crate) mod values;

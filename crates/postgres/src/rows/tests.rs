@@ -6,18 +6,21 @@ use std::fs::File;
 use arrow::datatypes::DataType;
 use arrow::ipc::reader::StreamReader;
 use serde_json::Value;
+use tidegate_capture::{Cell, Changes, Lsn, Values};
 use tidegate_change::{Result, capture, json, types};
 
 use super::copy::Line;
-use super::values::Values;
-use crate::replication::pgoutput::Cell;
 use crate::samples::{Dice, begin, change, relation, table};
-use crate::{Changes, Identity, Lsn, Relations, Route, Spool, translate};
+use crate::{Identity, Moves, Relations, Route, Spool, translate};
 
-fn changes(identity: Identity, messages: &[Vec<u8>], complete: Option<Lsn>) -> Result<Changes> {
+fn changes(
+    identity: Identity,
+    messages: &[Vec<u8>],
+    complete: Option<Lsn>,
+) -> Result<(Changes, Moves)> {
     let (directory, mut spool) = (std::env::temp_dir(), Spool::default());
     for message in messages {
-        spool.push(message, &directory)?;
+        spool.file.push(message, &directory)?;
     }
     let route = Route {
         shape: table(identity).shape,
@@ -99,7 +102,11 @@ fn malformed_text_is_an_error_that_keeps_the_columns_aligned() {
         for seed in 0..3_000 {
             let mut bytes = text.as_bytes().to_vec();
             corrupt(&mut bytes, &mut Dice(seed));
-            failures += usize::from(values.push(Some(&String::from_utf8_lossy(&bytes))).is_err());
+            failures += usize::from(
+                values
+                    .push(Cell::Text(&String::from_utf8_lossy(&bytes)))
+                    .is_err(),
+            );
             bytes.push(b'\n');
             assert!(line.parse(&bytes, 1).is_err() || line.cells().len() == 1);
         }
@@ -193,8 +200,8 @@ fn converges(seed: u64, extends_lookups: bool) -> bool {
                     database.log[read].clone(),
                 ];
                 let from = (cursor >= KEYS).then_some(complete);
-                let mut own = changes(Identity::Key(vec![1]), &messages, from).unwrap();
-                for moved in std::mem::take(&mut own.moves) {
+                let (mut own, moves) = changes(Identity::Key(vec![1]), &messages, from).unwrap();
+                for moved in moves.list {
                     let value = database.rows.get(&moved.key(&[0])[0].parse().unwrap());
                     let found = value.map(|value| [None, Some(value.to_string())]);
                     moved
@@ -239,7 +246,7 @@ fn a_table_without_a_key_keeps_its_duplicates() {
                 let [old, new] = [old, new].map(|row| Some([Cell::Text(row?), Cell::Null]));
                 messages.push(change(old, new));
             }
-            let mut own = changes(Identity::Full, &messages, None).unwrap();
+            let (mut own, _) = changes(Identity::Full, &messages, None).unwrap();
             target.keys().for_each(|id| own.offer(id).unwrap());
             let mut events = events(own);
             let ordinal = capture::SEQUENCE[2].1;

@@ -1,9 +1,7 @@
 //! A connection that runs simple queries, `COPY` and replication commands.
 
-mod address;
 mod fields;
 mod startup;
-mod tls;
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,26 +9,19 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
+use tidegate_capture::{Address, Dialect, SILENCE_MAX, Socket};
 use tidegate_change::{Code, Error, Result};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-pub use address::Address;
 pub(crate) use fields::{Fields, utf8};
-pub(crate) use postgres_protocol::escape::{
-    escape_identifier as identifier, escape_literal as literal,
-};
+pub use postgres_protocol::escape::{escape_identifier as identifier, escape_literal as literal};
 
 /// PostgreSQL allocates at most this much for one message.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 const READ_BYTES: usize = 256 << 10;
-/// A server that sends nothing for this long is taken for unreachable.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(10 * 60);
-
-trait Socket: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Socket for T {}
 
 /// The cells of a result row, as text.
-pub(crate) type Row = Vec<Option<String>>;
+pub type Row = Vec<Option<String>>;
 
 /// An authenticated connection.
 pub struct Connection {
@@ -45,14 +36,11 @@ impl fmt::Debug for Connection {
 }
 
 pub(crate) fn malformed(what: &str) -> Error {
-    Error::new(
-        Code::InvalidRecord,
-        format!("PostgreSQL sent an invalid {what}"),
-    )
+    Dialect::Postgres.malformed(what)
 }
 
 fn broken(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
-    Error::new(Code::Unavailable, "the connection to PostgreSQL failed").with_source(error)
+    Dialect::Postgres.broken(error)
 }
 
 /// The error in an `ErrorResponse`. Its detail is left out, because it may quote a row.
@@ -79,19 +67,6 @@ pub(crate) fn server_error(body: &[u8]) -> Error {
         ),
         _ => error,
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "network timeouts use real time")]
-pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::time::timeout(limit, work).await.map_err(|_| {
-        let message = format!("PostgreSQL did not respond within {} s", limit.as_secs());
-        Error::new(Code::TimedOut, message)
-    })?
-}
-
-#[expect(clippy::disallowed_methods, reason = "polling a server uses real time")]
-pub(crate) async fn sleep(duration: Duration) {
-    tokio::time::sleep(duration).await;
 }
 
 /// Parses a cell that is not NULL.
@@ -160,7 +135,7 @@ impl Connection {
         loop {
             match self.buffered()? {
                 Some(message) => return Ok(message),
-                None => within(SILENCE_MAX, self.fill()).await?,
+                None => Dialect::Postgres.within(SILENCE_MAX, self.fill()).await?,
             }
         }
     }
@@ -171,7 +146,10 @@ impl Connection {
     }
 
     /// Runs statements, as one transaction unless they begin their own, and returns the rows of all.
-    pub(crate) async fn query(&mut self, sql: &str) -> Result<Vec<Row>> {
+    ///
+    /// # Errors
+    /// The server's error, or `UNAVAILABLE`.
+    pub async fn query(&mut self, sql: &str) -> Result<Vec<Row>> {
         self.start(sql).await?;
         let (mut rows, mut error) = (Vec::new(), None);
         loop {
@@ -223,6 +201,8 @@ impl Connection {
             Ok(())
         };
         // If this fails, dropping the socket ends the session.
-        let _ = within(Duration::from_secs(10), closing).await;
+        let _ = Dialect::Postgres
+            .within(Duration::from_secs(10), closing)
+            .await;
     }
 }

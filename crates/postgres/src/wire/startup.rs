@@ -6,12 +6,13 @@ use postgres_protocol::authentication::sasl::{
     ChannelBinding, SCRAM_SHA_256, SCRAM_SHA_256_PLUS, ScramSha256,
 };
 use postgres_protocol::message::frontend;
+use ring::digest;
+use tidegate_capture::{Address, Dialect, Socket, SslMode, start_tls};
 use tidegate_change::{Code, Error, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
-use super::address::SslMode;
-use super::{Address, Connection, Fields, Socket, broken, malformed, server_error, tls, within};
+use super::{Connection, Fields, broken, malformed, server_error};
 
 /// Values arrive as text, so the copy and the stream need the same settings, whatever the role's defaults are.
 const SETTINGS: [(&str, &str); 15] = [
@@ -49,7 +50,7 @@ pub(super) async fn connect(address: &Address, setting: (&str, &str)) -> Result<
         };
         let own = [
             ("user", address.user.as_str()),
-            ("database", &address.database),
+            ("database", address.database()),
             ("application_name", &address.application),
             setting,
         ];
@@ -67,7 +68,9 @@ pub(super) async fn connect(address: &Address, setting: (&str, &str)) -> Result<
             }
         }
     };
-    let connected = within(address.timeout, Box::pin(connecting)).await;
+    let connected = Dialect::Postgres
+        .within(address.timeout, Box::pin(connecting))
+        .await;
     connected.map_err(|e| e.context(format!("database {address}")))
 }
 
@@ -89,7 +92,7 @@ async fn open_socket(address: &Address) -> Result<(Box<dyn Socket>, Option<Vec<u
     socket.write_all(&request).await.map_err(broken)?;
     match socket.read_u8().await.map_err(broken)? {
         b'S' => {
-            let socket = Box::pin(tls::connect(address, socket)).await?;
+            let socket = Box::pin(start_tls(address, socket)).await?;
             let chain = socket.get_ref().1.peer_certificates();
             let certificate = chain.and_then(<[_]>::first).map(|own| own.to_vec());
             Ok((Box::new(socket), certificate))
@@ -133,7 +136,7 @@ async fn authenticate(
         return Err(denied("channel_binding=require needs TLS and SCRAM"));
     }
     let password = || {
-        let password = address.password.as_deref().map(str::as_bytes);
+        let password = address.password().map(str::as_bytes);
         password.ok_or_else(|| {
             Error::new(Code::InvalidSpec, "the server asks for a password")
                 .with_hint("set PGPASSWORD, or source.postgres.password in the pipeline file")
@@ -166,7 +169,7 @@ async fn scram(
     let (mechanism, binding) = match certificate {
         Some(certificate) => (
             SCRAM_SHA_256_PLUS,
-            ChannelBinding::tls_server_end_point(tls::end_point(&certificate)),
+            ChannelBinding::tls_server_end_point(end_point(&certificate)),
         ),
         None => (SCRAM_SHA_256, ChannelBinding::unsupported()),
     };
@@ -180,4 +183,22 @@ async fn scram(
     connection.send(b'p', scram.message()).await?;
     let proof = expect_request(connection, SASL_FINAL).await?;
     scram.finish(&proof).map_err(failed)
+}
+
+/// The certificate's hash for channel binding, by the hash function of its signature (RFC 5929).
+fn end_point(certificate: &[u8]) -> Vec<u8> {
+    const RSA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01";
+    const ECDSA: &[u8] = b"\x06\x08\x2a\x86\x48\xce\x3d\x04\x03";
+    let has = |family: &[u8], last: u8| {
+        let mut windows = certificate.windows(family.len() + 1);
+        windows.any(|window| window.split_last() == Some((&last, family)))
+    };
+    let algorithm = if has(RSA, 12) || has(ECDSA, 3) {
+        &digest::SHA384
+    } else if has(RSA, 13) || has(ECDSA, 4) {
+        &digest::SHA512
+    } else {
+        &digest::SHA256
+    };
+    digest::digest(algorithm, certificate).as_ref().to_vec()
 }

@@ -1,0 +1,57 @@
+//! Addresses, sockets and timeouts.
+
+pub(crate) mod address;
+pub(crate) mod tls;
+
+use std::time::Duration;
+
+use tidegate_change::{Code, Error, Result};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::Dialect;
+
+/// A server that sends nothing for this long is taken for unreachable.
+pub const SILENCE_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// A TCP, TLS or Unix socket.
+pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Socket for T {}
+
+impl Dialect {
+    /// The error for data that violates the protocol.
+    #[must_use]
+    pub fn malformed(self, what: &str) -> Error {
+        Error::new(
+            Code::InvalidRecord,
+            format!("{self} sent an invalid {what}"),
+        )
+    }
+
+    /// The error for a failed socket.
+    pub fn broken(self, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+        let message = format!("the connection to {self} failed");
+        Error::new(Code::Unavailable, message).with_source(error)
+    }
+
+    /// Limits the wait for the server.
+    ///
+    /// # Errors
+    /// `TIMED_OUT`, or the error of the work.
+    #[expect(clippy::disallowed_methods, reason = "network timeouts use real time")]
+    pub async fn within<T>(
+        self,
+        limit: Duration,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        tokio::time::timeout(limit, work).await.map_err(|_| {
+            let message = format!("{self} did not respond within {} s", limit.as_secs());
+            Error::new(Code::TimedOut, message)
+        })?
+    }
+}
+
+/// Waits between two polls of a server.
+#[expect(clippy::disallowed_methods, reason = "polling a server uses real time")]
+pub async fn sleep(duration: Duration) {
+    tokio::time::sleep(duration).await;
+}

@@ -1,0 +1,23 @@
+//! What the readers of PostgreSQL and MySQL share.
+//!
+//! - `connect` parses database URLs and opens TLS sessions.
+//! - `rows` turns copied rows and logged changes into files of typed events.
+//! - `spool` keeps a stretch of the log on disk, and `problem` reports missing settings and grants.
+
+mod connect;
+mod lsn;
+mod problem;
+mod rows;
+mod spool;
+
+pub use connect::address::{Address, Dialect, SslMode};
+pub use connect::tls::start_tls;
+pub use connect::{SILENCE_MAX, Socket, sleep};
+pub use lsn::Lsn;
+pub use problem::Problem;
+pub use rows::changes::Changes;
+pub use rows::chunks::{Chunk, Chunks, CopyPlan};
+pub use rows::events::{EventFile, Staged, Stamp};
+pub use rows::layout::{Layout, source_name};
+pub use rows::values::{Cell, Values, array_elements, json_value};
+pub use spool::SpoolFile;

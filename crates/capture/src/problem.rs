@@ -1,0 +1,49 @@
+//! Missing settings and grants, each with the SQL that fixes it.
+
+use tidegate_change::{Code, Error, Result};
+
+/// Problems that an error spells out; the SQL covers all.
+const LISTED_MAX: usize = 12;
+
+/// Something that prevents mirroring.
+#[derive(Debug)]
+pub struct Problem {
+    message: String,
+    fix: String,
+}
+
+impl Problem {
+    /// The problem, if its condition `holds`. Its `fix` may be empty.
+    pub fn when(holds: bool, message: impl Into<String>, fix: impl Into<String>) -> Option<Self> {
+        holds.then(|| Self {
+            message: message.into(),
+            fix: fix.into(),
+        })
+    }
+
+    /// Fails with all problems at once.
+    ///
+    /// # Errors
+    /// `SOURCE_NOT_READY` if there is any.
+    pub fn check(problems: &[Self]) -> Result<()> {
+        if problems.is_empty() {
+            return Ok(());
+        }
+        let (mut messages, mut fixes) = (Vec::new(), Vec::new());
+        for Self { message, fix } in problems {
+            for (list, text) in [(&mut messages, message), (&mut fixes, fix)] {
+                if !list.contains(text) && !text.is_empty() {
+                    list.push(text.clone());
+                }
+            }
+        }
+        let more = messages.len().saturating_sub(LISTED_MAX);
+        messages.truncate(LISTED_MAX);
+        messages.extend((more > 0).then(|| format!("and {more} more")));
+        let error = Error::new(Code::SourceNotReady, messages.join("; "));
+        Err(match fixes.is_empty() {
+            true => error,
+            false => error.with_hint(format!("run as an administrator: {}", fixes.join(" "))),
+        })
+    }
+}

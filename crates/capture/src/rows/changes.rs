@@ -1,0 +1,136 @@
+//! Turns the logged changes of one table into events.
+
+use std::path::Path;
+
+use tidegate_change::Result;
+use tidegate_change::source::SourceOperation;
+
+use super::multiset::{self, Multiset};
+use crate::{Cell, EventFile, Layout, Staged, Stamp};
+
+/// One table's share of a batch.
+#[derive(Debug)]
+pub struct Changes {
+    layout: Layout,
+    /// The events so far.
+    pub file: EventFile,
+    multiset: Multiset,
+    /// Why the table must be copied again instead.
+    pub doubt: Option<String>,
+}
+
+impl Changes {
+    /// `epoch` is the first member of the events' sequence.
+    #[must_use]
+    pub fn new(layout: Layout, epoch: i64, directory: &Path) -> Self {
+        Self {
+            file: EventFile::new(&layout, epoch, directory),
+            layout,
+            multiset: Multiset::default(),
+            doubt: None,
+        }
+    }
+
+    /// Removes all earlier rows.
+    ///
+    /// # Errors
+    /// `IO`.
+    pub fn truncate(&mut self, stamp: Stamp) -> Result<()> {
+        self.multiset = Multiset::default();
+        self.multiset.is_truncated = true;
+        self.file.push(SourceOperation::Truncate, stamp, &[], None)
+    }
+
+    /// Whether two rows have different keys.
+    #[must_use]
+    pub fn changes_key(&self, old: &[Cell<'_>], new: &[Cell<'_>]) -> bool {
+        let mut keys = self.layout.key_positions.iter();
+        keys.any(|at| old.get(*at) != new.get(*at))
+    }
+
+    /// Adds an insert, update or delete. A key change is a delete and an upsert.
+    ///
+    /// # Errors
+    /// As for [`EventFile::push`].
+    pub fn change(
+        &mut self,
+        stamp: Stamp,
+        old: Option<&[Cell<'_>]>,
+        new: Option<&[Cell<'_>]>,
+        is_update: bool,
+    ) -> Result<()> {
+        let operation = match is_update {
+            true => SourceOperation::Update,
+            false => SourceOperation::Upsert,
+        };
+        if !self.layout.has_key {
+            return self.change_keyless(operation, stamp, old, new);
+        }
+        let old = old.filter(|old| new.is_none_or(|new| self.changes_key(old, new)));
+        if let Some(old) = old {
+            self.file.delete(stamp, old)?;
+        }
+        let Some(new) = new else { return Ok(()) };
+        let old = old.filter(|_| new.contains(&Cell::Unchanged));
+        self.file.push(operation, stamp, new, old)
+    }
+
+    fn change_keyless(
+        &mut self,
+        operation: SourceOperation,
+        stamp: Stamp,
+        old: Option<&[Cell<'_>]>,
+        new: Option<&[Cell<'_>]>,
+    ) -> Result<()> {
+        if let Some(old) = old {
+            self.multiset.delete(multiset::hash(old), stamp);
+        }
+        if let Some(new) = new {
+            let hash = multiset::hash(new);
+            self.multiset.insert(hash, stamp);
+            let id = multiset::row_id(hash, stamp.lsn, stamp.ordinal);
+            let row = [new, &[Cell::Text(&id)]].concat();
+            self.file.push(operation, stamp, &row, None)?;
+        }
+        Ok(())
+    }
+
+    /// Takes the reason why the table must be copied again, if there is one.
+    pub fn take_doubt(&mut self) -> Option<String> {
+        let is_lost = self.multiset.has_overflowed && self.multiset.open > 0;
+        let overflow = || "it has no key, and a batch changed too many rows".to_owned();
+        self.doubt.take().or_else(|| is_lost.then(overflow))
+    }
+
+    /// Whether deletes without a key wait for [`Self::offer`].
+    #[must_use]
+    pub fn needs_rows(&self) -> bool {
+        self.multiset.open > 0 && !self.multiset.is_truncated
+    }
+
+    /// Deletes the row with this id, if a delete has its values. Offer each row of the target table.
+    ///
+    /// # Errors
+    /// `IO`.
+    pub fn offer(&mut self, id: &str) -> Result<()> {
+        let Some(stamp) = self.multiset.claim(id) else {
+            return Ok(());
+        };
+        let mut row = vec![Cell::Null; self.layout.fields.len() - 1];
+        row.push(Cell::Text(id));
+        self.file.delete(stamp, &row)
+    }
+
+    /// The events, and the number of deletes that found no row.
+    ///
+    /// # Errors
+    /// `IO`.
+    pub fn finish(mut self) -> Result<(Option<Staged>, usize)> {
+        if self.multiset.open > 0 {
+            for id in self.multiset.take_inserts() {
+                self.offer(&id)?;
+            }
+        }
+        Ok((self.file.finish()?, self.multiset.open))
+    }
+}

@@ -1,0 +1,245 @@
+//! Writes the events of one table to an Arrow file, in source format `database`.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::fs::File;
+use std::io::BufWriter;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::error::ArrowError;
+use arrow::ipc::writer::StreamWriter;
+use tempfile::TempPath;
+use tidegate_change::source::SourceOperation;
+use tidegate_change::text::Failure;
+use tidegate_change::{Code, Error, Result, capture, types};
+
+use crate::{Cell, Layout, Lsn, Values};
+
+/// A record batch ends at about this size. Each table of a spool holds one in memory.
+const BATCH_BYTES: usize = 1 << 20;
+/// The size of an event's control columns.
+const CONTROL_BYTES: usize = 56;
+
+/// Where an event is in the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stamp {
+    /// The position of its transaction.
+    pub lsn: Lsn,
+    /// Its number within the transaction.
+    pub ordinal: i64,
+    /// When the transaction committed.
+    pub time_micros: i64,
+    /// The transaction's id; none for a copied row.
+    pub xid: Option<i64>,
+}
+
+/// A finished file of events, which is deleted when this is dropped.
+#[derive(Debug)]
+pub struct Staged {
+    /// An Arrow IPC stream.
+    pub path: TempPath,
+    /// The positions of the columns with a value that Delta cannot represent.
+    pub unrepresentable: BTreeSet<usize>,
+}
+
+struct Controls {
+    operation: SourceOperation,
+    stamp: Stamp,
+    unchanged: Option<String>,
+    unrepresentable: Option<String>,
+}
+
+/// A file of events under construction.
+pub struct EventFile {
+    directory: PathBuf,
+    schema: SchemaRef,
+    epoch: i64,
+    columns: Vec<Values>,
+    /// The position of each key column, and its previous values.
+    old_keys: Vec<(usize, Values)>,
+    controls: Vec<Controls>,
+    unrepresentable: BTreeSet<usize>,
+    bytes: usize,
+    output: Option<(StreamWriter<BufWriter<File>>, TempPath)>,
+}
+
+impl fmt::Debug for EventFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EventFile").finish_non_exhaustive()
+    }
+}
+
+fn failed(error: ArrowError) -> Error {
+    Error::new(Code::Io, "failed to stage events in a temporary file").with_source(error)
+}
+
+fn names(names: &[&str]) -> Option<String> {
+    (!names.is_empty()).then(|| serde_json::json!(names).to_string())
+}
+
+impl EventFile {
+    /// `epoch` is the first member of the events' sequence. The file is created when it has events.
+    #[must_use]
+    pub fn new(layout: &Layout, epoch: i64, directory: &Path) -> Self {
+        let mut fields = layout.fields.clone();
+        let columns = fields.iter().map(|own| Values::new(own.data_type()));
+        let columns = columns.collect();
+        let mut old_keys = Vec::new();
+        for (number, position) in layout.key_positions.iter().copied().enumerate() {
+            if let Some(key) = fields.get(position).cloned() {
+                old_keys.push((position, Values::new(key.data_type())));
+                fields.push(key.with_name(capture::old_key(number)));
+            }
+        }
+        fields.extend(capture::controls().map(|(name, own)| Field::new(name, own, true)));
+        Self {
+            directory: directory.to_owned(),
+            schema: Arc::new(Schema::new(fields)),
+            epoch,
+            columns,
+            old_keys,
+            controls: Vec::new(),
+            unrepresentable: BTreeSet::new(),
+            bytes: 0,
+            output: None,
+        }
+    }
+
+    /// The layout's fields, then the previous values of its key, then the control columns.
+    #[must_use]
+    pub fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    /// Adds an event. Columns beyond `row` are NULL. With an `old` row, it inherits unchanged values from that key.
+    ///
+    /// # Errors
+    /// `INVALID_RECORD` for a value of the wrong type, or `IO`.
+    pub fn push(
+        &mut self,
+        operation: SourceOperation,
+        stamp: Stamp,
+        row: &[Cell<'_>],
+        old: Option<&[Cell<'_>]>,
+    ) -> Result<()> {
+        let (mut unchanged, mut unrepresentable) = (Vec::new(), Vec::new());
+        let columns = self.columns.iter_mut().zip(self.schema.fields());
+        for (position, (values, field)) in columns.enumerate() {
+            let cell = row.get(position).copied().unwrap_or(Cell::Null);
+            let name = field.name().as_str();
+            self.bytes += cell.size();
+            if matches!(cell, Cell::Unchanged) {
+                unchanged.push(name);
+            }
+            match values.push(cell) {
+                Ok(()) => {}
+                Err(Failure::Unrepresentable) => {
+                    unrepresentable.push(name);
+                    self.unrepresentable.insert(position);
+                }
+                Err(_) => {
+                    let message = format!("the database sent an invalid value in column {name}");
+                    return Err(Error::new(Code::InvalidRecord, message));
+                }
+            }
+        }
+        for (position, values) in &mut self.old_keys {
+            let cell = old.and_then(|old| old.get(*position).copied());
+            // The delete of the old key reports a value that does not fit.
+            let _ = values.push(cell.unwrap_or(Cell::Null));
+        }
+        self.controls.push(Controls {
+            operation,
+            stamp,
+            unchanged: names(&unchanged),
+            unrepresentable: names(&unrepresentable),
+        });
+        self.bytes += CONTROL_BYTES;
+        match self.bytes >= BATCH_BYTES {
+            true => self.flush(),
+            false => Ok(()),
+        }
+    }
+
+    /// Adds the delete of a row's key.
+    ///
+    /// # Errors
+    /// As for [`Self::push`].
+    pub fn delete(&mut self, stamp: Stamp, row: &[Cell<'_>]) -> Result<()> {
+        let mut key = vec![Cell::Null; row.len()];
+        for (position, _) in &self.old_keys {
+            if let Some((own, cell)) = key.get_mut(*position).zip(row.get(*position)) {
+                *own = *cell;
+            }
+        }
+        self.push(SourceOperation::Delete, stamp, &key, None)
+    }
+
+    /// The control columns, in the order of [`capture::controls`].
+    fn control_columns(&self) -> [ArrayRef; 8] {
+        let events = || self.controls.iter();
+        let letters = events().map(|own| capture::letter(own.operation));
+        let stamps = || events().map(|own| own.stamp);
+        let times = TimestampMicrosecondArray::from_iter_values(stamps().map(|s| s.time_micros));
+        [
+            Arc::new(StringArray::from_iter_values(letters)),
+            Arc::new(Int64Array::from_value(self.epoch, self.controls.len())),
+            Arc::new(Int64Array::from_iter_values(stamps().map(|s| s.lsn.0))),
+            Arc::new(Int64Array::from_iter_values(stamps().map(|s| s.ordinal))),
+            Arc::new(times.with_data_type(types::timestamp_utc())),
+            Arc::new(Int64Array::from_iter(stamps().map(|s| s.xid))),
+            Arc::new(StringArray::from_iter(
+                events().map(|e| e.unchanged.as_ref()),
+            )),
+            Arc::new(StringArray::from_iter(
+                events().map(|e| e.unrepresentable.as_ref()),
+            )),
+        ]
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        if self.controls.is_empty() {
+            return Ok(());
+        }
+        let old_keys = self.old_keys.iter_mut().map(|(_, values)| values);
+        let columns = self.columns.iter_mut().chain(old_keys);
+        let mut arrays: Vec<_> = columns.map(Values::finish).collect();
+        arrays.extend(self.control_columns());
+        self.controls.clear();
+        self.bytes = 0;
+        let batch = RecordBatch::try_new(Arc::clone(&self.schema), arrays).map_err(failed)?;
+        let (writer, _) = match &mut self.output {
+            Some(output) => output,
+            None => {
+                let file = tempfile::NamedTempFile::new_in(&self.directory);
+                let file = file.map_err(|e| Error::io(self.directory.display(), e))?;
+                let (file, path) = file.into_parts();
+                let writer = StreamWriter::try_new_buffered(file, &self.schema).map_err(failed)?;
+                self.output.insert((writer, path))
+            }
+        };
+        writer.write(&batch).map_err(failed)
+    }
+
+    /// The file; none if it has no events.
+    ///
+    /// # Errors
+    /// `IO`.
+    pub fn finish(mut self) -> Result<Option<Staged>> {
+        self.flush()?;
+        let Some((mut writer, path)) = self.output else {
+            return Ok(None);
+        };
+        writer
+            .finish()
+            .and_then(|()| writer.flush())
+            .map_err(failed)?;
+        Ok(Some(Staged {
+            path,
+            unrepresentable: self.unrepresentable,
+        }))
+    }
+}

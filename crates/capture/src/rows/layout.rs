@@ -1,0 +1,52 @@
+//! The columns and the key that a source table gives its target.
+
+use arrow::datatypes::{DataType, Field};
+
+/// `schema.table`, as `match` sees it. A dot within a name would be taken for a separator.
+#[must_use]
+pub fn source_name(schema: &str, table: &str) -> String {
+    [schema, table].map(|part| part.replace('.', "_")).join(".")
+}
+
+/// A source table in Delta's types.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Layout {
+    /// The source's name, as `match` sees it.
+    pub source: String,
+    /// The source's columns, followed by a row id if it has no key.
+    pub fields: Vec<Field>,
+    /// The positions of the target's key among the fields.
+    pub key_positions: Vec<usize>,
+    /// Whether the source identifies rows by a key.
+    pub has_key: bool,
+}
+
+impl Layout {
+    /// Adds a row id if `key_positions` is empty.
+    #[must_use]
+    pub fn new(source: String, mut fields: Vec<Field>, mut key_positions: Vec<usize>) -> Self {
+        let has_key = !key_positions.is_empty();
+        if !has_key {
+            let mut name = "_row_id".to_owned();
+            while (fields.iter()).any(|own| own.name().eq_ignore_ascii_case(&name)) {
+                name.push('_');
+            }
+            key_positions.push(fields.len());
+            fields.push(Field::new(name, DataType::Utf8, true));
+        }
+        Self {
+            source,
+            fields,
+            key_positions,
+            has_key,
+        }
+    }
+
+    /// The key columns of the target table.
+    #[must_use]
+    pub fn keys(&self) -> Vec<String> {
+        let keys = self.key_positions.iter();
+        keys.filter_map(|at| Some(self.fields.get(*at)?.name().clone()))
+            .collect()
+    }
+}

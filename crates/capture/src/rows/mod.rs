@@ -1,0 +1,8 @@
+//! Turns rows into files of typed events, the same for a copy and a log.
+
+pub(crate) mod changes;
+pub(crate) mod chunks;
+pub(crate) mod events;
+pub(crate) mod layout;
+mod multiset;
+pub(crate) mod values;

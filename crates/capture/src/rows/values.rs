@@ -1,0 +1,266 @@
+//! Builds Arrow columns from typed values, or from text in PostgreSQL's format.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use arrow::array::{
+    ArrayRef, BinaryBuilder, BooleanBuilder, Date32Builder, Decimal128Builder, Float32Builder,
+    Float64Builder, Int8Builder, Int16Builder, Int32Builder, Int64Builder, ListArray,
+    NullBufferBuilder, StringBuilder, TimestampMicrosecondBuilder,
+};
+use arrow::buffer::OffsetBuffer;
+use arrow::datatypes::{DataType, FieldRef};
+use serde_json::Value;
+use tidegate_change::json;
+use tidegate_change::text::{Failure, Parsed, binary, number, parse_boolean, time};
+
+/// One value of a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cell<'a> {
+    /// SQL's NULL.
+    Null,
+    /// A TOAST value that an update did not touch.
+    Unchanged,
+    /// A value that Delta has no room for, such as a zero date.
+    Unrepresentable,
+    /// A string, or the text of another type.
+    Text(&'a str),
+    /// A binary string.
+    Bytes(&'a [u8]),
+    /// An integer or boolean, or the days or microseconds since 1970.
+    Integer(i64),
+    /// The bits of an `f64`.
+    Float(u64),
+}
+
+impl<'a> Cell<'a> {
+    /// Text, or NULL.
+    #[must_use]
+    pub fn of(text: Option<&'a str>) -> Self {
+        text.map_or(Self::Null, Self::Text)
+    }
+
+    /// The text, if it is text.
+    #[must_use]
+    pub fn text(self) -> Option<&'a str> {
+        match self {
+            Self::Text(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    /// About the bytes that it takes in a column.
+    pub(crate) fn size(self) -> usize {
+        8 + match self {
+            Self::Text(text) => text.len(),
+            Self::Bytes(bytes) => bytes.len(),
+            _ => 0,
+        }
+    }
+}
+
+/// A column under construction, by its type.
+#[derive(Debug)]
+pub enum Values {
+    Boolean(BooleanBuilder),
+    Byte(Int8Builder),
+    Short(Int16Builder),
+    Integer(Int32Builder),
+    Long(Int64Builder),
+    Float(Float32Builder),
+    Double(Float64Builder),
+    Decimal(Decimal128Builder, u8, i8),
+    Date(Date32Builder),
+    Timestamp(TimestampMicrosecondBuilder),
+    Binary(BinaryBuilder),
+    Text(StringBuilder),
+    /// The element field, the lengths, the NULLs and the elements.
+    List(FieldRef, Vec<usize>, NullBufferBuilder, Box<Values>),
+}
+
+/// Appends the parsed value, or NULL if there is none.
+macro_rules! append {
+    ($builder:ident, $text:expr, $parse:expr) => {{
+        let parsed: Parsed<Option<_>> = $text.map($parse).transpose();
+        let outcome = parsed.as_ref().map(drop).map_err(|failure| *failure);
+        $builder.append_option(parsed.ok().flatten());
+        outcome
+    }};
+}
+
+fn integer<T: std::str::FromStr>(text: &str) -> Parsed<T> {
+    text.parse().map_err(|_| Failure::Invalid)
+}
+
+fn narrow<T: TryFrom<i64>>(value: i64) -> Parsed<T> {
+    value.try_into().map_err(|_| Failure::Invalid)
+}
+
+impl Values {
+    /// An empty column.
+    #[must_use]
+    pub fn new(data_type: &DataType) -> Self {
+        let own = data_type.clone();
+        match data_type {
+            DataType::Boolean => Self::Boolean(BooleanBuilder::with_capacity(0)),
+            DataType::Int8 => Self::Byte(Int8Builder::with_capacity(0)),
+            DataType::Int16 => Self::Short(Int16Builder::with_capacity(0)),
+            DataType::Int32 => Self::Integer(Int32Builder::with_capacity(0)),
+            DataType::Int64 => Self::Long(Int64Builder::with_capacity(0)),
+            DataType::Float32 => Self::Float(Float32Builder::with_capacity(0)),
+            DataType::Float64 => Self::Double(Float64Builder::with_capacity(0)),
+            DataType::Decimal128(precision, scale) => {
+                let builder = Decimal128Builder::with_capacity(0).with_data_type(own);
+                Self::Decimal(builder, *precision, *scale)
+            }
+            DataType::Date32 => Self::Date(Date32Builder::with_capacity(0)),
+            DataType::Timestamp(..) => {
+                Self::Timestamp(TimestampMicrosecondBuilder::with_capacity(0).with_data_type(own))
+            }
+            DataType::Binary => Self::Binary(BinaryBuilder::with_capacity(0, 0)),
+            DataType::List(field) => {
+                let elements = Box::new(Self::new(field.data_type()));
+                Self::List(
+                    Arc::clone(field),
+                    Vec::new(),
+                    NullBufferBuilder::new(0),
+                    elements,
+                )
+            }
+            _ => Self::Text(StringBuilder::with_capacity(0, 0)),
+        }
+    }
+
+    /// Adds one value.
+    ///
+    /// # Errors
+    /// If it does not fit the type. It or its element is then NULL.
+    pub fn push(&mut self, cell: Cell<'_>) -> Parsed<()> {
+        match (&mut *self, cell) {
+            (_, Cell::Text(text)) => return self.parse(Some(text)),
+            (_, Cell::Null | Cell::Unchanged) => return self.parse(None),
+            (_, Cell::Unrepresentable) => {
+                return self.parse(None).and(Err(Failure::Unrepresentable));
+            }
+            (Self::Boolean(own), Cell::Integer(value)) => own.append_value(value != 0),
+            (Self::Byte(own), Cell::Integer(value)) => return append!(own, Some(value), narrow),
+            (Self::Short(own), Cell::Integer(value)) => return append!(own, Some(value), narrow),
+            (Self::Integer(own), Cell::Integer(value)) => return append!(own, Some(value), narrow),
+            (Self::Long(own), Cell::Integer(value)) => own.append_value(value),
+            (Self::Decimal(own, _, 0), Cell::Integer(value)) => own.append_value(value.into()),
+            (Self::Date(own), Cell::Integer(days)) => return append!(own, Some(days), narrow),
+            (Self::Timestamp(own), Cell::Integer(micros)) => own.append_value(micros),
+            (Self::Float(own), Cell::Float(bits)) => own.append_value(f64::from_bits(bits) as f32),
+            (Self::Double(own), Cell::Float(bits)) => own.append_value(f64::from_bits(bits)),
+            (Self::Binary(own), Cell::Bytes(bytes)) => own.append_value(bytes),
+            _ => return self.parse(None).and(Err(Failure::Invalid)),
+        }
+        Ok(())
+    }
+
+    fn parse(&mut self, text: Option<&str>) -> Parsed<()> {
+        match self {
+            Self::Boolean(own) => append!(own, text, parse_boolean),
+            Self::Byte(own) => append!(own, text, integer::<i8>),
+            Self::Short(own) => append!(own, text, integer::<i16>),
+            Self::Integer(own) => append!(own, text, integer::<i32>),
+            Self::Long(own) => append!(own, text, integer::<i64>),
+            Self::Float(own) => append!(own, text, number::parse_float),
+            Self::Double(own) => append!(own, text, number::parse_double),
+            Self::Decimal(own, precision, scale) => {
+                append!(own, text, |t| number::parse_decimal(t, *precision, *scale))
+            }
+            Self::Date(own) => append!(own, text, time::parse_date),
+            Self::Timestamp(own) => {
+                append!(own, text, |t| time::parse_timestamp(t).map(|at| at.micros))
+            }
+            Self::Binary(own) => append!(own, text, binary::parse_hex),
+            Self::Text(own) => append!(own, text, Ok),
+            Self::List(_, lengths, nulls, elements) => {
+                let found = text.and_then(array_elements);
+                lengths.push(found.as_ref().map_or(0, Vec::len));
+                nulls.append(found.is_some());
+                let mut outcome = match (text, &found) {
+                    (Some(_), None) => Err(Failure::Unrepresentable),
+                    _ => Ok(()),
+                };
+                for element in found.into_iter().flatten() {
+                    let pushed = elements.parse(element.as_deref());
+                    outcome = outcome.and(pushed);
+                }
+                outcome
+            }
+        }
+    }
+
+    /// Takes the values so far.
+    pub fn finish(&mut self) -> ArrayRef {
+        match self {
+            Self::Boolean(own) => Arc::new(own.finish()),
+            Self::Byte(own) => Arc::new(own.finish()),
+            Self::Short(own) => Arc::new(own.finish()),
+            Self::Integer(own) => Arc::new(own.finish()),
+            Self::Long(own) => Arc::new(own.finish()),
+            Self::Float(own) => Arc::new(own.finish()),
+            Self::Double(own) => Arc::new(own.finish()),
+            Self::Decimal(own, ..) => Arc::new(own.finish()),
+            Self::Date(own) => Arc::new(own.finish()),
+            Self::Timestamp(own) => Arc::new(own.finish()),
+            Self::Binary(own) => Arc::new(own.finish()),
+            Self::Text(own) => Arc::new(own.finish()),
+            Self::List(field, lengths, nulls, elements) => Arc::new(ListArray::new(
+                Arc::clone(field),
+                OffsetBuffer::from_lengths(lengths.drain(..)),
+                elements.finish(),
+                nulls.finish(),
+            )),
+        }
+    }
+}
+
+/// A value as a column default in a table spec; none if Delta cannot represent it.
+#[must_use]
+pub fn json_value(data_type: &DataType, text: &str) -> Option<Value> {
+    let mut values = Values::new(data_type);
+    values.parse(Some(text)).ok()?;
+    json::value_at(&values.finish(), 0).ok()
+}
+
+/// The elements of an array, without its bounds; none unless it has one dimension.
+#[must_use]
+pub fn array_elements(text: &str) -> Option<Vec<Option<Cow<'_, str>>>> {
+    let text = match text.starts_with('[') {
+        true => text.split_once('=')?.1,
+        false => text,
+    };
+    let mut rest = text.strip_prefix('{')?.strip_suffix('}')?;
+    let mut elements = Vec::new();
+    while !rest.is_empty() {
+        let (element, after) = match rest.strip_prefix('"') {
+            Some(quoted) => unquote(quoted).map(|(text, after)| (Some(text.into()), after))?,
+            None if rest.starts_with('{') => return None,
+            None => {
+                let (word, after) = rest.split_at(rest.find(',').unwrap_or(rest.len()));
+                ((word != "NULL").then_some(word.into()), after)
+            }
+        };
+        elements.push(element);
+        rest = match after {
+            "" => after,
+            _ => after.strip_prefix(',')?,
+        };
+    }
+    Some(elements)
+}
+
+/// The text up to the closing quote, and what follows that.
+fn unquote(quoted: &str) -> Option<(String, &str)> {
+    let (mut text, mut characters) = (String::new(), quoted.chars());
+    loop {
+        match characters.next()? {
+            '"' => return Some((text, characters.as_str())),
+            '\\' => text.push(characters.next()?),
+            other => text.push(other),
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Keeps messages of a log on disk, so that a transaction may exceed memory.
+
+use std::fs::File;
+use std::io::{BufReader, BufWriter, Read, Seek, Write};
+use std::path::Path;
+
+use tidegate_change::{Error, Result};
+
+const BUFFER_BYTES: usize = 256 << 10;
+const BYTES_MAX: u64 = 256 << 20;
+
+/// Messages in a temporary file, which is created for the first one.
+#[derive(Debug, Default)]
+pub struct SpoolFile {
+    file: Option<BufWriter<File>>,
+    bytes: u64,
+    messages: u64,
+}
+
+fn failed(error: std::io::Error) -> Error {
+    Error::io("the spool of the replication stream", error)
+}
+
+impl SpoolFile {
+    /// Whether it has enough for one batch.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.bytes >= BYTES_MAX
+    }
+
+    /// Appends a message.
+    ///
+    /// # Errors
+    /// `IO`.
+    pub fn push(&mut self, message: &[u8], directory: &Path) -> Result<()> {
+        let file = match &mut self.file {
+            Some(file) => file,
+            None => {
+                let file = tempfile::tempfile_in(directory).map_err(failed)?;
+                self.file
+                    .insert(BufWriter::with_capacity(BUFFER_BYTES, file))
+            }
+        };
+        self.bytes += message.len() as u64;
+        self.messages += 1;
+        file.write_all(&(message.len() as u32).to_be_bytes())
+            .and_then(|()| file.write_all(message))
+            .map_err(failed)
+    }
+
+    /// Reads the messages back.
+    ///
+    /// # Errors
+    /// `IO`, or the error of `visit`.
+    pub fn replay(self, mut visit: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
+        let Some(file) = self.file else {
+            return Ok(());
+        };
+        let mut file = file.into_inner().map_err(|e| failed(e.into_error()))?;
+        file.rewind().map_err(failed)?;
+        let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
+        let (mut length, mut message) = ([0; 4], Vec::new());
+        for _ in 0..self.messages {
+            file.read_exact(&mut length).map_err(failed)?;
+            message.resize(u32::from_be_bytes(length) as usize, 0);
+            file.read_exact(&mut message).map_err(failed)?;
+            visit(&message)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,349 @@
+//! Groups events into transactions, and spools those that committed.
+//!
+//! The rows of an XA transaction are logged when it is prepared. They are held in a file of their own, and enter the
+//! spool at the position of its commit.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+
+use tidegate_capture::{Lsn, SpoolFile, Stamp};
+use tidegate_change::{Code, Error, Result};
+
+use super::bookmark::{Bookmark, diverged};
+use super::events::{self, HEADER_BYTES, TYPE_AT};
+use super::gtid::{Gtid, GtidSet};
+use crate::catalog::statement::{Action, Effect, Scope, Statement};
+use crate::wire::{Fields, malformed};
+
+/// The spool's own kinds of message, which no event has.
+const BEGIN: u8 = 0;
+const TRUNCATE: u8 = 254;
+const ROLLBACK: u8 = 255;
+/// A spool with this many effects is full.
+const EFFECTS_MAX: usize = 100_000;
+
+/// Whole transactions.
+#[derive(Debug, Default)]
+pub struct Spool {
+    pub(crate) file: SpoolFile,
+    /// The position of its first transaction.
+    pub start: Lsn,
+    /// Where the next spool starts.
+    pub end: Bookmark,
+    /// When its first and last transactions committed, in milliseconds; none if it is empty.
+    pub times_ms: Option<(i64, i64)>,
+    /// What its statements do to tables, in order.
+    pub effects: Vec<Effect>,
+    /// Whether it has a statement that may change the catalog or a table.
+    pub has_statements: bool,
+    /// Whether it reached its size limit.
+    pub is_full: bool,
+}
+
+/// A message of a spool.
+pub(crate) enum Message<'a> {
+    Begin(Stamp),
+    /// With its index among the spool's effects.
+    Truncate(usize),
+    /// Some earlier changes of the transaction were undone.
+    Rollback,
+    /// A table map or rows: the type and the body.
+    Event(u8, Fields<'a>),
+}
+
+impl<'a> Message<'a> {
+    pub(crate) fn parse(message: &'a [u8]) -> Result<Self> {
+        let mut fields = Fields(message);
+        Ok(match fields.u8()? {
+            BEGIN => Self::Begin(Stamp {
+                lsn: Lsn(fields.uint(8)?.cast_signed()),
+                ordinal: 0,
+                time_micros: fields.uint(8)?.cast_signed(),
+                xid: Some(fields.uint(8)?.cast_signed()),
+            }),
+            TRUNCATE => Self::Truncate(fields.uint(8)? as usize),
+            ROLLBACK => Self::Rollback,
+            kind => Self::Event(
+                kind,
+                fields.bytes(HEADER_BYTES - TYPE_AT - 1).map(|_| fields)?,
+            ),
+        })
+    }
+}
+
+struct Transaction {
+    gtid: Gtid,
+    time_micros: i64,
+    /// Whether it precedes the bookmark at which the stream started.
+    is_repeat: bool,
+    /// Whether it began with `BEGIN` or `XA START`. Otherwise it is one statement.
+    is_explicit: bool,
+    /// The id of an XA transaction, and what it has done.
+    xa: Option<(Vec<u8>, Held)>,
+}
+
+#[derive(Default)]
+struct Held {
+    gtid: GtidSet,
+    file: SpoolFile,
+    effects: Vec<(Scope, Action)>,
+}
+
+/// Turns the events of a stream into spools.
+pub(crate) struct Spooler {
+    directory: PathBuf,
+    pub(super) spool: Spool,
+    /// The position of the current or next transaction.
+    pub(super) position: Lsn,
+    current: Option<Transaction>,
+    /// The last transaction, unless the bookmark has it.
+    last: Option<(Gtid, i64)>,
+    /// Prepared XA transactions, by id.
+    held: HashMap<Vec<u8>, Held>,
+    has_checksums: bool,
+    events: usize,
+    events_max: usize,
+}
+
+impl Spooler {
+    /// A spool is full at `events_max` events of rows.
+    pub(crate) fn new(start: Bookmark, directory: PathBuf, events_max: usize) -> Self {
+        Self {
+            directory,
+            position: start.position(),
+            spool: Spool {
+                start: start.position(),
+                end: start,
+                ..Spool::default()
+            },
+            current: None,
+            last: None,
+            held: HashMap::new(),
+            has_checksums: false,
+            events: 0,
+            events_max,
+        }
+    }
+
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.current.is_some()
+    }
+
+    /// Takes the spool. Call it between transactions.
+    pub(crate) fn cut(&mut self) -> Spool {
+        if let Some((gtid, time_micros)) = self.last.take() {
+            self.spool.end.last = Some((GtidSet::of(&gtid), time_micros));
+        }
+        let next = Spool {
+            start: self.position,
+            end: self.spool.end.clone(),
+            ..Spool::default()
+        };
+        self.events = 0;
+        std::mem::replace(&mut self.spool, next)
+    }
+
+    /// Handles an event as the server sends it.
+    pub(crate) fn accept(&mut self, event: &[u8]) -> Result<()> {
+        match events::split(event)? {
+            None => Ok(()),
+            Some((events::FORMAT_DESCRIPTION, Fields(body))) => {
+                // The algorithm precedes this event's own checksum.
+                self.has_checksums = body.iter().rev().nth(4) == Some(&1);
+                Ok(())
+            }
+            Some(_) if self.has_checksums => self.handle(events::verified(event)?, false),
+            Some(_) => self.handle(event, false),
+        }
+    }
+
+    fn handle(&mut self, event: &[u8], is_inflated: bool) -> Result<()> {
+        let Some((kind, mut body)) = events::split(event)? else {
+            return Ok(());
+        };
+        match kind {
+            events::GTID | events::TAGGED_GTID => self.begin(events::gtid(kind, body)?),
+            events::TABLE_MAP
+            | events::WRITE_ROWS..=events::DELETE_ROWS
+            | events::PARTIAL_UPDATE_ROWS => {
+                self.events += usize::from(kind != events::TABLE_MAP);
+                self.push(event.get(TYPE_AT..).unwrap_or_default())
+            }
+            events::QUERY | events::EXECUTE_LOAD => self.run(&events::statement(kind, body)?),
+            events::XID => self.commit(),
+            events::XA_PREPARE => self.prepare(body.u8()? == 1),
+            events::PAYLOAD if !is_inflated => events::inflate(body, |own| self.handle(own, true)),
+            events::INCIDENT => {
+                self.note(
+                    Scope::All,
+                    Action::Recopy("the server logged an incident, so changes may be missing"),
+                )?;
+                if self.is_in_transaction() {
+                    self.commit()
+                } else {
+                    Ok(())
+                }
+            }
+            events::ANONYMOUS_GTID => {
+                let message =
+                    "the binlog has a transaction without a GTID, because gtid_mode was turned off";
+                Err(Error::new(Code::Expired, message))
+            }
+            _ => Err(malformed(&format!("binlog event of type {kind}"))),
+        }
+    }
+
+    fn begin(&mut self, (gtid, time_micros): (Gtid, i64)) -> Result<()> {
+        if self.current.is_some() {
+            return Err(malformed("transaction, which has no end"));
+        }
+        let bookmark = &self.spool.end;
+        let is_repeat = bookmark.executed.contains(&gtid);
+        let differs = |(last, time): &(GtidSet, i64)| last.contains(&gtid) && *time != time_micros;
+        if is_repeat && bookmark.last.as_ref().is_some_and(differs) {
+            return Err(diverged());
+        }
+        let mut message = [BEGIN; 25];
+        let values = [self.position.0, time_micros, gtid.number.cast_signed()];
+        for (bytes, value) in message[1..].chunks_exact_mut(8).zip(values) {
+            bytes.copy_from_slice(&value.to_le_bytes());
+        }
+        self.current = Some(Transaction {
+            gtid,
+            time_micros,
+            is_repeat,
+            is_explicit: false,
+            xa: None,
+        });
+        self.push(&message)
+    }
+
+    fn transaction(&mut self) -> Result<&mut Transaction> {
+        self.current
+            .as_mut()
+            .ok_or_else(|| malformed("event outside a transaction"))
+    }
+
+    fn push(&mut self, message: &[u8]) -> Result<()> {
+        match &mut self.current {
+            Some(Transaction {
+                xa: Some((_, held)),
+                ..
+            }) => held.file.push(message, &self.directory),
+            Some(Transaction {
+                is_repeat: true, ..
+            }) => Ok(()),
+            Some(_) => self.spool.file.push(message, &self.directory),
+            None => self.transaction().map(drop),
+        }
+    }
+
+    fn note(&mut self, scope: Scope, action: Action) -> Result<()> {
+        match &mut self.current {
+            Some(Transaction {
+                xa: Some((_, held)),
+                ..
+            }) => held.effects.push((scope, action)),
+            Some(Transaction {
+                is_repeat: true, ..
+            }) => {}
+            _ => {
+                if action == Action::Truncate {
+                    let index = self.spool.effects.len() as u64;
+                    self.push(&[&[TRUNCATE][..], &index.to_le_bytes()].concat())?;
+                }
+                let lsn = self.position;
+                self.spool.effects.push(Effect { lsn, scope, action });
+                self.spool.has_statements = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// The server writes the statements that control transactions in a fixed form.
+    fn run(&mut self, statement: &Statement<'_>) -> Result<()> {
+        let (sql, transaction) = (statement.sql, self.transaction()?);
+        if sql == b"BEGIN" {
+            transaction.is_explicit = true;
+        } else if let Some(id) = sql.strip_prefix(b"XA START ") {
+            (transaction.is_explicit, transaction.xa) =
+                (true, Some((id.to_vec(), Held::default())));
+        } else if let Some(id) = sql.strip_prefix(b"XA COMMIT ") {
+            return self.decide(id, true);
+        } else if let Some(id) = sql.strip_prefix(b"XA ROLLBACK ") {
+            return self.decide(id, false);
+        } else if sql == b"COMMIT" {
+            return self.commit();
+        } else if sql == b"ROLLBACK" {
+            return self.push(&[ROLLBACK]).and_then(|()| self.commit());
+        } else if sql.starts_with(b"ROLLBACK TO ") {
+            return self.push(&[ROLLBACK]);
+        } else if !sql.starts_with(b"SAVEPOINT ") && !sql.starts_with(b"XA END ") {
+            let is_whole = !transaction.is_explicit;
+            self.spool.has_statements = true;
+            for (scope, action) in statement.effects() {
+                self.note(scope, action)?;
+            }
+            if is_whole {
+                return self.commit();
+            }
+        }
+        Ok(())
+    }
+
+    fn prepare(&mut self, is_one_phase: bool) -> Result<()> {
+        let transaction = self.transaction()?;
+        let (id, mut held) = transaction
+            .xa
+            .take()
+            .ok_or_else(|| malformed("XA transaction"))?;
+        if is_one_phase {
+            self.release(held)?;
+        } else {
+            let gtid = transaction.gtid.clone();
+            held.gtid = GtidSet::of(&gtid);
+            self.spool.end.prepared.insert(&gtid);
+            self.held.insert(id, held);
+        }
+        self.commit()
+    }
+
+    fn decide(&mut self, id: &[u8], commits: bool) -> Result<()> {
+        match self.held.remove(id) {
+            Some(held) => {
+                self.spool.end.prepared = self.spool.end.prepared.without(&held.gtid);
+                if commits {
+                    self.release(held)?;
+                }
+            }
+            None if commits => {
+                let reason =
+                    "an XA transaction committed that was prepared before the pipeline began";
+                self.note(Scope::All, Action::Recopy(reason))?;
+            }
+            None => {}
+        }
+        self.commit()
+    }
+
+    fn release(&mut self, held: Held) -> Result<()> {
+        held.file.replay(|message| self.push(message))?;
+        (held.effects.into_iter()).try_for_each(|(scope, action)| self.note(scope, action))
+    }
+
+    fn commit(&mut self) -> Result<()> {
+        let transaction = self.current.take().ok_or_else(|| malformed("commit"))?;
+        if transaction.is_repeat {
+            return Ok(());
+        }
+        let (spool, time_ms) = (&mut self.spool, transaction.time_micros / 1000);
+        spool.end.executed.insert(&transaction.gtid);
+        spool.times_ms = Some((spool.times_ms.map_or(time_ms, |own| own.0), time_ms));
+        spool.is_full = self.events >= self.events_max
+            || spool.file.is_full()
+            || spool.effects.len() >= EFFECTS_MAX;
+        self.position.0 += 1;
+        self.last = Some((transaction.gtid, transaction.time_micros));
+        Ok(())
+    }
+}

@@ -1,0 +1,229 @@
+//! What is stored about a source table, and the Delta types of its columns.
+
+use std::collections::BTreeSet;
+
+use arrow::datatypes::{DataType, Field, TimeUnit};
+use serde::{Deserialize, Serialize};
+use tidegate_capture::{Layout, source_name};
+use tidegate_change::{Code, Error, Result, types};
+
+use crate::wire::identifier;
+
+/// How the values of a column are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Integer {
+        bytes: usize,
+        is_unsigned: bool,
+    },
+    Year,
+    Float,
+    Double,
+    Decimal {
+        precision: u8,
+        scale: u8,
+    },
+    /// `bit(1)`.
+    Boolean,
+    Date,
+    Datetime,
+    Timestamp,
+    Time {
+        digits: usize,
+    },
+    Json,
+    /// An enum or a set.
+    Labels,
+    Text,
+    Binary,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Column {
+    pub(crate) name: String,
+    /// As in `SHOW COLUMNS`, such as `int unsigned`.
+    #[serde(rename = "type")]
+    pub(crate) type_text: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) charset: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_required: bool,
+    /// If the server computes its values: a hash of how.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) generation: Option<u32>,
+}
+
+/// The definition of a source table at one time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shape {
+    pub(crate) database: String,
+    pub(crate) name: String,
+    pub(crate) columns: Vec<Column>,
+    /// The positions of the primary key's columns.
+    pub(crate) key: Vec<usize>,
+    /// Whether the key's index has prefixes or descending parts, so that it cannot supply the order of the key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_partial_index: bool,
+}
+
+impl Column {
+    /// The type's name, and the text between its parentheses.
+    pub(crate) fn type_parts(&self) -> (&str, &str) {
+        let name = self.type_text.split(['(', ' ']).next().unwrap_or_default();
+        let inner = self
+            .type_text
+            .split_once('(')
+            .and_then(|(_, rest)| rest.rsplit_once(')'));
+        (name, inner.map_or("", |(inner, _)| inner))
+    }
+
+    pub(crate) fn kind(&self) -> Kind {
+        let (name, arguments) = self.type_parts();
+        let mut numbers = arguments.split(',').map(|own| own.parse().unwrap_or(0));
+        let (first, second) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
+        let is_unsigned = self.type_text.contains(" unsigned");
+        let integer = |bytes| Kind::Integer { bytes, is_unsigned };
+        match name {
+            "tinyint" => integer(1),
+            "smallint" => integer(2),
+            "mediumint" => integer(3),
+            "int" => integer(4),
+            "bigint" => integer(8),
+            "year" => Kind::Year,
+            "float" => Kind::Float,
+            "double" => Kind::Double,
+            "decimal" => Kind::Decimal {
+                precision: first,
+                scale: second,
+            },
+            "bit" if first == 1 => Kind::Boolean,
+            "date" => Kind::Date,
+            "datetime" => Kind::Datetime,
+            "timestamp" => Kind::Timestamp,
+            "time" => Kind::Time {
+                digits: usize::from(first).min(6),
+            },
+            "json" => Kind::Json,
+            "enum" | "set" => Kind::Labels,
+            _ if self.charset.is_some() => Kind::Text,
+            _ => Kind::Binary,
+        }
+    }
+
+    pub(crate) fn data_type(&self) -> DataType {
+        match self.kind() {
+            Kind::Integer { bytes, is_unsigned } => match bytes + usize::from(is_unsigned) {
+                1 => DataType::Int8,
+                2 => DataType::Int16,
+                3 | 4 => DataType::Int32,
+                5..=8 => DataType::Int64,
+                _ => DataType::Decimal128(20, 0),
+            },
+            Kind::Year => DataType::Int16,
+            Kind::Float => DataType::Float32,
+            Kind::Double => DataType::Float64,
+            Kind::Decimal { precision, scale } if precision <= types::DECIMAL_DIGITS_MAX => {
+                DataType::Decimal128(precision, scale.cast_signed())
+            }
+            Kind::Boolean => DataType::Boolean,
+            Kind::Date => DataType::Date32,
+            Kind::Datetime => DataType::Timestamp(TimeUnit::Microsecond, None),
+            Kind::Timestamp => types::timestamp_utc(),
+            Kind::Binary => DataType::Binary,
+            Kind::Decimal { .. } | Kind::Time { .. } | Kind::Json | Kind::Labels | Kind::Text => {
+                DataType::Utf8
+            }
+        }
+    }
+
+    /// Whether a literal of a value compares with the column as `ORDER BY` does.
+    fn is_comparable(&self) -> bool {
+        match self.kind() {
+            Kind::Integer { .. } | Kind::Decimal { .. } => true,
+            Kind::Date | Kind::Datetime | Kind::Timestamp => true,
+            Kind::Text => matches!(
+                self.charset.as_deref(),
+                Some("utf8mb4" | "utf8mb3" | "latin1" | "ascii")
+            ),
+            Kind::Binary => self.type_parts().0.ends_with("binary"),
+            _ => false,
+        }
+    }
+}
+
+/// Column names ignore case.
+pub(crate) fn is_same_name(one: &str, other: &str) -> bool {
+    one.to_lowercase() == other.to_lowercase()
+}
+
+impl Shape {
+    /// `database.table`, as `match` sees it.
+    #[must_use]
+    pub fn source(&self) -> String {
+        source_name(&self.database, &self.name)
+    }
+
+    /// The table in SQL.
+    #[must_use]
+    pub fn relation(&self) -> String {
+        format!("{}.{}", identifier(&self.database), identifier(&self.name))
+    }
+
+    /// The columns and the key of the target table.
+    #[must_use]
+    pub fn layout(&self) -> Layout {
+        let field = |own: &Column| Field::new(&own.name, own.data_type(), true);
+        let fields = self.columns.iter().map(field).collect();
+        Layout::new(self.source(), fields, self.key.clone())
+    }
+
+    /// `folds_names` if the server ignores the case of table names.
+    pub(crate) fn is_named(&self, database: &str, table: &str, folds_names: bool) -> bool {
+        let is = |one: &str, other: &str| one == other || (folds_names && is_same_name(one, other));
+        is(table, &self.name) && is(database, &self.database)
+    }
+
+    pub(crate) fn key_columns(&self) -> impl Iterator<Item = &Column> {
+        self.key.iter().filter_map(|at| self.columns.get(*at))
+    }
+
+    /// Whether it has a key in whose ranges it can be read.
+    #[must_use]
+    pub fn has_ordered_key(&self) -> bool {
+        !self.key.is_empty()
+            && !self.has_partial_index
+            && self.key_columns().all(Column::is_comparable)
+    }
+
+    /// Takes other columns as the key.
+    ///
+    /// # Errors
+    /// `INVALID_SPEC` if it lacks one.
+    pub fn set_key(&mut self, names: &[String]) -> Result<()> {
+        let position = |name: &String| {
+            let found = (self.columns.iter()).position(|own| is_same_name(&own.name, name));
+            let message = || format!("{} has no column {name}", self.source());
+            found.ok_or_else(|| Error::new(Code::InvalidSpec, message()))
+        };
+        self.key = names.iter().map(position).collect::<Result<_>>()?;
+        Ok(())
+    }
+
+    /// A query for the rows with a date that Delta cannot represent in one of some columns. If any of them is a key,
+    /// only those count, because the others may become NULL.
+    #[must_use]
+    pub fn unrepresentable_rows(&self, positions: &BTreeSet<usize>) -> Option<String> {
+        let has_key = self.key.iter().any(|at| positions.contains(at));
+        let chosen = positions
+            .iter()
+            .filter(|at| !has_key || self.key.contains(at));
+        let conditions: Vec<_> = (chosen.filter_map(|at| self.columns.get(*at)))
+            .filter(|own| matches!(own.kind(), Kind::Date | Kind::Datetime | Kind::Timestamp))
+            .map(|own| identifier(&own.name))
+            .map(|own| format!("NOT (YEAR({own}) AND MONTH({own}) AND DAY({own}) BETWEEN 1 AND DAY(LAST_DAY({own})))"))
+            .collect();
+        let (relation, condition) = (self.relation(), conditions.join(" OR "));
+        (!conditions.is_empty()).then(|| format!("SELECT * FROM {relation} WHERE {condition}"))
+    }
+}

@@ -1,0 +1,228 @@
+//! Finds what a logged statement does to tables. Whatever is not known to be harmless causes a new copy.
+
+use tidegate_capture::Lsn;
+
+use super::shape::Shape;
+use super::tokens::{self, Cursor, Token};
+
+const INDEXES: &str = "INDEX KEY UNIQUE FULLTEXT SPATIAL CONSTRAINT FOREIGN CHECK";
+/// Starts of `ALTER TABLE` clauses that change no value.
+const HARMLESS: &str = "ALGORITHM LOCK COMMENT AUTO_INCREMENT FORCE ENABLE DISABLE ENGINE ROW_FORMAT KEY_BLOCK_SIZE \
+    COMPRESSION ENCRYPTION STATS_PERSISTENT STATS_AUTO_RECALC STATS_SAMPLE_PAGES DEFAULT CHARSET CHARACTER COLLATE \
+    PARTITION REORGANIZE COALESCE ANALYZE OPTIMIZE REBUILD CHECK REMOVE WITH WITHOUT";
+const WRITES: &str = "INSERT UPDATE DELETE REPLACE LOAD WITH SELECT DO CALL";
+
+/// A change to one column.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Edit {
+    Add(String),
+    Drop(String),
+    Rename(String, String),
+    /// A new definition, with the old and the new name.
+    Define(String, String),
+    /// A new default or visibility.
+    Default(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// A database and a table.
+    Table(String, String),
+    Database(String),
+    /// The tables whose names are not ASCII.
+    NonAscii,
+    All,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Truncate,
+    Alter(Vec<Edit>),
+    /// Rows were written by a statement that was logged instead of them.
+    Write,
+    /// With the reason.
+    Recopy(&'static str),
+}
+
+/// What a transaction does to some tables, other than by row events.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Effect {
+    /// The position of the transaction.
+    pub lsn: Lsn,
+    pub(crate) scope: Scope,
+    pub(crate) action: Action,
+}
+
+impl Effect {
+    /// Whether it is a write that was logged as a statement, whose triggers may have changed any table.
+    #[must_use]
+    pub fn is_write(&self) -> bool {
+        self.action == Action::Write
+    }
+
+    /// Whether it concerns a table. `folds_names` if the server ignores the case of table names.
+    #[must_use]
+    pub fn concerns(&self, shape: &Shape, folds_names: bool) -> bool {
+        match &self.scope {
+            Scope::Table(database, table) => shape.is_named(database, table, folds_names),
+            Scope::Database(database) => shape.is_named(database, &shape.name, folds_names),
+            Scope::NonAscii => !shape.source().is_ascii(),
+            Scope::All => true,
+        }
+    }
+}
+
+/// A statement, with the settings of its session.
+#[derive(Debug, Default)]
+pub(crate) struct Statement<'a> {
+    pub(crate) sql: &'a [u8],
+    pub(crate) database: &'a str,
+    pub(crate) sql_mode: u64,
+    pub(crate) is_utf8: bool,
+}
+
+impl Statement<'_> {
+    pub(crate) fn effects(&self) -> Vec<(Scope, Action)> {
+        let tokens = tokens::split(&String::from_utf8_lossy(self.sql), self.sql_mode);
+        let unknown = || {
+            self.named(
+                &tokens,
+                &Action::Recopy("a statement that names it is not understood"),
+            )
+        };
+        let mut effects = self.parse(Cursor(&tokens)).unwrap_or_else(unknown);
+        let mut names = tokens.iter().filter_map(Token::name);
+        if !self.is_utf8 && !effects.is_empty() && names.any(|name| !name.is_ascii()) {
+            effects.push((
+                Scope::NonAscii,
+                Action::Recopy("a statement that may name it is not in UTF-8"),
+            ));
+        }
+        effects
+    }
+
+    fn parse(&self, mut cursor: Cursor<'_>) -> Option<Vec<(Scope, Action)>> {
+        let all = cursor.0;
+        if cursor.take("TRUNCATE") {
+            cursor.take("TABLE");
+            Some(vec![(self.table(&mut cursor)?, Action::Truncate)])
+        } else if cursor.take("ALTER") && cursor.take("TABLE") {
+            self.alter(cursor)
+        } else if cursor.take("RENAME") && cursor.take("TABLE TABLES") {
+            Some(self.named(cursor.0, &Action::Recopy("it was renamed or replaced")))
+        } else if all.first().is_some_and(|first| first.is("DROP")) {
+            cursor.take("DROP");
+            let action = Action::Recopy("it was dropped and created again");
+            if cursor.take("DATABASE SCHEMA") {
+                cursor.take("IF").then(|| cursor.take("EXISTS"));
+                return Some(vec![(Scope::Database(cursor.name()?), action)]);
+            }
+            Some(if cursor.take("TABLE TABLES") {
+                self.named(cursor.0, &action)
+            } else {
+                Vec::new()
+            })
+        } else if all.first().is_some_and(|first| first.is(WRITES)) {
+            Some(self.named(all, &Action::Write))
+        } else if cursor.take("REPAIR") {
+            None
+        } else {
+            Some(Vec::new())
+        }
+    }
+
+    fn table(&self, cursor: &mut Cursor<'_>) -> Option<Scope> {
+        let first = cursor.name()?;
+        Some(match cursor.take_symbol('.') {
+            true => Scope::Table(first, cursor.name()?),
+            false => Scope::Table(self.database.to_owned(), first),
+        })
+    }
+
+    /// The action for everything that could be the name of a table.
+    fn named(&self, tokens: &[Token], action: &Action) -> Vec<(Scope, Action)> {
+        let (mut cursor, mut effects) = (Cursor(tokens), Vec::new());
+        while !cursor.0.is_empty() {
+            effects.extend(self.table(&mut cursor).map(|scope| (scope, action.clone())));
+        }
+        effects
+    }
+
+    fn alter(&self, mut cursor: Cursor<'_>) -> Option<Vec<(Scope, Action)>> {
+        let (scope, mut edits) = (self.table(&mut cursor)?, Vec::new());
+        let action = Action::Recopy("ALTER TABLE changed its key, name, partitions or storage");
+        let (mut effects, mut is_known) = (Vec::new(), true);
+        for clause in tokens::list(cursor.0) {
+            is_known &= read_clause(Cursor(clause), &mut edits).is_some();
+            // These also change the table that they name.
+            if clause
+                .first()
+                .is_some_and(|first| first.is("RENAME EXCHANGE"))
+            {
+                effects.extend(self.named(clause, &action));
+            }
+        }
+        Some(match is_known {
+            true if edits.is_empty() => Vec::new(),
+            true => vec![(scope, Action::Alter(edits))],
+            false => [(scope, action)].into_iter().chain(effects).collect(),
+        })
+    }
+}
+
+/// Adds the edits of one clause of `ALTER TABLE`. None if it may change rows in another way.
+fn read_clause(mut cursor: Cursor<'_>, edits: &mut Vec<Edit>) -> Option<()> {
+    let is_primary = |token: &Token| {
+        token
+            .name()
+            .is_some_and(|name| name.eq_ignore_ascii_case("PRIMARY"))
+    };
+    if cursor.0.iter().any(is_primary) {
+        return None;
+    }
+    if cursor.take("ADD") {
+        if !cursor.take(INDEXES) && !cursor.take("PARTITION") {
+            cursor.take("COLUMN");
+            let definitions = match cursor.take_symbol('(') {
+                true => tokens::list(cursor.0),
+                false => vec![cursor.0],
+            };
+            for mut definition in definitions.into_iter().map(Cursor) {
+                if !definition.take(INDEXES) {
+                    edits.push(Edit::Add(definition.name()?));
+                }
+            }
+        }
+    } else if cursor.take("DROP") {
+        (!cursor.take("PARTITION")).then_some(())?;
+        if !cursor.take(INDEXES) {
+            cursor.take("COLUMN");
+            edits.push(Edit::Drop(cursor.name()?));
+        }
+    } else if cursor.take("RENAME") {
+        if !cursor.take("INDEX KEY") {
+            let (_, from) = (cursor.take("COLUMN").then_some(())?, cursor.name()?);
+            cursor.take("TO");
+            edits.push(Edit::Rename(from, cursor.name()?));
+        }
+    } else if let Some(verb) = cursor.next_if(|token| token.is("CHANGE MODIFY")) {
+        cursor.take("COLUMN");
+        let from = cursor.name()?;
+        let to = if verb.is("CHANGE") {
+            cursor.name()?
+        } else {
+            from.clone()
+        };
+        edits.push(Edit::Define(from, to));
+    } else if cursor.take("ALTER") {
+        if !cursor.take(INDEXES) {
+            cursor.take("COLUMN");
+            edits.push(Edit::Default(cursor.name()?));
+        }
+    } else {
+        let has = |keyword| cursor.0.iter().any(|token| token.is(keyword));
+        let keeps_engine = !has("ENGINE") || has("INNODB");
+        (cursor.0.is_empty() || (keeps_engine && cursor.take(HARMLESS))).then_some(())?;
+    }
+    Some(())
+}

@@ -1,0 +1,274 @@
+//! Translates a spool into the events of each target table.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use tidegate_capture::{Cell, Changes, Lsn, Stamp};
+use tidegate_change::Result;
+
+use super::charset::{Charset, Charsets};
+use super::table_map::{TableMap, table_name};
+use super::value::{Value, cells};
+use crate::binlog::events::{DELETE_ROWS, PARTIAL_UPDATE_ROWS, TABLE_MAP, WRITE_ROWS};
+use crate::binlog::spool::{Message, Spool};
+use crate::catalog::shape::{Kind, is_same_name};
+use crate::wire::{Fields, has_bit, malformed};
+use crate::{Former, Shape};
+
+/// Which changes a target table gets.
+#[derive(Clone, Debug)]
+pub struct Route {
+    /// The source table, as of the spool's end.
+    pub shape: Shape,
+    /// Its earlier columns.
+    pub former: Option<Former>,
+    /// The first member of the events' sequence.
+    pub epoch: i64,
+    /// The table already has the transactions before this.
+    pub from: Lsn,
+}
+
+/// Where a column's value is in logged rows.
+enum Origin {
+    Logged(usize, Kind, Charset),
+    /// The column was added later, with this value.
+    Fill(Option<String>),
+}
+
+/// A table map, and the routes of its table, each with the origins of its columns if those fit.
+struct Mapping {
+    /// The server repeats it for each statement.
+    event: Vec<u8>,
+    map: TableMap,
+    routes: Vec<(usize, Option<Vec<Origin>>)>,
+}
+
+struct Target {
+    route: Route,
+    changes: Changes,
+    /// Its latest change. Ordinals count its own changes, so they do not depend on which tables are read.
+    latest: Stamp,
+}
+
+struct Translation<'a> {
+    targets: Vec<Target>,
+    charsets: &'a Charsets,
+    /// By table id, which changes with the table's definition.
+    mappings: HashMap<u64, Mapping>,
+    stamp: Stamp,
+}
+
+/// Returns the changes of each route, in order. `folds_names` if the server ignores the case of table names.
+///
+/// # Errors
+/// `INVALID_RECORD` for malformed events, or `IO`.
+pub fn translate(
+    spool: Spool,
+    routes: Vec<Route>,
+    (charsets, folds_names): (&Charsets, bool),
+    directory: &Path,
+) -> Result<Vec<Changes>> {
+    let target = |route: Route| Target {
+        changes: Changes::new(route.shape.layout(), route.epoch, directory),
+        route,
+        latest: Stamp::default(),
+    };
+    let mut own = Translation {
+        targets: routes.into_iter().map(target).collect(),
+        charsets,
+        mappings: HashMap::new(),
+        stamp: Stamp::default(),
+    };
+    spool.file.replay(|message| {
+        match Message::parse(message)? {
+            Message::Begin(stamp) => own.stamp = stamp,
+            Message::Event(TABLE_MAP, body) => own.map(body, folds_names)?,
+            Message::Event(kind, body) => own.rows(kind, body)?,
+            Message::Truncate(index) => {
+                let effect = spool
+                    .effects
+                    .get(index)
+                    .ok_or_else(|| malformed("truncate"))?;
+                for Target { route, changes, .. } in &mut own.targets {
+                    if effect.lsn >= route.from && effect.concerns(&route.shape, folds_names) {
+                        changes.truncate(own.stamp)?;
+                    }
+                }
+            }
+            Message::Rollback => {
+                for target in own
+                    .targets
+                    .iter_mut()
+                    .filter(|target| target.latest.lsn == own.stamp.lsn)
+                {
+                    target.changes.doubt =
+                        Some("the log has changes that were rolled back".to_owned());
+                }
+            }
+        }
+        Ok(())
+    })?;
+    Ok(own.targets.into_iter().map(|own| own.changes).collect())
+}
+
+/// The origin of each column in the rows of a transaction; none unless the table map has them all.
+fn bind(
+    route: &Route,
+    map: &TableMap,
+    lsn: Lsn,
+    charsets: &Charsets,
+) -> Result<Option<Vec<Origin>>> {
+    let former = route.former.as_ref();
+    let step = former.and_then(|own| own.steps.iter().find(|(at, _)| lsn < *at));
+    let mut origins = Vec::new();
+    for (index, column) in route.shape.columns.iter().enumerate() {
+        let Some(name) = step.map_or(Some(&column.name), |(_, names)| names.get(index)?.as_ref())
+        else {
+            origins.push(Origin::Fill(
+                former.and_then(|own| own.fills.get(&column.name).cloned()),
+            ));
+            continue;
+        };
+        let (kind, found) = (
+            column.kind(),
+            map.names.iter().position(|own| is_same_name(own, name)),
+        );
+        let Some(at) = found.filter(|at| map.columns.get(*at).is_some_and(|own| own.fits(kind)))
+        else {
+            return Ok(None);
+        };
+        origins.push(Origin::Logged(
+            at,
+            kind,
+            charsets.get(column.charset.as_deref())?,
+        ));
+    }
+    Ok(Some(origins))
+}
+
+/// Takes the bytes of each value of the next row.
+fn split<'a>(
+    map: &TableMap,
+    fields: &mut Fields<'a>,
+    row: &mut Vec<Option<&'a [u8]>>,
+) -> Result<()> {
+    let nulls = fields.bytes(map.columns.len().div_ceil(8))?;
+    row.clear();
+    for (at, column) in map.columns.iter().enumerate() {
+        row.push(if has_bit(nulls, at) {
+            None
+        } else {
+            Some(column.take(fields)?)
+        });
+    }
+    Ok(())
+}
+
+/// The values of a row; if `only` has positions, the others are NULL.
+fn decode<'a>(
+    map: &'a TableMap,
+    origins: &'a [Origin],
+    row: &[Option<&'a [u8]>],
+    only: &[usize],
+) -> Result<Vec<Value<'a>>> {
+    let mut values = Vec::with_capacity(origins.len());
+    for (index, origin) in origins.iter().enumerate() {
+        values.push(match origin {
+            _ if !only.is_empty() && !only.contains(&index) => Value::NULL,
+            Origin::Fill(text) => Value::Cell(Cell::of(text.as_deref())),
+            Origin::Logged(at, kind, charset) => match map.columns.get(*at).zip(row.get(*at)) {
+                Some((column, Some(bytes))) => column.decode(bytes, *kind, charset)?,
+                _ => Value::NULL,
+            },
+        });
+    }
+    Ok(values)
+}
+
+impl Translation<'_> {
+    fn map(&mut self, mut body: Fields<'_>, folds_names: bool) -> Result<()> {
+        let (id, event) = (body.uint(6)?, body.0);
+        if self.mappings.get(&id).is_some_and(|own| own.event == event) {
+            return Ok(());
+        }
+        let (database, table) = table_name(&mut body)?;
+        let mut mapping = Mapping {
+            event: event.to_vec(),
+            map: TableMap::default(),
+            routes: Vec::new(),
+        };
+        for (index, Target { route, .. }) in self.targets.iter().enumerate() {
+            if route.shape.is_named(database, table, folds_names) {
+                mapping.map = TableMap::parse(body)?;
+                let origins = bind(route, &mapping.map, self.stamp.lsn, self.charsets)?;
+                mapping.routes.push((index, origins));
+            }
+        }
+        self.mappings.insert(id, mapping);
+        Ok(())
+    }
+
+    fn rows(&mut self, kind: u8, mut body: Fields<'_>) -> Result<()> {
+        let mapping = self.mappings.get(&body.uint(6)?);
+        let Mapping { map, routes, .. } =
+            mapping.ok_or_else(|| malformed("change of an unknown table"))?;
+        if routes.is_empty() {
+            return Ok(());
+        }
+        let (has_old, has_new) = (kind != WRITE_ROWS, kind != DELETE_ROWS);
+        let (_, extra) = (body.uint(2)?, body.uint(2)? as usize);
+        let (_, count) = (body.bytes(extra.saturating_sub(2))?, body.packed()?);
+        if count != map.columns.len() || count == 0 {
+            return Err(malformed("number of columns"));
+        }
+        let mut is_whole = kind != PARTIAL_UPDATE_ROWS;
+        for _ in 0..usize::from(has_old) + usize::from(has_new) {
+            let present = body.bytes(count.div_ceil(8))?;
+            is_whole &= (0..count).all(|at| has_bit(present, at));
+        }
+        let mut row = Vec::with_capacity(count);
+        for (index, origins) in routes {
+            let Some(Target {
+                route,
+                changes,
+                latest,
+            }) = self.targets.get_mut(*index)
+            else {
+                continue;
+            };
+            if self.stamp.lsn < route.from || changes.doubt.is_some() {
+                continue;
+            }
+            let Some(origins) = origins.as_ref().filter(|_| is_whole) else {
+                changes.doubt = Some(doubt(map, is_whole).to_owned());
+                continue;
+            };
+            if latest.lsn != self.stamp.lsn {
+                *latest = self.stamp;
+            }
+            let mut rows = body;
+            while !rows.is_empty() {
+                let mut image = |only: &[usize]| {
+                    split(map, &mut rows, &mut row)?;
+                    decode(map, origins, &row, only)
+                };
+                let old = has_old.then(|| image(&route.shape.key)).transpose()?;
+                let new = has_new.then(|| image(&[])).transpose()?;
+                let (old, new) = (old.as_deref().map(cells), new.as_deref().map(cells));
+                latest.ordinal += 1;
+                changes.change(*latest, old.as_deref(), new.as_deref(), has_old)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn doubt(map: &TableMap, is_whole: bool) -> &'static str {
+    if !is_whole {
+        "a session logged partial rows, by binlog_row_image or binlog_row_value_options"
+    } else if map.names.is_empty() {
+        "changes were logged without binlog_row_metadata = FULL"
+    } else {
+        "its columns changed in a way that the log does not explain"
+    }
+}

@@ -1,0 +1,295 @@
+//! Reads a table's rows through prepared statements.
+
+use std::fmt::Write;
+
+use bytes::Bytes;
+use chrono::DateTime;
+use tidegate_capture::{Address, Cell, Chunk, Chunks, CopyPlan, Lsn, sleep};
+use tidegate_change::{Code, Error, Result};
+
+use super::value::{Clock, Moment, Value, cells};
+use crate::catalog::shape::Kind;
+use crate::wire::{Connection, Fields, has_bit, identifier, is_end, literal, malformed};
+use crate::{Shape, Table, executed};
+
+/// Writers queue behind a lock that is waited for, so each of these attempts waits only a second.
+const LOCK_ATTEMPTS: u32 = 3;
+
+/// A copy in progress, on its own connection.
+#[derive(Debug)]
+pub struct TableCopy {
+    connection: Connection,
+    shape: Shape,
+    chunks: Chunks,
+    /// While a query runs: the type code and the kind of each column.
+    columns: Option<Vec<(u8, Kind)>>,
+}
+
+impl TableCopy {
+    /// Connects.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn open(address: &Address, table: Table, plan: CopyPlan) -> Result<Self> {
+        Ok(Self::on(Connection::open(address).await?, table, plan))
+    }
+
+    /// Uses a connection that is open.
+    #[must_use]
+    pub fn on(connection: Connection, table: Table, plan: CopyPlan) -> Self {
+        Self {
+            connection,
+            chunks: Chunks::new(table.shape.layout(), plan),
+            shape: table.shape,
+            columns: None,
+        }
+    }
+
+    /// Takes the snapshot of an exact copy while `other` holds off the table's writers. It has the table's changes
+    /// before the returned position, and no others.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if a transaction keeps writing to the table, or an error of the connection.
+    pub async fn take_snapshot(&mut self, other: &mut Connection) -> Result<Lsn> {
+        other
+            .query("SET @patience = @@lock_wait_timeout, lock_wait_timeout = 1")
+            .await?;
+        let locked = lock(other, &self.shape).await;
+        other.query("SET lock_wait_timeout = @patience").await?;
+        locked?;
+        let taken = self
+            .connection
+            .query("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")
+            .await;
+        let position = executed(other).await;
+        other.query("UNLOCK TABLES").await?;
+        taken.and(position)
+    }
+
+    /// Reads the next chunk.
+    ///
+    /// # Errors
+    /// `IO`, or an error of the connection.
+    pub async fn next_chunk(&mut self) -> Result<Chunk> {
+        let columns = match self.columns.take() {
+            Some(columns) => columns,
+            None => {
+                let codes = self.connection.start_select(&self.statement()).await?;
+                codes
+                    .into_iter()
+                    .zip(self.shape.columns.iter().map(|own| own.kind()))
+                    .collect()
+            }
+        };
+        let mut last = Bytes::new();
+        let has_ended = loop {
+            let message = match self.connection.buffered()? {
+                Some(message) => message,
+                None => self.connection.receive().await?,
+            };
+            if is_end(&message) {
+                break true;
+            }
+            if self
+                .chunks
+                .push(&cells(&decode(&message, &columns)?), message.len())?
+            {
+                break false;
+            }
+            last = message;
+        };
+        let chunk = self.chunks.cut(has_ended, || {
+            let row = decode(&last, &columns)?;
+            let key = self
+                .shape
+                .key
+                .iter()
+                .filter_map(|at| row.get(*at).zip(columns.get(*at)));
+            key.map(|(value, (_, kind))| key_literal(value.cell(), *kind))
+                .collect()
+        });
+        self.columns = (!has_ended).then_some(columns);
+        chunk
+    }
+
+    /// Columns are listed, because `*` omits invisible ones.
+    fn statement(&self) -> String {
+        let keys: Vec<_> = self
+            .shape
+            .key_columns()
+            .map(|own| identifier(&own.name))
+            .collect();
+        // The server would scan the whole index for a comparison of rows.
+        let after = self.chunks.plan.cursor.as_ref().and_then(|cursor| {
+            keys.iter()
+                .zip(cursor)
+                .rev()
+                .fold(None, |rest, (key, value)| {
+                    Some(match rest {
+                        None => format!("{key} > {value}"),
+                        Some(rest) => format!("{key} > {value} OR {key} = {value} AND ({rest})"),
+                    })
+                })
+        });
+        let columns: Vec<_> = self
+            .shape
+            .columns
+            .iter()
+            .map(|own| identifier(&own.name))
+            .collect();
+        let clauses = self.chunks.clauses(after, &keys.join(", "));
+        format!(
+            "SELECT {} FROM {} {clauses}",
+            columns.join(", "),
+            self.shape.relation()
+        )
+    }
+
+    /// The connection, which can run other queries after the last chunk.
+    #[must_use]
+    pub fn into_connection(self) -> Connection {
+        self.connection
+    }
+
+    /// Ends the session.
+    pub async fn close(self) {
+        self.connection.close().await;
+    }
+}
+
+async fn lock(connection: &mut Connection, shape: &Shape) -> Result<()> {
+    let sql = format!("LOCK TABLES {} READ", shape.relation());
+    for attempt in 0..LOCK_ATTEMPTS {
+        sleep(std::time::Duration::from_secs(attempt.into())).await;
+        match connection.query(&sql).await {
+            Err(error) if error.code() == Code::TimedOut => {}
+            Err(error) if error.code() == Code::PermissionDenied => {
+                let database = identifier(&shape.database);
+                return Err(
+                    error.with_hint(format!("grant the account LOCK TABLES ON {database}.*"))
+                );
+            }
+            outcome => return outcome.map(drop),
+        }
+    }
+    let message = "its copy cannot start while an open transaction writes to it";
+    Err(Error::new(Code::Unavailable, message)
+        .with_hint("information_schema.innodb_trx and XA RECOVER list them"))
+}
+
+/// The value of a key column in SQL.
+fn key_literal(cell: Cell<'_>, kind: Kind) -> Result<String> {
+    let moment = |micros| Some(DateTime::from_timestamp_micros(micros)?.naive_utc());
+    let text = match (cell, kind) {
+        (Cell::Integer(days), Kind::Date) => {
+            moment(days * 86_400_000_000).map(|own| format!("'{}'", own.date()))
+        }
+        (Cell::Integer(micros), Kind::Datetime | Kind::Timestamp) => {
+            moment(micros).map(|own| format!("'{own}'"))
+        }
+        (Cell::Integer(value), _) => Some(value.to_string()),
+        (Cell::Text(number), Kind::Integer { .. } | Kind::Decimal { .. }) => {
+            let is_number = number
+                .bytes()
+                .all(|own| matches!(own, b'0'..=b'9' | b'-' | b'.'));
+            is_number.then(|| number.to_owned())
+        }
+        (Cell::Text(text), _) => Some(literal(text)),
+        (Cell::Bytes(bytes), _) => {
+            let mut hex = String::new();
+            (bytes.iter().try_for_each(|byte| write!(hex, "{byte:02x}")))
+                .ok()
+                .map(|()| format!("x'{hex}'"))
+        }
+        _ => None,
+    };
+    text.ok_or_else(|| {
+        Error::new(
+            Code::InvalidValue,
+            "a key is NULL, or Delta cannot represent it",
+        )
+    })
+}
+
+/// A row of the binary protocol.
+pub(super) fn decode<'a>(message: &'a [u8], columns: &[(u8, Kind)]) -> Result<Vec<Value<'a>>> {
+    let mut fields = Fields(message);
+    let (_, nulls) = (fields.u8()?, fields.bytes((columns.len() + 2).div_ceil(8))?);
+    let mut values = Vec::with_capacity(columns.len());
+    for (at, (code, kind)) in columns.iter().enumerate() {
+        if has_bit(nulls, at + 2) {
+            values.push(Value::NULL);
+            continue;
+        }
+        let bytes = match code {
+            1 => fields.bytes(1),
+            2 | 13 => fields.bytes(2),
+            3 | 4 | 9 => fields.bytes(4),
+            5 | 8 => fields.bytes(8),
+            _ => fields.packed_bytes(),
+        }?;
+        values.push(value(bytes, *code, *kind)?);
+    }
+    match fields.is_empty() {
+        true => Ok(values),
+        false => Err(malformed("row")),
+    }
+}
+
+fn value(bytes: &[u8], code: u8, kind: Kind) -> Result<Value<'_>> {
+    // Temporal values omit their trailing zeros.
+    let mut fields = Fields(bytes);
+    let mut next = |width| fields.uint(width).unwrap_or(0);
+    Ok(match (code, kind) {
+        (1..=3 | 8 | 9, Kind::Integer { is_unsigned, .. }) => Value::integer(bytes, is_unsigned),
+        (_, Kind::Year | Kind::Boolean) => Value::integer(bytes, true),
+        (4 | 5, _) => Value::float(bytes),
+        (7 | 10 | 12, _) => {
+            let (year, month, day) = (next(2), next(1), next(1));
+            let (hours, minutes, seconds, micros) = (next(1), next(1), next(1), next(4));
+            let clock = Clock {
+                is_negative: false,
+                hours,
+                minutes,
+                seconds,
+                micros,
+            };
+            let moment = Moment {
+                year,
+                month,
+                day,
+                clock,
+            };
+            Value::of(if kind == Kind::Date {
+                moment.days()
+            } else {
+                moment.micros()
+            })
+        }
+        (11, Kind::Time { digits }) => {
+            let (is_negative, hours) = (next(1) == 1, next(4) * 24 + next(1));
+            let (minutes, seconds, micros) = (next(1), next(1), next(4));
+            Value::Text(
+                Clock {
+                    is_negative,
+                    hours,
+                    minutes,
+                    seconds,
+                    micros,
+                }
+                .text(digits),
+            )
+        }
+        (1..=3 | 8 | 9 | 11 | 13, _) => return Err(malformed("column type")),
+        (_, Kind::Decimal { .. }) => {
+            // `zerofill` pads it.
+            let zeros = bytes
+                .windows(2)
+                .take_while(|own| matches!(own, [b'0', b'0'..=b'9']))
+                .count();
+            Value::utf8(bytes.get(zeros..).unwrap_or_default())
+        }
+        (_, Kind::Binary) => Value::Cell(Cell::Bytes(bytes)),
+        _ => Value::utf8(bytes),
+    })
+}

@@ -1,0 +1,11 @@
+//! Decodes rows. A value is the same whether it was copied or logged.
+
+pub(crate) mod changes;
+pub(crate) mod charset;
+pub(crate) mod copy;
+mod json;
+mod stored;
+mod table_map;
+#[cfg(test)]
+mod tests;
+mod value;

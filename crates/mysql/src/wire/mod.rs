@@ -1,0 +1,278 @@
+//! A connection that runs queries, prepared statements and the binlog command.
+//!
+//! Client libraries allocate each value, and inflate a compressed transaction in memory, so packets are read here.
+
+mod fields;
+mod startup;
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use tidegate_capture::{Address, Dialect, SILENCE_MAX, Socket};
+use tidegate_change::{Code, Error, Result};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+pub(crate) use fields::{Fields, big_endian, has_bit, little_endian, utf8};
+
+/// A packet of this size is continued by the next one.
+const PACKET_BYTES: usize = 0xff_ffff;
+/// The server's limit on a row or an event, and room for its header.
+pub(crate) const MESSAGE_BYTES_MAX: usize = (1 << 30) + (1 << 20);
+const READ_BYTES: usize = 256 << 10;
+
+const QUIT: u8 = 0x01;
+const QUERY: u8 = 0x03;
+const PREPARE: u8 = 0x16;
+const EXECUTE: u8 = 0x17;
+const CLOSE_STATEMENT: u8 = 0x19;
+
+const OK: u8 = 0x00;
+const NULL: u8 = 0xfb;
+const END: u8 = 0xfe;
+const ERROR: u8 = 0xff;
+
+/// The cells of a result row, as text.
+pub type Row = Vec<Option<String>>;
+
+/// An authenticated connection.
+pub struct Connection {
+    socket: Box<dyn Socket>,
+    input: BytesMut,
+    /// The start of a message of several packets.
+    partial: BytesMut,
+    /// The number of the next packet of this exchange.
+    sequence: u8,
+    /// The prepared statement that the server still holds.
+    statement: Option<u32>,
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection").finish_non_exhaustive()
+    }
+}
+
+#[cold]
+pub(crate) fn malformed(what: &str) -> Error {
+    Dialect::Mysql.malformed(what)
+}
+
+fn broken(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    Dialect::Mysql.broken(error)
+}
+
+/// The error in an error packet, without its first byte.
+fn server_error(body: &[u8]) -> Error {
+    let (number, rest) = body.split_at_checked(2).unwrap_or_default();
+    let text = match rest.first() {
+        Some(b'#') => rest.get(6..).unwrap_or_default(),
+        _ => rest,
+    };
+    let number = little_endian(number);
+    let code = match number {
+        1044 | 1045 | 1130 | 1142 | 1143 | 1227 | 1820 | 1862 | 3118 | 3159 => {
+            Code::PermissionDenied
+        }
+        1049 | 1146 => Code::NotFound,
+        1205 => Code::TimedOut,
+        _ => Code::Unavailable,
+    };
+    let text = String::from_utf8_lossy(text);
+    Error::new(code, format!("MySQL: {text} (error {number})"))
+}
+
+/// A name, quoted for SQL.
+#[must_use]
+pub fn identifier(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}
+
+/// A string, quoted for the SQL mode of a [`Connection`].
+#[must_use]
+pub fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
+}
+
+/// Parses a cell that is not NULL.
+pub(crate) fn cell<T: FromStr>(row: &Row, position: usize) -> Result<T> {
+    let text = row.get(position).and_then(Option::as_deref);
+    let value = text.and_then(|text| text.parse().ok());
+    value.ok_or_else(|| malformed("query result"))
+}
+
+/// Whether a message ends a result set or the binlog. A row that starts with the same byte is far longer.
+pub(crate) fn is_end(message: &[u8]) -> bool {
+    message.first() == Some(&END) && message.len() < PACKET_BYTES
+}
+
+impl Connection {
+    /// Connects, with the session in UTC and UTF-8.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE`, `TIMED_OUT`, `PERMISSION_DENIED`, or `UNSUPPORTED` for MariaDB.
+    pub async fn open(address: &Address) -> Result<Self> {
+        let connecting = Box::pin(startup::connect(address));
+        let connected = Dialect::Mysql.within(address.timeout, connecting).await;
+        connected.map_err(|e| e.context(format!("database {address}")))
+    }
+
+    fn new(socket: Box<dyn Socket>, sequence: u8) -> Self {
+        Self {
+            socket,
+            input: BytesMut::new(),
+            partial: BytesMut::new(),
+            sequence,
+            statement: None,
+        }
+    }
+
+    /// Sends the next message of the exchange.
+    async fn send(&mut self, message: &[u8]) -> Result<()> {
+        let mut output = Vec::with_capacity(message.len() + 4);
+        let last = message
+            .len()
+            .is_multiple_of(PACKET_BYTES)
+            .then_some(&[][..]);
+        for packet in message.chunks(PACKET_BYTES).chain(last) {
+            output.extend((packet.len() as u32 | u32::from(self.sequence) << 24).to_le_bytes());
+            output.extend(packet);
+            self.sequence = self.sequence.wrapping_add(1);
+        }
+        self.socket.write_all(&output).await.map_err(broken)?;
+        self.socket.flush().await.map_err(broken)
+    }
+
+    pub(crate) async fn command(&mut self, command: u8, body: &[u8]) -> Result<()> {
+        self.sequence = 0;
+        self.send(&[&[command], body].concat()).await
+    }
+
+    /// The next message, if all of it has arrived. An error packet is an error.
+    pub(crate) fn buffered(&mut self) -> Result<Option<Bytes>> {
+        while let Some(&[low, middle, high, number]) = self.input.first_chunk() {
+            let length = little_endian(&[low, middle, high]) as usize;
+            if self.input.len() < 4 + length {
+                break;
+            }
+            self.sequence = number.wrapping_add(1);
+            self.input.advance(4);
+            let mut message = self.input.split_to(length);
+            if length == PACKET_BYTES || !self.partial.is_empty() {
+                self.partial.extend_from_slice(&message);
+                if self.partial.len() > MESSAGE_BYTES_MAX {
+                    return Err(malformed("length"));
+                } else if length == PACKET_BYTES {
+                    continue;
+                }
+                message = std::mem::take(&mut self.partial);
+            }
+            return match message.split_first() {
+                Some((&ERROR, body)) => Err(server_error(body)),
+                _ => Ok(Some(message.freeze())),
+            };
+        }
+        Ok(None)
+    }
+
+    /// Waits for more input. Cancelling it loses nothing.
+    pub(crate) async fn fill(&mut self) -> Result<()> {
+        if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
+            self.input.reserve(READ_BYTES);
+        }
+        match self.socket.read_buf(&mut self.input).await {
+            Ok(0) => Err(broken("the server closed it")),
+            read => read.map(drop).map_err(broken),
+        }
+    }
+
+    pub(crate) async fn receive(&mut self) -> Result<Bytes> {
+        loop {
+            match self.buffered()? {
+                Some(message) => return Ok(message),
+                None => Dialect::Mysql.within(SILENCE_MAX, self.fill()).await?,
+            }
+        }
+    }
+
+    /// Reads the header of a result, and returns the type code of each column.
+    async fn columns(&mut self) -> Result<Vec<u8>> {
+        let mut types = Vec::new();
+        for _ in 0..Fields(&self.receive().await?).packed()? {
+            let definition = self.receive().await?;
+            let mut fields = Fields(&definition);
+            for _ in 0..6 {
+                fields.packed_bytes()?;
+            }
+            fields.bytes(7)?;
+            types.push(fields.u8()?);
+        }
+        Ok(types)
+    }
+
+    /// Runs one statement, and returns its rows.
+    ///
+    /// # Errors
+    /// The server's error, or `UNAVAILABLE`.
+    pub async fn query(&mut self, sql: &str) -> Result<Vec<Row>> {
+        self.command(QUERY, sql.as_bytes()).await?;
+        let (count, mut rows) = (self.columns().await?.len(), Vec::new());
+        if count == 0 {
+            return Ok(rows);
+        }
+        loop {
+            let message = self.receive().await?;
+            if is_end(&message) {
+                return Ok(rows);
+            }
+            let mut fields = Fields(&message);
+            let cells = (0..count).map(|_| match fields.0.first() {
+                Some(&NULL) => fields.u8().map(|_| None),
+                _ => Ok(Some(
+                    String::from_utf8_lossy(fields.packed_bytes()?).into_owned(),
+                )),
+            });
+            rows.push(cells.collect::<Result<_>>()?);
+        }
+    }
+
+    pub(crate) async fn row(&mut self, sql: &str) -> Result<Row> {
+        let row = self.query(sql).await?.pop();
+        row.ok_or_else(|| malformed("query result"))
+    }
+
+    /// Starts a `SELECT` whose rows arrive in the binary protocol, because text would round floats. Returns the type
+    /// code of each column.
+    pub(crate) async fn start_select(&mut self, sql: &str) -> Result<Vec<u8>> {
+        if let Some(id) = self.statement.take() {
+            self.command(CLOSE_STATEMENT, &id.to_le_bytes()).await?;
+        }
+        self.command(PREPARE, sql.as_bytes()).await?;
+        let response = self.receive().await?;
+        let mut fields = Fields(&response);
+        let (_, id) = (fields.u8()?, fields.uint(4)? as u32);
+        for _ in 0..fields.uint(2)? + fields.uint(2)? {
+            self.receive().await?;
+        }
+        self.statement = Some(id);
+        // No cursor, and one iteration.
+        let request = [&id.to_le_bytes()[..], &[0, 1, 0, 0, 0]].concat();
+        self.command(EXECUTE, &request).await?;
+        self.columns().await
+    }
+
+    /// Whether it still runs queries.
+    pub async fn is_usable(&mut self) -> bool {
+        self.query("DO 0").await.is_ok()
+    }
+
+    /// Ends the session.
+    pub async fn close(mut self) {
+        // If this fails, dropping the socket ends the session.
+        let quitting = self.command(QUIT, &[]);
+        let _ = Dialect::Mysql
+            .within(Duration::from_secs(10), quitting)
+            .await;
+    }
+}

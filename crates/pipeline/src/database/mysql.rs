@@ -1,0 +1,513 @@
+//! MySQL for the driver: bookmarks in the binlog, and DDL that is logged in order with the rows.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+use tidegate_capture::{Address, Changes, Chunk, CopyPlan, Layout, Lsn, Problem};
+use tidegate_change::{Result, Warning};
+use tidegate_mysql::{
+    self as my, Bookmark, Charsets, Connection, Effect, Former, History, Name, Preflight, Route,
+    Shape, Spool, Stream, Table, table_problems, table_warnings,
+};
+
+use super::driver::note_recopy;
+use super::source::{Database, Distances, SourceTable, Span, TableCopy, Tracking, Verdict};
+use super::state::{self, Mirror};
+use crate::checkpoint::Checkpoint;
+use crate::host::{blocking, sleep};
+use crate::run::Event;
+use crate::session::Session;
+use crate::spec::PipelineSpec;
+
+/// How long a cut waits for the stream to reach the end of the binlog, so that the catalog is not ahead of it.
+const CATCH_UP_MAX: Duration = Duration::from_secs(2);
+/// A transaction is streamed before it is visible, so a server that lacks one is asked this often.
+const VISIBILITY_POLLS: u32 = 10;
+const VISIBILITY_POLL: Duration = Duration::from_millis(20);
+
+pub(crate) type Capture = state::Capture<Log, Tracked>;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Log {
+    /// One for the pipeline's position, and one for each position of a table.
+    bookmarks: Vec<Bookmark>,
+    /// The end of the binlog when it was last measured.
+    pub(crate) end: Lsn,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Tracked {
+    shape: Shape,
+    /// The shape reflects all statements before this.
+    examined: Lsn,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    former: Option<Former>,
+    /// The position of an exact copy's snapshot, until the stream has passed it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    snapshot: Option<Lsn>,
+    /// The end of the binlog when the catalog was found to differ. A statement before it must explain that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unexplained: Option<Lsn>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_hidden_cascades: bool,
+}
+
+pub(super) struct Mysql {
+    address: Address,
+    directory: PathBuf,
+    /// For SQL queries. The stream and the copies have their own connections.
+    connection: Connection,
+    stream: Stream,
+    spool: Spool,
+    /// The end of the binlog before the latest cut.
+    end: Lsn,
+    charsets: Charsets,
+    folds_names: bool,
+}
+
+/// The tables that the pipeline file selects, and the names of the others.
+async fn select(
+    connection: &mut Connection,
+    spec: &PipelineSpec,
+) -> Result<(Vec<Table>, Vec<String>)> {
+    let tables = my::list(connection)
+        .await?
+        .into_iter()
+        .filter(|own| !own.is_view);
+    let (others, selected): (Vec<_>, Vec<_>) =
+        tables.partition(|own| spec.targets(&own.source()).is_empty());
+    let tables = my::describe(connection, &selected).await?;
+    Ok((tables, others.iter().map(Name::source).collect()))
+}
+
+/// Fails with every problem of the server and the tables.
+fn check(preflight: &Preflight, tables: &[Table]) -> Result<()> {
+    let mut problems = preflight.problems();
+    for table in tables {
+        problems.extend(
+            table_problems(table)
+                .into_iter()
+                .chain(preflight.problems_of(table)),
+        );
+    }
+    Problem::check(&problems)
+}
+
+/// Runs all checks. Returns the selected tables, and the names of the others.
+pub(super) async fn survey(
+    address: &Address,
+    spec: &PipelineSpec,
+) -> Result<(Vec<Table>, Vec<String>)> {
+    let mut connection = Connection::open(address).await?;
+    let preflight = Preflight::read(&mut connection, address.database()).await?;
+    let (tables, others) = select(&mut connection, spec).await?;
+    connection.close().await;
+    check(&preflight, &tables).map(|()| (tables, others))
+}
+
+/// Checks that the binlog still has what the pipeline needs, and notes its end.
+pub(super) async fn measure(address: &Address, capture: &mut Capture) -> Result<()> {
+    let mut connection = Connection::open(address).await?;
+    let history = History::read(&mut connection).await?;
+    connection.close().await;
+    capture.log.end = history.end();
+    history.check_retains(&capture.log.bookmark(capture.position.unwrap_or_default()))
+}
+
+impl Log {
+    /// The last bookmark that is not after a position.
+    fn bookmark(&self, position: Lsn) -> Bookmark {
+        let earlier = self
+            .bookmarks
+            .iter()
+            .filter(|own| own.position() <= position);
+        earlier
+            .max_by_key(|own| own.position())
+            .cloned()
+            .unwrap_or_default()
+    }
+}
+
+/// Checks the tables, and starts at the end of the binlog.
+async fn begin(
+    session: &mut Session,
+    connection: &mut Connection,
+    preflight: &Preflight,
+) -> Result<()> {
+    let (tables, _) = select(connection, &session.spec).await?;
+    check(preflight, &tables)?;
+    if tables.is_empty() {
+        return Err(super::no_match());
+    }
+    if let Some(warning) = preflight.warning() {
+        session.notify(Event::Notice(&warning));
+    }
+    let bookmark = History::read(connection).await?.bookmark();
+    session.checkpoint.mysql = Capture::default();
+    let capture = &mut session.checkpoint.mysql;
+    (capture.position, capture.log.bookmarks) = (Some(bookmark.position()), vec![bookmark]);
+    session.save().await
+}
+
+/// Checks that the binlog continues what was read, and streams it. A table whose changes were purged is copied again.
+async fn open_stream(
+    session: &mut Session,
+    address: &Address,
+    connection: &mut Connection,
+    position: Lsn,
+    directory: &Path,
+) -> Result<Stream> {
+    let capture = &mut session.checkpoint.mysql;
+    let read = capture.log.bookmark(capture.position.unwrap_or_default());
+    let mut history = History::read(connection).await?;
+    for attempt in 1..=VISIBILITY_POLLS {
+        if history.check_contains(&read).is_err() {
+            sleep(VISIBILITY_POLL * attempt).await;
+            history = History::read(connection).await?;
+        }
+    }
+    history.check_contains(&read)?;
+    history.check_retains(&read)?;
+    let is_purged = |next| history.check_retains(&capture.log.bookmark(next)).is_err();
+    let purged = capture
+        .tables
+        .extract_if(.., |_, mirror| is_purged(mirror.next));
+    let purged: Vec<_> = purged.map(|(table, _)| table).collect();
+    let start = capture.log.bookmark(position.max(capture.needed()));
+    for table in purged {
+        note_recopy(
+            session,
+            &table,
+            "the binlog was purged of changes that it had not received",
+        );
+    }
+    // Replicas usually have small ids.
+    let server_id = session.host.sink.options().random.next_u64() as u32 | 1 << 31;
+    let events_max = session.spec.trigger.max_events.get();
+    Stream::start(
+        address,
+        server_id,
+        (&history, start),
+        directory.to_owned(),
+        events_max,
+    )
+    .await
+}
+
+impl Mysql {
+    /// Whether the catalog has shown a change that no statement up to the stream's position explains.
+    async fn is_unexplained(&mut self, known: &mut Tracked, source: &Table) -> Result<bool> {
+        known.unexplained = match known.unexplained {
+            _ if known.shape == source.shape => None,
+            None => Some(self.mark().await?),
+            since => since,
+        };
+        Ok(known
+            .unexplained
+            .is_some_and(|since| since <= known.examined))
+    }
+}
+
+#[async_trait]
+impl Database for Mysql {
+    type Log = Log;
+    type Tracking = Tracked;
+    type Table = Table;
+    /// The binlog has whole rows.
+    type Lookups = std::convert::Infallible;
+
+    const DISTANCES: Distances = Distances {
+        backlog_min: 10_000,
+        held_max: 5_000_000,
+        held_text: "5 million transactions",
+        retry_per_second: 10_000,
+    };
+
+    fn capture(checkpoint: &Checkpoint) -> &Capture {
+        &checkpoint.mysql
+    }
+
+    fn capture_mut(checkpoint: &mut Checkpoint) -> &mut Capture {
+        &mut checkpoint.mysql
+    }
+
+    async fn open(session: &mut Session, address: Address, directory: &Path) -> Result<Self> {
+        let stop = session.options.stop.clone();
+        let mut connection = stop.guard(Connection::open(&address)).await?;
+        let preflight = Preflight::read(&mut connection, address.database()).await?;
+        match session.checkpoint.mysql.position {
+            None => begin(session, &mut connection, &preflight).await?,
+            Some(_) => check(&preflight, &[])?,
+        }
+        let position = session.checkpoint.mysql.needed();
+        let stream = open_stream(session, &address, &mut connection, position, directory).await?;
+        Ok(Self {
+            address,
+            directory: directory.to_owned(),
+            connection,
+            stream,
+            spool: Spool::default(),
+            end: position,
+            charsets: Charsets::default(),
+            folds_names: preflight.folds_names(),
+        })
+    }
+
+    async fn seek(&mut self, session: &mut Session, position: Lsn) -> Result<()> {
+        let (address, connection) = (&self.address, &mut self.connection);
+        self.stream = open_stream(session, address, connection, position, &self.directory).await?;
+        Ok(())
+    }
+
+    async fn close(self) -> Result<()> {
+        self.connection.close().await;
+        Ok(())
+    }
+
+    async fn is_usable(&mut self) -> bool {
+        self.connection.is_usable().await
+    }
+
+    async fn mark(&mut self) -> Result<Lsn> {
+        my::executed(&mut self.connection).await
+    }
+
+    fn end(log: &Log) -> Lsn {
+        log.end
+    }
+
+    fn position(&self) -> Lsn {
+        self.stream.position
+    }
+
+    async fn ready(&mut self, until: Option<Lsn>) {
+        self.stream.ready(until).await;
+    }
+
+    async fn cut(&mut self) -> Result<Span> {
+        let history = History::read(&mut self.connection).await?;
+        self.end = history.end();
+        tokio::select! {
+            () = self.stream.ready(Some(self.end)) => {}
+            () = sleep(CATCH_UP_MAX) => {}
+        }
+        self.spool = self.stream.cut().await?;
+        if self.spool.times_ms.is_none() && self.stream.position < self.end {
+            // Setting gtid_purged adds transactions that the stream never delivers.
+            history.check_retains(&self.spool.end)?;
+        }
+        Ok(Span {
+            start: self.spool.start,
+            end: self.stream.position,
+            times_ms: self.spool.times_ms,
+            has_ddl: self.spool.has_statements,
+            is_full: self.spool.is_full,
+        })
+    }
+
+    async fn record(&mut self, session: &mut Session, _: bool) -> Result<()> {
+        let capture = &mut session.checkpoint.mysql;
+        capture.log.end = self.end;
+        if self.spool.times_ms.is_none() {
+            return Ok(());
+        }
+        let tables = capture.tables.values().map(|mirror| mirror.next);
+        let needed: BTreeSet<_> = tables.chain(capture.position).collect();
+        let (bookmarks, end) = (&mut capture.log.bookmarks, self.stream.position);
+        bookmarks.retain(|own| needed.contains(&own.position()) && own.position() != end);
+        bookmarks.push(self.spool.end.clone());
+        if self.spool.effects.iter().any(Effect::is_write) {
+            let message = "a session logged a write as a statement; the tables that it names are copied again, but \
+                what it changed through triggers or views is missing; set binlog_format = ROW in that session";
+            session
+                .warn(None, Warning::new("STATEMENT_LOGGED", message))
+                .await?;
+        }
+        // ORDER: a table stores only a count, so the GTIDs behind it are saved before any table commits it.
+        session.save().await
+    }
+
+    async fn translate(
+        &mut self,
+        mirrors: Vec<Mirror<Tracked>>,
+    ) -> Result<Vec<(Changes, Option<Self::Lookups>)>> {
+        let mut routes = Vec::new();
+        for Mirror {
+            source,
+            epoch,
+            next,
+            ..
+        } in mirrors
+        {
+            self.charsets
+                .load(&mut self.connection, &source.shape)
+                .await?;
+            routes.push(Route {
+                shape: source.shape,
+                former: source.former,
+                epoch,
+                from: next.max(source.snapshot.unwrap_or_default()),
+            });
+        }
+        let (spool, directory) = (std::mem::take(&mut self.spool), self.directory.clone());
+        let (charsets, folds_names) = (self.charsets.clone(), self.folds_names);
+        let changes =
+            blocking(move || my::translate(spool, routes, (&charsets, folds_names), &directory))
+                .await?;
+        Ok(changes.into_iter().map(|own| (own, None)).collect())
+    }
+
+    async fn look_up(
+        &mut self,
+        lookups: Self::Lookups,
+        _: &Table,
+        _: &mut Changes,
+    ) -> Result<bool> {
+        match lookups {}
+    }
+
+    async fn read_tables(&mut self, session: &mut Session) -> Result<Vec<Table>> {
+        check(&Preflight::read(&mut self.connection, "").await?, &[])?;
+        Ok(select(&mut self.connection, &session.spec).await?.0)
+    }
+
+    async fn follow(
+        &mut self,
+        mirror: &mut Mirror<Tracked>,
+        source: &Table,
+    ) -> Result<(Verdict, Option<Warning>)> {
+        let known = &mut mirror.source;
+        let concerns = |own: &&Effect| {
+            own.lsn >= known.examined && own.concerns(&known.shape, self.folds_names)
+        };
+        let effects: Vec<_> = self.spool.effects.iter().filter(concerns).collect();
+        let verdict = my::compare(&known.shape, &effects, source);
+        known.examined = known.examined.max(self.stream.position);
+        let recopy = |reason: &str| Verdict::Recopy(reason.to_owned());
+        let verdict = match verdict {
+            my::Verdict::Recopy(reason) => Verdict::Recopy(reason),
+            _ if mirror.gone.is_some() => recopy("it was missing for a time"),
+            _ if mirror.copy.is_some() && known.shape != source.shape => {
+                recopy("its columns changed during the copy")
+            }
+            my::Verdict::Same if self.is_unexplained(known, source).await? => {
+                recopy("its definition changed without a statement in the binlog")
+            }
+            my::Verdict::Same => Verdict::Same,
+            my::Verdict::Alter { former, .. }
+                if known.former.is_some() || former.starts_before(mirror.complete) =>
+            {
+                recopy("its columns changed again before it had caught up")
+            }
+            my::Verdict::Alter { renames, former } => {
+                // The catalog may already have shown any statement before this.
+                mirror.complete = self.mark().await?;
+                let fills = former.fills.clone();
+                (known.shape, known.former, known.unexplained) =
+                    (source.shape.clone(), Some(former), None);
+                Verdict::Alter { renames, fills }
+            }
+        };
+        let had_cascades =
+            std::mem::replace(&mut known.has_hidden_cascades, source.has_hidden_cascades);
+        let is_new = source.has_hidden_cascades && !had_cascades;
+        Ok((
+            verdict,
+            table_warnings(source).into_iter().next().filter(|_| is_new),
+        ))
+    }
+
+    async fn is_visible(&mut self) -> Result<bool> {
+        for attempt in 0..VISIBILITY_POLLS {
+            sleep(VISIBILITY_POLL * attempt).await;
+            if self.mark().await? >= self.stream.position {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn track(&self, source: &Table) -> Tracked {
+        Tracked {
+            shape: source.shape.clone(),
+            examined: self.stream.position,
+            former: None,
+            snapshot: None,
+            unexplained: None,
+            has_hidden_cascades: source.has_hidden_cascades,
+        }
+    }
+
+    async fn copy(
+        &mut self,
+        source: Table,
+        plan: CopyPlan,
+        tracking: &mut Tracked,
+    ) -> Result<Box<dyn TableCopy>> {
+        let is_exact = plan.is_exact;
+        let mut copy = my::TableCopy::open(&self.address, source, plan).await?;
+        if is_exact {
+            tracking.snapshot = Some(copy.take_snapshot(&mut self.connection).await?);
+        }
+        Ok(Box::new(copy))
+    }
+
+    async fn is_awaited(&mut self, tracking: &Tracked) -> Result<bool> {
+        my::is_awaited(&mut self.connection, &tracking.shape).await
+    }
+}
+
+impl SourceTable for Table {
+    fn layout(&self) -> Layout {
+        self.shape.layout()
+    }
+
+    fn rows(&self) -> u64 {
+        self.rows
+    }
+
+    fn has_shape_of(&self, other: &Self) -> bool {
+        self.shape == other.shape
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        table_problems(self)
+    }
+
+    fn warnings(&self) -> Vec<Warning> {
+        table_warnings(self)
+    }
+
+    fn has_ordered_key(&self) -> bool {
+        self.shape.has_ordered_key()
+    }
+}
+
+impl Tracking for Tracked {
+    fn layout(&self) -> Layout {
+        self.shape.layout()
+    }
+
+    fn unrepresentable_rows(&self, positions: &BTreeSet<usize>) -> Option<String> {
+        self.shape.unrepresentable_rows(positions)
+    }
+
+    fn advance(&mut self, next: Lsn, _: bool) {
+        self.former.take_if(|former| former.is_over(next));
+        self.snapshot.take_if(|snapshot| *snapshot <= next);
+    }
+}
+
+#[async_trait]
+impl TableCopy for my::TableCopy {
+    async fn next_chunk(&mut self) -> Result<Chunk> {
+        Self::next_chunk(self).await
+    }
+
+    async fn close(self: Box<Self>) {
+        Self::close(*self).await;
+    }
+}

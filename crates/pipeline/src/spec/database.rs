@@ -1,0 +1,221 @@
+//! The `source.postgres` and `source.mysql` sections, and the pipeline file that `tidegate mirror` stands for.
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tidegate_capture::{Address, Dialect};
+use tidegate_change::spec::{OnTruncate, SourceFormat, TableMode};
+use tidegate_change::{Result, TableSpec, capture};
+use tidegate_server::config::SecretPlace;
+
+use super::{PipelineSpec, Source, invalid, resolve};
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DatabaseSection {
+    url: String,
+    password: Option<SecretPlace>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct DatabaseSpec {
+    pub(crate) dialect: Dialect,
+    /// A reference, or a URL without a password.
+    url: String,
+    password: Option<SecretPlace>,
+    /// From the command line, with its password. It is never stored.
+    given: Option<Address>,
+}
+
+impl DatabaseSection {
+    pub(super) fn into_source(self, dialect: Dialect) -> (Source, SourceFormat) {
+        let spec = DatabaseSpec {
+            dialect,
+            url: self.url,
+            password: self.password,
+            given: None,
+        };
+        (Source::Database(Box::new(spec)), SourceFormat::Postgres)
+    }
+}
+
+impl DatabaseSpec {
+    pub(super) fn validate(&self) -> Result<()> {
+        if SecretPlace::parse(&self.url).is_err() && self.parse(&self.url)?.password().is_some() {
+            let message = format!("source.{}.url: found a password", self.dialect.word());
+            return Err(invalid(message).with_hint(
+                "write url: env:NAME, or move the password to password: env:NAME or file:PATH",
+            ));
+        }
+        Ok(())
+    }
+
+    fn parse(&self, url: &str) -> Result<Address> {
+        let address = Address::parse(url)?;
+        let (expected, found) = (self.dialect.word(), address.dialect.word());
+        if expected != found {
+            let message = format!("source.{expected}.url: found a {} URL", address.dialect);
+            return Err(invalid(message).with_hint(format!("write source.{found}")));
+        }
+        Ok(address)
+    }
+
+    pub(super) fn describe(&self) -> String {
+        match Address::parse(&self.url) {
+            Ok(address) => format!("{} {address}", self.dialect.word()),
+            Err(_) => format!("{} {}", self.dialect.word(), self.url),
+        }
+    }
+
+    /// Reads the references. It is called for each run, so a changed password needs no restart.
+    pub(crate) fn address(&self) -> Result<Address> {
+        if let Some(address) = &self.given {
+            return Ok(address.clone());
+        }
+        let address = self.parse(&resolve(&self.url)?)?;
+        let variable = self.dialect.password_variable();
+        let password = match &self.password {
+            Some(place) => Some(place.read()?),
+            None if address.password().is_none() => std::env::var(variable).ok(),
+            None => None,
+        };
+        Ok(password.into_iter().fold(address, Address::with_password))
+    }
+}
+
+/// Rejects table settings that contradict what the database supplies.
+pub(super) fn check_table(spec: &TableSpec) -> Result<()> {
+    let mut metadata = spec.source.metadata_columns.keys();
+    let is_known = |field: &String| capture::METADATA.iter().any(|(own, _)| own == field);
+    let settings = [
+        (
+            !spec.keys.is_empty(),
+            "keys",
+            "the key is the table's replica identity; to choose another, run ALTER TABLE … REPLICA IDENTITY USING INDEX",
+        ),
+        (
+            spec.schema.is_some(),
+            "schema",
+            "columns come from the database; select them with column_list or except_column_list",
+        ),
+        (
+            spec.sequence_by.is_some(),
+            "sequence_by",
+            "the database's log orders the changes",
+        ),
+        (
+            spec.mode != TableMode::Cdc,
+            "mode",
+            "to keep every change, set stored_as_scd_type: 2",
+        ),
+        (
+            spec.source.format != SourceFormat::Postgres,
+            "source.format",
+            "remove it",
+        ),
+        (
+            spec.truncate_policy() != OnTruncate::Apply,
+            "on_truncate",
+            "a mirror applies truncates; to keep removed rows, set stored_as_scd_type: 2 or delete_mode: soft",
+        ),
+        (
+            spec.max_delete_fraction.is_some(),
+            "max_delete_fraction",
+            "it applies only to snapshots",
+        ),
+        (
+            !metadata.all(is_known),
+            "this metadata column",
+            "use op, lsn, commit_time or txid",
+        ),
+    ];
+    match settings.iter().find(|(is_set, ..)| *is_set) {
+        Some((_, name, hint)) => Err(invalid(format!(
+            "tables: {name} cannot be used with a database source"
+        ))
+        .with_hint(*hint)),
+        None => Ok(()),
+    }
+}
+
+/// The pipeline that mirrors a database.
+#[derive(Debug)]
+pub struct MirrorFile {
+    /// The pipeline file, which has no password.
+    pub text: String,
+    /// The URL, if it had a password.
+    given: Option<Address>,
+}
+
+impl MirrorFile {
+    /// `url` may be a reference. The name defaults to the database's.
+    ///
+    /// # Errors
+    /// `INVALID_SPEC`, or `UNSUPPORTED` for MariaDB.
+    pub fn new(url: &str, name: Option<&str>, patterns: &[String]) -> Result<Self> {
+        let is_reference = SecretPlace::parse(url).is_ok();
+        let address = Address::parse(&resolve(url)?)?;
+        let (dialect, database) = (address.dialect, address.database().to_owned());
+        if database.is_empty() {
+            return Err(invalid("invalid database URL: expected a database")
+                .with_hint("write mysql://USER@HOST:PORT/DATABASE"));
+        }
+        let home = match dialect {
+            Dialect::Postgres => "public".to_owned(),
+            Dialect::Mysql => database.replace('.', "_"),
+        };
+        let plain = |text: &str| text.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+        let name = name.map_or_else(|| plain(&database), str::to_owned);
+        let url = json!(if is_reference {
+            url
+        } else {
+            address.public_url()
+        });
+        let mut text = format!(
+            "name: {}\nsource:\n  {}:\n    url: {url}\n",
+            json!(name),
+            dialect.word()
+        );
+        let given = (!is_reference && address.password().is_some()).then_some(address);
+        if given.is_some() {
+            text += &format!("    password: env:{}\n", dialect.password_variable());
+        }
+        text += "tables:\n";
+        for pattern in patterns {
+            let (pattern, schema) = match pattern.split_once('.') {
+                None => (format!("{home}.{pattern}"), ""),
+                Some((schema, _)) if schema == home => (pattern.clone(), ""),
+                Some(_) => (pattern.clone(), ".{schema}"),
+            };
+            let table = Value::from(format!("{}{schema}.{{table}}", plain(&name)));
+            text += &format!("  - {{match: {}, name: {table}}}\n", json!(pattern));
+        }
+        PipelineSpec::from_yaml(&text)?;
+        Ok(Self { text, given })
+    }
+
+    /// Whether [`Self::text`] lacks a password that the URL had.
+    #[must_use]
+    pub fn has_password(&self) -> bool {
+        self.given.is_some()
+    }
+
+    /// The spec, which keeps the password in memory.
+    ///
+    /// # Errors
+    /// As for [`PipelineSpec::from_yaml`].
+    pub fn spec(&self) -> Result<PipelineSpec> {
+        let mut spec = PipelineSpec::from_yaml(&self.text)?;
+        if let Source::Database(source) = &mut spec.source {
+            source.given.clone_from(&self.given);
+        }
+        Ok(spec)
+    }
+}
+
+impl PipelineSpec {
+    /// Whether the source is a database, whose settings and grants can be checked.
+    #[must_use]
+    pub fn reads_database(&self) -> bool {
+        matches!(self.source, Source::Database(_))
+    }
+}
