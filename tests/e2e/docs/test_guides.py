@@ -6,7 +6,7 @@ import pytest
 from transcript import follow
 
 DOCS = Path(__file__).parents[3] / "docs"
-REFERENCE = ["semantics", "debezium", "deduplication", "snapshots", "restore", "verify-and-repair"]
+REFERENCE = ["semantics", "debezium", "deduplication", "snapshots", "maintenance", "restore", "verify-and-repair"]
 PAGES = [*sorted(DOCS.glob("guides/*.md")), *(DOCS / f"{name}.md" for name in REFERENCE)]
 
 
