@@ -159,6 +159,22 @@ groups:
           summary: "The replication slot of {{ $labels.pipeline }} retains more than 10 GB of WAL, or over half of its limit."
           description: Resume, fix or drop the pipeline, and check the database for a long transaction.
 
+      - alert: TidegateTableDiffers
+        expr: max by (job, pipeline, table) (max_over_time(tidegate_pipeline_verify_differences[1m])) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.table }} differs from its source database."
+          description: Run `tidegate pipeline verify` to list the keys, and add `--repair` to correct them.
+
+      - alert: TidegateVerifyFailing
+        expr: max by (job, pipeline, table) (max_over_time(tidegate_pipeline_verify_failed[1m])) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.table }} cannot be compared with its source database."
+          description: Run `tidegate pipeline status` for the reason.
+
       - alert: TidegateIcebergLagging
         expr: max by (job, table) (max_over_time(tidegate_iceberg_lag_seconds[1m])) > 900
         for: 10m

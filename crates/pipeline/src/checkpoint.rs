@@ -10,7 +10,9 @@ use tidegate_change::{Digest, Error, LastingWarnings, Result};
 use tidegate_cluster::metadata::TableId;
 
 use crate::database::{mysql, postgres};
+use crate::polling::Polled;
 use crate::report::Failure;
+use crate::verify::Verification;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -68,6 +70,10 @@ pub(crate) struct TableProgress {
     pub(crate) floors: BTreeMap<String, i64>,
     /// Delta: the source's id and next version. Passes the table's own position over versions without changes.
     pub(crate) feed: Option<(String, u64)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) poll: Option<Polled>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) verification: Option<Verification>,
     pub(crate) lag: Lag,
     pub(crate) error: Option<Failure>,
 }
@@ -152,6 +158,17 @@ impl Checkpoint {
         }
         serde_json::from_str(json)
             .map_err(|e| Error::corrupt("invalid pipeline checkpoint").with_source(e))
+    }
+
+    /// How far a table has followed its source database; none until its copy is consistent.
+    pub(crate) fn source_position(&self, table: &str) -> Option<i64> {
+        let polled = self
+            .tables
+            .get(table)
+            .and_then(|own| own.poll.as_ref()?.position);
+        polled
+            .or_else(|| self.postgres.reached(table))
+            .or_else(|| self.mysql.reached(table))
     }
 
     pub(crate) fn to_json(&self) -> Result<String> {

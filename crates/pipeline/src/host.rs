@@ -34,7 +34,12 @@ pub enum TransformInput {
     Rows(Rows),
     /// Undecoded flat records, on this machine.
     Files(Vec<SourceFile>),
+    /// Rows with the column [`ROW_NUMBER`], which each row of the result keeps.
+    Numbered(Rows),
 }
+
+/// The column that tells which input row a row of a transform's result comes from.
+pub const ROW_NUMBER: &str = "__tidegate_row";
 
 /// Where pipelines run.
 #[derive(Clone, Debug)]

@@ -4,6 +4,7 @@
 //! - `kafka`, `database`, `files` and `delta` are the sources. Each cuts batches and hands them to a `session`, which
 //!   creates tables and commits rows together with source positions, under a fenced epoch.
 //! - `log` drives sources that are ordered logs, such as `kafka`, and `seek` moves positions in them.
+//! - `polling` reads a database without its log, and `verify` compares tables with it.
 //! - `checkpoint` is the pipeline's own progress, and `history` its events. `status`, `report` and `local` present
 //!   them.
 //! - `node` places and runs stored pipelines on a cluster, and `watch` measures their lag while they are paused.
@@ -22,6 +23,7 @@ mod local;
 mod log;
 mod manage;
 mod node;
+mod polling;
 mod report;
 mod routing;
 mod run;
@@ -30,14 +32,15 @@ mod session;
 mod spec;
 mod staging;
 mod status;
+mod verify;
 mod warnings;
 mod watch;
 
 pub use activity::Activity;
-pub use database::{Database, Export, RECOPY};
+pub use database::RECOPY;
 pub use delta::ExternalTable;
 pub use discover::discover;
-pub use host::{Host, TransformInput, Transformer};
+pub use host::{Host, ROW_NUMBER, TransformInput, Transformer};
 pub use local::{local_definition, local_events, local_pipelines};
 pub use manage::{create, create_caught_up, names, remove};
 pub use node::install;
@@ -45,4 +48,5 @@ pub use report::{Failure, Report, TableReport};
 pub use run::{Event, Observer, RunOptions, run, run_once};
 pub use seek::seek;
 pub use spec::{MirrorFile, PipelineSpec};
+pub use verify::{Mirrored, Verified, Verifier};
 pub use warnings::{acknowledge, add_table_warnings};

@@ -152,6 +152,8 @@ impl<'a> Status<'a> {
                     .map(|since| now_ms.saturating_sub(since).max(0) as f64 / 1000.0),
             },
             pending_count: lag.pending,
+            source_position: self.checkpoint.source_position(name),
+            verification: progress.verification.clone().map(Into::into),
             error: progress.error.clone().map(Into::into),
             error_since: self.history.failing_since_ms(Some(name)).map(timestamp),
             warnings: Vec::new(),

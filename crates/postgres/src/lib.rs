@@ -4,9 +4,11 @@
 //! - `catalog` describes tables, checks settings and grants, and decides how a schema change is followed.
 //! - `replication` manages the slot and its publications, and spools `pgoutput` messages.
 //! - `rows` turns copied rows and spooled changes into files of typed events.
+//! - `polling` is what reading without the log needs.
 //! - `visibility` decides when a copy may start, and which transactions it contains.
 
 mod catalog;
+mod polling;
 mod replication;
 mod rows;
 #[cfg(test)]
@@ -19,6 +21,7 @@ pub use catalog::partitions::NewPartitions;
 pub use catalog::preflight::{Preflight, table_problems, table_warnings};
 pub use catalog::shape::{Identity, Shape};
 pub use catalog::{Table, describe, is_awaited, list};
+pub use polling::{CLOCK, list_readable};
 pub use replication::anchor::Anchor;
 pub use replication::slot::{Retention, Slot};
 pub use replication::stream::{Spool, Stream};

@@ -1,12 +1,17 @@
 //! Compares a table with a dump of its source, by a sort-merge join that spills to disk.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
+use arrow::compute::take_record_batch;
+use arrow::error::ArrowError;
 use arrow::row::{Row, RowConverter, SortField};
 use serde::Serialize;
 use serde_json::{Map, Value};
+use tidegate_change::history::current_filter;
 use tidegate_change::sequence::normalize_floats;
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, json};
 
 use crate::{QueryMemory, Rows, order};
@@ -37,65 +42,156 @@ pub struct Difference {
     pub columns: Vec<String>,
 }
 
-/// Compares rows that have the same columns, the first `keys` of which are the key. Without a key, the rows
-/// are compared as multisets. Lists at most `limit` differences, and counts all.
+/// How to compare a table with a dump. Both begin with the same columns.
+#[derive(Debug, Default)]
+pub struct Join {
+    /// The number of key columns, which come first. Without any, the rows are compared as multisets.
+    pub keys: usize,
+    /// The number of compared columns, including the key. Either side may have more.
+    pub columns: usize,
+    /// The most differences to list. All are counted.
+    pub limit: usize,
+    /// The keys to leave out; whole rows if there is no key.
+    pub ignored: Option<Rows>,
+    /// The memory for sorting.
+    pub memory: QueryMemory,
+}
+
+/// Rows that would make the table equal to the dump.
+#[derive(Debug)]
+pub enum Correction {
+    /// Rows of the dump that are missing or different in the table.
+    Upsert(RecordBatch),
+    /// Rows of the table that the dump lacks.
+    Delete(RecordBatch),
+}
+
+type Corrections<'a> = &'a mut (dyn FnMut(Correction) -> Result<()> + Send);
+
+impl Comparison {
+    /// The number of keys that differ in any way.
+    #[must_use]
+    pub fn total(&self) -> u64 {
+        self.missing + self.extra + self.different
+    }
+}
+
+/// The condition for the rows that a table's source should still have.
 ///
 /// # Errors
-/// `DUPLICATE_KEY` if the dump has a key twice; read errors.
+/// If the spec is invalid.
+pub fn live_filter(resolved: &ResolvedSpec) -> Result<Option<String>> {
+    if resolved.spec.is_soft_delete() {
+        return Ok(Some("NOT is_deleted".to_owned()));
+    }
+    current_filter(resolved)
+}
+
+/// Compares rows that have the same columns, the first `keys` of which are the key. Lists at most `limit` differences.
+///
+/// # Errors
+/// As for [`Join::run`].
 pub async fn compare(table: Rows, dump: Rows, keys: usize, limit: usize) -> Result<Comparison> {
-    let width = if keys == 0 {
-        table.schema().fields().len()
-    } else {
-        keys
+    let join = Join {
+        keys,
+        columns: table.schema().fields().len(),
+        limit,
+        ..Join::default()
     };
-    let (mut table, mut dump) = (
-        Cursor::open(table, width).await?,
-        Cursor::open(dump, width).await?,
-    );
-    let mut result = Comparison::default();
-    let mut previous = Vec::new();
-    loop {
-        let order = match (table.key(), dump.key()) {
-            (None, None) => return Ok(result),
-            (Some(_), None) => Ordering::Less,
-            (None, Some(_)) => Ordering::Greater,
-            (Some(left), Some(right)) => left.cmp(&right),
+    join.run(table, dump, &mut |_| Ok(())).await
+}
+
+impl Join {
+    /// Counts the differences, and passes their rows to `correct`.
+    ///
+    /// # Errors
+    /// `DUPLICATE_KEY` if the dump has a key twice; read errors; those of `correct`.
+    pub async fn run(
+        mut self,
+        table: Rows,
+        dump: Rows,
+        correct: Corrections<'_>,
+    ) -> Result<Comparison> {
+        let (columns, memory) = (self.columns, &self.memory);
+        let width = if self.keys == 0 { columns } else { self.keys };
+        let sorted = |rows| order::by_columns(rows, &Vec::from_iter(0..width), None, memory);
+        // A sort keeps its memory until it has been read, so all but the last are read into files.
+        let ignored = self
+            .ignored
+            .take()
+            .unwrap_or_else(|| Rows::empty(Arc::clone(table.schema())));
+        let mut ignored =
+            Cursor::open(sorted(ignored)?.buffered_on_disk().await?, width, width).await?;
+        let mut table =
+            Cursor::open(sorted(table)?.buffered_on_disk().await?, width, columns).await?;
+        let mut dump = Cursor::open(sorted(dump)?, width, columns).await?;
+        let (mut result, mut previous) = (Comparison::default(), Vec::new());
+        loop {
+            let (order, key) = match (table.key(), dump.key()) {
+                (None, None) => return Ok(result),
+                (Some(key), None) => (Ordering::Less, key),
+                (None, Some(key)) => (Ordering::Greater, key),
+                (Some(left), Some(right)) => (left.cmp(&right), left.min(right)),
+            };
+            while ignored.key().is_some_and(|own| own < key) {
+                ignored.advance().await?;
+            }
+            let is_ignored = ignored.key() == Some(key);
+            if order.is_ge() && self.keys > 0 {
+                if key.data() == previous {
+                    return Err(Error::new(
+                        Code::DuplicateKey,
+                        "the dump has several rows with the same key",
+                    )
+                    .with_hint(
+                        "compare with a dump of the source's rows, not with change events",
+                    ));
+                }
+                key.data().clone_into(&mut previous);
+            }
+            if !is_ignored {
+                self.count(&mut result, order, &mut table, &mut dump)?;
+            }
+            if order.is_le()
+                && let Some(rows) = table.advance().await?
+            {
+                correct(Correction::Delete(rows))?;
+            }
+            if order.is_ge()
+                && let Some(rows) = dump.advance().await?
+            {
+                correct(Correction::Upsert(rows))?;
+            }
+        }
+    }
+
+    fn count(
+        &self,
+        result: &mut Comparison,
+        order: Ordering,
+        table: &mut Cursor,
+        dump: &mut Cursor,
+    ) -> Result<()> {
+        let columns = match order {
+            Ordering::Equal => table.differing_columns(dump)?,
+            _ => Vec::new(),
         };
-        let columns = if order.is_eq() {
-            table.differing_columns(&dump)?
-        } else {
-            Vec::new()
-        };
-        let (count, difference) = match order {
-            Ordering::Less => (&mut result.extra, Some(("extra", &table))),
-            Ordering::Greater => (&mut result.missing, Some(("missing", &dump))),
-            Ordering::Equal if columns.is_empty() => (&mut result.equal, None),
-            Ordering::Equal => (&mut result.different, Some(("different", &table))),
+        let (count, kind, side) = match order {
+            Ordering::Less => (&mut result.extra, "extra", table),
+            Ordering::Greater => (&mut result.missing, "missing", dump),
+            Ordering::Equal if !columns.is_empty() => (&mut result.different, "different", dump),
+            Ordering::Equal => {
+                result.equal += 1;
+                return Ok(());
+            }
         };
         *count += 1;
-        if let Some((kind, side)) = difference
-            && result.differences.len() < limit
-        {
-            result.differences.push(Difference {
-                kind,
-                key: side.key_json()?,
-                columns,
-            });
+        side.marked.push(side.row as u32);
+        if result.differences.len() < self.limit {
+            let key = side.key_json()?;
+            result.differences.push(Difference { kind, key, columns });
         }
-        if order.is_le() {
-            table.advance().await?;
-        }
-        if let Some(key) = dump.key().filter(|_| order.is_ge()) {
-            if keys > 0 && key.data() == previous {
-                return Err(Error::new(
-                    Code::DuplicateKey,
-                    "the dump has several rows with the same key",
-                )
-                .with_hint("compare with a dump of the source's rows, not with change events"));
-            }
-            key.data().clone_into(&mut previous);
-            dump.advance().await?;
-        }
+        Ok(())
     }
 }
 
@@ -103,59 +199,70 @@ pub async fn compare(table: Rows, dump: Rows, keys: usize, limit: usize) -> Resu
 struct Cursor {
     rows: Rows,
     width: usize,
-    converter: RowConverter,
+    /// The number of compared columns.
+    columns: usize,
     batch: RecordBatch,
-    keys: arrow::row::Rows,
+    keys: Option<arrow::row::Rows>,
+    /// The other compared columns, if their types can be encoded.
+    values: Option<arrow::row::Rows>,
     row: usize,
+    /// The rows of the batch that differ.
+    marked: Vec<u32>,
+}
+
+/// Columns as bytes that compare like the rows.
+fn encode(columns: &[ArrayRef]) -> Result<arrow::row::Rows, ArrowError> {
+    let fields = columns
+        .iter()
+        .map(|own| SortField::new(own.data_type().clone()));
+    RowConverter::new(fields.collect())?.convert_columns(columns)
 }
 
 impl Cursor {
-    async fn open(rows: Rows, width: usize) -> Result<Self> {
-        let rows = order::by_columns(
-            rows,
-            &(0..width).collect::<Vec<_>>(),
-            None,
-            &QueryMemory::default(),
-        )?;
-        let batch = RecordBatch::new_empty(std::sync::Arc::clone(rows.schema()));
-        let fields = batch
-            .columns()
-            .iter()
-            .take(width)
-            .map(|column| SortField::new(column.data_type().clone()));
-        let converter = RowConverter::new(fields.collect()).map_err(failed)?;
+    async fn open(rows: Rows, width: usize, columns: usize) -> Result<Self> {
         let mut cursor = Self {
+            batch: RecordBatch::new_empty(Arc::clone(rows.schema())),
             rows,
             width,
-            keys: converter.empty_rows(0, 0),
-            converter,
-            batch,
+            columns,
+            keys: None,
+            values: None,
             row: 0,
+            marked: Vec::new(),
         };
         cursor.advance().await?;
         Ok(cursor)
     }
 
-    async fn advance(&mut self) -> Result<()> {
+    /// At the end of a batch, returns its marked rows.
+    async fn advance(&mut self) -> Result<Option<RecordBatch>> {
         self.row += 1;
-        while self.row >= self.batch.num_rows() {
-            let Some(batch) = self.rows.next_batch().await? else {
-                break;
-            };
-            let keys: Vec<ArrayRef> = batch
+        if self.row < self.batch.num_rows() {
+            return Ok(None);
+        }
+        // Reading a file never yields.
+        tokio::task::yield_now().await;
+        let marked = UInt32Array::from(std::mem::take(&mut self.marked));
+        let marked = (!marked.is_empty()).then(|| take_record_batch(&self.batch, &marked));
+        if let Some(batch) = self.rows.next_batch().await? {
+            let keys = batch
                 .columns()
                 .iter()
                 .take(self.width)
-                .map(normalize_floats)
-                .collect();
-            self.keys = self.converter.convert_columns(&keys).map_err(failed)?;
+                .map(normalize_floats);
+            self.keys = Some(encode(&Vec::from_iter(keys)).map_err(failed)?);
+            let values = batch.columns().get(self.width..self.columns);
+            self.values = values
+                .filter(|own| !own.is_empty())
+                .and_then(|own| encode(own).ok());
             (self.batch, self.row) = (batch, 0);
         }
-        Ok(())
+        marked.transpose().map_err(failed)
     }
 
     fn key(&self) -> Option<Row<'_>> {
-        (self.row < self.batch.num_rows()).then(|| self.keys.row(self.row))
+        let keys = self.keys.as_ref()?;
+        (self.row < self.batch.num_rows()).then(|| keys.row(self.row))
     }
 
     fn name(&self, column: usize) -> String {
@@ -172,10 +279,15 @@ impl Cursor {
             .collect()
     }
 
-    /// Values are compared as JSON, which ignores the order of map entries and equates all NaNs.
+    /// Values whose bytes differ are compared as JSON, which ignores the order of map entries and equates all NaNs.
     fn differing_columns(&self, other: &Self) -> Result<Vec<String>> {
         let mut names = Vec::new();
-        for column in self.width..self.batch.num_columns() {
+        if let Some((own, others)) = self.values.as_ref().zip(other.values.as_ref())
+            && own.row(self.row) == others.row(other.row)
+        {
+            return Ok(names);
+        }
+        for column in self.width..self.columns {
             if self.value(column)? != other.value(column)? {
                 names.push(self.name(column));
             }
@@ -184,6 +296,6 @@ impl Cursor {
     }
 }
 
-fn failed(error: arrow::error::ArrowError) -> Error {
-    Error::internal("failed to encode keys for comparison").with_source(error)
+fn failed(error: ArrowError) -> Error {
+    Error::internal("failed to compare rows").with_source(error)
 }

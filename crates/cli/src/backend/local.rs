@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use serde_json::Value;
 use tidegate_change::{BatchResult, Code, Error, LastingWarning, Result, TableSpec, TableVersion};
@@ -68,8 +69,8 @@ impl Backend for Local<'_> {
         self.context.reader()?.list().await
     }
 
-    async fn describe_table(&self, table: &str) -> Result<TableDescription> {
-        self.context.reader()?.describe(table).await
+    fn describe_table<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<TableDescription>> {
+        Box::pin(async move { self.context.reader()?.describe(table).await })
     }
 
     async fn history(&self, table: &str, limit: Option<usize>) -> Result<Vec<HistoryLine>> {
@@ -119,11 +120,13 @@ impl Backend for Local<'_> {
         }
     }
 
-    async fn rows(&self, ticket: Ticket) -> Result<StreamedChanges> {
-        let opened = open_ticket(&self.context.reader()?, ticket).await?;
-        Ok(StreamedChanges {
-            rows: opened.rows,
-            until: opened.until.flatten(),
+    fn rows(&self, ticket: Ticket) -> BoxFuture<'_, Result<StreamedChanges>> {
+        Box::pin(async move {
+            let opened = open_ticket(&self.context.reader()?, ticket).await?;
+            Ok(StreamedChanges {
+                rows: opened.rows,
+                until: opened.until.flatten(),
+            })
         })
     }
 

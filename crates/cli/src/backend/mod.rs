@@ -5,6 +5,7 @@ mod local;
 mod remote;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use serde_json::Value;
 use tidegate_change::{BatchResult, LastingWarning, Result, TableSpec, TableVersion};
 use tidegate_client::flight::Ticket;
@@ -20,7 +21,7 @@ pub(crate) use remote::Remote;
 
 /// Operations that work the same way locally and against a cluster.
 #[async_trait(?Send)]
-pub(crate) trait Backend {
+pub(crate) trait Backend: Send + Sync {
     /// Creates a table. `text` is the spec as the user wrote it.
     async fn create_table(&self, spec: TableSpec, text: &str) -> Result<TableVersion>;
 
@@ -47,7 +48,7 @@ pub(crate) trait Backend {
     async fn list_tables(&self) -> Result<Vec<TableListing>>;
 
     /// Describes a table.
-    async fn describe_table(&self, table: &str) -> Result<TableDescription>;
+    fn describe_table<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<TableDescription>>;
 
     /// Lists the versions of a table, latest first.
     async fn history(&self, table: &str, limit: Option<usize>) -> Result<Vec<HistoryLine>>;
@@ -62,7 +63,7 @@ pub(crate) trait Backend {
     async fn batch(&self, table: &str, batch_id: &str) -> Result<BatchStatus>;
 
     /// Reads rows, changes or rejects.
-    async fn rows(&self, ticket: Ticket) -> Result<StreamedChanges>;
+    fn rows(&self, ticket: Ticket) -> BoxFuture<'_, Result<StreamedChanges>>;
 
     /// Returns the stored state of one key.
     async fn explain(&self, table: &str, key: &Value) -> Result<Value>;

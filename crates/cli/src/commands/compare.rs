@@ -7,12 +7,11 @@ use std::collections::BTreeSet;
 
 use arrow::array::Array;
 use serde::Serialize;
-use tidegate_change::history::current_filter;
 use tidegate_change::spec::{ResolvedSpec, SchemaEvolution};
 use tidegate_change::{Code, Error, Result, TableSpec, TableVersion};
 use tidegate_client::flight::{ReadTicket, Ticket};
 use tidegate_query::Rows;
-use tidegate_query::compare::{Comparison, compare};
+use tidegate_query::compare::{Comparison, compare, live_filter};
 use tidegate_query::output::OutputFormat;
 use tidegate_server::{ApplyOptions, Embedded, OpenOptions, SourceArgument, open_ticket};
 
@@ -163,14 +162,6 @@ async fn read(scratch: &Embedded, spec: &TableSpec) -> Result<Rows> {
     Ok(open_ticket(&scratch.reader(), Ticket::Read(ticket))
         .await?
         .rows)
-}
-
-/// Selects the rows that the source should still have.
-pub(super) fn live_filter(resolved: &ResolvedSpec) -> Result<Option<String>> {
-    if resolved.spec.is_soft_delete() {
-        return Ok(Some("NOT is_deleted".to_owned()));
-    }
-    current_filter(resolved)
 }
 
 fn print(context: &Context, report: &Report<'_>) -> Result<()> {

@@ -35,6 +35,8 @@ pub enum PipelineEventKind {
     Recovered,
     /// A table's columns changed.
     Schema,
+    /// A table was compared with its source database.
+    Verify,
 }
 
 impl PipelineEventKind {
@@ -51,6 +53,7 @@ impl PipelineEventKind {
             Self::Error => "error",
             Self::Recovered => "recovered",
             Self::Schema => "schema",
+            Self::Verify => "verify",
         }
     }
 }

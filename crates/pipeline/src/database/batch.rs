@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 use arrow::array::AsArray;
 use tidegate_apply::SourceInput;
-use tidegate_capture::{Changes, Chunk, Lsn, Staged};
-use tidegate_change::spec::{OnInvalid, OnUnrepresentable};
-use tidegate_change::{Error, Result};
+use tidegate_capture::{Changes, Chunk, Layout, Lsn, Staged};
+use tidegate_change::spec::{OnInvalid, OnTruncate, OnUnrepresentable, TableMode};
+use tidegate_change::{Code, Error, Result};
 use tidegate_decode::FileFormat;
 use tidegate_query::ReadOptions;
 
 use super::driver::Driver;
 use super::source::{Database, SourceTable, Span, Tracking};
 use super::state::Mirror;
+use super::{Transform, events};
 use crate::session::Delivery;
 use crate::staging::source_file;
 
@@ -91,6 +92,16 @@ impl<D: Database> Driver<'_, D> {
                 }
             }
         }
+        for table in Vec::from_iter(shares.keys().cloned()) {
+            if let Some(share) = shares.get_mut(&table)
+                && let Err(error) = Box::pin(self.convert(&table, share)).await
+            {
+                if shares.remove(&table).is_some_and(|own| own.chunk.is_some()) {
+                    self.interrupt_copy(&table);
+                }
+                self.fail(&table, error).await?;
+            }
+        }
         let deliveries = shares.iter().filter_map(|(table, share)| {
             Some((table.clone(), share.delivery(self.mirrors().get(table)?)?))
         });
@@ -102,6 +113,53 @@ impl<D: Database> Driver<'_, D> {
                 self.advance(&table, share);
             } else if share.chunk.is_some() {
                 self.interrupt_copy(&table);
+            }
+        }
+        Ok(())
+    }
+
+    /// A table's transform, for a source with these columns.
+    pub(super) async fn transform(
+        &self,
+        table: &str,
+        layout: &Layout,
+    ) -> Result<Option<Transform>> {
+        match self.session.target(table) {
+            Some(target) => Transform::of(&self.session.host, target, layout).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Applies the settings that the table itself cannot: `on_truncate: fail` and `transform`.
+    async fn convert(&self, table: &str, share: &mut Share) -> Result<()> {
+        let Some((target, mirror)) = self.session.target(table).zip(self.mirrors().get(table))
+        else {
+            return Ok(());
+        };
+        if let Some(file) = share
+            .changes
+            .as_ref()
+            .filter(|_| target.on_truncate == OnTruncate::Fail)
+            && events::has_truncate(file).await?
+        {
+            let name = self.session.spec.name();
+            return Err(Error::new(Code::TruncateRefused, "the source table was truncated").with_hint(format!(
+                "to accept that, run `tidegate pipeline recopy {name} --table {table}`; to keep the rows, set on_truncate: ignore"
+            )));
+        }
+        if target.transform.is_none() || (share.changes.is_none() && share.chunk.is_none()) {
+            return Ok(());
+        }
+        let Some(transform) = self.transform(table, &mirror.source.layout()).await? else {
+            return Ok(());
+        };
+        let appends = self.session.host.sink.latest(table).await?.1.mode == TableMode::Append;
+        let chunk = share.chunk.as_mut().map(|chunk| (&mut chunk.file, false));
+        for (slot, deletes_filtered) in chunk.into_iter().chain([(&mut share.changes, !appends)]) {
+            if let Some(file) = slot.take() {
+                *slot = transform
+                    .apply(&file, deletes_filtered, self.scratch.path())
+                    .await?;
             }
         }
         Ok(())
@@ -168,7 +226,8 @@ impl<D: Database> Driver<'_, D> {
     /// Whether the table's settings may keep rows of the source out of it.
     async fn filters_rows(&self, table: &str) -> Result<bool> {
         let (_, spec) = self.session.host.sink.latest(table).await?;
-        Ok(!spec.expectations.is_empty()
+        Ok(self.session.transform_of(table).is_some()
+            || !spec.expectations.is_empty()
             || spec.apply_as_deletes.is_some()
             || spec.on_invalid == OnInvalid::Quarantine
             || spec.on_unrepresentable == OnUnrepresentable::Quarantine)

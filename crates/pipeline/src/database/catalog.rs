@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use tidegate_change::{Result, Warning};
 
+use super::adapt::Adapt;
 use super::driver::Driver;
 use super::source::{Database, SourceTable, Tracking, Verdict};
 use super::target;
@@ -29,7 +30,8 @@ impl<D: Database> Driver<'_, D> {
 
     fn route(&mut self, tables: &[D::Table]) {
         let names = tables.iter().map(|table| table.layout().source);
-        self.session.forget_sources_except(&names.collect());
+        let names = names.chain(self.session.polled_sources()).collect();
+        self.session.forget_sources_except(&names);
         let mut routes: BTreeMap<String, Vec<&D::Table>> = BTreeMap::new();
         for source in tables {
             for table in self.session.route(&source.layout().source) {
@@ -37,9 +39,20 @@ impl<D: Database> Driver<'_, D> {
             }
         }
         self.sources.clear();
-        for table in self.session.tables() {
+        for table in self.session.logged_tables() {
             match routes.get(&table).map(Vec::as_slice) {
-                Some([source]) => drop(self.sources.insert(table, (*source).clone())),
+                Some([source]) => match self
+                    .session
+                    .target(&table)
+                    .map(|own| (*source).clone().adapt(own))
+                {
+                    Some(Ok(source)) => drop(self.sources.insert(table, source)),
+                    Some(Err(error)) if self.session.is_due(&table) => {
+                        self.forget(&table);
+                        self.session.fail(&table, &error);
+                    }
+                    _ => drop(self.forget(&table)),
+                },
                 Some([first, second, ..]) if self.session.is_due(&table) => {
                     let (first, second) = (first.layout().source, second.layout().source);
                     let error = invalid(format!("{first} and {second} both map to this name")).with_hint(
@@ -61,7 +74,9 @@ impl<D: Database> Driver<'_, D> {
         };
         let (mut verdict, warning) = self.database.follow(&mut mirror, &source).await?;
         if mirror.selection != self.session.selection_of(table) {
-            verdict = Verdict::Recopy("the pipeline file selects other columns".to_owned());
+            verdict = Verdict::Recopy(
+                "the pipeline file selects other columns, or changes its transform".to_owned(),
+            );
         }
         let is_altered = matches!(verdict, Verdict::Alter { .. });
         let reason = match verdict {
@@ -69,6 +84,9 @@ impl<D: Database> Driver<'_, D> {
             Verdict::Recopy(reason) => Some(reason),
             Verdict::Alter { .. } if mirror.copy.is_some() => {
                 Some("its columns changed during the copy".to_owned())
+            }
+            Verdict::Alter { .. } if self.session.transform_of(table).is_some() => {
+                Some("the columns that its transform reads changed".to_owned())
             }
             Verdict::Alter { renames, fills } => {
                 // If the process ends among the alters, the table is copied again.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_capture::{Chunk, CopyPlan, Lsn, Problem};
-use tidegate_change::spec::ScdType;
+use tidegate_change::spec::{ScdType, TableMode};
 use tidegate_change::{Error, Result};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
@@ -303,7 +303,13 @@ impl<D: Database> Driver<'_, D> {
     /// Prepares the target for a copy that starts at the stream's position.
     async fn new_mirror(&mut self, table: &str, source: &D::Table) -> Result<Mirror<D::Tracking>> {
         let (layout, fix) = (source.layout(), source.identity_fix());
-        let (spec, replaces) = target::prepare(self.session, table, &layout, fix).await?;
+        let layout = self
+            .transform(table, &layout)
+            .await?
+            .map_or(layout, |own| own.output);
+        let (spec, existed) = target::prepare(self.session, table, &layout, fix).await?;
+        // The other modes never raise the sequence of a stored row, so the copy's truncate would remove it.
+        let replaces = existed && spec.mode == TableMode::Cdc;
         for warning in source.warnings() {
             self.session.warn(Some(table), warning).await?;
         }
@@ -316,7 +322,9 @@ impl<D: Database> Driver<'_, D> {
             copy: Some(CopyProgress {
                 start,
                 time_ms: self.session.host.now_ms(),
-                is_exact: !source.has_ordered_key() || spec.stored_as_scd_type != ScdType::One,
+                is_exact: !source.has_ordered_key()
+                    || spec.stored_as_scd_type != ScdType::One
+                    || spec.mode == TableMode::Append,
                 replaces,
                 cursor: None,
                 rows: 0,

@@ -8,6 +8,7 @@ use tidegate_capture::{Address, Lsn};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 
+use super::background::Background;
 use super::copies::Copies;
 use super::source::{Database, SourceTable, Span};
 use super::state::{Capture, Mirror};
@@ -36,9 +37,13 @@ pub(super) struct Driver<'a, D: Database> {
 }
 
 /// Mirrors the database until the run is stopped or, in a single run, has caught up.
-pub(super) async fn run<D: Database>(session: &mut Session, address: Address) -> Result<()> {
+pub(super) async fn run<D: Database>(
+    session: &mut Session,
+    address: Address,
+    background: &mut Background,
+) -> Result<()> {
     let mut driver = Box::pin(Driver::<D>::start(session, address)).await?;
-    while !Box::pin(driver.step()).await? {}
+    while !Box::pin(driver.step(background)).await? {}
     driver.database.close().await
 }
 
@@ -79,9 +84,12 @@ impl<'a, D: Database> Driver<'a, D> {
     /// Brings the checkpoint in line with the tables, which may be ahead of it, or have been dropped or restored.
     async fn refresh(session: &mut Session) -> Result<()> {
         let rewound = session.refresh().await?;
-        let targets = session.tables();
+        let targets = session.logged_tables();
         let mut mirrors = std::mem::take(&mut D::capture_mut(&mut session.checkpoint).tables);
-        for (name, _) in mirrors.extract_if(.., |name, _| targets.binary_search(name).is_err()) {
+        for (name, _) in mirrors
+            .extract_if(.., |name, _| targets.binary_search(name).is_err())
+            .filter(|(name, _)| session.target(name).is_none())
+        {
             let text = format!("table {name} is no longer selected, so it is no longer updated");
             session.notify(Event::Notice(&text));
         }
@@ -98,7 +106,7 @@ impl<'a, D: Database> Driver<'a, D> {
     }
 
     /// Commits one batch. Returns whether a single run is complete.
-    async fn step(&mut self) -> Result<bool> {
+    async fn step(&mut self, background: &mut Background) -> Result<bool> {
         let stop = self.session.options.stop.clone();
         let span = stop.guard(self.database.cut()).await?;
         let began = self.session.host.elapsed();
@@ -126,20 +134,26 @@ impl<'a, D: Database> Driver<'a, D> {
         Box::pin(self.commit(span, chunks)).await?;
         self.release_positions();
         let has_started = Box::pin(self.advance_copies()).await?;
-        if has_news || has_started {
+        let has_polled = Box::pin(background.step(self.session)).await?;
+        if has_news || has_started || has_polled {
             self.measure(span);
             self.session.save().await?;
             self.database.confirm(self.capture().needed());
         }
-        if self.session.options.once && self.has_caught_up() {
+        if self.session.options.once
+            && self.has_caught_up()
+            && background.has_caught_up(self.session)
+        {
             return Ok(true);
         }
         Box::pin(self.reposition()).await?;
-        stop.guard(self.wait(began)).await.map(|()| false)
+        stop.guard(self.wait(began, background))
+            .await
+            .map(|()| false)
     }
 
     /// Waits for the trigger, a full spool, a chunk, or a position that something waits for.
-    async fn wait(&mut self, began: Duration) -> Result<()> {
+    async fn wait(&mut self, began: Duration, background: &Background) -> Result<()> {
         let (now, once) = (self.session.host.elapsed(), self.session.options.once);
         let interval = match once {
             true => CATALOG_INTERVAL,
@@ -152,6 +166,7 @@ impl<'a, D: Database> Driver<'a, D> {
             () = sleep((began + interval).saturating_sub(now)) => {}
             () = self.database.ready(goal.into_iter().chain(awaited).min()) => {}
             () = self.copies.ready() => {}
+            () = background.ready(now) => {}
         }
         Ok(())
     }
@@ -161,7 +176,7 @@ impl<'a, D: Database> Driver<'a, D> {
             Some(mirror) => mirror.copy.is_none() && mirror.next >= self.goal,
             None => !self.sources.contains_key(table),
         };
-        let mut tables = self.session.tables().into_iter();
+        let mut tables = self.session.logged_tables().into_iter();
         self.capture().position >= Some(self.goal)
             && tables.all(|table| is_current(&table) || !self.session.is_due(&table))
     }
@@ -211,7 +226,7 @@ impl<'a, D: Database> Driver<'a, D> {
         let (first_ms, last_ms) = span.times_ms.unwrap_or((now_ms, now_ms));
         let end = D::end(&self.capture().log).max(span.end);
         let has_backlog = span.is_full || end.since(span.end) > D::DISTANCES.backlog_min;
-        for table in self.session.tables() {
+        for table in self.session.logged_tables() {
             let rows = self.sources.get(&table).map(SourceTable::rows);
             let earlier = self.session.progress(&table).lag.since_ms;
             let (pending, events, since_ms) = match self.mirrors().get(&table) {

@@ -6,28 +6,37 @@
 //! - `driver` is the loop, and `batch` commits one spool together with the chunks that are ready.
 //! - `catalog` follows the source's tables and their DDL, and `target` alters the target tables.
 //! - `copies` starts and runs copies, and `state` is the progress in the checkpoint.
+//! - `adapt` gives a source the `keys` of its table entry.
+//! - `transform` applies the query of a table entry, to files that `events` reads and writes.
+//! - `background` adds polls and scheduled comparisons, which use `reader`.
 //! - `source` is what these need from a database, and `postgres` and `mysql` supply it.
 
+mod adapt;
+mod background;
 mod batch;
 mod catalog;
 mod copies;
 mod driver;
-mod export;
+pub(crate) mod events;
 pub(crate) mod mysql;
 pub(crate) mod postgres;
+mod reader;
 mod release;
 mod source;
 mod state;
 pub(crate) mod target;
+mod transform;
 
 use tidegate_capture::Dialect;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_rpc::v1;
 
-pub use export::{Database, Export};
+pub(crate) use reader::{Clock, Reader, Relation};
 pub(crate) use release::Release;
+pub(crate) use transform::Transform;
 
+use self::background::Background;
 use self::mysql::Mysql;
 use self::postgres::Postgres;
 use self::source::SourceTable;
@@ -35,6 +44,7 @@ use crate::checkpoint::Checkpoint;
 use crate::discover::Inventory;
 use crate::history;
 use crate::host::Host;
+use crate::polling;
 use crate::session::Session;
 use crate::spec::{DatabaseSpec, PipelineSpec, invalid};
 
@@ -49,10 +59,22 @@ fn no_match() -> Error {
 /// Mirrors the database until the run is stopped or, in a single run, has caught up.
 pub(crate) async fn run(session: &mut Session, source: &DatabaseSpec) -> Result<()> {
     let (name, address) = (session.spec.name().to_owned(), source.address()?);
+    let has_log = session
+        .checkpoint
+        .postgres
+        .position
+        .or(session.checkpoint.mysql.position)
+        .is_some();
+    let mut background = Background::open(session, &address).await?;
+    let is_complete = !has_log && Box::pin(background.run_without_log(session)).await?;
     let outcome = match source.dialect {
-        Dialect::Postgres => Box::pin(driver::run::<Postgres>(session, address)).await,
-        Dialect::Mysql => Box::pin(driver::run::<Mysql>(session, address)).await,
+        _ if is_complete => Ok(()),
+        Dialect::Postgres => {
+            Box::pin(driver::run::<Postgres>(session, address, &mut background)).await
+        }
+        Dialect::Mysql => Box::pin(driver::run::<Mysql>(session, address, &mut background)).await,
     };
+    background.close().await;
     outcome.map_err(|error| match error.code() {
         Code::Expired | Code::SourceReset => error.with_hint(format!(
             "run `tidegate pipeline recopy {name}` to copy all tables again"
@@ -70,22 +92,71 @@ pub(crate) async fn inventory(
     let record = host.sink.state().await?.pipelines.get(spec.name()).cloned();
     let checkpoint = Checkpoint::parse(&record.unwrap_or_default().checkpoint)?;
     let address = source.address()?;
-    Ok(match source.dialect {
-        Dialect::Postgres => listed(postgres::survey(&address, spec, &checkpoint.postgres).await?),
-        Dialect::Mysql => listed(mysql::survey(&address, spec).await?),
-    })
+    let mut inventory = Inventory::default();
+    if spec.polls() {
+        let mut reader = Reader::open(&address).await?;
+        let catalog = reader.catalog(spec, |own| own.poll.is_some()).await?;
+        reader.close().await;
+        for (table, (target, relation)) in catalog.relations {
+            let checked = async {
+                let relation = relation?;
+                inventory.add(
+                    &relation.layout.source,
+                    relation.layout.keys(),
+                    Some(relation.rows),
+                );
+                polling::Source::new(host, &target, relation).await
+            };
+            checked
+                .await
+                .map_err(|e| e.context(format!("table {table}")))?;
+        }
+        if !catalog.needs_log {
+            for name in catalog
+                .names
+                .iter()
+                .filter(|name| spec.targets(name).is_empty())
+            {
+                inventory.add(name, Vec::new(), None);
+            }
+            return Ok(inventory);
+        }
+    }
+    match source.dialect {
+        Dialect::Postgres => {
+            let found = postgres::survey(&address, spec, &checkpoint.postgres).await?;
+            list(host, spec, found, inventory).await
+        }
+        Dialect::Mysql => list(host, spec, mysql::survey(&address, spec).await?, inventory).await,
+    }
 }
 
-fn listed((selected, others): (Vec<impl SourceTable>, Vec<String>)) -> Inventory {
-    let mut inventory = Inventory::default();
+/// Adds the tables that follow the log, after checking their settings, and those that are not selected.
+async fn list(
+    host: &Host,
+    spec: &PipelineSpec,
+    (selected, others): (Vec<impl SourceTable>, Vec<String>),
+    mut inventory: Inventory,
+) -> Result<Inventory> {
     for table in selected {
         let layout = table.layout();
+        for target in spec
+            .targets(&layout.source)
+            .iter()
+            .filter(|own| own.poll.is_none())
+        {
+            let checked =
+                async { Transform::of(host, target, &table.clone().adapt(target)?.layout()).await };
+            checked
+                .await
+                .map_err(|e| e.context(format!("table {}", target.name)))?;
+        }
         inventory.add(&layout.source, layout.keys(), Some(table.rows()));
     }
-    for name in others {
-        inventory.add(&name, Vec::new(), None);
+    for name in others.iter().filter(|name| spec.targets(name).is_empty()) {
+        inventory.add(name, Vec::new(), None);
     }
-    inventory
+    Ok(inventory)
 }
 
 /// Measures the log and each table's lag, without reading the stream.
@@ -142,6 +213,14 @@ pub(crate) fn recopy(
     if let Some(table) = request.table.as_ref().filter(|_| moves.is_empty()) {
         let message = format!("pipeline {name}: it has no table {table}");
         return Err(Error::new(Code::NotFound, message));
+    }
+    for (_, progress) in session
+        .checkpoint
+        .tables
+        .iter_mut()
+        .filter(|(table, _)| is_selected(table))
+    {
+        (progress.poll, progress.verification) = (None, None);
     }
     session.checkpoint.postgres.reset(request.table.as_ref());
     session.checkpoint.mysql.reset(request.table.as_ref());

@@ -71,7 +71,7 @@ pub(crate) async fn select(
 ) -> Result<(Vec<Table>, Vec<String>)> {
     let (mut oids, mut others) = (Vec::new(), Vec::new());
     for (oid, name) in pg::list(connection).await? {
-        match spec.targets(&name).is_empty() {
+        match !spec.follows_log(&name) {
             true => others.push(name),
             false => oids.push(oid),
         }
@@ -467,7 +467,7 @@ impl SourceTable for Table {
     }
 
     fn has_ordered_key(&self) -> bool {
-        self.shape.has_key()
+        self.has_indexed_key()
     }
 
     fn is_published(&self) -> bool {

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use tidegate_capture::{Address, Changes, Chunk, CopyPlan, Layout, Lsn, Problem};
 use tidegate_change::{Result, Warning};
 
+use super::adapt::Adapt;
 use super::state::{Capture, Mirror};
 use crate::checkpoint::Checkpoint;
 use crate::session::Session;
@@ -53,7 +54,7 @@ pub(super) struct Distances {
 }
 
 /// A source table as the catalog shows it.
-pub(super) trait SourceTable: Clone + Send + Sync {
+pub(super) trait SourceTable: Adapt + Clone + Send + Sync {
     fn layout(&self) -> Layout;
     /// An estimate.
     fn rows(&self) -> u64;

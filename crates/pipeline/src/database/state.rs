@@ -64,6 +64,12 @@ impl<L: Default + PartialEq, T> Capture<L, T> {
 }
 
 impl<L, T> Capture<L, T> {
+    /// How far a table has followed the log, once it is consistent.
+    pub(crate) fn reached(&self, table: &str) -> Option<i64> {
+        let mirror = self.tables.get(table)?;
+        (mirror.copy.is_none() && mirror.complete <= mirror.next).then_some(mirror.next.0)
+    }
+
     /// The earliest position that any table still needs.
     pub(crate) fn needed(&self) -> Lsn {
         let tables = self.tables.values().map(|mirror| mirror.next);

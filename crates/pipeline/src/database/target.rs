@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_capture::{Layout, json_value};
-use tidegate_change::spec::{ColumnSpec, ResolvedSpec, ScdType, SchemaEvolution, SourceFormat};
+use tidegate_change::spec::{
+    ColumnSpec, OnTruncate, ResolvedSpec, ScdType, SchemaEvolution, SourceFormat, TableMode,
+};
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, types};
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
 
@@ -15,7 +17,10 @@ const RETIRED: &str = "__dropped";
 
 /// Whether a table holds nothing but the source's current rows.
 pub(super) fn is_plain(spec: &TableSpec) -> bool {
-    spec.stored_as_scd_type == ScdType::One && !spec.is_soft_delete()
+    spec.stored_as_scd_type == ScdType::One
+        && !spec.is_soft_delete()
+        && spec.mode != TableMode::InsertOnly
+        && spec.truncate_policy() != OnTruncate::Ignore
 }
 
 pub(super) fn renamed<'a>(spec: &'a TableSpec, name: &'a str) -> &'a str {
@@ -40,7 +45,7 @@ fn columns_of(layout: &Layout, spec: &TableSpec) -> Result<Vec<ColumnSpec>> {
 
 /// Creates or alters a table for a new copy. Returns its spec, and whether it may have rows.
 /// `identity_fix` is set if the log lacks the source's updates and deletes.
-pub(super) async fn prepare(
+pub(crate) async fn prepare(
     session: &mut Session,
     table: &str,
     layout: &Layout,
@@ -53,15 +58,15 @@ pub(super) async fn prepare(
         check_writer(session, &stored.spec)?;
         replaced = fixed_change(&stored, layout)?;
         if let Some(change) = &replaced {
-            if let Some(fix) = identity_fix.filter(|_| stored.spec.keys != keys) {
+            if let Some(fix) =
+                identity_fix.filter(|_| !stored.spec.keys.is_empty() && stored.spec.keys != keys)
+            {
                 let message = "the source no longer has a usable replica identity, so the table is not updated";
                 let hint = format!("to mirror only its inserts, drop this table; otherwise {fix}");
                 return Err(Error::new(Code::SourceNotReady, message).with_hint(hint));
             }
             if !is_plain(&stored.spec) {
-                let message = format!(
-                    "the source changed {change}, and the table's history cannot follow that"
-                );
+                let message = format!("{change}, and the table's history cannot follow that");
                 return Err(Error::new(Code::InvalidAlter, message)
                     .with_hint("give the table another `name` in the pipeline file, or drop it"));
             }
@@ -73,16 +78,16 @@ pub(super) async fn prepare(
     let existed = session.stored(table).is_some();
     session.ensure_table(table, &keys).await?;
     let spec = sink.resolved(table).await?.spec;
-    if !layout.has_key && !is_plain(&spec) {
+    if !layout.has_key && !is_plain(&spec) && spec.mode != TableMode::Append {
         return Err(invalid(
-            "SCD types 0 and 2 and soft deletes need a key, and the source table has none",
+            "SCD types 0 and 2, soft deletes, insert_only and on_truncate: ignore need a key, and the source table has none",
         )
-        .with_hint("add a primary key to the source table"));
+        .with_hint("add a primary key to the source table, or set `keys`"));
     }
     reconcile(session, table, columns_of(layout, &spec)?).await?;
     if let Some(change) = replaced {
         let message = format!(
-            "the source changed {change}, so the table was dropped and created again; readers of its change feed must start over"
+            "{change}, so the table was dropped and created again; readers of its change feed must start over"
         );
         let warning = Warning::new("TABLE_RECREATED", message);
         session.warn(Some(table), warning).await?;
@@ -117,8 +122,13 @@ fn check_writer(session: &Session, spec: &TableSpec) -> Result<()> {
 /// What the source changed that no alter can follow.
 fn fixed_change(stored: &ResolvedSpec, layout: &Layout) -> Result<Option<String>> {
     let (spec, keys) = (&stored.spec, layout.keys());
+    if spec.mode == TableMode::Append {
+        return Ok(Some(
+            "a new copy would append the source's rows again".to_owned(),
+        ));
+    }
     if !keys.iter().map(|key| renamed(spec, key)).eq(&spec.keys) {
-        return Ok(Some("its key".to_owned()));
+        return Ok(Some("the source changed its key".to_owned()));
     }
     for column in columns_of(layout, spec)? {
         let Some(known) = stored.column(&column.name) else {
@@ -127,7 +137,9 @@ fn fixed_change(stored: &ResolvedSpec, layout: &Layout) -> Result<Option<String>
         let (name, from, to) = (&column.name, known.column.data_type()?, column.data_type()?);
         let is_fixed = spec.keys.contains(name) || spec.partition_by.contains(name);
         if (is_fixed && from != to) || (is_excluded(spec, name) && !types::widens_to(&from, &to)) {
-            return Ok(Some(format!("the type of column {name}")));
+            return Ok(Some(format!(
+                "the source changed the type of column {name}"
+            )));
         }
     }
     Ok(None)

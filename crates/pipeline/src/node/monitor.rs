@@ -84,6 +84,16 @@ fn view(status: &Status<'_>, now_ms: i64) -> PipelineView {
     let text = |error: v1::BatchError| Failure::from(error).to_string();
     let table = |table: v1::PipelineTable| PipelineTableView {
         partitions: status.partitions_of(&table.table),
+        differences: (table.verification.as_ref())
+            .filter(|own| matches!(own.status.as_str(), "equal" | "different"))
+            .map(|own| own.differences_count),
+        verify_failed: table
+            .verification
+            .as_ref()
+            .is_some_and(|own| own.status == "failed"),
+        verified_ms: table
+            .verification
+            .and_then(|own| own.finished_at.as_ref().map(timestamp_ms)),
         table: table.table,
         lag_events: table.lag_events,
         lag_seconds: table.lag_seconds,

@@ -120,6 +120,8 @@ impl Session {
         if let Some(sql) = self
             .transform_of(table)
             .filter(|_| delivery.staged.is_none() && !delivery.is_all_null)
+            // Captured events arrive transformed.
+            .filter(|_| !self.spec.reads_database())
         {
             // `sources` keeps the downloads until the rows are staged.
             let remote = sources.clone();

@@ -152,7 +152,7 @@ impl Session {
             let batch = self.position(&table, BATCH).unwrap_or(0);
             let progress = self.progress(&table);
             if (progress.id.is_some() && progress.id != id) || batch < progress.batch {
-                progress.settings = None;
+                (progress.settings, progress.poll, progress.verification) = (None, None, None);
                 rewound.push(table);
             }
             (progress.id, progress.batch) = (id, batch);
@@ -235,6 +235,22 @@ impl Session {
     /// The names of the target tables.
     pub(crate) fn tables(&self) -> Vec<String> {
         self.targets.keys().cloned().collect()
+    }
+
+    /// Those of a database's targets that follow its log.
+    pub(crate) fn logged_tables(&self) -> Vec<String> {
+        let targets = self.targets.values().filter(|own| own.poll.is_none());
+        targets.map(|own| own.name.clone()).collect()
+    }
+
+    pub(crate) fn polled_tables(&self) -> Vec<String> {
+        let targets = self.targets.values().filter(|own| own.poll.is_some());
+        targets.map(|own| own.name.clone()).collect()
+    }
+
+    /// How far a table had followed its source database at the last save.
+    pub(crate) fn saved_position(&self, table: &str) -> Option<i64> {
+        self.saved.source_position(table)
     }
 
     pub(crate) fn progress(&mut self, table: &str) -> &mut TableProgress {

@@ -92,6 +92,34 @@ impl Session {
         }
     }
 
+    /// Routes those of a database's tables and views that are polled, and forgets the sources that it lacks.
+    pub(crate) fn route_polled(&mut self, live: &BTreeSet<String>) {
+        self.forget_sources_except(live);
+        for source in live {
+            if self
+                .spec
+                .targets(source)
+                .iter()
+                .any(|own| own.poll.is_some())
+            {
+                self.route(source);
+            }
+        }
+    }
+
+    /// The sources of the polled tables.
+    pub(crate) fn polled_sources(&self) -> impl Iterator<Item = String> {
+        let is_polled = |table: &String| self.target(table).is_some_and(|own| own.poll.is_some());
+        let routes = self.routes.iter();
+        routes
+            .filter(move |(_, tables)| tables.iter().any(is_polled))
+            .map(|(source, _)| source.clone())
+    }
+
+    pub(crate) fn target(&self, table: &str) -> Option<&Target> {
+        self.targets.get(table)
+    }
+
     pub(crate) fn selection_of(&self, table: &str) -> u64 {
         self.targets.get(table).map_or(0, Target::selection)
     }

@@ -7,7 +7,7 @@ use tidegate_change::spec::{OnTruncate, SourceFormat, TableMode};
 use tidegate_change::{Result, TableSpec, capture};
 use tidegate_server::config::SecretPlace;
 
-use super::{PipelineSpec, Source, invalid, resolve};
+use super::{PipelineSpec, Source, Target, invalid, resolve};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -83,15 +83,10 @@ impl DatabaseSpec {
 }
 
 /// Rejects table settings that contradict what the database supplies.
-pub(super) fn check_table(spec: &TableSpec) -> Result<()> {
+pub(super) fn check_table(spec: &TableSpec, target: &Target) -> Result<()> {
     let mut metadata = spec.source.metadata_columns.keys();
     let is_known = |field: &String| capture::METADATA.iter().any(|(own, _)| own == field);
     let settings = [
-        (
-            !spec.keys.is_empty(),
-            "keys",
-            "the key is the table's replica identity; to choose another, run ALTER TABLE … REPLICA IDENTITY USING INDEX",
-        ),
         (
             spec.schema.is_some(),
             "schema",
@@ -103,9 +98,9 @@ pub(super) fn check_table(spec: &TableSpec) -> Result<()> {
             "the database's log orders the changes",
         ),
         (
-            spec.mode != TableMode::Cdc,
-            "mode",
-            "to keep every change, set stored_as_scd_type: 2",
+            spec.mode == TableMode::Append && target.poll.is_some(),
+            "mode: append with poll",
+            "polls read rows more than once; use mode: insert_only, or stored_as_scd_type: 2 to keep every change",
         ),
         (
             spec.source.format != SourceFormat::Postgres,
@@ -113,14 +108,14 @@ pub(super) fn check_table(spec: &TableSpec) -> Result<()> {
             "remove it",
         ),
         (
-            spec.truncate_policy() != OnTruncate::Apply,
-            "on_truncate",
-            "a mirror applies truncates; to keep removed rows, set stored_as_scd_type: 2 or delete_mode: soft",
+            target.on_truncate != OnTruncate::Apply && target.poll.is_some(),
+            "on_truncate with poll",
+            "a poll cannot tell a truncate from deletes; set max_delete_fraction or delete_mode: soft",
         ),
         (
-            spec.max_delete_fraction.is_some(),
-            "max_delete_fraction",
-            "it applies only to snapshots",
+            spec.max_delete_fraction.is_some() && target.poll.is_none(),
+            "max_delete_fraction without poll",
+            "it limits the deletes that a comparison finds",
         ),
         (
             !metadata.all(is_known),

@@ -3,6 +3,7 @@
 mod database;
 mod exports;
 mod kafka;
+mod polling;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -20,10 +21,11 @@ pub(crate) use database::DatabaseSpec;
 pub use database::MirrorFile;
 pub(crate) use exports::{Export, ExportNames};
 pub(crate) use kafka::{KafkaSpec, RegistrySpec, Start, is_secret, resolve};
+pub(crate) use polling::PollSpec;
 pub(crate) use rules::{Target, pattern};
 
-use database as postgres;
 use database::DatabaseSection;
+use polling::VerifySpec;
 use rules::{Fields, Rule};
 
 const FILE_BYTES_MAX: usize = 256 << 10;
@@ -47,6 +49,7 @@ pub struct PipelineSpec {
     /// Whether versions of a Delta source that update or delete rows are left out.
     pub(crate) skip_change_commits: bool,
     pub(crate) trigger: Trigger,
+    pub(crate) verify: Option<VerifySpec>,
     defaults: Fields,
     rules: Vec<Rule>,
 }
@@ -90,6 +93,7 @@ struct Document {
     source: SourceSection,
     #[serde(default)]
     trigger: Trigger,
+    verify: Option<VerifySpec>,
     #[serde(default)]
     defaults: Fields,
     tables: Vec<Fields>,
@@ -181,6 +185,7 @@ impl PipelineSpec {
             starting_version: section.starting_version,
             skip_change_commits: section.skip_change_commits,
             trigger: document.trigger,
+            verify: document.verify,
             defaults: document.defaults,
             rules: document
                 .tables
@@ -235,6 +240,9 @@ impl PipelineSpec {
         }
         if self.trigger.interval < Duration::from_millis(10) {
             return Err(invalid("trigger.interval: expected at least 10ms"));
+        }
+        if self.verify.is_some() && !self.reads_database() {
+            return Err(invalid("verify requires source.postgres or source.mysql"));
         }
         match (&self.source, self.format) {
             (Source::Delta(_), SourceFormat::Delta | SourceFormat::Flat) => {}

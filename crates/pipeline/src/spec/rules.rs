@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use globset::{GlobBuilder, GlobMatcher};
 use serde_json::{Map, Value, json};
-use tidegate_change::spec::{ResolvedSpec, SourceFormat, TableMode};
+use tidegate_change::spec::{OnTruncate, ResolvedSpec, SourceFormat, TableMode};
 use tidegate_change::{Code, Digest, Error, Result, TableSpec, yaml};
 
-use super::{ExportNames, PipelineSpec, Source, invalid};
+use super::{ExportNames, PipelineSpec, PollSpec, Source, invalid};
 use crate::routing::names_its_table;
 
 /// Fields of a table spec.
@@ -31,8 +31,13 @@ pub(crate) struct Target {
     pub(crate) name: String,
     pub(crate) transform: Option<String>,
     pub(crate) exports: Option<ExportNames>,
+    pub(crate) poll: Option<PollSpec>,
+    /// What a truncate in the log of a source database does.
+    pub(crate) on_truncate: OnTruncate,
     /// The source table that the name was derived from; none if the name is literal.
     pub(crate) derived_from: Option<String>,
+    /// As the entries give them, for a later entry to override.
+    given: Fields,
     fields: Fields,
 }
 
@@ -145,10 +150,15 @@ impl PipelineSpec {
         let name = expand(&rule.name, source);
         let inherited = earlier.as_ref().and_then(|own| own.exports.clone());
         let (mut fields, transform) = match earlier {
-            Some(earlier) => (earlier.fields, rule.transform.clone().or(earlier.transform)),
+            Some(earlier) => (earlier.given, rule.transform.clone().or(earlier.transform)),
             None => (self.defaults.clone(), rule.transform.clone()),
         };
         overlay(&mut fields, &rule.fields);
+        let given = fields.clone();
+        // An invalid setting was rejected when the file was parsed.
+        let poll = PollSpec::take(&mut fields, self.reads_database())
+            .ok()
+            .flatten();
         if let Some(Value::String(location)) = fields.get_mut("location") {
             *location = expand(location, source);
         }
@@ -157,24 +167,40 @@ impl PipelineSpec {
             options
                 .entry("format")
                 .or_insert_with(|| json!(self.format));
-            if transform.is_some() {
+            if transform.is_some() && !self.reads_database() {
                 options.insert("format".into(), json!(SourceFormat::Flat));
             }
         }
-        if self.format == SourceFormat::Postgres {
-            // A copy replaces older rows by a truncate, also in an SCD type 2 table.
-            fields
-                .entry("on_truncate")
-                .or_insert_with(|| json!("apply"));
-        }
+        let on_truncate = match self.reads_database() {
+            true => take_truncate_policy(&mut fields),
+            false => OnTruncate::Apply,
+        };
         let derived_from = (name != rule.name).then(|| source.to_owned());
         Target {
             name,
             transform,
             exports: rule.exports.clone().or(inherited),
+            poll,
+            on_truncate,
             derived_from,
+            given,
             fields,
         }
+    }
+
+    /// Whether any table may be polled.
+    pub(crate) fn polls(&self) -> bool {
+        let mut rules = self.rules.iter();
+        rules.any(|rule| {
+            self.target(rule, "database.schema.table", None)
+                .poll
+                .is_some()
+        })
+    }
+
+    /// Whether a source table has a target that follows the database's log.
+    pub(crate) fn follows_log(&self, source: &str) -> bool {
+        self.targets(source).iter().any(|own| own.poll.is_none())
     }
 
     pub(super) fn validate_rules(&self) -> Result<()> {
@@ -182,11 +208,10 @@ impl PipelineSpec {
             return Err(invalid("tables: expected at least one entry"));
         }
         for rule in &self.rules {
-            if rule.fields.contains_key("poll") {
-                return Err(Error::new(Code::Unsupported, "tables: poll is not supported")
-                    .with_hint("mirror the table through logical replication, or load its exports with mode: snapshot"));
-            }
+            let target = self.target(rule, "database.schema.table", None);
+            PollSpec::take(&mut target.given.clone(), self.reads_database())?;
             if rule.transform.is_some()
+                && !self.reads_database()
                 && !matches!(self.format, SourceFormat::Flat | SourceFormat::Delta)
             {
                 return Err(invalid(format!(
@@ -197,9 +222,9 @@ impl PipelineSpec {
                     "load the events into a table, and transform its feed in a second pipeline",
                 ));
             }
-            let spec = parse(&self.target(rule, "database.schema.table", None).fields)?;
+            let spec = parse(&target.fields)?;
             if self.reads_database() {
-                super::postgres::check_table(&spec)?;
+                super::database::check_table(&spec, &target)?;
             }
             let reads_exports = matches!(self.source, Source::Files(_) | Source::Unspecified)
                 && !names_its_table(self.format)
@@ -218,6 +243,21 @@ impl PipelineSpec {
         }
         Ok(())
     }
+}
+
+/// Takes the policy for truncates in a database's log. The table itself must apply truncates unless it ignores them,
+/// because that is how a copy replaces older rows, also in an SCD type 2 table.
+fn take_truncate_policy(fields: &mut Fields) -> OnTruncate {
+    let policy = match fields.get("on_truncate").and_then(Value::as_str) {
+        Some("ignore") => return OnTruncate::Ignore,
+        Some("fail") => OnTruncate::Fail,
+        None if !fields.contains_key("on_truncate") => OnTruncate::Apply,
+        _ => return OnTruncate::Apply,
+    };
+    if fields.get("mode").is_none_or(|mode| mode != "append") {
+        fields.insert("on_truncate".into(), json!("apply"));
+    }
+    policy
 }
 
 fn parse(fields: &Fields) -> Result<TableSpec> {
@@ -243,8 +283,40 @@ impl Target {
     pub(crate) fn selection(&self) -> u64 {
         let source = self.fields.get("source");
         let [columns, metadata] = ["columns", "metadata_columns"].map(|name| source?.get(name));
-        let settings = json!([self.fields.get("column_list"), columns, metadata]);
+        let settings = json!([
+            self.fields.get("column_list"),
+            columns,
+            metadata,
+            self.transform
+        ]);
         xxhash_rust::xxh3::xxh3_64(settings.to_string().as_bytes())
+    }
+
+    /// The `keys` setting, in the source's column names.
+    pub(crate) fn source_keys(&self) -> Result<Vec<String>> {
+        if !self.fields.contains_key("keys") {
+            return Ok(Vec::new());
+        }
+        let spec = parse(&self.fields)?;
+        let original = |key: &String| {
+            let renamed = spec.source.columns.iter().find(|(_, to)| *to == key);
+            renamed.map_or(key, |(from, _)| from).clone()
+        };
+        Ok(spec.keys.iter().map(original).collect())
+    }
+
+    /// Whether it needs every value of an updated row, also those that did not change.
+    pub(crate) fn needs_whole_rows(&self) -> bool {
+        self.transform.is_some()
+            || self
+                .fields
+                .get("mode")
+                .is_some_and(|mode| mode == "insert_only")
+    }
+
+    /// Whether it learns of deletes only by periodic comparison.
+    pub(crate) fn defers_deletes(&self) -> bool {
+        self.poll.as_ref().is_some_and(|poll| poll.column.is_some())
     }
 
     /// Lets the table accept records that name different source tables.

@@ -30,7 +30,13 @@ pub struct Table {
     /// By column number: the value in rows that are older than the column. None if partitions have their own.
     pub(crate) missing: BTreeMap<i16, Option<String>>,
     /// Generated columns that the log lacks.
-    pub(crate) omitted: Vec<String>,
+    pub(crate) omitted: Vec<Column>,
+    /// The columns of its primary key or replica identity index, even if the log does not use them.
+    pub(crate) indexed_key: Vec<i16>,
+    /// Whether it is a table, not a view or foreign table.
+    pub(crate) is_table: bool,
+    /// Whether the log has the whole old row of each change.
+    pub(crate) has_old_rows: bool,
     /// The schemas with the comparison operators of the key's types.
     pub(crate) key_schemas: BTreeSet<String>,
     /// Those of our publications that have it.
@@ -54,6 +60,7 @@ struct Description {
     schema: String,
     name: String,
     is_partitioned: bool,
+    is_table: bool,
     last_number: i16,
     attributes: Vec<Attribute>,
     files: BTreeMap<u32, (u32, u64)>,
@@ -132,6 +139,7 @@ impl Description {
         let (identity, identity_fix) = (self.identity(), self.identity_fix());
         let primary_key = self.primary_key.filter(|_| self.has_full_identity());
         let publication = slot.publication(&identity);
+        let has_old_rows = self.leaf_identities == "f" && identity != Identity::None;
         let (omitted, kept): (Vec<_>, Vec<_>) =
             self.attributes.into_iter().partition(|own| own.is_omitted);
         let mut missing = BTreeMap::new();
@@ -167,7 +175,10 @@ impl Description {
             modifications: self.modifications,
             identity_fix,
             missing,
-            omitted: omitted.into_iter().map(|own| own.column.name).collect(),
+            omitted: omitted.into_iter().map(|own| own.column).collect(),
+            indexed_key: self.key,
+            is_table: self.is_table,
+            has_old_rows,
             publications: self.memberships.into_iter().map(|own| own.0).collect(),
             access: self.access,
         }

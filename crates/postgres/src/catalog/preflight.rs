@@ -1,11 +1,12 @@
 //! Checks settings and grants without changing anything, and gives the SQL that fixes each problem.
 
+use arrow::datatypes::DataType;
 use serde::Deserialize;
 use tidegate_capture::Problem;
 use tidegate_change::{Code, Error, Result, Warning};
 
 use super::Table;
-use super::shape::Identity;
+use super::shape::{Column, Identity};
 use crate::Slot;
 use crate::wire::{Connection, cell, malformed};
 
@@ -143,16 +144,10 @@ impl Preflight {
     }
 }
 
-/// What prevents mirroring a table.
-#[must_use]
-pub fn table_problems(table: &Table) -> Vec<Problem> {
+/// What prevents reading all rows of a table. `is_granted` if another problem's fix grants `SELECT`.
+pub(crate) fn read_problems(table: &Table, is_granted: bool) -> Vec<Problem> {
     let access = &table.access;
     let (role, schema, name) = (&access.role, &access.schema, &access.table);
-    // Membership in a superuser's role would give far more than the table.
-    let own = match access.is_owner_superuser {
-        true => format!("ALTER TABLE {name} OWNER TO {role};"),
-        false => format!("GRANT {} TO {role};", access.owner),
-    };
     let problems = [
         Problem::when(
             !access.may_use_schema,
@@ -160,12 +155,7 @@ pub fn table_problems(table: &Table) -> Vec<Problem> {
             format!("GRANT USAGE ON SCHEMA {schema} TO {role};"),
         ),
         Problem::when(
-            !access.is_owner && !table.is_published(),
-            format!("role {role} must own {name} to publish it"),
-            own,
-        ),
-        Problem::when(
-            !access.may_select && (access.is_owner || table.is_published()),
+            !access.may_select && !is_granted,
             format!("role {role} may not read {name}"),
             format!("GRANT SELECT ON {name} TO {role};"),
         ),
@@ -176,6 +166,26 @@ pub fn table_problems(table: &Table) -> Vec<Problem> {
         ),
     ];
     problems.into_iter().flatten().collect()
+}
+
+/// What prevents mirroring a table.
+#[must_use]
+pub fn table_problems(table: &Table) -> Vec<Problem> {
+    let access = &table.access;
+    let (role, name) = (&access.role, &access.table);
+    // Membership in a superuser's role would give far more than the table.
+    let own = match access.is_owner_superuser {
+        true => format!("ALTER TABLE {name} OWNER TO {role};"),
+        false => format!("GRANT {} TO {role};", access.owner),
+    };
+    let must_own = !access.is_owner && !table.is_published();
+    let mut problems = read_problems(table, must_own);
+    problems.extend(Problem::when(
+        must_own,
+        format!("role {role} must own {name} to publish it"),
+        own,
+    ));
+    problems
 }
 
 /// What the mirror of a table lacks.
@@ -193,7 +203,7 @@ pub fn table_warnings(table: &Table) -> Vec<Warning> {
     let omitted = table.omitted.iter().map(|column| {
         let message =
             format!("this generated column of {name} is not in the log, so it is not mirrored");
-        Warning::new("COLUMN_SKIPPED", message).in_column(column)
+        Warning::new("COLUMN_SKIPPED", message).in_column(&column.name)
     });
     let unidentified = (table.shape.identity == Identity::None).then(|| {
         let message = format!(
@@ -214,6 +224,33 @@ pub fn table_warnings(table: &Table) -> Vec<Warning> {
 }
 
 impl Table {
+    /// Whether an update in the log may lack a value, because it is stored out of line and did not change.
+    #[must_use]
+    pub fn may_omit_values(&self) -> bool {
+        let mut types = self.shape.columns.iter().map(Column::data_type);
+        self.shape.has_key() && types.any(|own| !own.is_primitive() && own != DataType::Boolean)
+    }
+
+    /// Checks that the log has whole old rows.
+    ///
+    /// # Errors
+    /// `SOURCE_NOT_READY`.
+    pub fn require_full_identity(&self) -> Result<()> {
+        let name = &self.access.table;
+        let partitions = if self.shape.is_partitioned {
+            " /* and on every partition */"
+        } else {
+            ""
+        };
+        Problem::check(&Vec::from_iter(Problem::when(
+            !self.has_old_rows,
+            format!(
+                "the table's settings need whole rows in the log, and {name} lacks REPLICA IDENTITY FULL"
+            ),
+            format!("ALTER TABLE {name} REPLICA IDENTITY FULL;{partitions}"),
+        )))
+    }
+
     /// Whether it is in the publication that its identity calls for, and in no other of ours.
     #[must_use]
     pub fn is_published(&self) -> bool {

@@ -61,7 +61,7 @@ WITH RECURSIVE tree(root, oid, attached) AS (
     sum(pg_stat_get_tuples_updated(oid) + pg_stat_get_tuples_deleted(oid))::int8 AS modifications
   FROM leaves GROUP BY root
 )
-SELECT c.oid::int8, nspname AS schema, relname AS name, relkind = 'p' AS is_partitioned, relnatts AS last_number,
+SELECT c.oid::int8, nspname AS schema, relname AS name, relkind = 'p' AS is_partitioned, relkind IN ('r', 'p') AS is_table, relnatts AS last_number,
   coalesce(attributes, '[]') AS attributes, coalesce(files, '{}') AS files,
   relreplident AS identity, coalesce(identities, '') AS leaf_identities,
   ARRAY(

@@ -58,20 +58,6 @@ impl Slot {
         Self::named(&format!("{}{unique:08x}", prefix(pipeline)))
     }
 
-    /// The position that all running pipelines of this name have committed; none if none is running.
-    ///
-    /// # Errors
-    /// Those of the connection.
-    pub async fn confirmed(connection: &mut Connection, pipeline: &str) -> Result<Option<Lsn>> {
-        let sql = format!(
-            "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE active AND database = current_database() \
-             AND left(slot_name, -8) = {} AND confirmed_flush_lsn IS NOT NULL ORDER BY 1 LIMIT 1",
-            literal(&prefix(pipeline))
-        );
-        let row = connection.query(&sql).await?.pop();
-        row.map(|row| cell(&row, 0)).transpose()
-    }
-
     pub(crate) fn named(name: &str) -> Self {
         Self {
             name: name.to_owned(),

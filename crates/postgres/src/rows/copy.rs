@@ -103,10 +103,14 @@ impl TableCopy {
 
 /// Locks before the snapshot is taken, because an older snapshot sees a rewritten table as empty.
 fn begin(table: &Table) -> String {
-    format!(
-        "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; LOCK TABLE {} IN ACCESS SHARE MODE",
-        table.shape.relation()
-    )
+    let relation = table.shape.relation();
+    match table.is_table {
+        true => format!(
+            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; LOCK TABLE {relation} IN ACCESS SHARE MODE"
+        ),
+        // Not every view can be locked. At this level, a statement takes its snapshot after its own locks.
+        false => "BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY".to_owned(),
+    }
 }
 
 /// A row in the text format of `COPY`, without its escapes.

@@ -79,6 +79,12 @@ pub struct PipelineTableView {
     pub hint: Option<String>,
     /// When it began.
     pub error_since_ms: Option<i64>,
+    /// The keys that differed from the database in the latest scheduled comparison, unless it was skipped or failed.
+    pub differences: Option<u64>,
+    /// Whether that comparison failed.
+    pub verify_failed: bool,
+    /// When it finished.
+    pub verified_ms: Option<i64>,
     /// Its lag in each Kafka partition, if known.
     pub partitions: Vec<PartitionLagView>,
 }

@@ -391,6 +391,27 @@ impl Scrape {
                     seconds,
                 );
             }
+            if let Some(time_ms) = table.verified_ms {
+                let help = "When the latest scheduled comparison with the database finished";
+                self.gauge(
+                    "pipeline_verify_timestamp_seconds",
+                    help,
+                    labels,
+                    time_ms as f64 / 1_000.0,
+                );
+                let help = "1 if the latest scheduled comparison with the database failed";
+                self.gauge(
+                    "pipeline_verify_failed",
+                    help,
+                    labels,
+                    u8::from(table.verify_failed),
+                );
+            }
+            if let Some(keys) = table.differences {
+                let help =
+                    "Keys that differed from the database in the latest scheduled comparison";
+                self.gauge("pipeline_verify_differences", help, labels, keys as f64);
+            }
         }
     }
 }

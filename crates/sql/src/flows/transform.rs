@@ -3,19 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::execution::SessionState;
+use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tidegate_change::Result;
-use tidegate_pipeline::{TransformInput, Transformer};
+use tidegate_pipeline::{ROW_NUMBER, TransformInput, Transformer};
 use tidegate_query::Rows;
 use tidegate_server::Reader;
 use tidegate_server::access::Caller;
 use tidegate_server::statements::ViewCounts;
 
 use crate::engine::{Context, Engine};
-use crate::error::{at, invalid};
+use crate::error::{at, from_datafusion, invalid, unsupported};
 use crate::execution::{session_state, spawn};
 use crate::plan::streams::{Role, Streams};
 use crate::plan::{Destination, Planner};
@@ -135,8 +137,11 @@ async fn run(mut context: Context, sql: String, input: TransformInput) -> Result
     let mut planner = Planner::open(&context).await?;
     binding.configure(&mut planner.streams);
     planner.streams.is_named = header.is_none();
+    let is_numbered = matches!(input, TransformInput::Numbered(_));
     planner.streams.input = Some(match input {
-        TransformInput::Rows(rows) => StreamedRows::once("batch".to_owned(), rows),
+        TransformInput::Rows(rows) | TransformInput::Numbered(rows) => {
+            StreamedRows::once("batch".to_owned(), rows)
+        }
         TransformInput::Files(files) => {
             let files = Files::of(&files, &binding.files)?;
             binding
@@ -152,5 +157,38 @@ async fn run(mut context: Context, sql: String, input: TransformInput) -> Result
     if let (Some(columns), Destination::Table(table)) = (identity, &binding.destination) {
         plan = planner.new_rows(plan, &columns, table).boxed().await?;
     }
+    if is_numbered {
+        plan = keep_row_number(plan)?;
+    }
     Ok(context.deadline.stream(planner.result(plan).await?))
+}
+
+/// Makes every projection above the batch pass on its row number.
+fn keep_row_number(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let number = |plan: &LogicalPlan| {
+        let mut columns = plan.schema().columns().into_iter();
+        columns.find(|own| own.name == ROW_NUMBER)
+    };
+    let rewritten = plan.transform_up(|plan| match plan {
+        LogicalPlan::Projection(own)
+            if !own.schema.has_column_with_unqualified_name(ROW_NUMBER) =>
+        {
+            let columns = own
+                .expr
+                .into_iter()
+                .chain(number(&own.input).map(Expr::Column));
+            let projection = Projection::try_new(columns.collect(), own.input)?;
+            Ok(Transformed::yes(LogicalPlan::Projection(projection)))
+        }
+        LogicalPlan::Projection(_) | LogicalPlan::TableScan(_) => Ok(Transformed::no(plan)),
+        _ => plan.recompute_schema().map(Transformed::yes),
+    });
+    let plan = rewritten.map_err(from_datafusion)?.data;
+    match number(&plan) {
+        Some(_) => Ok(plan),
+        None => Err(unsupported(
+            "a transform of a database table that reads its batch through a view or a union",
+        )
+        .with_hint("write one SELECT, with WITH for its steps")),
+    }
 }

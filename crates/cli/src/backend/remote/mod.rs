@@ -4,6 +4,7 @@ mod responses;
 mod submit;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use serde_json::Value;
 use tidegate_change::{BatchResult, Code, LastingWarning, Result, TableSpec, TableVersion};
 use tidegate_client::flight::Ticket;
@@ -74,8 +75,8 @@ impl Backend for Remote<'_> {
         }
     }
 
-    async fn describe_table(&self, table: &str) -> Result<TableDescription> {
-        responses::description(self.client.describe_table(table).await?)
+    fn describe_table<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<TableDescription>> {
+        Box::pin(async move { responses::description(self.client.describe_table(table).await?) })
     }
 
     async fn history(&self, table: &str, limit: Option<usize>) -> Result<Vec<HistoryLine>> {
@@ -147,11 +148,13 @@ impl Backend for Remote<'_> {
         BatchStatus::of(self.client.batch(table, batch_id).await?)
     }
 
-    async fn rows(&self, ticket: Ticket) -> Result<StreamedChanges> {
-        let stream = self.client.rows(&ticket).await?;
-        Ok(StreamedChanges {
-            rows: Rows::new(stream.schema, stream.batches),
-            until: stream.until,
+    fn rows(&self, ticket: Ticket) -> BoxFuture<'_, Result<StreamedChanges>> {
+        Box::pin(async move {
+            let stream = self.client.rows(&ticket).await?;
+            Ok(StreamedChanges {
+                rows: Rows::new(stream.schema, stream.batches),
+                until: stream.until,
+            })
         })
     }
 

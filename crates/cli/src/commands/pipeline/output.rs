@@ -43,7 +43,29 @@ struct TableLine {
     #[serde(skip_serializing_if = "Option::is_none")]
     error_since: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    verified: Option<VerificationLine>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     warnings: Option<Vec<LastingWarning>>,
+}
+
+#[derive(Serialize)]
+struct VerificationLine {
+    time: Option<String>,
+    status: String,
+    differences: u64,
+    reason: Option<String>,
+}
+
+impl VerificationLine {
+    fn text(self) -> String {
+        let time = self.time.unwrap_or_default();
+        let detail = match (self.reason, self.differences) {
+            (Some(reason), _) => format!(": {reason}"),
+            (None, 0) => String::new(),
+            (None, count) => format!(" in {count} keys"),
+        };
+        format!("verified at {time}: {}{detail}", self.status)
+    }
 }
 
 #[derive(Serialize)]
@@ -153,6 +175,12 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
         pending: table.pending_count,
         error: table.error.map(error_text),
         error_since: table.error_since.as_ref().map(timestamp_ms).map(time_text),
+        verified: table.verification.map(|own| VerificationLine {
+            time: own.finished_at.as_ref().map(timestamp_ms).map(time_text),
+            status: own.status,
+            differences: own.differences_count,
+            reason: own.reason,
+        }),
         warnings: Some(convert_warnings(table.warnings)),
     };
     let mut tables: Vec<_> = pipeline.tables.drain(..).map(table).collect();
@@ -165,7 +193,10 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
         return render::object(context, &line);
     }
     let mut warned = vec![(format!("pipeline {}: ", pipeline.name), own)];
+    let mut verified = Vec::new();
     for table in &mut tables {
+        let text = table.verified.take().map(VerificationLine::text);
+        verified.extend(text.map(|text| format!("table {}: {text}", table.table)));
         let warnings = table.warnings.take().unwrap_or_default();
         warned.push((format!("table {}: ", table.table), warnings));
     }
@@ -180,6 +211,7 @@ pub(super) fn status(context: &Context, mut pipeline: v1::Pipeline) -> Result<()
     if !tables.is_empty() {
         render::objects(context, &tables, &columns)?;
     }
+    verified.iter().for_each(|line| context.say(line));
     warned
         .iter()
         .try_for_each(|(prefix, warnings)| print(context, prefix, warnings))

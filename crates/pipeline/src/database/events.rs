@@ -1,0 +1,107 @@
+//! Files of captured events as rows, and back.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::BufWriter;
+use std::path::Path;
+use std::sync::Arc;
+
+use arrow::array::{AsArray, RecordBatch, StringArray};
+use arrow::datatypes::SchemaRef;
+use arrow::ipc::reader::StreamReader;
+use arrow::ipc::writer::StreamWriter;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use tempfile::{NamedTempFile, TempPath};
+use tidegate_capture::{EventFile, Layout, Staged};
+use tidegate_change::source::SourceOperation;
+use tidegate_change::{Error, Result, capture};
+
+use crate::staging::failed;
+
+/// The columns of a source's events.
+pub(crate) fn schema(layout: &Layout) -> SchemaRef {
+    // Without events, it creates no file.
+    EventFile::new(layout, 0, Path::new("")).schema()
+}
+
+/// The events of a file. They stay readable after the file is deleted.
+pub(crate) fn read(file: &Staged) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+    let file = File::open(&file.path).map_err(failed)?;
+    let reader = StreamReader::try_new_buffered(file, None).map_err(failed)?;
+    Ok(stream::iter(reader).map_err(failed).boxed())
+}
+
+/// The events of several files, opened one at a time.
+pub(crate) fn read_all(files: Arc<Vec<Staged>>) -> BoxStream<'static, Result<RecordBatch>> {
+    let readers = stream::iter(0..files.len()).map(move |index| read(&files[index]));
+    readers.try_flatten().boxed()
+}
+
+/// A control column of text.
+pub(super) fn control<'a>(events: &'a RecordBatch, name: &str) -> Result<&'a StringArray> {
+    let column = events
+        .column_by_name(name)
+        .and_then(|own| own.as_string_opt());
+    column.ok_or_else(|| Error::internal(format!("events lack the column {name}")))
+}
+
+pub(super) async fn has_truncate(file: &Staged) -> Result<bool> {
+    let (mut batches, truncate) = (read(file)?, capture::letter(SourceOperation::Truncate));
+    while let Some(events) = batches.try_next().await? {
+        if control(&events, capture::OPERATION)?
+            .iter()
+            .any(|own| own == Some(truncate))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Writes batches of one schema to a file, which it creates with the first row.
+pub(crate) struct Writer<'a> {
+    directory: &'a Path,
+    output: Option<(StreamWriter<BufWriter<File>>, TempPath)>,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn new(directory: &'a Path) -> Self {
+        Self {
+            directory,
+            output: None,
+        }
+    }
+
+    pub(crate) fn write(&mut self, events: &RecordBatch) -> Result<()> {
+        if events.num_rows() == 0 {
+            return Ok(());
+        }
+        let (writer, _) = match &mut self.output {
+            Some(output) => output,
+            None => {
+                let file = NamedTempFile::new_in(self.directory);
+                let (file, path) = file
+                    .map_err(|e| Error::io(self.directory.display(), e))?
+                    .into_parts();
+                let writer = StreamWriter::try_new_buffered(file, events.schema_ref());
+                self.output.insert((writer.map_err(failed)?, path))
+            }
+        };
+        writer.write(events).map_err(failed)
+    }
+
+    pub(crate) fn finish(self) -> Result<Option<Staged>> {
+        let Some((mut writer, path)) = self.output else {
+            return Ok(None);
+        };
+        writer
+            .finish()
+            .and_then(|()| writer.flush())
+            .map_err(failed)?;
+        Ok(Some(Staged {
+            path,
+            unrepresentable: BTreeSet::new(),
+        }))
+    }
+}

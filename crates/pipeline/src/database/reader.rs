@@ -1,0 +1,275 @@
+//! Reads either database with nothing but `SELECT`, for polls and comparisons.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidegate_capture::{Address, Chunk, CopyPlan, Dialect, Layout, Staged};
+use tidegate_change::{Code, Error, Result};
+use {tidegate_mysql as mysql, tidegate_postgres as postgres};
+
+use crate::spec::{PipelineSpec, Target};
+
+#[derive(Debug)]
+pub(crate) enum Reader {
+    Postgres(postgres::Connection),
+    Mysql(mysql::Connection),
+}
+
+#[derive(Clone, Debug)]
+enum Table {
+    Postgres(Box<postgres::Table>),
+    Mysql(Box<mysql::Table>),
+}
+
+/// A table or view, with the key that one target uses.
+#[derive(Clone, Debug)]
+pub(crate) struct Relation {
+    table: Table,
+    pub(crate) layout: Layout,
+    /// An estimate.
+    pub(crate) rows: u64,
+    /// Whether an index orders its key, so that it can be read in ranges.
+    pub(crate) has_ranges: bool,
+}
+
+/// What a pipeline file selects in a database.
+#[derive(Debug, Default)]
+pub(crate) struct Catalog {
+    /// By target table. An error belongs to that table alone.
+    pub(crate) relations: BTreeMap<String, (Target, Result<Relation>)>,
+    /// The names of all tables and views.
+    pub(crate) names: BTreeSet<String>,
+    /// Whether any target follows the log.
+    pub(crate) needs_log: bool,
+}
+
+/// The database's time and open transactions at one moment. Times are in microseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Clock {
+    pub(crate) now: i64,
+    /// No transaction that commits later began before this, except for `writers`. Unknown on some replicas.
+    pub(crate) horizon: Option<i64>,
+    /// The lowest and highest ids of the open write transactions whose start the role may not see.
+    pub(crate) writers: Option<(i64, i64)>,
+    /// Whether open transactions cannot be seen at all.
+    pub(crate) is_blind: bool,
+}
+
+/// A read in progress, which holds the connection.
+pub(crate) enum Scan {
+    Postgres(Box<postgres::TableCopy>),
+    Mysql(Box<mysql::TableCopy>),
+}
+
+const MYSQL_NOW: &str =
+    "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)), @@global.read_only + 0";
+/// Autocommitted reads, such as our own, never write.
+const MYSQL_OLDEST: &str = "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', \
+    CONVERT_TZ(MIN(trx_started), 'SYSTEM', '+00:00')) FROM information_schema.innodb_trx WHERE NOT trx_is_read_only";
+
+impl Reader {
+    pub(crate) async fn open(address: &Address) -> Result<Self> {
+        Ok(match address.dialect {
+            Dialect::Postgres => Self::Postgres(postgres::Connection::open(address).await?),
+            Dialect::Mysql => Self::Mysql(mysql::Connection::open(address).await?),
+        })
+    }
+
+    pub(crate) async fn close(self) {
+        match self {
+            Self::Postgres(own) => own.close().await,
+            Self::Mysql(own) => own.close().await,
+        }
+    }
+
+    /// The last row of a query whose columns are integers.
+    pub(crate) async fn integers<const N: usize>(&mut self, sql: &str) -> Result<[Option<i64>; N]> {
+        let mut rows = match self {
+            Self::Postgres(own) => own.query(sql).await?,
+            Self::Mysql(own) => own.query(sql).await?,
+        };
+        let cells = rows.pop().into_iter().flatten();
+        let cells = cells.map(|cell| cell.map(|text| text.parse()).transpose().ok());
+        let row = cells
+            .collect::<Option<Vec<_>>>()
+            .and_then(|own| own.try_into().ok());
+        row.ok_or_else(|| {
+            Error::new(
+                Code::InvalidValue,
+                "expected 64-bit integers in a query result",
+            )
+        })
+    }
+
+    pub(crate) async fn clock(&mut self) -> Result<Clock> {
+        let mut clock = Clock::default();
+        if matches!(self, Self::Postgres(_)) {
+            let [now, horizon, oldest, newest] = self.integers(postgres::CLOCK).await?;
+            (clock.now, clock.horizon) = (now.unwrap_or_default(), horizon);
+            clock.writers = oldest.zip(newest);
+            return Ok(clock);
+        }
+        let [now, is_replica] = self.integers(MYSQL_NOW).await?;
+        clock.now = now.unwrap_or_default();
+        if is_replica == Some(0) {
+            clock.horizon = match self.integers(MYSQL_OLDEST).await {
+                Ok([oldest]) => Some(oldest.map_or(clock.now, |own| own.min(clock.now))),
+                Err(error) if error.code() == Code::PermissionDenied => {
+                    clock.is_blind = true;
+                    now
+                }
+                Err(error) => return Err(error),
+            };
+        }
+        Ok(clock)
+    }
+
+    /// The position that a table must reach to have every change so far.
+    pub(crate) async fn position(&mut self, is_polled: bool) -> Result<i64> {
+        Ok(match self {
+            _ if is_polled => self.clock().await?.now,
+            Self::Postgres(own) => postgres::mark(own).await?.0,
+            Self::Mysql(own) => mysql::executed(own).await?.0,
+        })
+    }
+
+    /// Describes the sources of the wanted targets. Views are selected only by entries that poll.
+    pub(crate) async fn catalog(
+        &mut self,
+        spec: &PipelineSpec,
+        is_wanted: impl Fn(&Target) -> bool,
+    ) -> Result<Catalog> {
+        let (mut catalog, mut wanted) = (Catalog::default(), Vec::new());
+        let mut select = |name: String, is_view: bool| {
+            let mut targets = spec.targets(&name);
+            targets.retain(|own| own.poll.is_some() || !is_view);
+            catalog.needs_log |= targets.iter().any(|own| own.poll.is_none());
+            targets.retain(&is_wanted);
+            let is_selected = !targets.is_empty();
+            wanted.extend(targets.into_iter().map(|own| (name.clone(), own)));
+            catalog.names.insert(name);
+            is_selected
+        };
+        let tables: BTreeMap<String, Table> = match self {
+            Self::Postgres(own) => {
+                let listed = postgres::list_readable(own).await?.into_iter();
+                let oids =
+                    listed.filter_map(|(oid, name, is_view)| select(name, is_view).then_some(oid));
+                let oids = Vec::from_iter(oids);
+                let found = postgres::describe(own, &postgres::Slot::default(), &oids).await?;
+                let named =
+                    |own: postgres::Table| (own.shape.source(), Table::Postgres(own.into()));
+                found.into_iter().map(named).collect()
+            }
+            Self::Mysql(own) => {
+                let mut names = mysql::list(own).await?;
+                names.retain(|name| select(name.source(), name.is_view));
+                let named = |own: mysql::Table| (own.shape.source(), Table::Mysql(own.into()));
+                mysql::describe(own, &names)
+                    .await?
+                    .into_iter()
+                    .map(named)
+                    .collect()
+            }
+        };
+        for (source, target) in wanted {
+            let Some(table) = tables.get(&source) else {
+                continue;
+            };
+            let relation = match catalog.relations.contains_key(&target.name) {
+                true => Err(Target::collision(&target.name, &source)),
+                false => Relation::of(table.clone(), &target),
+            };
+            catalog
+                .relations
+                .insert(target.name.clone(), (target, relation));
+        }
+        Ok(catalog)
+    }
+
+    pub(crate) async fn scan(self, relation: &Relation, plan: CopyPlan) -> Result<Scan> {
+        Ok(match (self, relation.table.clone()) {
+            (Self::Postgres(own), Table::Postgres(table)) => {
+                Scan::Postgres(postgres::TableCopy::on(own, *table, plan).await?.into())
+            }
+            (Self::Mysql(own), Table::Mysql(table)) => {
+                Scan::Mysql(mysql::TableCopy::on(own, *table, plan).into())
+            }
+            _ => return Err(Error::internal("a table belongs to another database")),
+        })
+    }
+}
+
+impl Relation {
+    fn of(mut table: Table, target: &Target) -> Result<Self> {
+        let keys = target.source_keys()?;
+        let (layout, rows, has_ranges) = match &mut table {
+            Table::Postgres(own) => {
+                if target.poll.is_some() {
+                    own.prepare_polling()?;
+                }
+                if !keys.is_empty() {
+                    own.set_key(&keys)?;
+                }
+                (own.shape.layout(), own.rows, own.has_indexed_key())
+            }
+            Table::Mysql(own) => {
+                let has_ranges = own.shape.has_ordered_key()
+                    && (keys.is_empty() || keys == own.shape.layout().keys());
+                if !keys.is_empty() {
+                    own.shape.set_key(&keys)?;
+                }
+                (own.shape.layout(), own.rows, has_ranges)
+            }
+        };
+        Ok(Self {
+            table,
+            layout,
+            rows,
+            has_ranges,
+        })
+    }
+
+    pub(crate) fn dialect(&self) -> Dialect {
+        match self.table {
+            Table::Postgres(_) => Dialect::Postgres,
+            Table::Mysql(_) => Dialect::Mysql,
+        }
+    }
+
+    /// Its name and that of a column, in SQL.
+    pub(crate) fn quoted(&self, column: &str) -> (String, String) {
+        match &self.table {
+            Table::Postgres(own) => (own.shape.relation(), postgres::identifier(column)),
+            Table::Mysql(own) => (own.shape.relation(), mysql::identifier(column)),
+        }
+    }
+}
+
+impl Scan {
+    pub(crate) async fn next_chunk(&mut self) -> Result<Chunk> {
+        match self {
+            Self::Postgres(own) => own.next_chunk().await,
+            Self::Mysql(own) => own.next_chunk().await,
+        }
+    }
+
+    /// Returns the connection, after the last chunk.
+    pub(crate) fn finish(self) -> Reader {
+        match self {
+            Self::Postgres(own) => Reader::Postgres(own.into_connection()),
+            Self::Mysql(own) => Reader::Mysql(own.into_connection()),
+        }
+    }
+
+    /// Reads all chunks into files, as fast as the database sends them.
+    pub(crate) async fn export(mut self) -> Result<(Reader, Vec<Staged>)> {
+        let mut files = Vec::new();
+        loop {
+            let chunk = self.next_chunk().await?;
+            files.extend(chunk.file);
+            if chunk.is_last {
+                return Ok((self.finish(), files));
+            }
+        }
+    }
+}

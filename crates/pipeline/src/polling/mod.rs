@@ -1,0 +1,95 @@
+//! Tables and views of a database that are read with `SELECT` alone.
+//!
+//! - `poller` decides which reads are due, and commits what they found.
+//! - `watermark` decides where a poll starts, and `reads` runs it or the first copy.
+//! - `reconcile` compares all rows, which finds deletes and whatever polls cannot see.
+
+mod poller;
+mod reads;
+mod reconcile;
+mod watermark;
+
+use serde::{Deserialize, Serialize};
+use tidegate_capture::Layout;
+use tidegate_change::Result;
+
+pub(crate) use poller::Poller;
+
+use crate::database::{Relation, Transform};
+use crate::host::Host;
+use crate::spec::{PollSpec, Target};
+use watermark::{Column, Watermark};
+
+/// What the checkpoint holds about a polled table. If it is lost, the table is compared with its source.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Polled {
+    /// [`Source::fingerprint`] when the first read began.
+    fingerprint: u64,
+    watermark: Option<Watermark>,
+    /// Set while a new table is loaded in key ranges.
+    copy: Option<CopyProgress>,
+    /// The database's time before the latest comparison or the copy. None if one is due.
+    compared: Option<i64>,
+    /// The database's time before the latest read. None until all rows have been read once.
+    pub(crate) position: Option<i64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct CopyProgress {
+    cursor: Option<Vec<String>>,
+    rows: u64,
+    /// The database's time before the first chunk.
+    began: i64,
+}
+
+/// The source of a polled table, as of the last reading of the catalog.
+#[derive(Debug)]
+pub(crate) struct Source {
+    relation: Relation,
+    poll: PollSpec,
+    column: Option<Column>,
+    transform: Option<Transform>,
+    /// Identifies the columns and the settings that decide the table's rows.
+    fingerprint: u64,
+}
+
+impl Source {
+    /// Checks the target's settings against the relation.
+    pub(crate) async fn new(host: &Host, target: &Target, relation: Relation) -> Result<Self> {
+        let (poll, layout) = (target.poll.clone().unwrap_or_default(), &relation.layout);
+        let transform = Transform::of(host, target, layout).await?;
+        let output = transform.iter().flat_map(|own| &own.output.fields);
+        let columns = layout.fields.iter().chain(output);
+        let columns = columns.map(|own| {
+            Ok((
+                own.name(),
+                tidegate_change::types::type_name(own.data_type())?,
+            ))
+        });
+        let columns = columns.collect::<Result<Vec<_>>>()?;
+        let parts = serde_json::json!([
+            layout.source,
+            columns,
+            layout.keys(),
+            relation.has_ranges,
+            poll.column,
+            target.selection()
+        ]);
+        Ok(Self {
+            fingerprint: xxhash_rust::xxh3::xxh3_64(parts.to_string().as_bytes()),
+            column: Column::of(&relation, &poll)?,
+            relation,
+            poll,
+            transform,
+        })
+    }
+
+    /// The columns of the events that the table receives.
+    pub(crate) fn layout(&self) -> &Layout {
+        self.transform
+            .as_ref()
+            .map_or(&self.relation.layout, |own| &own.output)
+    }
+}

@@ -1,0 +1,76 @@
+//! The `poll` setting of a table entry, and the `verify` section.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::Value;
+use tidegate_change::{Code, Result, yaml};
+
+use super::rules::Fields;
+use super::{duration, invalid};
+
+/// How a table is read without the database's log.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct PollSpec {
+    /// The column that rises when a row changes. Without it, each trigger compares the whole table.
+    pub(crate) column: Option<String>,
+    /// How far a poll reads back, for commits that the database does not announce.
+    #[serde(deserialize_with = "duration")]
+    pub(crate) overlap: Duration,
+    /// How often the whole table is compared.
+    #[serde(deserialize_with = "duration")]
+    pub(crate) reconcile: Duration,
+}
+
+impl Default for PollSpec {
+    fn default() -> Self {
+        Self {
+            column: None,
+            overlap: Duration::from_secs(60),
+            reconcile: Duration::from_secs(3600),
+        }
+    }
+}
+
+impl PollSpec {
+    /// Removes `poll` from an entry's fields. For a database, `mode: snapshot` stands for polling without a column.
+    pub(super) fn take(fields: &mut Fields, is_database: bool) -> Result<Option<Self>> {
+        let is_snapshot = is_database && fields.get("mode").is_some_and(|mode| mode == "snapshot");
+        if is_snapshot {
+            fields.remove("mode");
+        }
+        let Some(value) = fields.remove("poll") else {
+            return Ok(is_snapshot.then(Self::default));
+        };
+        if !is_database {
+            return Err(invalid(
+                "tables: poll requires source.postgres or source.mysql",
+            ));
+        }
+        let Value::Object(settings) = &value else {
+            return Err(invalid("tables: poll: expected a mapping").with_hint(
+                "write poll: {column: updated_at}, or poll: {} for a full export on each trigger",
+            ));
+        };
+        let poll: Self = yaml::read("poll", Code::InvalidSpec, &value.to_string())?;
+        match &poll.column {
+            None if !settings.is_empty() => Err(invalid(
+                "tables: poll: overlap and reconcile require column",
+            )
+            .with_hint("without a column, trigger.interval sets how often the table is exported")),
+            Some(_) if is_snapshot => Err(invalid(
+                "tables: poll.column cannot be used with mode: snapshot",
+            )),
+            _ => Ok(Some(poll)),
+        }
+    }
+}
+
+/// When a running pipeline compares its tables with the database.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct VerifySpec {
+    #[serde(deserialize_with = "duration")]
+    pub(crate) interval: Duration,
+}

@@ -1,0 +1,89 @@
+//! Which columns of a table are compared with its source, and whether it can be compared at all.
+
+use tidegate_capture::Layout;
+use tidegate_change::spec::{
+    OnInvalid, OnTruncate, OnUnrepresentable, OnViolation, ResolvedSpec, ScdType, TableMode,
+};
+use tidegate_change::{Code, Error, Result, TableSpec};
+
+use crate::spec::Target;
+
+/// The stored columns that come from the source, keys first.
+#[derive(Debug, Default)]
+pub(crate) struct Columns {
+    pub(crate) source: Vec<String>,
+    /// Their names in the table.
+    pub(crate) stored: Vec<String>,
+    /// The number of key columns; zero if the rows are a multiset.
+    pub(crate) keys: usize,
+}
+
+impl Columns {
+    pub(crate) fn of(resolved: &ResolvedSpec, source: &Layout) -> Result<Self> {
+        let (spec, stored) = (&resolved.spec, resolved.layout()?.columns);
+        let has_key = source.has_key && spec.mode != TableMode::Append;
+        let keys = source.key_positions.iter().copied().filter(|_| has_key);
+        let others = (0..source.fields.len())
+            .filter(|at| !source.key_positions.contains(at) || (source.has_key && !has_key));
+        let mut columns = Self {
+            keys: keys.clone().count(),
+            ..Self::default()
+        };
+        for field in keys.chain(others).filter_map(|at| source.fields.get(at)) {
+            let name = spec
+                .source
+                .columns
+                .get(field.name())
+                .unwrap_or(field.name());
+            let known = resolved.column(name).map(|own| own.column.data_type());
+            if known.transpose()?.as_ref() != Some(field.data_type()) {
+                let message = format!("column {name} is missing or has another type");
+                return Err(Error::new(Code::TableDiffers, message)
+                    .with_hint("if the source was just altered, verify again"));
+            }
+            if stored.iter().any(|own| own.name == *name) {
+                columns.source.push(field.name().clone());
+                columns.stored.push(name.clone());
+            }
+        }
+        Ok(columns)
+    }
+}
+
+/// The setting by which a table differs from its source on purpose.
+pub(super) fn filter_of(spec: &TableSpec, target: &Target) -> Option<&'static str> {
+    let mut rules = spec.expectations.iter().map(|rule| rule.on_violation);
+    let drops = rules.any(|own| matches!(own, OnViolation::Drop | OnViolation::Quarantine));
+    let settings = [
+        (target.transform.is_some(), "transform"),
+        (drops, "expectations"),
+        (spec.mode == TableMode::InsertOnly, "mode"),
+        (target.on_truncate == OnTruncate::Ignore, "on_truncate"),
+        (
+            spec.stored_as_scd_type == ScdType::Zero,
+            "stored_as_scd_type",
+        ),
+        (!spec.ignore_null_updates.is_off(), "ignore_null_updates"),
+        (spec.apply_as_deletes.is_some(), "apply_as_deletes"),
+        (spec.on_invalid == OnInvalid::Quarantine, "on_invalid"),
+        (
+            spec.on_unrepresentable == OnUnrepresentable::Quarantine,
+            "on_unrepresentable",
+        ),
+    ];
+    settings
+        .into_iter()
+        .find_map(|(is_set, name)| is_set.then_some(name))
+}
+
+/// Words the error for a duplicate in terms of a database.
+pub(crate) fn explain_duplicate(error: Error) -> Error {
+    match error.code() {
+        Code::DuplicateKey => Error::new(
+            Code::DuplicateKey,
+            "the source has several rows with the same key",
+        )
+        .with_hint("set `keys` to columns that are unique and never NULL"),
+        _ => error,
+    }
+}

@@ -1,0 +1,310 @@
+//! Compares the tables of a pipeline with their source database, which may be in use.
+//!
+//! The source is read in key ranges, each in a short transaction. A table that differs from those rows may only be
+//! behind, so it is compared again after the pipeline has passed them, without the keys that changed meanwhile. The
+//! change feed omits a change that was undone in the same batch, so a key must differ in every one of several rounds.
+//!
+//! - `columns` decides what can be compared.
+//! - `schedule` runs comparisons within a pipeline, and records their results.
+
+mod columns;
+mod schedule;
+
+use std::collections::HashSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use serde::Serialize;
+use tidegate_capture::{Address, CopyPlan, Lsn};
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::{Code, Error, Result};
+use tidegate_query::compare::{Comparison, Difference, Join, live_filter};
+use tidegate_query::{QueryMemory, Rows};
+use tidegate_rpc::flight::{ChangesTicket, ReadTicket, Ticket};
+use tidegate_rpc::v1;
+
+pub(crate) use columns::{Columns, explain_duplicate};
+pub(crate) use schedule::{Schedule, Verification};
+
+use crate::database::{Reader, Relation, events};
+use crate::host::sleep;
+use crate::report::Failure;
+use crate::spec::{PipelineSpec, Source, Target};
+
+const ROUNDS: usize = 3;
+/// A round with more differences than this is final.
+const TRACKED_MAX: usize = 10_000;
+const LISTED_MAX: usize = 20;
+const STATUS_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a table may take to catch up, in addition to two trigger intervals.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+
+/// A pipeline and its tables, in this process or behind an API.
+#[async_trait]
+pub trait Mirrored: Send + Sync {
+    /// The pipeline's status.
+    async fn status(&self) -> Result<v1::Pipeline>;
+    /// A table's latest version and its spec.
+    async fn describe(&self, table: &str) -> Result<(i64, ResolvedSpec)>;
+    /// Rows or changes of a table.
+    async fn rows(&self, ticket: Ticket) -> Result<Rows>;
+    /// Runs the pipeline once, unless it is running.
+    async fn run_if_stopped(&self) -> Result<()>;
+}
+
+/// The result for one table.
+#[derive(Debug, Serialize)]
+pub struct Verified {
+    /// The target table.
+    pub table: String,
+    /// `equal`, `different`, `skipped` or `failed`.
+    pub status: &'static str,
+    /// Why it was skipped or failed, or what may explain its differences.
+    pub reason: Option<String>,
+    /// The counts, and the first differing keys.
+    #[serde(flatten)]
+    pub comparison: Comparison,
+}
+
+impl Verified {
+    fn without_comparison(table: &str, status: &'static str, reason: String) -> Self {
+        Self {
+            table: table.to_owned(),
+            status,
+            reason: Some(reason),
+            comparison: Comparison::default(),
+        }
+    }
+}
+
+/// Compares tables with the database, over its own connections.
+pub struct Verifier<'a> {
+    /// The pipeline file.
+    pub spec: &'a PipelineSpec,
+    /// The pipeline's tables.
+    pub mirrored: &'a dyn Mirrored,
+    /// The memory for sorting. More rows spill to disk.
+    pub memory: QueryMemory,
+    /// Where to keep the source's rows.
+    pub directory: PathBuf,
+}
+
+impl std::fmt::Debug for Verifier<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Verifier").finish_non_exhaustive()
+    }
+}
+
+/// Keeps the differences whose keys an earlier round also had. Both rounds must list all of theirs.
+fn confirm(comparison: &mut Comparison, earlier: &Comparison) {
+    let key = |own: &Difference| serde_json::Value::from(own.key.clone()).to_string();
+    let known: HashSet<_> = earlier.differences.iter().map(key).collect();
+    comparison
+        .differences
+        .retain(|own| known.contains(&key(own)));
+    let kinds = || comparison.differences.iter().map(|own| own.kind);
+    let counts = ["missing", "extra", "different"]
+        .map(|kind| kinds().filter(|own| *own == kind).count() as u64);
+    [comparison.missing, comparison.extra, comparison.different] = counts;
+}
+
+/// The address of a pipeline's database.
+fn address(spec: &PipelineSpec) -> Result<Address> {
+    let Source::Database(source) = &spec.source else {
+        let message = format!("pipeline {}: its source is not a database", spec.name());
+        return Err(Error::new(Code::Unsupported, message)
+            .with_hint("`tidegate verify TABLE --against DUMP` compares a table with a dump"));
+    };
+    source.address()
+}
+
+impl Verifier<'_> {
+    /// Compares one table, or all. The failure of a table is in its result.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` if the source is not a database, `NOT_FOUND` for an unknown table, or an error of the pipeline.
+    pub async fn verify(&self, only: Option<&str>) -> Result<Vec<Verified>> {
+        let address = address(self.spec)?;
+        self.mirrored.run_if_stopped().await?;
+        let mut results = Vec::new();
+        for v1::PipelineTable { table, .. } in self.mirrored.status().await?.tables {
+            if only.is_none_or(|own| own == table) {
+                let result = Box::pin(self.verify_table(&address, &table)).await;
+                let failed = |error| {
+                    Verified::without_comparison(
+                        &table,
+                        "failed",
+                        Failure::from(&error).to_string(),
+                    )
+                };
+                results.push(result.unwrap_or_else(failed));
+            }
+        }
+        if results.is_empty() {
+            let message = format!(
+                "pipeline {}: it has no table {}",
+                self.spec.name(),
+                only.unwrap_or("yet")
+            );
+            return Err(Error::new(Code::NotFound, message));
+        }
+        Ok(results)
+    }
+
+    /// How far a table has followed its source; none during a copy.
+    async fn position(&self, table: &str) -> Result<Option<i64>> {
+        let status = self.mirrored.status().await?;
+        let own = status
+            .tables
+            .into_iter()
+            .find(|own| own.table == table)
+            .unwrap_or_default();
+        match own.error.or(status.error) {
+            Some(error) => Err((&Failure::from(error)).into()),
+            None => Ok(own.source_position),
+        }
+    }
+
+    async fn verify_table(&self, address: &Address, table: &str) -> Result<Verified> {
+        let skipped = |reason: &str| {
+            Ok(Verified::without_comparison(
+                table,
+                "skipped",
+                reason.to_owned(),
+            ))
+        };
+        let mut reader = Reader::open(address).await?;
+        let catalog = reader.catalog(self.spec, |own| own.name == table).await;
+        reader.close().await;
+        let Some((target, relation)) = catalog?.relations.remove(table) else {
+            return skipped("its source no longer exists");
+        };
+        if self.position(table).await?.is_none() {
+            return skipped("it is being copied");
+        }
+        let relation = relation?;
+        if let Some(setting) =
+            columns::filter_of(&self.mirrored.describe(table).await?.1.spec, &target)
+        {
+            return skipped(&format!(
+                "its `{setting}` setting makes it differ from the source"
+            ));
+        }
+        let mut comparison = Comparison::default();
+        for round in 0..ROUNDS {
+            let next = Box::pin(self.round(address, &target, &relation)).await;
+            let earlier = std::mem::replace(&mut comparison, next.map_err(explain_duplicate)?);
+            if comparison.total() > TRACKED_MAX as u64 {
+                break;
+            }
+            if round > 0 {
+                confirm(&mut comparison, &earlier);
+            }
+            if comparison.total() == 0 {
+                break;
+            }
+        }
+        comparison.differences.truncate(LISTED_MAX);
+        let is_explained = comparison.extra > 0 && target.defers_deletes();
+        Ok(Verified {
+            table: table.to_owned(),
+            status: if comparison.total() == 0 {
+                "equal"
+            } else {
+                "different"
+            },
+            reason: is_explained
+                .then(|| "deletes reach a polled table at its next reconciliation".to_owned()),
+            comparison,
+        })
+    }
+
+    async fn round(
+        &self,
+        address: &Address,
+        target: &Target,
+        relation: &Relation,
+    ) -> Result<Comparison> {
+        let table = &target.name;
+        let (before, resolved) = self.mirrored.describe(table).await?;
+        let columns = Columns::of(&resolved, &relation.layout)?;
+        let plan = CopyPlan {
+            start: Lsn(1),
+            is_exact: !relation.has_ranges,
+            rows_max: usize::MAX,
+            directory: self.directory.clone(),
+            ..CopyPlan::default()
+        };
+        let scan = Reader::open(address).await?.scan(relation, plan).await?;
+        let (mut reader, files) = scan.export().await?;
+        let (files, goal) = (
+            Arc::new(files),
+            reader.position(target.poll.is_some()).await?,
+        );
+        reader.close().await;
+        let compare = async |version, ignored| {
+            let ticket = Ticket::Read(ReadTicket {
+                table: table.clone(),
+                version: Some(version),
+                columns: Some(columns.stored.clone()),
+                filter: live_filter(&resolved)?,
+                ..ReadTicket::default()
+            });
+            let source = Rows::new(
+                events::schema(&relation.layout),
+                events::read_all(Arc::clone(&files)),
+            );
+            let join = Join {
+                keys: columns.keys,
+                columns: columns.source.len(),
+                limit: TRACKED_MAX,
+                ignored,
+                memory: self.memory.clone(),
+            };
+            let stored = self.mirrored.rows(ticket).await?;
+            join.run(stored, source.select(&columns.source)?, &mut |_| Ok(()))
+                .await
+        };
+        let first = compare(before, None).await?;
+        if first.total() == 0 {
+            return Ok(first);
+        }
+        self.catch_up(table, goal).await?;
+        let (after, _) = self.mirrored.describe(table).await?;
+        if after == before {
+            return Ok(first);
+        }
+        let ticket = Ticket::Changes(ChangesTicket {
+            table: table.clone(),
+            from_version: Some(before + 1),
+            to_version: Some(after),
+            ..ChangesTicket::default()
+        });
+        let width = if columns.keys == 0 {
+            columns.stored.len()
+        } else {
+            columns.keys
+        };
+        let changed = self
+            .mirrored
+            .rows(ticket)
+            .await?
+            .select(&columns.stored[..width])?;
+        compare(after, Some(changed)).await
+    }
+
+    async fn catch_up(&self, table: &str, goal: i64) -> Result<()> {
+        self.mirrored.run_if_stopped().await?;
+        let limit = CATCH_UP_TIMEOUT + 2 * self.spec.trigger.interval;
+        for _ in 0..limit.as_millis() / STATUS_INTERVAL.as_millis() {
+            if self.position(table).await? >= Some(goal) {
+                return Ok(());
+            }
+            sleep(STATUS_INTERVAL).await;
+        }
+        let message = format!("it did not catch up within {} s", limit.as_secs());
+        Err(Error::new(Code::TimedOut, message))
+    }
+}

@@ -1,0 +1,205 @@
+//! Verifies the tables of a running pipeline in the background, one at a time.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use serde::{Deserialize, Serialize};
+use tidegate_change::Result;
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
+use tidegate_query::Rows;
+use tidegate_rpc::flight::Ticket;
+use tidegate_rpc::time::timestamp;
+use tidegate_rpc::v1;
+use tokio::task::JoinSet;
+
+use super::{Mirrored, Verified, Verifier};
+use crate::host::Host;
+use crate::report::Failure;
+use crate::run::Event;
+use crate::session::Session;
+use crate::spec::{PipelineSpec, Target};
+use crate::status::{Status, not_found};
+
+/// A comparison that failed is repeated after this long, unless the interval is shorter.
+const RETRY_INTERVAL: Duration = Duration::from_secs(15 * 60);
+
+/// The result of a table's latest scheduled comparison.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Verification {
+    time_ms: i64,
+    status: String,
+    differences: u64,
+    reason: Option<String>,
+}
+
+impl From<Verification> for v1::PipelineVerification {
+    fn from(own: Verification) -> Self {
+        Self {
+            finished_at: Some(timestamp(own.time_ms)),
+            status: own.status,
+            differences_count: own.differences,
+            reason: own.reason,
+        }
+    }
+}
+
+pub(crate) struct Schedule {
+    interval: Duration,
+    /// The table that is being compared. Dropping its task stops that.
+    running: Option<(String, JoinSet<Result<Verified>>)>,
+}
+
+/// The pipeline that this process runs.
+struct Own {
+    host: Host,
+    spec: PipelineSpec,
+}
+
+#[async_trait]
+impl Mirrored for Own {
+    async fn status(&self) -> Result<v1::Pipeline> {
+        let (state, name) = (self.host.sink.local_state(), self.spec.name());
+        let record = state.pipelines.get(name).ok_or_else(|| not_found(name))?;
+        Ok(Status::of_record(name, record)?.summary(self.host.now_ms()))
+    }
+
+    async fn describe(&self, table: &str) -> Result<(i64, ResolvedSpec)> {
+        let (snapshot, _) = self.host.sink.latest(table).await?;
+        Ok((
+            snapshot.version.0.cast_signed(),
+            self.host.sink.resolved(table).await?,
+        ))
+    }
+
+    async fn rows(&self, ticket: Ticket) -> Result<Rows> {
+        let reader = self.host.sink.tables().reader();
+        Ok(tidegate_server::open_ticket(&reader, ticket).await?.rows)
+    }
+
+    async fn run_if_stopped(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+impl Own {
+    async fn verify(self, table: String) -> Result<Verified> {
+        let scratch = self.host.scratch()?;
+        let verifier = Verifier {
+            spec: &self.spec,
+            mirrored: &self,
+            memory: self.host.sink.tables().memory().queries(),
+            directory: scratch.path().to_owned(),
+        };
+        verifier
+            .verify_table(&super::address(&self.spec)?, &table)
+            .await
+    }
+}
+
+impl Schedule {
+    /// None without `verify` in the pipeline file, and for a single run.
+    pub(crate) fn of(session: &mut Session) -> Option<Self> {
+        let Some(verify) = session.spec.verify else {
+            session
+                .checkpoint
+                .tables
+                .values_mut()
+                .for_each(|own| own.verification = None);
+            return None;
+        };
+        (!session.options.once).then_some(Self {
+            interval: verify.interval,
+            running: None,
+        })
+    }
+
+    /// Records a finished comparison, or starts the one that is most overdue. Returns whether it recorded one.
+    pub(crate) fn step(&mut self, session: &mut Session) -> bool {
+        if let Some((table, task)) = &mut self.running {
+            let Some(ended) = task.try_join_next() else {
+                return false;
+            };
+            let failed = |reason| Verified::without_comparison(table, "failed", reason);
+            let verified = match ended {
+                Ok(result) => {
+                    result.unwrap_or_else(|error| failed(Failure::from(&error).to_string()))
+                }
+                Err(error) => failed(error.to_string()),
+            };
+            record(session, verified);
+            self.running = None;
+            return true;
+        }
+        let (checkpoint, now_ms) = (&session.checkpoint, session.host.now_ms());
+        let is_due = |last: &Verification| {
+            let limit = if last.status == "failed" {
+                RETRY_INTERVAL
+            } else {
+                Duration::MAX
+            };
+            Duration::from_millis(now_ms.abs_diff(last.time_ms)) >= self.interval.min(limit)
+        };
+        let due = checkpoint.tables.iter().filter(|(name, own)| {
+            own.verification.as_ref().is_none_or(is_due)
+                && own.error.is_none()
+                && session.saved_position(name).is_some()
+        });
+        if let Some((table, _)) =
+            due.min_by_key(|(_, own)| own.verification.as_ref().map(|last| last.time_ms))
+        {
+            let own = Own {
+                host: session.host.clone(),
+                spec: session.spec.clone(),
+            };
+            let mut task = JoinSet::new();
+            task.spawn(own.verify(table.clone()).boxed());
+            self.running = Some((table.clone(), task));
+        }
+        false
+    }
+}
+
+fn record(session: &mut Session, mut verified: Verified) {
+    let (table, now_ms) = (verified.table, session.host.now_ms());
+    let counts = &mut verified.comparison;
+    // The next reconciliation removes these rows, so they are no reason for an alert.
+    if verified.status == "different" && session.target(&table).is_some_and(Target::defers_deletes)
+    {
+        (counts.extra, verified.reason) = (0, None);
+        verified.status = if counts.total() == 0 {
+            "equal"
+        } else {
+            "different"
+        };
+    }
+    let message = match &verified.reason {
+        Some(reason) => format!("verification {}: {reason}", verified.status),
+        None if counts.total() == 0 => {
+            format!("verified: all {} compared rows are equal", counts.equal)
+        }
+        None => format!(
+            "verified: it differs from the database, with {} missing, {} extra and {} different rows",
+            counts.missing, counts.extra, counts.different
+        ),
+    };
+    let text = format!("table {table}: {message}");
+    session.notify(match verified.status {
+        "equal" | "skipped" => Event::Progress(&text),
+        _ => Event::Notice(&text),
+    });
+    let Some(progress) = session.checkpoint.tables.get_mut(&table) else {
+        return;
+    };
+    progress.verification = Some(Verification {
+        time_ms: now_ms,
+        status: verified.status.to_owned(),
+        differences: counts.total(),
+        reason: verified.reason,
+    });
+    session.note(PipelineEvent {
+        table: Some(table),
+        ..PipelineEvent::new(now_ms, PipelineEventKind::Verify, &message)
+    });
+}
