@@ -14,7 +14,7 @@ use tidegate_change::{Code, Error, Result};
 
 use crate::flat::{CsvLayout, Header};
 use crate::input::{FileFormat, Input, Opened, identify, unreadable, untold};
-use crate::parquet_file::{AscendingFile, GroupRows, ParquetCutter, ParquetFile, ascending};
+use crate::parquet_file::{GroupRows, ParquetCutter, ParquetFile};
 use crate::paths::{PathValue, path_values};
 use crate::plan::{DecodePlan, Envelope};
 use crate::syntax::csv::CsvRecords;
@@ -262,16 +262,6 @@ impl Chunks {
             cutter.allow(decoded_bytes_max, readers);
         }
         self
-    }
-
-    /// What the footer records, if the input is a Parquet file that looks sorted by key. The chunks of such an input
-    /// can be counted and skipped without reading them.
-    #[must_use]
-    pub fn ascending_file(&self, plan: &DecodePlan) -> Option<AscendingFile> {
-        match &self.cutter {
-            Cutter::Parquet(cutter) => ascending(plan, cutter.file()),
-            Cutter::Lines { .. } | Cutter::Csv { .. } | Cutter::Arrow(_) => None,
-        }
     }
 
     /// Bytes of the input that were taken so far, compressed as they are; for progress.

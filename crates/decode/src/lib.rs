@@ -55,7 +55,7 @@ pub use options::check_options;
 pub use order::{
     Advance, Observed, OrderRules, SourceState, append_identity, without_unused_members,
 };
-pub use parquet_file::{AscendingFile, LegacyCalendar};
+pub use parquet_file::LegacyCalendar;
 pub use paths::{is_data_file, partitions_above};
 pub use plan::{DecodePlan, Decoded};
 pub use rows::{HAS_UNAVAILABLE, NANOSECONDS, SEQUENCE_TRUNCATED};

@@ -44,6 +44,7 @@ pub(crate) struct Scanner<'a> {
 impl<'a> Raw<'a> {
     pub(crate) const NULL: Self = Raw("null");
 
+    #[inline]
     pub(crate) fn kind(self) -> Kind {
         match self.0.as_bytes().first() {
             Some(b'"') => Kind::String,
@@ -55,8 +56,9 @@ impl<'a> Raw<'a> {
         }
     }
 
+    #[inline]
     pub(crate) fn is_null(self) -> bool {
-        self.kind() == Kind::Null
+        matches!(self.0.as_bytes().first(), Some(b'n') | None)
     }
 
     /// The text of a string, unescaped.
@@ -76,8 +78,17 @@ impl<'a> Raw<'a> {
     /// The text of a string that has no escapes.
     #[inline]
     pub(crate) fn unescaped(self) -> Option<&'a str> {
-        let text = self.0.strip_prefix('"')?.strip_suffix('"')?;
-        (!has_escape(self.0.as_bytes())).then_some(text)
+        self.between_quotes()
+            .filter(|_| !has_escape(self.0.as_bytes()))
+    }
+
+    /// The text of a string as it is written.
+    #[inline]
+    pub(crate) fn between_quotes(self) -> Option<&'a str> {
+        match self.0.as_bytes() {
+            [b'"', .., b'"'] => self.0.get(1..self.0.len() - 1),
+            _ => None,
+        }
     }
 
     /// The value of 1 to 18 digits, which cannot overflow. They are parsed eight at a time.
@@ -205,7 +216,8 @@ impl<'a> Scanner<'a> {
         let start = self.position;
         match first {
             Some(b'"') => self.position = string_end(self.text.as_bytes(), start + 1)?.0,
-            Some(b'0'..=b'9') => self.number()?,
+            Some(b'1'..=b'9') => self.positive_number()?,
+            Some(b'n') if self.skip_text("null") => {}
             _ => self.skip(0)?,
         }
         self.text
@@ -221,7 +233,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Steps over a text, if it stands here.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn skip_text(&mut self, known: &str) -> bool {
         let stands = self
             .text
@@ -232,6 +244,13 @@ impl<'a> Scanner<'a> {
             self.position += known.len();
         }
         stands
+    }
+
+    /// A value that starts so many bytes before the cursor.
+    #[inline]
+    pub(crate) fn passed(&self, back: usize, length: usize) -> Option<Raw<'a>> {
+        let start = self.position.checked_sub(back)?;
+        self.text.get(start..start + length).map(Raw)
     }
 
     /// Bytes before the cursor.
@@ -328,7 +347,18 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    #[inline]
+    /// Scans a number that starts with a digit other than 0.
+    #[inline(always)]
+    fn positive_number(&mut self) -> Scanned<()> {
+        let bytes = self.text.as_bytes();
+        let end = digits_end(bytes, self.position)?;
+        if matches!(bytes.get(end), Some(b'.' | b'e' | b'E')) {
+            return self.number();
+        }
+        self.position = end;
+        Ok(())
+    }
+
     fn number(&mut self) -> Scanned<()> {
         let bytes = self.text.as_bytes();
         let whole = self.position + usize::from(bytes.get(self.position) == Some(&b'-'));
@@ -357,14 +387,18 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// `slice::starts_with` without a call to `memcmp` for prefixes of 8 to 16 bytes, as most field names are.
-#[inline]
+/// `slice::starts_with` without a call to `memcmp` for prefixes of up to 16 bytes, as most field names are.
+#[inline(always)]
 fn starts_with(text: &[u8], prefix: &[u8]) -> bool {
-    let words =
-        |bytes: &[u8]| Some([*bytes.first_chunk()?, *bytes.last_chunk()?].map(u64::from_ne_bytes));
+    fn ends<const N: usize>(bytes: &[u8]) -> Option<([u8; N], [u8; N])> {
+        Some((*bytes.first_chunk()?, *bytes.last_chunk()?))
+    }
     text.get(..prefix.len())
         .is_some_and(|start| match prefix.len() {
-            8..=16 => words(start) == words(prefix),
+            8..=16 => ends::<8>(start) == ends(prefix),
+            4..8 => ends::<4>(start) == ends(prefix),
+            0 => true,
+            1 => start.first() == prefix.first(),
             _ => start == prefix,
         })
 }
@@ -387,7 +421,7 @@ pub(crate) fn is_too_deep(text: &str) -> bool {
 }
 
 /// Where a string ends whose text starts at a place, behind its quote, and whether anything in it is escaped.
-#[inline]
+#[inline(always)]
 fn string_end(bytes: &[u8], start: usize) -> Scanned<(usize, bool)> {
     let (mut position, mut escaped) = (start, false);
     loop {
@@ -399,7 +433,7 @@ fn string_end(bytes: &[u8], start: usize) -> Scanned<(usize, bool)> {
                 continue;
             }
             // The lowest mark is true; borrows only make false ones above it.
-            position += usize::try_from(found.trailing_zeros() / 8).unwrap_or(0);
+            position += first_place(found);
         }
         match bytes.get(position).ok_or(Malformed)? {
             b'"' => return Ok((position + 1, escaped)),
@@ -414,13 +448,13 @@ fn string_end(bytes: &[u8], start: usize) -> Scanned<(usize, bool)> {
 }
 
 /// Where digits end that start at a place; there is at least one.
-#[inline]
+#[inline(always)]
 fn digits_end(bytes: &[u8], start: usize) -> Scanned<usize> {
     let mut end = start;
     while let Some(word) = bytes.get(end..).and_then(<[u8]>::first_chunk) {
         let others = other_than_digits(*word);
         if others != 0 {
-            end += usize::try_from(others.trailing_zeros() / 8).unwrap_or(0);
+            end += first_place(others);
             return if end > start { Ok(end) } else { Err(Malformed) };
         }
         end += size_of_val(word);
@@ -466,7 +500,29 @@ fn places_of(byte: u8, word: u64) -> u64 {
 
 const HIGHS: u64 = u64::from_ne_bytes([0x80; 8]);
 
+/// The position of the first of these bytes. For the short distances between cells it is faster than `memchr`.
+#[inline(always)]
+pub(crate) fn find_any(text: &[u8], wanted: [u8; 3]) -> Option<usize> {
+    let mut rest = text;
+    while let Some((word, after)) = rest.split_first_chunk() {
+        let [a, b, c] = wanted.map(|byte| places_of(byte, u64::from_le_bytes(*word)));
+        if let found @ 1.. = a | b | c {
+            return Some(text.len() - rest.len() + first_place(found));
+        }
+        rest = after;
+    }
+    let found = rest.iter().position(|byte| wanted.contains(byte));
+    found.map(|at| text.len() - rest.len() + at)
+}
+
+/// The first byte of a word whose top bit is set.
+#[inline]
+fn first_place(marks: u64) -> usize {
+    usize::try_from(marks.trailing_zeros() / 8).unwrap_or(0)
+}
+
 /// Whether there is a backslash.
+#[inline]
 fn has_escape(text: &[u8]) -> bool {
     let is_in = |word: &[u8; 8]| places_of(b'\\', u64::from_le_bytes(*word)) != 0;
     match text.last_chunk() {
@@ -541,6 +597,18 @@ mod tests {
             for at in 0..length {
                 let other: Vec<u8> = (0..30).map(|byte| byte + u8::from(byte == at)).collect();
                 assert!(!starts_with(&other, &prefix));
+            }
+        }
+    }
+
+    #[test]
+    fn the_first_wanted_byte_is_found_at_every_position() {
+        for length in 0..20 {
+            let mut text = vec![b'-'; length];
+            assert_eq!(find_any(&text, *b",\n\r"), None);
+            for at in (0..length).rev() {
+                text[at] = b",\n\r"[at % 3];
+                assert_eq!(find_any(&text, *b",\n\r"), Some(at));
             }
         }
     }

@@ -40,6 +40,20 @@ pub(crate) enum Scalar<'a> {
 const FLOAT_WHOLE_MAX: i64 = 1 << 24;
 
 impl Column {
+    /// Adds an integer or a text that the column holds as it is. For any other value it adds nothing and returns false.
+    #[inline]
+    pub(crate) fn append_same(&mut self, value: Scalar<'_>) -> bool {
+        match (&mut self.values, value) {
+            (Values::Long(values), Scalar::Integer(v)) => values.append_value(v),
+            (Values::Integer(values), Scalar::Integer(v)) => {
+                return narrow(v).map(|v| values.append_value(v)).is_ok();
+            }
+            (Values::Text(values), Scalar::Text(text)) => values.append_value(text),
+            _ => return false,
+        }
+        true
+    }
+
     /// Adds a value, cast to the column's type if nothing is lost; else NULL.
     ///
     /// # Errors

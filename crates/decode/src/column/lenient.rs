@@ -11,6 +11,7 @@ use super::{Column, Notes, Scalar, Values, epoch_micros};
 
 impl Column {
     /// Whether text must skip the strict parser, which would accept it with another meaning.
+    #[inline]
     pub(super) fn bypasses_strict(&self, text: &str) -> bool {
         let rules = &self.rules;
         match self.values {

@@ -3,7 +3,7 @@
 /// Thousands separators that are never decimal separators.
 const SPACES: [char; 5] = [' ', '\u{a0}', '\u{202f}', '\'', '’'];
 /// Significant digits that every double preserves.
-const DOUBLE_DIGITS: usize = 15;
+pub(super) const DOUBLE_DIGITS: usize = 15;
 /// Significant digits that identify any double.
 const DOUBLE_DIGITS_MAX: usize = 17;
 

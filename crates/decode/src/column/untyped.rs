@@ -5,25 +5,69 @@ use std::borrow::Cow;
 use tidegate_change::spec::TimestampEncoding;
 use tidegate_change::text::{Failure, Parsed, binary, number, parse_boolean, time};
 
+use super::numbers::DOUBLE_DIGITS;
 use super::{Column, Notes, TextRules, Values, note};
 use crate::scan::{Kind, Malformed, Raw, Scanner};
 
 impl Column {
+    /// Adds JSON values up to the first that is missing or not [plain](Self::append_plain); returns their number.
+    pub(crate) fn extend_json<'a>(
+        &mut self,
+        values: impl Iterator<Item = Option<&'a str>>,
+    ) -> usize {
+        let values = values.map_while(|value| value.map(Raw));
+        match &mut self.values {
+            Values::Text(texts) => count_while(values, |raw| match raw.unescaped() {
+                None if !raw.is_null() => false,
+                text => {
+                    texts.append_option(text);
+                    true
+                }
+            }),
+            _ => count_while(values, |raw| self.append_plain(raw)),
+        }
+    }
+
+    /// Adds texts and NULLs up to the first text that is not plain; returns their number.
+    pub(crate) fn extend_text<'a>(
+        &mut self,
+        values: impl Iterator<Item = Option<&'a str>>,
+    ) -> usize {
+        match &mut self.values {
+            Values::Text(texts) => values.map(|text| texts.append_option(text)).count(),
+            _ => count_while(values, |value| match value {
+                Some(text) => self.append_plain_text(text),
+                None => {
+                    self.append_null();
+                    true
+                }
+            }),
+        }
+    }
+
     /// Adds a value that needs no conversion beyond parsing, as most do. For any other it adds nothing and returns
     /// false, and [`Self::append_json`] decides.
     #[inline]
     pub(crate) fn append_plain(&mut self, raw: Raw<'_>) -> bool {
-        let added = match (&mut self.values, raw.kind()) {
-            (Values::Text(values), Kind::String) => {
-                raw.unescaped().map(|text| values.append_value(text))
+        match raw.kind() {
+            Kind::Number | Kind::Boolean => self.try_append_literal(raw).is_ok(),
+            Kind::String => raw
+                .unescaped()
+                .is_some_and(|text| self.append_plain_text(text)),
+            Kind::Null => {
+                self.append_null();
+                true
             }
-            (Values::Long(values), Kind::Number) => {
-                raw.digits().map(|value| values.append_value(value))
-            }
-            (_, Kind::Number) => self.try_append_literal(raw).ok(),
-            _ => None,
-        };
-        added.is_some()
+            Kind::Array | Kind::Object => false,
+        }
+    }
+
+    /// A decimal with `scale` is never plain, because it has [`Notes`].
+    #[inline]
+    fn append_plain_text(&mut self, text: &str) -> bool {
+        self.rules.scale.is_none()
+            && !self.bypasses_strict(text)
+            && self.try_append_text(text).is_ok()
     }
 
     /// Adds a JSON value by the column's type; else NULL.
@@ -76,6 +120,7 @@ impl Column {
         Err(failure)
     }
 
+    #[inline(always)]
     fn try_append_text(&mut self, text: &str) -> Parsed<()> {
         let rules = &self.rules;
         match &mut self.values {
@@ -123,6 +168,7 @@ impl Column {
         parsed.or_else(|failure| self.refuse(failure))
     }
 
+    #[inline(always)]
     fn try_append_literal(&mut self, raw: Raw<'_>) -> Parsed<()> {
         let text = raw.0;
         let rules = &self.rules;
@@ -139,7 +185,8 @@ impl Column {
             Values::Double(values) => {
                 // A whole number of 64 bits is one (R-K8), so it must fit exactly.
                 let lost = |whole: i64| number::long_as_double(whole).is_none();
-                if text.parse().is_ok_and(lost) || (rules.is_inferred && !super::fits_double(text))
+                if (text.len() > DOUBLE_DIGITS && text.parse().is_ok_and(lost))
+                    || (rules.is_inferred && !super::fits_double(text))
                 {
                     return Err(Failure::Invalid);
                 }
@@ -227,6 +274,18 @@ impl Column {
     }
 }
 
+#[inline(always)]
+fn count_while<T>(items: impl Iterator<Item = T>, mut take: impl FnMut(T) -> bool) -> usize {
+    let mut count = 0;
+    for item in items {
+        if !take(item) {
+            break;
+        }
+        count += 1;
+    }
+    count
+}
+
 /// The members of an object in order of their first place; of two with one name the last counts.
 pub(crate) fn last_members<'a>(raw: Raw<'a>) -> Parsed<Vec<(Cow<'a, str>, Raw<'a>)>> {
     let mut found: Vec<(Cow<'a, str>, Raw<'a>)> = Vec::new();
@@ -262,18 +321,20 @@ pub(crate) fn variable_scale(raw: Raw<'_>) -> Parsed<(Vec<u8>, i32)> {
     }
 }
 
+#[inline]
 fn parse_whole(text: &str) -> Parsed<i64> {
     Raw(text)
         .digits()
         .map_or_else(|| number::parse_integer(text), Ok)
 }
 
+#[inline]
 fn parse_integer<T: TryFrom<i64>>(text: &str) -> Parsed<T> {
     T::try_from(parse_whole(text)?).map_err(|_| Failure::Invalid)
 }
 
 fn parse_long(text: &str, rules: &TextRules) -> Parsed<i64> {
-    let parsed = number::parse_integer(text);
+    let parsed = parse_whole(text);
     match parsed {
         Err(Failure::Invalid) if rules.stray_z && text.contains(':') => {
             time::parse_time(text.strip_suffix('Z').unwrap_or(text))
@@ -300,7 +361,9 @@ fn parse_date(text: &str, rules: &TextRules) -> Parsed<i32> {
 }
 
 fn parse_timestamp(text: &str, rules: &TextRules, zoned: bool) -> Parsed<i64> {
-    if let (Some(epoch), Ok(value)) = (rules.encoding, number::parse_integer(text)) {
+    if let Some(epoch) = rules.encoding
+        && let Ok(value) = number::parse_integer(text)
+    {
         return epoch_micros(value, epoch);
     }
     let parsed = time::parse_timestamp(text)?;

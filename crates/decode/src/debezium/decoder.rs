@@ -8,11 +8,11 @@ use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result, Warning, capture};
 
 use super::avro_json::{is_flattened_avro_json, plain_line};
+use super::folding::Shapes;
 use super::image::is_document;
 use super::key_change::FirstHalf;
 use super::record::{Known, Record};
 use super::schema::{Described, Schemas};
-use super::shape::Shapes;
 use super::source_block::{SourceBlock, plain, whole};
 use super::tables::{Selection, Tables};
 use crate::chunk::Chunk;
@@ -20,25 +20,10 @@ use crate::findings::{FieldOrder, Findings};
 use crate::order::{Partitions, StreamFile, Tracker};
 use crate::paths::PathValue;
 use crate::plan::{DecodePlan, Decoded};
-use crate::records::LineRecords;
-use crate::rows::{BATCH_EVENTS, Rows};
+use crate::records::{LineRecords, RecordSource};
+use crate::rows::{BATCH_EVENTS, Rows, Syntax};
 use crate::scan::{Raw, Scanned};
-
-/// The lines of a text; None for one that is no UTF-8.
-fn lines_of(bytes: &[u8]) -> Box<dyn Iterator<Item = Option<&str>> + '_> {
-    match std::str::from_utf8(bytes) {
-        // One look at all of them takes less than one at each.
-        Ok(text) => {
-            let ends = memchr::memchr_iter(b'\n', bytes).chain([bytes.len()]);
-            let mut start = 0;
-            Box::new(ends.map(move |end| text.get(std::mem::replace(&mut start, end + 1)..end)))
-        }
-        Err(_) => {
-            let lines = bytes.split(|byte| *byte == b'\n');
-            Box::new(lines.map(|line| std::str::from_utf8(line).ok()))
-        }
-    }
-}
+use crate::syntax::frames::line_ranges;
 
 /// Decodes lines that each hold one record.
 pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> Result<Decoded> {
@@ -51,10 +36,14 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
         &chunk.path
     };
     let file = StreamFile::new(&chunk.name);
+    let all = bytes.strip_suffix(b"\n").unwrap_or(bytes);
+    // Validating all lines at once is faster than validating each.
+    let text = std::str::from_utf8(all).unwrap_or_default();
     let mut decoder = Decoder {
         plan,
         path,
-        rows: Rows::new(plan, &source)?.with_path(path),
+        text,
+        rows: new_rows(plan, &source, path)?,
         fields: FieldOrder::new(plan, &chunk.name),
         key_fields: FieldOrder::new(plan, &chunk.name),
         values: Schemas::new(match format {
@@ -66,7 +55,6 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
         first_half: None,
         offsets: Vec::new(),
         partitions: Partitions::default(),
-        has_metadata: plan.columns.iter().any(|column| column.metadata.is_some()),
         tables: Tables::new(&plan.change),
         tracker: Tracker::new(&plan.change.rules, &file),
         rewrites_deletes: false,
@@ -75,7 +63,10 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
     let has_wrappers = format == SourceFormat::DebeziumFlat
         && memchr::memmem::find(bytes, b"{\"string\"").is_some();
     let mut batches = Vec::new();
-    let lines = lines_of(bytes.strip_suffix(b"\n").unwrap_or(bytes));
+    let lines = line_ranges(all).map(|range| {
+        text.get(range.clone())
+            .or_else(|| std::str::from_utf8(all.get(range)?).ok())
+    });
     for ((row, line_number), line) in (chunk.first_row..).zip(chunk.lines()).zip(lines) {
         let place = Place {
             row,
@@ -109,8 +100,25 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
     Ok(Decoded { batches, findings })
 }
 
+fn new_rows<'p>(
+    plan: &'p DecodePlan,
+    source: &RecordSource,
+    path: &[PathValue],
+) -> Result<Rows<'p>> {
+    let is_field = |column: usize| {
+        plan.columns
+            .get(column)
+            .is_some_and(|own| own.metadata.is_none())
+    };
+    Ok(Rows::new(plan, source)?
+        .with_path(path)
+        .staging(Syntax::Json, is_field))
+}
+
 pub(crate) struct Decoder<'p> {
     pub(crate) plan: &'p DecodePlan,
+    /// The chunk, or nothing if it is not valid UTF-8.
+    pub(super) text: &'p str,
     pub(crate) rows: Rows<'p>,
     pub(crate) fields: FieldOrder<'p>,
     /// Keys have other fields than rows, in an order of their own; what they lack is no finding.
@@ -123,7 +131,6 @@ pub(crate) struct Decoder<'p> {
     /// Topic, partition and next offset.
     offsets: Vec<(String, i64, i64)>,
     pub(super) partitions: Partitions,
-    pub(super) has_metadata: bool,
     tables: Tables<'p>,
     pub(crate) tracker: Tracker<'p>,
     /// Whether flattened rows have `__deleted`, so that tombstones are redundant.
@@ -141,7 +148,7 @@ impl Decoder<'_> {
     }
 
     fn take_batch(&mut self) -> Result<tidegate_change::SourceBatch> {
-        let next = Rows::new(self.plan, &self.rows.source())?.with_path(self.path);
+        let next = new_rows(self.plan, &self.rows.source(), self.path)?;
         let mut full = std::mem::replace(&mut self.rows, next);
         for (topic, partition, next) in self.offsets.drain(..) {
             full.next_offsets

@@ -29,6 +29,25 @@ struct Context<'r, 'a> {
     binding: Option<Arc<Binding>>,
 }
 
+impl<'r, 'a> Context<'r, 'a> {
+    fn event(&self, operation: SourceOperation) -> Event<'r> {
+        Event {
+            place: self.place,
+            operation,
+            position: self.position,
+            topic: plain(self.record.topic),
+        }
+    }
+
+    /// The cell of a metadata column.
+    #[inline]
+    fn metadata(&self, plan: &DecodePlan, column: usize) -> Option<Cell<'a>> {
+        let field = plan.columns.get(column)?.metadata?;
+        let value = envelope_value(field, self.record, self.source, self.commit_micros);
+        Some(Cell::Envelope(value))
+    }
+}
+
 impl Decoder<'_> {
     /// Adds the events of a change in any format.
     pub(crate) fn add_change(
@@ -126,7 +145,11 @@ impl Decoder<'_> {
         let record = context.record;
         let binding = context.binding.clone();
         let plan = self.plan;
-        let renamable = self.columns_before_placeholder(&after);
+        let is_plain = after.unknown.is_empty() && self.is_plain(context, &after.slots);
+        let renamable = match is_plain {
+            true => 0,
+            false => self.columns_before_placeholder(&after),
+        };
         let image = self.image(after, binding.clone());
         let cells = |column: usize| match image.cell(column) {
             cell if column < renamable && cell.is_lacking() && !plan.keys.contains(&column) => {
@@ -168,7 +191,44 @@ impl Decoder<'_> {
                 return self.push(context, operation, cells, old).map(Ok);
             }
         }
-        self.push(context, operation, cells, None).map(Ok)
+        match is_plain {
+            true => self.stage(context, operation, &image.slots).map(Ok),
+            false => self.push(context, operation, cells, None).map(Ok),
+        }
+    }
+
+    /// Whether a row can be staged: its values are in the chunk, and mean only what their JSON says.
+    fn is_plain(&self, context: &Context<'_, '_>, slots: &[Option<Raw<'_>>]) -> bool {
+        let (plan, chunk) = (self.plan, self.text.as_bytes().as_ptr_range());
+        let is_plain = |(column, slot): (usize, &Option<Raw<'_>>)| {
+            slot.is_none_or(|raw| {
+                chunk.contains(&raw.0.as_ptr())
+                    && !plan.placeholder.matches(raw, true)
+                    && !is_decimal_for_text(plan, column, raw)
+            })
+        };
+        context.binding.is_none()
+            && !context.record.is_partial
+            && slots.len() == plan.columns.len()
+            && slots.iter().enumerate().all(is_plain)
+    }
+
+    /// Adds an event whose row [is plain](Self::is_plain).
+    fn stage(
+        &mut self,
+        context: &Context<'_, '_>,
+        operation: SourceOperation,
+        slots: &[Option<Raw<'_>>],
+    ) -> Result<()> {
+        let (plan, text) = (self.plan, self.text);
+        // The same values, borrowed from the chunk instead of the record.
+        let values = slots.iter().map(|slot| {
+            let value = slot.as_ref()?.0;
+            let start = value.as_ptr().addr().wrapping_sub(text.as_ptr().addr());
+            text.get(start..start.wrapping_add(value.len()))
+        });
+        let metadata = |column: usize| context.metadata(plan, column).unwrap_or(Cell::Null);
+        self.rows.stage(&context.event(operation), values, metadata)
     }
 
     /// The number of leading columns that a placeholder of a row may stand for. A renamed field gets a column after the
@@ -227,21 +287,27 @@ impl Decoder<'_> {
             );
             return Ok(Ok(()));
         }
-        let is_key = |column: usize| self.plan.keys.contains(&column);
+        let keys = &self.plan.keys;
+        let is_key = |column: usize| keys.contains(&column);
         let from_key = |column: usize| {
             is_key(column) && key.as_ref().is_some_and(|key| key.raw(column).is_some())
         };
-        let cells: Vec<Cell<'_>> = (0..columns.len())
-            .map(|column| match &key {
-                Some(key) if from_key(column) => key.cell(column),
-                _ => match row.cell(column) {
-                    Cell::Absent => Cell::NotAuthored,
-                    cell => cell,
-                },
-            })
-            .collect();
-        let cell = |column: usize| cells.get(column).copied().unwrap_or(Cell::NotAuthored);
-        self.push(context, SourceOperation::Delete, cell, None)?;
+        let has_key = |key: &Image<'_>| {
+            key.binding.is_none()
+                && keys
+                    .iter()
+                    .all(|column| !from_key(*column) || key.raw(*column) == row.raw(*column))
+        };
+        if key.as_ref().is_none_or(has_key) && self.is_plain(context, &row.slots) {
+            self.stage(context, SourceOperation::Delete, &row.slots)?;
+        } else {
+            let cell = |column: usize| match (&key, row.cell(column)) {
+                (Some(key), _) if from_key(column) => key.cell(column),
+                (_, Cell::Absent) => Cell::NotAuthored,
+                (_, cell) => cell,
+            };
+            self.push(context, SourceOperation::Delete, cell, None)?;
+        }
         let key = key_text.as_deref().or(before_text);
         let half = key.zip(context.source.tie());
         self.first_half = half.map(|(key, tie)| FirstHalf {
@@ -298,23 +364,11 @@ impl Decoder<'_> {
             self.first_half = None;
         }
         let old_cells = old_key.and_then(|image| old_cells(plan, context, image));
-        let event = Event {
-            place: context.place,
-            operation,
-            position: context.position,
-            topic: plain(record.topic),
-        };
-        let has_metadata = self.has_metadata;
         let format = plan.change.source.format;
         let cell = |index: usize| {
             let planned = plan.columns.get(index);
-            if has_metadata && let Some(field) = planned.and_then(|column| column.metadata) {
-                return Cell::Envelope(envelope_value(
-                    field,
-                    record,
-                    context.source,
-                    context.commit_micros,
-                ));
+            if let Some(cell) = context.metadata(plan, index) {
+                return cell;
             }
             let cell = cells(index);
             match cell {
@@ -343,8 +397,11 @@ impl Decoder<'_> {
             }
         };
         let unnamed = unnamed_old_key(record, context.source);
-        self.rows
-            .push(&event, cell, old_cells.as_deref().or(unnamed))
+        self.rows.push(
+            &context.event(operation),
+            cell,
+            old_cells.as_deref().or(unnamed),
+        )
     }
 }
 
@@ -357,10 +414,8 @@ fn old_cells<'c>(
 ) -> Option<Vec<Cell<'c>>> {
     let cell = |key: &usize| {
         let column = plan.columns.get(*key)?;
-        if let Some(field) = column.metadata {
-            let value =
-                envelope_value(field, context.record, context.source, context.commit_micros);
-            return Some(Cell::Envelope(value));
+        if let Some(cell) = context.metadata(plan, *key) {
+            return Some(cell);
         }
         let cell = old.cell(*key);
         (column.default.is_some() || !cell.is_lacking()).then_some(cell)
@@ -372,6 +427,7 @@ static VARIABLE_SCALE: super::SourceType = super::SourceType::VariableScaleDecim
 
 /// Whether a schema-less value is a `VariableScaleDecimal` for a string column, which then gets its digits. Keys,
 /// sequences and the rows of append tables keep the JSON text, because stored rows are identified by it.
+#[inline]
 fn is_decimal_for_text(plan: &DecodePlan, column: usize, raw: Raw<'_>) -> bool {
     raw.0.starts_with('{')
         && matches!(

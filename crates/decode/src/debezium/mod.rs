@@ -1,6 +1,6 @@
 //! Debezium's change events as JSON lines: bare values or dumped Kafka records, with schema or without.
 //!
-//! - `record`: the parts of a line; `shape`: how they are found; `source_block` is the envelope's `source`.
+//! - `record`: the parts of a line; `shape`, `folding`: how they are found; `source_block` is the envelope's `source`.
 //! - `schema`: Connect schemas, parsed once; `types`: their types; `typed`: how values decode.
 //! - `decoder`: what a record is; `events`: the events that it makes; `key_change`: which two belong together;
 //!   `image`: rows and keys by column.
@@ -11,6 +11,7 @@ mod avro_json;
 mod decoder;
 mod envelope;
 mod events;
+mod folding;
 mod identity;
 mod image;
 mod key_change;

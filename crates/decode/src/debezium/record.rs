@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tidegate_change::source::SourceOperation;
 
+use super::folding::Shapes;
 use super::schema::Schemas;
-use super::shape::Shapes;
 use super::source_block::{SourceBlock, whole};
 use crate::order::{Digests, LogEntry, PositionKind};
 use crate::plan::DecodePlan;

@@ -10,8 +10,6 @@ use crate::plan::DecodePlan;
 use crate::scan::{Kind, Malformed, Raw, Scanned, Scanner};
 use crate::seen::FIELDS_MAX;
 
-/// Shapes that are remembered: inserts, updates and deletes of a table have one each.
-const SHAPES_MAX: usize = 8;
 /// Most values of a line; names may be data.
 const STEPS_MAX: usize = 1 << 16;
 /// A dumped record wraps a value, which wraps a payload.
@@ -42,8 +40,8 @@ type RecordPlace = for<'r, 'a> fn(&'r mut Record<'a>) -> &'r mut Option<Raw<'a>>
 type RowPlace = for<'r, 'a> fn(&'r mut Record<'a>) -> &'r mut Option<RowFields<'a>>;
 
 /// What stands at a place of a line, and what becomes of it.
-#[derive(Debug)]
-enum Step {
+#[derive(Clone, Debug)]
+pub(super) enum Step {
     /// A value of the envelope, kept unless it is null.
     Part(RecordPlace),
     /// A value of the source block, kept unless it is null.
@@ -68,54 +66,24 @@ enum Step {
     Status,
     /// A value that says nothing; whether it is an object, which may be one that does.
     Skipped { is_object: bool },
+    /// A [`Self::Source`] value that was only compared: how far before the cursor it starts, and its length.
+    FoldedSource(SourcePlace, usize, usize),
+    /// The same for a [`Self::Part`].
+    FoldedPart(RecordPlace, usize, usize),
 }
 
 /// What stands between the values of a line, and what the values are.
 #[derive(Debug, Default)]
-struct Shape {
-    steps: Vec<(Box<str>, Step)>,
-    end: Box<str>,
+pub(super) struct Shape {
+    pub(super) steps: Vec<(Box<str>, Step)>,
+    pub(super) end: Box<str>,
     /// What the names alone tell.
-    signs: Signs,
-}
-
-/// The shapes of the last lines.
-#[derive(Debug, Default)]
-pub(crate) struct Shapes {
-    known: Vec<Shape>,
-}
-
-impl Shapes {
-    /// Reads a line that is an object into a record, whatever that held.
-    pub(crate) fn read<'a>(
-        &mut self,
-        plan: &DecodePlan,
-        schemas: &mut Schemas,
-        line: &'a str,
-        record: &mut Record<'a>,
-    ) -> Scanned<()> {
-        for (position, shape) in self.known.iter().enumerate().rev() {
-            if shape.read(plan, schemas, line, record).is_some() {
-                // Frequent shapes move to the end, where they are tried first and evicted last.
-                if position + 1 < self.known.len() {
-                    self.known.swap(position, position + 1);
-                }
-                return Ok(());
-            }
-        }
-        let shape = Shape::of(plan, line)?;
-        shape.read(plan, schemas, line, record).ok_or(Malformed)?;
-        if self.known.len() >= SHAPES_MAX {
-            self.known.remove(0);
-        }
-        self.known.push(shape);
-        Ok(())
-    }
+    pub(super) signs: Signs,
 }
 
 impl Shape {
     /// The shape of a line that is an object.
-    fn of(plan: &DecodePlan, line: &str) -> Scanned<Self> {
+    pub(super) fn of(plan: &DecodePlan, line: &str) -> Scanned<Self> {
         let mut learner = Learner {
             plan,
             line,
@@ -134,7 +102,7 @@ impl Shape {
     }
 
     /// Reads a line into a record; None when the line has another shape.
-    fn read<'a>(
+    pub(super) fn read<'a>(
         &self,
         plan: &DecodePlan,
         schemas: &mut Schemas,
@@ -160,12 +128,14 @@ impl Shape {
                     }
                 }
                 Step::Source(place) => {
-                    let value = scanner.value().ok()?;
-                    *place(record.source.as_mut()?) = (!value.is_null()).then_some(value);
+                    *place(record.source.as_mut()?) = unless_null(scanner.value().ok()?);
                 }
-                Step::Part(place) => {
-                    let value = scanner.value().ok()?;
-                    *place(record) = (!value.is_null()).then_some(value);
+                Step::FoldedSource(place, back, length) => {
+                    *place(record.source.as_mut()?) = unless_null(scanner.passed(*back, *length)?);
+                }
+                Step::Part(place) => *place(record) = unless_null(scanner.value().ok()?),
+                Step::FoldedPart(place, back, length) => {
+                    *place(record) = unless_null(scanner.passed(*back, *length)?);
                 }
                 Step::Unknown(name) => row.unknown.push((Arc::clone(name), scanner.value().ok()?)),
                 Step::RowStart => {
@@ -202,6 +172,10 @@ impl Shape {
         }
         (scanner.skip_text(&self.end) && scanner.peek().is_none()).then_some(())
     }
+}
+
+fn unless_null(value: Raw<'_>) -> Option<Raw<'_>> {
+    (!value.is_null()).then_some(value)
 }
 
 impl<'a> Record<'a> {

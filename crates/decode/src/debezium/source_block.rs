@@ -6,7 +6,7 @@ use tidegate_change::source::SourceOperation;
 
 use super::avro_json::without_branch;
 use crate::order::{LastCommit, LogEntry, Member, PositionKind, Role, binlog_number};
-use crate::scan::{Raw, Scanned};
+use crate::scan::{Raw, Scanned, find_any};
 
 /// The members that matter; names as Debezium writes them. Other formats may store bare text in them.
 #[derive(Debug, Default)]
@@ -41,9 +41,13 @@ pub(crate) struct SourceBlock<'a> {
 pub(crate) type SourcePlace = for<'s, 'a> fn(&'s mut SourceBlock<'a>) -> &'s mut Option<Raw<'a>>;
 
 /// A value as a whole number; numbers may come as strings.
+#[inline]
 pub(crate) fn whole(raw: Option<Raw<'_>>) -> Option<i64> {
-    let raw = raw?;
-    raw.digits().or_else(|| unquoted(raw).parse().ok())
+    #[inline(never)]
+    fn parse(raw: Raw<'_>) -> Option<i64> {
+        raw.digits().or_else(|| unquoted(raw).parse().ok())
+    }
+    parse(raw?)
 }
 
 /// A value as text that is not empty.
@@ -52,16 +56,16 @@ pub(crate) fn text<'a>(raw: Option<Raw<'a>>) -> Option<Cow<'a, str>> {
 }
 
 /// The text of a string without escapes, borrowed; of a number its digits.
+#[inline]
 pub(crate) fn plain<'a>(raw: Option<Raw<'a>>) -> Option<&'a str> {
     let raw = raw.filter(|raw| raw.0 != "null")?;
     Some(unquoted(raw)).filter(|text| !text.is_empty())
 }
 
 /// What a string has between its quotes, as it is written; any other value whole.
+#[inline]
 fn unquoted(raw: Raw<'_>) -> &str {
-    let inner = raw.0.strip_prefix('"');
-    let inner = inner.and_then(|text| text.strip_suffix('"'));
-    inner.unwrap_or(raw.0)
+    raw.between_quotes().unwrap_or(raw.0)
 }
 
 impl<'a> SourceBlock<'a> {
@@ -165,12 +169,16 @@ impl<'a> SourceBlock<'a> {
     }
 
     fn last_commit(&self) -> LastCommit {
-        let Some((first, _)) = plain(self.sequence).and_then(|text| text.split_once(',')) else {
+        let Some(sequence) = plain(self.sequence) else {
+            return LastCommit::Unknown;
+        };
+        let comma = find_any(sequence.as_bytes(), [b','; 3]);
+        let Some(first) = comma.and_then(|comma| sequence.get(..comma)) else {
             return LastCommit::Unknown;
         };
         match first.trim_matches(['[', ' ', '\\', '"']) {
             "null" => LastCommit::NotYet,
-            digits => digits.parse().map_or(LastCommit::Unknown, LastCommit::At),
+            digits => whole(Some(Raw(digits))).map_or(LastCommit::Unknown, LastCommit::At),
         }
     }
 

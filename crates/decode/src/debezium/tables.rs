@@ -7,6 +7,7 @@ use tidegate_change::Result;
 use super::source_block::{SourceBlock, text};
 use crate::Findings;
 use crate::cdc::ChangeFormat;
+use crate::scan::Scanner;
 
 /// Whether a source table's events are applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,12 +50,16 @@ impl<'p> Tables<'p> {
 
     /// An event that names no table is taken.
     pub(crate) fn select(&mut self, source: &SourceBlock<'_>) -> Selection {
-        self.scratch.clear();
-        for part in [source.db, source.schema, source.table] {
-            self.scratch.push_str(part.map_or("", |raw| raw.0));
-            self.scratch.push('\n');
-        }
-        if self.scratch != self.last.0 {
+        let parts =
+            [source.db, source.schema, source.table].map(|part| part.map_or("", |raw| raw.0));
+        let mut last = Scanner::new(&self.last.0);
+        if !parts
+            .iter()
+            .all(|part| last.skip_text(part) && last.skip_text("\n"))
+        {
+            self.scratch.clear();
+            self.scratch
+                .extend(parts.iter().flat_map(|part| [part, "\n"]));
             self.last.1 = match self.known.get(&self.scratch) {
                 Some(known) => *known,
                 None => {

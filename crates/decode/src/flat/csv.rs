@@ -12,7 +12,7 @@ use crate::column::normalize;
 use crate::findings::FieldOrder;
 use crate::plan::{DecodePlan, Decoded};
 use crate::records::CsvTexts;
-use crate::rows::{BATCH_EVENTS, Cell, Event, Rows};
+use crate::rows::{BATCH_EVENTS, Cell, Event, Rows, Syntax};
 use crate::syntax::csv::CsvCell;
 
 /// Decodes records under a header. Those of another table are only counted, whatever their cells.
@@ -32,7 +32,8 @@ pub(crate) fn decode_csv(
         for builder in rows.builders() {
             builder.set_number_style(header.decimal_separator, header.dialect.delimiter == b';');
         }
-        Ok(rows)
+        let is_in_file = |column: usize| matches!(positions.by_column.get(column), Some(Some(_)));
+        Ok(rows.staging(Syntax::Text, is_in_file))
     };
     let (mut batches, mut rows) = (Vec::new(), new_rows()?);
     let (mut records, mut cells) = (header.records(bytes), Vec::new());
@@ -140,23 +141,26 @@ fn observe(fields: &mut FieldOrder<'_>, header: &CsvLayout, name: &str, cell: &C
     }
 }
 
-fn push(
-    rows: &mut Rows<'_>,
+fn push<'a>(
+    rows: &mut Rows<'a>,
     header: &CsvLayout,
     place: Place,
-    cells: &[CsvCell<'_>],
+    cells: &[CsvCell<'a>],
     by_column: &[Option<usize>],
 ) -> Result<()> {
+    let event = Event::flat(place);
+    let value = |position: usize| cells.get(position).filter(|cell| !header.is_null(cell));
+    // A cell that was unescaped does not outlive its record.
+    if cells.iter().all(|cell| cell.borrowed().is_some()) {
+        let values = by_column.iter().map(|own| value((*own)?)?.borrowed());
+        return rows.stage(&event, values, |_| Cell::NotAuthored);
+    }
     let cell = |index: usize| match by_column.get(index) {
-        Some(Some(position)) => match cells.get(*position) {
-            Some(cell) if header.is_null(cell) => Cell::Null,
-            Some(cell) => Cell::Text(&cell.text),
-            None => Cell::Null,
-        },
+        Some(Some(position)) => value(*position).map_or(Cell::Null, |cell| Cell::Text(&cell.text)),
         // The file's schema lacks the column (R-N5).
         _ => Cell::NotAuthored,
     };
-    rows.push(&Event::flat(place), cell, None)
+    rows.push(&event, cell, None)
 }
 
 /// A record as a JSON object of its cells.

@@ -9,8 +9,9 @@ use crate::debezium::{FLAT_TOMBSTONE, has_wrapped_field};
 use crate::findings::{FieldOrder, Findings, Infer};
 use crate::plan::{DecodePlan, Decoded};
 use crate::records::LineRecords;
-use crate::rows::{BATCH_EVENTS, Cell, Event, Rows};
+use crate::rows::{BATCH_EVENTS, Cell, Event, Rows, Syntax};
 use crate::scan::{Malformed, Raw, Scanner};
+use crate::syntax::frames::line_ranges;
 
 /// One row in this many is checked for the wrappers of Avro's JSON encoding, as are the first ones.
 const WRAPPER_SAMPLE: u64 = 64;
@@ -34,7 +35,10 @@ pub(super) fn lines<'a>(
     chunk: &'a Chunk,
     bytes: &'a [u8],
 ) -> impl Iterator<Item = (u64, &'a [u8])> {
-    let lines = chunk.lines().zip(bytes.split(|b| *b == b'\n'));
+    let ranges = line_ranges(bytes);
+    let lines = chunk
+        .lines()
+        .zip(ranges.filter_map(|range| bytes.get(range)));
     lines.filter(|(_, bytes)| !bytes.trim_ascii().is_empty())
 }
 
@@ -52,7 +56,7 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
 
 /// Decodes the texts of rows.
 pub(super) fn decode_rows<'a>(
-    plan: &DecodePlan,
+    plan: &'a DecodePlan,
     chunk: &Chunk,
     bytes: &Bytes,
     texts: impl Iterator<Item = RowText<'a>>,
@@ -60,7 +64,11 @@ pub(super) fn decode_rows<'a>(
     let source = LineRecords::of(chunk, bytes, false);
     let mut fields = FieldOrder::new(plan, &chunk.name);
     let mut batches = Vec::new();
-    let mut rows = Rows::new(plan, &source)?.with_path(&chunk.path);
+    let new_rows = || {
+        let rows = Rows::new(plan, &source)?.with_path(&chunk.path);
+        Result::Ok(rows.staging(Syntax::Json, |_| true))
+    };
+    let mut rows = new_rows()?;
     let mut slots: Vec<Option<Raw<'_>>> = vec![None; plan.columns.len()];
     let mut has_known = false;
     for (row, text) in (chunk.first_row..).zip(texts) {
@@ -73,9 +81,7 @@ pub(super) fn decode_rows<'a>(
         add_row(&mut rows, &mut fields, &mut slots, row, &text)?;
         has_known = has_known || slots.iter().any(Option::is_some);
         if rows.len() >= BATCH_EVENTS {
-            let full =
-                std::mem::replace(&mut rows, Rows::new(plan, &source)?.with_path(&chunk.path));
-            batches.push(fields.take(full)?);
+            batches.push(fields.take(std::mem::replace(&mut rows, new_rows()?))?);
         }
     }
     batches.push(fields.take(rows)?);
@@ -90,7 +96,7 @@ pub(super) fn decode_rows<'a>(
 }
 
 fn add_row<'a>(
-    rows: &mut Rows<'_>,
+    rows: &mut Rows<'a>,
     fields: &mut FieldOrder<'_>,
     slots: &mut Vec<Option<Raw<'a>>>,
     row: u64,
@@ -128,9 +134,6 @@ fn add_row<'a>(
         topic,
         ..Event::flat(place)
     };
-    let cell = |index: usize| match slots.get(index) {
-        Some(Some(raw)) => Cell::Json(*raw),
-        _ => Cell::Absent,
-    };
-    rows.push(&event, cell, None)
+    let values = slots.iter().map(|slot| slot.map(|raw| raw.0));
+    rows.stage(&event, values, |_| Cell::Absent)
 }

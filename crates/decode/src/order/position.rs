@@ -296,7 +296,7 @@ impl Positions {
                 (_, Member::Number(number)) => Scalar::Integer(number),
                 (_, Member::Text(text)) => Scalar::Text(text),
             };
-            fits &= column.append(value).is_ok();
+            fits &= column.append_same(value) || column.append(value).is_ok();
         }
         self.first_line = self.first_line.or(Some(line));
         self.validity.append(fits);

@@ -211,10 +211,6 @@ impl ParquetCutter {
         })
     }
 
-    pub(crate) fn file(&self) -> &ParquetFile {
-        &self.file
-    }
-
     /// Cuts less often, since whoever begins within a row group unpacks its dictionaries again: parts decode to these
     /// bytes at most, and each of the readers still gets one.
     ///

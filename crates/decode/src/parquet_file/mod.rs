@@ -1,7 +1,6 @@
 //! Parquet files: a chunk is rows of a row group; columns of the declared type pass as they are, others are cast
 //! value by value without loss (R-K8).
 
-mod bounds;
 mod calendar;
 mod cast;
 mod depth;
@@ -19,8 +18,6 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use tidegate_change::source::{Place, RawRecords};
 use tidegate_change::{Code, Error, Result, Warning, Warnings, json};
 
-pub use bounds::AscendingFile;
-pub(crate) use bounds::ascending;
 pub use calendar::LegacyCalendar;
 pub(crate) use cast::append_arrow;
 pub(crate) use file::{GroupRows, ParquetCutter, ParquetFile};

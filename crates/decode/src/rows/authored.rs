@@ -36,6 +36,14 @@ impl Authored {
         self.any |= authored;
     }
 
+    /// Adds events that all author the column.
+    pub(super) fn extend(&mut self, count: usize) {
+        if let Some(others) = count.checked_sub(1) {
+            self.push(true);
+            self.run += others;
+        }
+    }
+
     #[inline(never)]
     fn end_run(&mut self) {
         let bits = self

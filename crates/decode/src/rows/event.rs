@@ -59,3 +59,19 @@ impl Event<'_> {
         }
     }
 }
+
+/// What converting the cells of an event needs to know about it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Entry {
+    /// Its number in the batch, from 0.
+    pub(super) number: usize,
+    pub(super) place: Place,
+    pub(super) operation: SourceOperation,
+}
+
+impl Entry {
+    pub(super) fn is_upsert(&self) -> bool {
+        use SourceOperation::{Copy, Unspecified, Update, Upsert};
+        matches!(self.operation, Unspecified | Upsert | Update | Copy)
+    }
+}

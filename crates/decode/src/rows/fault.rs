@@ -8,7 +8,7 @@ use tidegate_change::{Code, types};
 
 use super::explain::explain;
 use super::needed::needed_type;
-use super::{Cell, Rows};
+use super::{Cell, Entry, Rows};
 use crate::column::Notes;
 use crate::scan::{NESTING_MAX, is_too_deep};
 use crate::seen::{Seen, wider};
@@ -17,6 +17,7 @@ use crate::seen::{Seen, wider};
 pub(crate) const INVALID_ENCODING: &str = "invalid byte sequence; if the file is not UTF-8, set source.encoding (for example windows-1252)";
 
 /// The first fault of an event.
+#[derive(Debug)]
 pub(super) struct Fault {
     pub(super) field: String,
     pub(super) code: Code,
@@ -54,6 +55,8 @@ impl Rows<'_> {
 
     /// Notes a record that is no event, because one of its fields cannot be read.
     pub(crate) fn refuse_field(&mut self, place: Place, field: Option<&str>, detail: &str) {
+        // Keeps the invalid events in the order of the source.
+        self.flush();
         let event = self.invalid_event(place, Code::InvalidRecord, detail.to_owned());
         self.invalid.push(InvalidEvent {
             field: field.map(str::to_owned),
@@ -62,8 +65,9 @@ impl Rows<'_> {
     }
 
     /// Notes an event at fault.
-    pub(super) fn set_apart(&mut self, place: Place, fault: Fault) {
-        let event = self.invalid_event(place, fault.code, fault.detail);
+    pub(super) fn set_apart(&mut self, entry: &Entry, fault: Fault) {
+        self.dropped.push(entry.number);
+        let event = self.invalid_event(entry.place, fault.code, fault.detail);
         self.invalid.push(InvalidEvent {
             field: Some(fault.field),
             policy: fault.policy,

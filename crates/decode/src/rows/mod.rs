@@ -1,8 +1,9 @@
-//! A [`SourceBatch`] under construction: one push an event, column by column, faults kept apart.
+//! A [`SourceBatch`] under construction: events are pushed with all their cells, or staged in a `block`.
 //!
 //! An event at fault keeps its place until the end, so that columns stay in step; `keep` drops it then.
 
 mod authored;
+mod block;
 mod event;
 mod explain;
 mod fault;
@@ -20,12 +21,15 @@ use arrow::array::{ArrayRef, Int32Array, RecordBatch, RecordBatchOptions};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{DataType, Field, Schema};
 use tidegate_change::position::FROM_FILE_NAME;
-use tidegate_change::source::{InvalidEvent, Origin, OtherRecords, Place, SourceOperation};
+use tidegate_change::source::{InvalidEvent, Origin, OtherRecords, SourceOperation};
 use tidegate_change::spec::AbsentFields;
 use tidegate_change::text::Failure;
 use tidegate_change::{Error, Result, SourceBatch};
 
 use self::authored::Authored;
+use self::block::Block;
+pub(crate) use self::block::Syntax;
+use self::event::Entry;
 pub(crate) use self::event::{Cell, Event};
 use self::fault::Fault;
 pub(crate) use self::fault::INVALID_ENCODING;
@@ -63,12 +67,14 @@ pub(crate) struct Rows<'p> {
     ready: Vec<Option<ArrayRef>>,
     /// Positions of the others.
     open: Vec<usize>,
+    block: Block<'p>,
     operations: Vec<SourceOperation>,
     numbers: Vec<u64>,
     topics: Sparse<Arc<str>>,
     partitions: Sparse<i64>,
     offsets: Sparse<i64>,
-    kept: BooleanBufferBuilder,
+    /// The numbers of the events at fault.
+    dropped: Vec<usize>,
     positions: Option<Positions>,
     old_keys: Option<(Vec<Column>, BooleanBufferBuilder)>,
     invalid: Vec<InvalidEvent>,
@@ -112,12 +118,13 @@ impl<'p> Rows<'p> {
             nanos: Vec::new(),
             open: (0..columns.len()).collect(),
             columns,
+            block: Block::default(),
             operations: Vec::new(),
             numbers: Vec::new(),
             topics: Sparse::new(),
             partitions: Sparse::new(),
             offsets: Sparse::new(),
-            kept: BooleanBufferBuilder::new(0),
+            dropped: Vec::new(),
             positions: None,
             old_keys: None,
             invalid: Vec::new(),
@@ -141,8 +148,9 @@ impl<'p> Rows<'p> {
         self
     }
 
-    /// The column builders, in plan order.
+    /// The column builders, in plan order, with the values of all events so far.
     pub(crate) fn builders(&mut self) -> &mut [Column] {
+        self.flush();
         &mut self.columns
     }
 
@@ -185,40 +193,47 @@ impl<'p> Rows<'p> {
         cells: impl Fn(usize) -> Cell<'c>,
         old_key: Option<&[Cell<'c>]>,
     ) -> Result<()> {
-        let upsert = matches!(
-            event.operation,
-            SourceOperation::Unspecified
-                | SourceOperation::Upsert
-                | SourceOperation::Update
-                | SourceOperation::Copy
-        );
+        self.flush();
+        let entry = self.entry(event);
         let mut fault = None;
         for place in 0..self.open.len() {
             let Some(index) = self.open.get(place).copied() else {
                 break;
             };
-            let cell = cells(index);
-            if let Cell::Json(raw) = cell
-                && let Some(builder) = self.columns.get_mut(index)
-                && let Some(authors) = self.authored.get_mut(index)
-                && builder.append_plain(raw)
-            {
-                authors.push(true);
-                continue;
-            }
-            let added = self.push_cell(index, cell, event, upsert);
+            let added = self.push_cell(index, cells(index), &entry);
             if added.is_some() && fault.is_none() {
                 fault = added;
             }
         }
-        if upsert && self.lacking_first.is_none() {
-            self.lacking_first = Some(self.lacking.clone());
-        }
+        self.note_first_upsert(&entry);
         // Only the insert half of a key change lacks values, so one that has them all changes no key.
         let is_unavailable = |index: usize| matches!(cells(index), Cell::Unavailable);
         let old_key =
             old_key.filter(|old| !is_unnamed(old) || (0..self.columns.len()).any(is_unavailable));
         self.push_old_key(old_key, &mut fault)?;
+        self.push_event(event)?;
+        if let Some(fault) = fault {
+            self.set_apart(&entry, fault);
+        }
+        Ok(())
+    }
+
+    fn entry(&self, event: &Event<'_>) -> Entry {
+        Entry {
+            number: self.len(),
+            place: event.place,
+            operation: event.operation,
+        }
+    }
+
+    fn note_first_upsert(&mut self, entry: &Entry) {
+        if entry.is_upsert() && self.lacking_first.is_none() {
+            self.lacking_first = Some(self.lacking.clone());
+        }
+    }
+
+    /// Adds what an event has apart from its columns.
+    fn push_event(&mut self, event: &Event<'_>) -> Result<()> {
         self.push_position(event)?;
         let before = self.len();
         self.push_topic(before, event.topic);
@@ -226,10 +241,6 @@ impl<'p> Rows<'p> {
         self.offsets.push(before, event.place.offset);
         self.operations.push(event.operation);
         self.numbers.push(event.place.row);
-        self.kept.append(fault.is_none());
-        if let Some(fault) = fault {
-            self.set_apart(event.place, fault);
-        }
         Ok(())
     }
 
@@ -240,19 +251,27 @@ impl<'p> Rows<'p> {
             let length = self.len() + count;
             self.operations.resize(length, SourceOperation::Unspecified);
             self.numbers.extend((first_row..).take(count));
-            self.kept.append_n(count, true);
         }
         is_ready
     }
 
-    fn push_cell(
-        &mut self,
-        index: usize,
-        cell: Cell<'_>,
-        event: &Event<'_>,
-        upsert: bool,
-    ) -> Option<Fault> {
-        let (plan, operation) = (self.plan, event.operation);
+    #[inline(always)]
+    fn push_cell(&mut self, index: usize, cell: Cell<'_>, entry: &Entry) -> Option<Fault> {
+        let builder = self.columns.get_mut(index)?;
+        let is_plain = match cell {
+            Cell::Json(raw) => builder.append_plain(raw),
+            Cell::Envelope(Some(value)) => builder.append_same(value),
+            _ => false,
+        };
+        if is_plain {
+            self.authored.get_mut(index)?.push(true);
+            return None;
+        }
+        self.convert_cell(index, cell, entry)
+    }
+
+    fn convert_cell(&mut self, index: usize, cell: Cell<'_>, entry: &Entry) -> Option<Fault> {
+        let (plan, operation, upsert) = (self.plan, entry.operation, entry.is_upsert());
         let column = plan.columns.get(index)?;
         let builder = self.columns.get_mut(index)?;
         let mut authored = true;
@@ -263,7 +282,7 @@ impl<'p> Rows<'p> {
                 builder.append_text(text)
             }
             Cell::Absent | Cell::NotAuthored if self.from_path.contains_key(&index) => {
-                return self.push_path_value(index, event, upsert);
+                return self.push_path_value(index, entry);
             }
             Cell::Envelope(Some(value)) => builder.append(value),
             Cell::Arrow(array, row) => append_arrow(builder, array, row),
@@ -307,24 +326,24 @@ impl<'p> Rows<'p> {
             Ok(()) if notes == Notes::NONE => None,
             _ if lenient => None,
             Ok(()) => {
-                self.note(index, notes, event.place);
+                self.note(index, notes, entry);
                 None
             }
             Err(Failure::Invalid) => Some(self.misfit(index, cell, notes)),
-            Err(Failure::Unrepresentable) => self.unrepresentable(index, event.place),
+            Err(Failure::Unrepresentable) => self.unrepresentable(index, entry.place),
         }
     }
 
     #[cold]
-    fn note(&mut self, index: usize, notes: Notes, place: Place) {
-        self.tally.add(index, notes, place);
+    fn note(&mut self, index: usize, notes: Notes, entry: &Entry) {
+        self.tally.add(index, notes, entry.place);
         if self
             .plan
             .columns
             .get(index)
             .is_some_and(|column| column.rules.keeps_nanos)
         {
-            self.nanos.resize(self.operations.len(), 0);
+            self.nanos.resize(entry.number, 0);
             self.nanos.extend(
                 self.columns
                     .get(index)
@@ -334,24 +353,20 @@ impl<'p> Rows<'p> {
     }
 
     #[inline(never)]
-    fn push_path_value(&mut self, index: usize, event: &Event<'_>, upsert: bool) -> Option<Fault> {
+    fn push_path_value(&mut self, index: usize, entry: &Entry) -> Option<Fault> {
         let (directory, is_used) = self.from_path.get_mut(&index)?;
         *is_used = true;
         let value = directory.value.clone();
-        self.push_cell(
-            index,
-            value.as_deref().map_or(Cell::Null, Cell::Text),
-            event,
-            upsert,
-        )
+        let cell = value.as_deref().map_or(Cell::Null, Cell::Text);
+        self.convert_cell(index, cell, entry)
     }
 
     /// Records of one topic share its name.
     fn push_topic(&mut self, before: usize, topic: Option<&str>) {
-        let last = self.topics.last().cloned();
-        let same = last.filter(|last| Some(&**last) == topic);
+        let Some(topic) = topic else { return };
+        let same = self.topics.last().filter(|last| &***last == topic).cloned();
         self.topics
-            .push(before, same.or_else(|| topic.map(Arc::from)));
+            .push(before, same.or_else(|| Some(topic.into())));
     }
 
     fn push_position(&mut self, event: &Event<'_>) -> Result<()> {
@@ -386,6 +401,7 @@ impl<'p> Rows<'p> {
     /// # Errors
     /// `INTERNAL` when columns fell out of step.
     pub(crate) fn finish(mut self) -> Result<SourceBatch> {
+        self.flush();
         let length = self.operations.len();
         let (columns, authored) = self.finish_columns(length)?;
         let position = self.positions.as_mut().map(Positions::finish).transpose()?;
@@ -428,12 +444,15 @@ impl<'p> Rows<'p> {
             unrepresentable: self.unrepresentable,
             offsets: self.next_offsets,
         };
-        let kept = self.kept.finish();
-        if kept.count_set_bits() == length {
-            Ok(batch)
-        } else {
-            keep(batch, kept)
+        if self.dropped.is_empty() {
+            return Ok(batch);
         }
+        let mut kept = BooleanBufferBuilder::new(length);
+        kept.append_n(length, true);
+        for number in self.dropped {
+            kept.set_bit(number, false);
+        }
+        keep(batch, kept.finish())
     }
 
     fn finish_columns(

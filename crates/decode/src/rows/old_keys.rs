@@ -14,6 +14,7 @@ use crate::debezium::append_typed;
 use crate::scan::Raw;
 
 impl Rows<'_> {
+    #[inline]
     pub(super) fn push_old_key(
         &mut self,
         cells: Option<&[Cell<'_>]>,

@@ -6,6 +6,8 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use crate::scan::find_any;
+
 /// How cells and records are separated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Dialect {
@@ -24,6 +26,16 @@ pub(crate) struct Dialect {
 pub(crate) struct CsvCell<'a> {
     pub(crate) text: Cow<'a, str>,
     pub(crate) quoted: bool,
+}
+
+impl<'a> CsvCell<'a> {
+    /// The text, if it is part of the buffer.
+    pub(crate) fn borrowed(&self) -> Option<&'a str> {
+        match self.text {
+            Cow::Borrowed(text) => Some(text),
+            Cow::Owned(_) => None,
+        }
+    }
 }
 
 /// Why a record cannot be read.
@@ -202,14 +214,13 @@ impl<'a> CsvRecords<'a> {
         }
     }
 
+    #[inline(always)]
     fn plain_cell(&mut self, rest: &[u8]) -> Range<usize> {
         let Dialect {
             delimiter, bare_cr, ..
         } = self.dialect;
         let other = if bare_cr { b'\r' } else { b'\n' };
-        let end = rest
-            .iter()
-            .position(|b| *b == delimiter || *b == b'\n' || *b == other);
+        let end = find_any(rest, [delimiter, b'\n', other]);
         let (cell, after) = rest.split_at(end.unwrap_or(rest.len()));
         let has_cr = cell.last() == Some(&b'\r') && after.first() != Some(&delimiter);
         let start = self.position;

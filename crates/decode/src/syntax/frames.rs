@@ -3,6 +3,7 @@
 //! JSON Lines input is recognized by [`plain_lines`] and is never copied.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use crate::scan::{Kind, Scanner};
 
@@ -41,6 +42,13 @@ pub(crate) struct Frames {
 /// An array is malformed or truncated at this line, from 0, so its remaining elements cannot be located.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct BrokenArray(pub(crate) u64);
+
+/// Where the lines are, without their line feeds. The last one follows the last line feed.
+pub(crate) fn line_ranges(bytes: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    let mut start = 0;
+    let ends = memchr::memchr_iter(b'\n', bytes).chain([bytes.len()]);
+    ends.map(move |end| std::mem::replace(&mut start, end + 1)..end)
+}
 
 /// Counts all lines and the blank ones, provided that each other line looks like exactly one record.
 pub(crate) fn plain_lines(bytes: &[u8]) -> Option<(u64, u64)> {

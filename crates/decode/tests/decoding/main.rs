@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
 
 mod append;
+mod blocks;
 mod captures;
 mod evolution;
 mod flat;
