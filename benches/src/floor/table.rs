@@ -10,7 +10,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray, UInt32Array};
 use arrow::compute::take_record_batch;
-use arrow::datatypes::{Int64Type, SchemaRef};
+use arrow::datatypes::Int64Type;
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
@@ -173,40 +173,14 @@ fn integers<'a>(rows: &'a RecordBatch, name: &str) -> Result<&'a Int64Array> {
     column.with_context(|| format!("{name}: no column of integers"))
 }
 
+/// Writes and syncs a Parquet file, compressed as Tidegate's are.
 fn write(path: &Path, rows: &RecordBatch) -> Result<()> {
-    let mut file = RowsFile::create(path, rows.schema())?;
-    file.write(rows)?;
-    file.finish()
-}
-
-/// A Parquet file, compressed as Tidegate's are.
-#[derive(Debug)]
-pub(crate) struct RowsFile(ArrowWriter<File>);
-
-impl RowsFile {
-    /// # Errors
-    /// When the file cannot be made.
-    pub(crate) fn create(path: &Path, schema: SchemaRef) -> Result<Self> {
-        let properties = WriterProperties::builder()
-            .set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?))
-            .build();
-        let file = File::create(path)?;
-        Ok(Self(ArrowWriter::try_new(file, schema, Some(properties))?))
-    }
-
-    /// # Errors
-    /// When the disk takes no more.
-    pub(crate) fn write(&mut self, rows: &RecordBatch) -> Result<()> {
-        Ok(self.0.write(rows)?)
-    }
-
-    /// Ends and syncs the file.
-    ///
-    /// # Errors
-    /// As [`Self::write`].
-    pub(crate) fn finish(self) -> Result<()> {
-        Ok(self.0.into_inner()?.sync_all()?)
-    }
+    let properties = WriterProperties::builder()
+        .set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?))
+        .build();
+    let mut writer = ArrowWriter::try_new(File::create(path)?, rows.schema(), Some(properties))?;
+    writer.write(rows)?;
+    Ok(writer.into_inner()?.sync_all()?)
 }
 
 /// Spreads integer keys, whose neighbours would meet.

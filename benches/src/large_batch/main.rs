@@ -2,7 +2,7 @@
 //!
 //! Makes files of change events of an orders table, submits all of them as one batch that the nodes open
 //! themselves, and reads the table back: it must hold the newest event of every key, value by value. Fails when a
-//! process ever had more memory than allowed. `benches/large` starts a cluster for it.
+//! process ever had more memory than allowed. `benches/run large` starts a cluster for it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -3,12 +3,10 @@
 //! Each client takes its tables in turn: it sends a batch of events up, waits until the batch is acknowledged,
 //! and sends the next. What fails is tried again under the same id at the next endpoint. At the end every table
 //! is read and its history listed: each acknowledged batch must be in exactly one version, and the rows must be
-//! those of a model that the clients kept beside. The report is text on standard output, and JSON and a page
-//! with plots in a directory.
+//! those of a model that the clients kept beside. The report is text on standard output, and JSON in a directory.
 
 mod client;
 mod model;
-mod page;
 mod report;
 mod table;
 
@@ -59,7 +57,7 @@ pub(crate) struct Arguments {
     /// Ids of the cluster's processes, whose CPU time and memory are reported.
     #[arg(long = "pid")]
     pub(crate) pids: Vec<u32>,
-    /// Directory of `report.json` and `report.html`.
+    /// Directory of `report.json`.
     #[arg(long, default_value = "load-report")]
     pub(crate) out: PathBuf,
 }

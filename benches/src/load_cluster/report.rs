@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use crate::{Arguments, page, seconds};
+use crate::{Arguments, seconds};
 use tidegate_benches::processes::Usage;
 
 /// What became of a batch.
@@ -153,20 +153,11 @@ impl Report {
         })
     }
 
-    /// Writes `report.json` and `report.html`.
+    /// Writes `report.json`.
     pub(crate) fn write(&self, directory: &Path) -> Result<()> {
         let json = serde_json::to_string_pretty(&self.to_json())?;
-        let page = page::page(
-            &self.to_string(),
-            &self.batches_by_second,
-            &self.latency_by_second,
-            &self.latencies_ms,
-        );
-        for (name, text) in [("report.json", json), ("report.html", page)] {
-            let path = directory.join(name);
-            std::fs::write(&path, text).with_context(|| format!("{}", path.display()))?;
-        }
-        Ok(())
+        let path = directory.join("report.json");
+        std::fs::write(&path, json).with_context(|| path.display().to_string())
     }
 }
 
