@@ -1,7 +1,8 @@
-//! Keeps the allocator from holding on to freed memory.
+//! Decides when the allocator returns freed memory to the system.
 //!
-//! By default mimalloc keeps freed memory for a second and uses huge pages. That is faster, but adds a few
-//! hundred megabytes to the resident size of a busy process.
+//! Memory that was returned must be faulted in and zeroed again, which took a sixth of a large batch. A process with a
+//! large budget therefore reuses its memory while it is below that budget. One with a small budget returns it at once
+//! and uses no huge pages, which would add a few hundred megabytes to its resident size.
 #![expect(unsafe_code, reason = "the mimalloc crate does not expose its options")]
 
 use std::ffi::{c_int, c_long};
@@ -12,11 +13,13 @@ use tidegate_server::memory::MemoryPlan;
 
 /// With more memory per batch, the allowance for the allocator covers its defaults.
 const SMALL_BATCH_BYTES: u64 = 512 << 20;
-/// `mi_option_purge_delay` in `mimalloc.h`.
+/// `mi_option_purge_delay` in `mimalloc.h`, in milliseconds.
 const PURGE_DELAY: c_int = 15;
-const PURGE_DELAY_MS: c_long = 10;
-/// The time between forced purges, with a small budget and otherwise.
-const PURGE_INTERVALS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// `mi_option_minimal_purge_size`, in KiB.
+const MINIMAL_PURGE_SIZE: c_int = 44;
+const HUGE_PAGE_KIB: c_long = 2048;
+/// Below the budget, one check in this many purges, so that an idle node shrinks.
+const CHECKS_PER_PURGE: usize = 30;
 
 unsafe extern "C" {
     /// Has no effect if the option is set in the environment.
@@ -27,30 +30,52 @@ unsafe extern "C" {
 /// Call this before starting any thread.
 pub(crate) fn fit(plan: &MemoryPlan) {
     if plan.batch > SMALL_BATCH_BYTES {
-        return purge_every(PURGE_INTERVALS.1);
+        // Longer than the time between forced purges.
+        set_option(PURGE_DELAY, 60_000);
+        // Returning a part of a huge page splits it, and its small pages then fault one by one.
+        set_option(MINIMAL_PURGE_SIZE, HUGE_PAGE_KIB);
+        return purge_above(plan.batch, Duration::from_secs(1));
     }
-    // SAFETY: the call stores an integer in a table that no other thread is reading yet.
-    unsafe { mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) };
+    set_option(PURGE_DELAY, 10);
     #[cfg(target_os = "linux")]
     disable_huge_pages();
-    purge_every(PURGE_INTERVALS.0);
+    purge_above(0, Duration::from_millis(100));
 }
 
-/// mimalloc 3 can lose a scheduled purge when threads free memory concurrently, and then schedules no more.
-fn purge_every(interval: Duration) {
+fn set_option(option: c_int, value: c_long) {
+    // SAFETY: the call stores an integer in a table that no other thread is reading yet.
+    unsafe { mi_option_set_default(option, value) };
+}
+
+/// Starts a thread that returns freed memory whenever the heap is larger than `kept_bytes`.
+///
+/// Even a short purge delay needs it: mimalloc 3 can lose a scheduled purge when threads free memory concurrently, and
+/// then schedules no more.
+fn purge_above(kept_bytes: u64, interval: Duration) {
+    let is_above = move || kept_bytes == 0 || heap_bytes().is_none_or(|bytes| bytes > kept_bytes);
     let purge = move || {
         // `mi_collect` does nothing on a thread that has never allocated.
         drop(std::hint::black_box(Box::new(0_u8)));
-        loop {
+        for check in (1..=CHECKS_PER_PURGE).cycle() {
             std::thread::sleep(interval);
-            // SAFETY: any thread may call this at any time. It releases only memory that is free.
-            unsafe { mi_collect(true) };
+            if check == CHECKS_PER_PURGE || is_above() {
+                // SAFETY: any thread may call this at any time. It releases only memory that is free.
+                unsafe { mi_collect(true) };
+            }
         }
     };
     let thread = std::thread::Builder::new().name("tidegate-purge".to_owned());
     if let Err(error) = thread.spawn(purge) {
         tracing::warn!(%error, "failed to start the thread that returns freed memory");
     }
+}
+
+/// The resident memory that is not backed by files, where the system reports it.
+fn heap_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let (_, rest) = status.split_once("RssAnon:")?;
+    let kibibytes: u64 = rest.split_whitespace().next()?.parse().ok()?;
+    Some(kibibytes << 10)
 }
 
 #[cfg(target_os = "linux")]
@@ -66,5 +91,18 @@ fn disable_huge_pages() {
     if unsafe { prctl(PR_SET_THP_DISABLE, on, unused, unused, unused) } != 0 {
         let error = std::io::Error::last_os_error();
         tracing::debug!(%error, "failed to disable transparent huge pages");
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_heap_is_measured_in_bytes() {
+        let block = std::hint::black_box(vec![1_u8; 32 << 20]);
+        let found = heap_bytes().unwrap();
+        assert!((32 << 20..32 << 30).contains(&found), "{found}");
+        drop(block);
     }
 }
