@@ -82,7 +82,8 @@ impl<'p> Rows<'p> {
         self.block.entries.push(entry);
         self.push_old_key(None, &mut None)?;
         self.push_event(event)?;
-        if self.lacking_first.is_none() || self.block.values.len() >= BLOCK_VALUES {
+        let is_first_upsert = self.lacking_first.is_none() && entry.is_upsert();
+        if is_first_upsert || self.block.values.len() >= BLOCK_VALUES {
             self.flush();
             self.note_first_upsert(&entry);
         }
