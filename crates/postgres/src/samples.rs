@@ -100,6 +100,7 @@ pub(crate) fn change(old: Option<[Cell<'_>; 2]>, new: Option<[Cell<'_>; 2]>) -> 
                     message.put_u32(text.len() as u32);
                     message.put_slice(text.as_bytes());
                 }
+                other => unreachable!("pgoutput has no cell like {other:?}"),
             }
         }
     }

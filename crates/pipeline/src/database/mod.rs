@@ -65,6 +65,9 @@ pub(crate) async fn run(session: &mut Session, source: &DatabaseSpec) -> Result<
         .position
         .or(session.checkpoint.mysql.position)
         .is_some();
+    if !has_log && session.spec.polls() {
+        postgres::remove_unused_slot(session, &address).await?;
+    }
     let mut background = Background::open(session, &address).await?;
     let is_complete = !has_log && Box::pin(background.run_without_log(session)).await?;
     let outcome = match source.dialect {
@@ -162,6 +165,14 @@ async fn list(
 /// Measures the log and each table's lag, without reading the stream.
 pub(crate) async fn measure(session: &mut Session, source: &DatabaseSpec) -> Result<()> {
     let checkpoint = &mut session.checkpoint;
+    // What a poll would find is not known.
+    for table in checkpoint
+        .tables
+        .values_mut()
+        .filter(|own| own.poll.is_some())
+    {
+        (table.lag.pending, table.lag.events) = (table.lag.pending.max(1), None);
+    }
     match source.dialect {
         Dialect::Postgres if checkpoint.postgres.position.is_some() => {
             postgres::measure(&source.address()?, &mut checkpoint.postgres).await?;

@@ -78,7 +78,7 @@ async fn select(
         .into_iter()
         .filter(|own| !own.is_view);
     let (others, selected): (Vec<_>, Vec<_>) =
-        tables.partition(|own| spec.targets(&own.source()).is_empty());
+        tables.partition(|own| !spec.follows_log(&own.source()));
     let tables = my::describe(connection, &selected).await?;
     Ok((tables, others.iter().map(Name::source).collect()))
 }

@@ -116,6 +116,19 @@ pub(super) async fn measure(address: &Address, capture: &mut Capture) -> Result<
     Ok(())
 }
 
+/// Removes the slot that a request to copy all tables left, in case none of them follows the log any more.
+pub(super) async fn remove_unused_slot(session: &mut Session, address: &Address) -> Result<()> {
+    let capture = &mut session.checkpoint.postgres;
+    if capture.log.slot.name.is_empty() {
+        return Ok(());
+    }
+    let mut connection = Connection::open(address).await?;
+    capture.log.slot.remove(&mut connection).await?;
+    connection.close().await;
+    *capture = Capture::default();
+    Ok(())
+}
+
 /// Checks the database, and creates the slot. Nothing is created unless every table can be mirrored.
 async fn create_slot(session: &mut Session, connection: &mut Connection) -> Result<()> {
     let capture = &mut session.checkpoint.postgres;

@@ -3,7 +3,7 @@
 //! A table has at most one poll and one read of all rows at a time. The latter starts only between polls, so that every
 //! poll that overlaps it outranks it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,8 +69,7 @@ pub(crate) struct Poller {
     number: i64,
     round_due: Duration,
     catalog_due: Duration,
-    /// The tables that this run has reported as missing or as polled blindly.
-    warned: BTreeSet<(String, &'static str)>,
+
     scratch: TempDir,
 }
 
@@ -99,7 +98,7 @@ impl Poller {
             number: 0,
             round_due: Duration::ZERO,
             catalog_due: Duration::ZERO,
-            warned: BTreeSet::new(),
+
             scratch: session.host.scratch()?,
         };
         poller.read_catalog(session).await?;
@@ -228,40 +227,37 @@ impl Poller {
     }
 
     /// Creates or alters the table for a first read of all rows, unless it has had one.
-    async fn prepare(&mut self, session: &mut Session, name: &str, clock: Clock) -> Result<()> {
+    async fn prepare(&self, session: &mut Session, name: &str, clock: Clock) -> Result<()> {
         let Some(source) = self.tables.get(name).map(|own| Arc::clone(&own.source)) else {
             return Ok(());
         };
         if state(session, name).is_some() {
-            session.ensure_table(name, &source.layout().keys()).await?;
-        } else {
-            let (_, existed) = target::prepare(session, name, source.layout(), None).await?;
-            let verb = if existed {
-                "comparing it with"
-            } else {
-                "copying"
-            };
-            let text = format!("table {name}: {verb} {}", source.relation.layout.source);
-            session.notify(Event::Progress(&text));
-            let copy = CopyProgress {
-                began: clock.now,
-                ..CopyProgress::default()
-            };
-            session.progress(name).poll = Some(Polled {
-                fingerprint: source.fingerprint,
-                copy: (!existed && source.relation.has_ranges).then_some(copy),
-                ..Polled::default()
-            });
+            return session.ensure_table(name, &source.layout().keys()).await;
         }
-        let code = "TRANSACTIONS_HIDDEN";
-        if clock.is_blind && source.column.is_some() && self.warned.insert((name.to_owned(), code))
-        {
-            let message = "the user may not list open transactions, so one that lasts longer than poll.overlap is \
-                found only by the next reconciliation; to avoid that, grant PROCESS";
+        let (_, existed) = target::prepare(session, name, source.layout(), None).await?;
+        if clock.is_blind && source.column.is_some() {
+            let message = "the account may not list open transactions, so one that lasts longer than poll.overlap is \
+                found only by the next reconciliation; to avoid that, grant it PROCESS";
             session
-                .warn(Some(name), Warning::new(code, message))
+                .warn(Some(name), Warning::new("TRANSACTIONS_HIDDEN", message))
                 .await?;
         }
+        let verb = if existed {
+            "comparing it with"
+        } else {
+            "copying"
+        };
+        let text = format!("table {name}: {verb} {}", source.relation.layout.source);
+        session.notify(Event::Progress(&text));
+        let copy = CopyProgress {
+            began: clock.now,
+            ..CopyProgress::default()
+        };
+        session.progress(name).poll = Some(Polled {
+            fingerprint: source.fingerprint,
+            copy: (!existed && source.relation.has_ranges).then_some(copy),
+            ..Polled::default()
+        });
         Ok(())
     }
 

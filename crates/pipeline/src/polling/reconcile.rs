@@ -6,29 +6,22 @@ use arrow::array::{
     ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray, new_null_array,
 };
 use arrow::datatypes::{Field, SchemaRef};
+use tidegate_capture::Staged;
 use tidegate_change::source::SourceOperation;
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableSpec, capture, types};
 use tidegate_query::compare::{Comparison, Correction, Join, live_filter};
 use tidegate_query::{ReadOptions, Rows};
 
 use super::reads::{Outcome, Read};
+use super::watermark::Watermark;
 use crate::database::events::{self, Writer};
 use crate::staging::failed;
 use crate::verify::{Columns, explain_duplicate};
 
 impl Read {
     pub(super) async fn compare(&self) -> Result<Outcome> {
-        let (mut reader, permit) = self.pool.take().await?;
-        let watermark = self.first_watermark(&mut reader).await?;
-        let (reader, files) = reader
-            .scan(&self.source.relation, self.plan())
-            .await?
-            .export()
-            .await?;
-        self.pool.give_back(reader);
-        drop(permit);
-        let files = self.transformed(files, false).await?;
-
+        let (files, watermark) = self.export().await?;
         let (sink, layout) = (&self.host.sink, self.source.layout());
         let resolved = sink.resolved(&self.table).await?;
         let columns = Columns::of(&resolved, layout)?;
@@ -53,18 +46,7 @@ impl Read {
                 .filter(|_| !layout.has_key)
                 .cloned(),
         );
-        let options = ReadOptions {
-            columns: Some(stored),
-            filter: live_filter(&resolved)?,
-            ..ReadOptions::default()
-        };
-        let (snapshot, _) = sink.latest(&self.table).await?;
-        let stored = tidegate_query::read(
-            &sink.tables().reader().root(&self.table)?,
-            &snapshot,
-            &options,
-        )?;
-
+        let stored = self.stored_rows(&resolved, stored).await?;
         let join = Join {
             keys: columns.keys,
             columns: compared,
@@ -99,6 +81,29 @@ impl Read {
             rows: comparison.equal + comparison.different + comparison.missing,
             ..Outcome::default()
         })
+    }
+
+    /// All rows of the source, and the watermark that precedes them if this is the first read.
+    async fn export(&self) -> Result<(Vec<Staged>, Option<Watermark>)> {
+        let (mut reader, permit) = self.pool.take().await?;
+        let watermark = self.first_watermark(&mut reader).await?;
+        let scan = reader.scan(&self.source.relation, self.plan()).await?;
+        let (reader, files) = scan.export().await?;
+        self.pool.give_back(reader);
+        drop(permit);
+        Ok((self.transformed(files, false).await?, watermark))
+    }
+
+    async fn stored_rows(&self, resolved: &ResolvedSpec, columns: Vec<String>) -> Result<Rows> {
+        let options = ReadOptions {
+            columns: Some(columns),
+            filter: live_filter(resolved)?,
+            ..ReadOptions::default()
+        };
+        let sink = &self.host.sink;
+        let (snapshot, _) = sink.latest(&self.table).await?;
+        let root = sink.tables().reader().root(&self.table)?;
+        tidegate_query::read(&root, &snapshot, &options)
     }
 
     /// The events that delete these keys.

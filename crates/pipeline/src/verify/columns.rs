@@ -34,7 +34,7 @@ impl Columns {
                 .source
                 .columns
                 .get(field.name())
-                .unwrap_or(field.name());
+                .unwrap_or_else(|| field.name());
             let known = resolved.column(name).map(|own| own.column.data_type());
             if known.transpose()?.as_ref() != Some(field.data_type()) {
                 let message = format!("column {name} is missing or has another type");

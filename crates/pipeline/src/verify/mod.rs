@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde::Serialize;
-use tidegate_capture::{Address, CopyPlan, Lsn};
+use tidegate_capture::{Address, CopyPlan, Lsn, Staged};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result};
 use tidegate_query::compare::{Comparison, Difference, Join, live_filter};
@@ -230,20 +230,10 @@ impl Verifier<'_> {
         let table = &target.name;
         let (before, resolved) = self.mirrored.describe(table).await?;
         let columns = Columns::of(&resolved, &relation.layout)?;
-        let plan = CopyPlan {
-            start: Lsn(1),
-            is_exact: !relation.has_ranges,
-            rows_max: usize::MAX,
-            directory: self.directory.clone(),
-            ..CopyPlan::default()
-        };
-        let scan = Reader::open(address).await?.scan(relation, plan).await?;
-        let (mut reader, files) = scan.export().await?;
-        let (files, goal) = (
-            Arc::new(files),
-            reader.position(target.poll.is_some()).await?,
-        );
-        reader.close().await;
+        let (files, goal) = self
+            .export(address, relation, target.poll.is_some())
+            .await?;
+        let files = Arc::new(files);
         let compare = async |version, ignored| {
             let ticket = Ticket::Read(ReadTicket {
                 table: table.clone(),
@@ -293,6 +283,27 @@ impl Verifier<'_> {
             .await?
             .select(&columns.stored[..width])?;
         compare(after, Some(changed)).await
+    }
+
+    /// All rows of the source, and the position that a table must reach to have passed them.
+    async fn export(
+        &self,
+        address: &Address,
+        relation: &Relation,
+        is_polled: bool,
+    ) -> Result<(Vec<Staged>, i64)> {
+        let plan = CopyPlan {
+            start: Lsn(1),
+            is_exact: !relation.has_ranges,
+            rows_max: usize::MAX,
+            directory: self.directory.clone(),
+            ..CopyPlan::default()
+        };
+        let scan = Reader::open(address).await?.scan(relation, plan).await?;
+        let (mut reader, files) = scan.export().await?;
+        let goal = reader.position(is_polled).await?;
+        reader.close().await;
+        Ok((files, goal))
     }
 
     async fn catch_up(&self, table: &str, goal: i64) -> Result<()> {

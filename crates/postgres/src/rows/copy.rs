@@ -126,35 +126,48 @@ impl Line {
         self.cells.clear();
         let line = utf8(bytes)?.strip_suffix('\n');
         let line = line.ok_or_else(|| malformed("row"))?;
-        for cell in line.split('\t').filter(|_| columns > 0) {
-            let start = self.text.len();
-            if cell == "\\N" {
-                self.cells.push(None);
+        self.text.push_str(line);
+        let (mut start, mut is_escaped) = (0, false);
+        let marks = memchr::memchr2_iter(b'\t', b'\\', line.as_bytes());
+        for at in marks.chain([line.len()]).filter(|_| columns > 0) {
+            if line.as_bytes().get(at) == Some(&b'\\') {
+                is_escaped = true;
                 continue;
             }
-            let mut rest = cell;
-            while let Some((plain, escaped)) = rest.split_once('\\') {
-                let mut characters = escaped.chars();
-                self.text.push_str(plain);
-                self.text.push(match characters.next() {
-                    Some('b') => '\u{8}',
-                    Some('f') => '\u{c}',
-                    Some('n') => '\n',
-                    Some('r') => '\r',
-                    Some('t') => '\t',
-                    Some('v') => '\u{b}',
-                    Some('\\') => '\\',
-                    _ => return Err(malformed("escape sequence")),
-                });
-                rest = characters.as_str();
-            }
-            self.text.push_str(rest);
-            self.cells.push(Some(start..self.text.len()));
+            let cell = match &line[start..at] {
+                _ if !is_escaped => Some(start..at),
+                "\\N" => None,
+                escaped => Some(self.unescape(escaped)?),
+            };
+            self.cells.push(cell);
+            (start, is_escaped) = (at + 1, false);
         }
         match self.cells.len() == columns {
             true => Ok(()),
             false => Err(malformed("number of columns")),
         }
+    }
+
+    /// Appends a cell's value after the line.
+    fn unescape(&mut self, mut rest: &str) -> Result<Range<usize>> {
+        let start = self.text.len();
+        while let Some((plain, escaped)) = rest.split_once('\\') {
+            let mut characters = escaped.chars();
+            self.text.push_str(plain);
+            self.text.push(match characters.next() {
+                Some('b') => '\u{8}',
+                Some('f') => '\u{c}',
+                Some('n') => '\n',
+                Some('r') => '\r',
+                Some('t') => '\t',
+                Some('v') => '\u{b}',
+                Some('\\') => '\\',
+                _ => return Err(malformed("escape sequence")),
+            });
+            rest = characters.as_str();
+        }
+        self.text.push_str(rest);
+        Ok(start..self.text.len())
     }
 
     pub(super) fn cells(&self) -> Vec<Cell<'_>> {
