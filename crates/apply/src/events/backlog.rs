@@ -15,8 +15,7 @@ use crate::events::ranges::piece::{Piece, cut_run, spill_run};
 use crate::events::ranges::queue::SliceQueue;
 use crate::events::ranges::splitters::{Key, KeySample, SAMPLES_PER_RANGE, Sampler, Splitters};
 use crate::limits::Limits;
-use crate::spill;
-use crate::spill::{SpillDirectory, SpilledBatch};
+use crate::spill::{SpillDirectory, SpillFile, SpilledBatch};
 use crate::tasks::at_once;
 
 /// Events from which a batch is partitioned by key range even if it fits in memory.
@@ -99,11 +98,10 @@ impl EventReader {
     ///
     /// # Errors
     /// `STORAGE_FULL`, or what else the disk says.
-    pub(crate) fn encode(&self, part: &EventPart) -> Result<(Vec<u8>, usize, usize)> {
-        let encoded = spill::encode(&self.schema.to_batch(part)?)?;
-        // A part may be a slice of larger columns, so its own size would be too high.
-        let bytes = encoded.len() + part.len() * EventPart::LIST_BYTES;
-        Ok((encoded, part.len(), bytes))
+    pub(crate) fn write(&self, file: &Arc<SpillFile>, part: &EventPart) -> Result<SpilledBatch> {
+        let mut batch = SpilledBatch::write(file, &self.schema.to_batch(part)?)?;
+        batch.bytes += part.len() * EventPart::LIST_BYTES;
+        Ok(batch)
     }
 }
 

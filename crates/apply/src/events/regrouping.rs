@@ -6,15 +6,13 @@ use tidegate_change::{Error, Result};
 
 use crate::events::backlog::EventReader;
 use crate::events::event_part::EventPart;
-use crate::spill::{Extent, SpillFile, SpilledBatch};
+use crate::spill::{SpillFile, SpilledBatch};
 
 /// Puts the events of parts into groups, part by part.
 pub(crate) struct Regrouping<'a> {
     reader: &'a EventReader,
-    file: SpillFile,
-    groups: usize,
-    /// Group, place and `(rows, bytes in memory)` of each batch.
-    written: Vec<(usize, Extent, (usize, usize))>,
+    file: Arc<SpillFile>,
+    groups: Vec<Vec<SpilledBatch>>,
 }
 
 impl<'a> Regrouping<'a> {
@@ -25,9 +23,8 @@ impl<'a> Regrouping<'a> {
     pub(crate) fn new(reader: &'a EventReader, groups: usize) -> Result<Self> {
         Ok(Self {
             reader,
-            file: reader.directory.file()?,
-            groups,
-            written: Vec::new(),
+            file: Arc::new(reader.directory.file()?),
+            groups: vec![Vec::new(); groups],
         })
     }
 
@@ -40,18 +37,16 @@ impl<'a> Regrouping<'a> {
         part: &EventPart,
         events: impl IntoIterator<Item = (u32, usize)>,
     ) -> Result<()> {
-        let mut groups: Vec<Vec<u32>> = vec![Vec::new(); self.groups];
+        let mut groups: Vec<Vec<u32>> = vec![Vec::new(); self.groups.len()];
         for (event, group) in events {
             let group = groups.get_mut(group);
             group
                 .ok_or_else(|| Error::internal("an event belongs to no group"))?
                 .push(event);
         }
-        for (group, events) in groups.into_iter().enumerate() {
+        for (written, events) in self.groups.iter_mut().zip(groups) {
             if !events.is_empty() {
-                let (bytes, rows, size) = self.reader.encode(&part.take(&events)?)?;
-                self.written
-                    .push((group, self.file.append(&bytes)?, (rows, size)));
+                written.push(self.reader.write(&self.file, &part.take(&events)?)?);
             }
         }
         Ok(())
@@ -59,13 +54,6 @@ impl<'a> Regrouping<'a> {
 
     /// The groups; those without events are empty.
     pub(crate) fn finish(self) -> Vec<Vec<SpilledBatch>> {
-        let file = Arc::new(self.file);
-        let mut groups = vec![Vec::new(); self.groups];
-        for (group, extent, batch) in self.written {
-            if let Some(group) = groups.get_mut(group) {
-                group.push(SpilledBatch::new(&file, extent, batch));
-            }
-        }
-        groups
+        self.groups
     }
 }

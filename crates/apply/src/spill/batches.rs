@@ -2,9 +2,10 @@
 //!
 //! They are not compressed: LZ4 made them half as long, but took a third of a large batch's CPU.
 
+use std::io::{self, Write};
 use std::sync::Arc;
 
-use arrow::array::{Array, RecordBatch};
+use arrow::array::RecordBatch;
 use arrow::buffer::Buffer;
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamDecoder;
@@ -25,15 +26,22 @@ pub(crate) struct SpilledBatch {
 }
 
 impl SpilledBatch {
-    /// A batch that was encoded and appended there.
-    pub(crate) fn new(file: &Arc<SpillFile>, extent: Extent, batch: (usize, usize)) -> Self {
-        let (rows, bytes) = batch;
-        Self {
+    /// Appends a batch to a file.
+    ///
+    /// # Errors
+    /// `STORAGE_FULL` and other disk failures; `INTERNAL` if Arrow cannot encode the batch.
+    pub(crate) fn write(file: &Arc<SpillFile>, batch: &RecordBatch) -> Result<Self> {
+        // Measuring copies no values, and lets several threads write their columns straight to one file.
+        let mut length = ByteCount(0);
+        encode(batch, &mut length)
+            .map_err(|e| Error::internal("failed to encode events as Arrow IPC").with_source(e))?;
+        let extent = file.append(length.0, |out| encode(batch, out))?;
+        Ok(Self {
             file: Arc::clone(file),
             extent,
-            rows,
-            bytes,
-        }
+            rows: batch.num_rows(),
+            bytes: length.0,
+        })
     }
 
     /// The batch.
@@ -45,22 +53,29 @@ impl SpilledBatch {
     }
 }
 
-/// The bytes of a batch.
-///
-/// # Errors
-/// `INTERNAL` when Arrow cannot write the batch.
-pub(crate) fn encode(batch: &RecordBatch) -> Result<Vec<u8>> {
-    let written = || -> Result<Vec<u8>, ArrowError> {
-        // Metadata, padding and the validity bitmap that IPC always writes. Growing would copy the whole buffer.
-        let overhead = 1024 + batch.num_rows() / 8;
-        let columns = batch.columns().iter();
-        let bytes = columns.map(|column| column.to_data().get_slice_memory_size().unwrap_or(0));
-        let bytes = Vec::with_capacity(bytes.map(|bytes| bytes + overhead).sum());
-        let mut writer = StreamWriter::try_new(bytes, batch.schema_ref())?;
+fn encode(batch: &RecordBatch, out: &mut dyn Write) -> io::Result<()> {
+    let written = StreamWriter::try_new(out, batch.schema_ref()).and_then(|mut writer| {
         writer.write(batch)?;
-        writer.into_inner()
-    };
-    written().map_err(|e| Error::internal("events cannot be written as IPC").with_source(e))
+        writer.finish()
+    });
+    written.map_err(|error| match error {
+        ArrowError::IoError(_, error) => error,
+        other => io::Error::other(other),
+    })
+}
+
+/// Counts the bytes written to it.
+struct ByteCount(usize);
+
+impl Write for ByteCount {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// The one batch that these bytes hold; its columns are parts of them.

@@ -6,7 +6,6 @@ use arrow::array::RecordBatch;
 use tidegate_change::Result;
 
 use crate::allocated::allocated_bytes;
-use crate::spill;
 use crate::spill::{SpillDirectory, SpilledBatch, batched};
 
 /// Record batches of one schema, in order.
@@ -60,16 +59,10 @@ impl KeptBatches {
             return Ok(());
         }
         self.bytes = 0;
-        let file = self.directory.file()?;
-        let mut written = Vec::with_capacity(self.held.len());
+        let file = Arc::new(self.directory.file()?);
         for batch in std::mem::take(&mut self.held) {
-            let extent = file.append(&spill::encode(&batch)?)?;
-            written.push((extent, (batch.num_rows(), allocated_bytes(batch.columns()))));
+            self.spilled.push(SpilledBatch::write(&file, &batch)?);
         }
-        let file = Arc::new(file);
-        let written = written.into_iter();
-        self.spilled
-            .extend(written.map(|(extent, batch)| SpilledBatch::new(&file, extent, batch)));
         Ok(())
     }
 

@@ -12,17 +12,22 @@ pub(crate) mod index_spill;
 pub(crate) mod kept_batches;
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use rustix::buffer::spare_capacity;
+use rustix::io::{pread, retry_on_intr};
 use tidegate_change::{AttemptId, Code, Error, Result};
 
-pub(crate) use batches::{SpilledBatch, batched, encode};
+pub(crate) use batches::{SpilledBatch, batched};
 
 use crate::limits::Limits;
+
+/// Smaller buffers of a batch are joined before they are written.
+const WRITE_BUFFER_BYTES: usize = 32 << 10;
 
 /// Phases of this process so far.
 static PHASES: AtomicU64 = AtomicU64::new(0);
@@ -130,19 +135,23 @@ pub(crate) struct SpillFile {
 }
 
 impl SpillFile {
-    /// Appends bytes.
+    /// Appends the `length` bytes that `write` produces.
     ///
     /// # Errors
     /// `STORAGE_FULL`, or what else the disk says.
-    pub(crate) fn append(&self, bytes: &[u8]) -> Result<Extent> {
-        let extent = Extent {
-            start: self.length.fetch_add(bytes.len() as u64, Ordering::Relaxed),
-            length: bytes.len(),
-        };
-        self.file
-            .write_all_at(bytes, extent.start)
-            .map_err(|e| failed(&self.path, e))?;
-        Ok(extent)
+    pub(crate) fn append(
+        &self,
+        length: usize,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<Extent> {
+        let start = self.length.fetch_add(length as u64, Ordering::Relaxed);
+        let mut out = BufWriter::with_capacity(WRITE_BUFFER_BYTES, FileAt(&self.file, start));
+        let written = write(&mut out).and_then(|()| out.flush());
+        written.map_err(|e| failed(&self.path, e))?;
+        match out.get_ref().1 - start == length as u64 {
+            true => Ok(Extent { start, length }),
+            false => Err(Error::internal("a spilled batch changed its length")),
+        }
     }
 
     /// The bytes at a place.
@@ -150,11 +159,32 @@ impl SpillFile {
     /// # Errors
     /// What the disk says.
     pub(crate) fn read(&self, extent: Extent) -> Result<Vec<u8>> {
-        let mut bytes = vec![0; extent.length];
-        self.file
-            .read_exact_at(&mut bytes, extent.start)
-            .map_err(|e| failed(&self.path, e))?;
+        // Reading into spare capacity avoids zeroing the buffer first.
+        let mut bytes = Vec::with_capacity(extent.length);
+        while bytes.len() < extent.length {
+            let offset = extent.start + bytes.len() as u64;
+            let read = retry_on_intr(|| pread(&self.file, spare_capacity(&mut bytes), offset));
+            if read.map_err(|e| failed(&self.path, e.into()))? == 0 {
+                return Err(failed(&self.path, io::ErrorKind::UnexpectedEof.into()));
+            }
+        }
+        bytes.truncate(extent.length);
         Ok(bytes)
+    }
+}
+
+/// Writes to a file from an offset, without using the file's own position.
+struct FileAt<'a>(&'a File, u64);
+
+impl Write for FileAt<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.0.write_at(bytes, self.1)?;
+        self.1 += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -195,8 +225,11 @@ mod tests {
             "made too early"
         );
         let file = directory.file().unwrap();
-        let (first, second) = (file.append(b"one").unwrap(), file.append(b"").unwrap());
-        let third = file.append(b"three").unwrap();
+        let append = |bytes: &[u8]| {
+            file.append(bytes.len(), |out| out.write_all(bytes))
+                .unwrap()
+        };
+        let (first, second, third) = (append(b"one"), append(b""), append(b"three"));
         assert_eq!(file.read(third).unwrap(), b"three");
         assert_eq!(file.read(first).unwrap(), b"one");
         assert_eq!(file.read(second).unwrap(), b"");

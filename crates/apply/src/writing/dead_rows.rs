@@ -87,7 +87,8 @@ impl DeadRows {
         let file = self.directory.file()?;
         let mut written = Vec::with_capacity(self.held.len());
         for (path, dead) in std::mem::take(&mut self.held) {
-            let extent = file.append(&dead.positions.to_bytes()?)?;
+            let bytes = dead.positions.to_bytes()?;
+            let extent = file.append(bytes.len(), |out| out.write_all(&bytes))?;
             written.push((path, extent, dead.named));
         }
         let file = Arc::new(file);

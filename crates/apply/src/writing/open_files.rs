@@ -87,9 +87,18 @@ impl OpenFiles {
         if self.held_bytes_max.is_none() && is_small(rows) {
             return self.write_whole(table, partition, rows).await;
         }
+        let mut ended = Vec::new();
         let mut file = match self.take_waiting(partition, rows.iter().any(has_sparse_rows)) {
             Some(file) => file,
-            None => self.open(table, partition, rows)?,
+            None => {
+                // A file without the sparse columns takes no later rows, or its key range would span the new file's.
+                if self.is_sorted
+                    && let Some(dense) = self.take_waiting(partition, false)
+                {
+                    ended.push(dense.end().await?);
+                }
+                self.open(table, partition, rows)?
+            }
         };
         let first = u32::try_from(file.writer.rows());
         let first = first.map_err(|_| Error::internal("a file has more than 2^32 rows"))?;
@@ -101,11 +110,8 @@ impl OpenFiles {
             }
         }
         let path = Arc::clone(&file.path);
-        Ok(RowsPlace {
-            path,
-            first,
-            ended: self.put_back(file).await?,
-        })
+        ended.append(&mut self.put_back(file).await?);
+        Ok(RowsPlace { path, first, ended })
     }
 
     /// Writes a small file that takes no more rows.

@@ -185,17 +185,16 @@ pub(super) fn spill(
     };
     let parts = pieces.iter().map(|piece| piece.load(reader));
     let parts: Vec<EventPart> = parts.collect::<Result<_>>()?;
-    let (encoded, rows, bytes) = match parts.as_slice() {
-        [only] => reader.encode(only)?,
-        parts => reader.encode(&Regrouped { parts, layout }.gather(&Picked::All)?)?,
+    let batch = match parts.as_slice() {
+        [only] => reader.write(file, only)?,
+        parts => reader.write(file, &Regrouped { parts, layout }.gather(&Picked::All)?)?,
     };
-    let batch = SpilledBatch::new(file, file.append(&encoded)?, (rows, bytes));
     Ok(Some(Piece {
         first: first.clone(),
         last: last.clone(),
         arrival: earliest.arrival,
-        bytes,
-        rows,
+        bytes: batch.bytes,
+        rows: batch.rows,
         events: PieceEvents::Spilled(batch),
     }))
 }
