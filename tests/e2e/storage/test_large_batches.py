@@ -28,7 +28,8 @@ def export(cli, name, query):
 
 
 def events(key, start=0):
-    return f"""SELECT {key} AS id, {start} + n AS seq, if(hash(n, {start}) % 9 = 0, 'D', 'U') AS op, 'value ' || n AS value
+    return f"""SELECT {key} AS id, {start} + n AS seq, if(hash(n, {start}) % 9 = 0, 'D', 'U') AS op,
+        'value ' || n AS value
                FROM range({EVENTS}) t(n)"""
 
 
