@@ -129,9 +129,9 @@ impl From<Form> for OutputFormat {
 pub(crate) enum Command {
     /// Run an example: two days of changes to a customers table.
     Demo(demo::Arguments),
-    /// Copy the tables of a PostgreSQL database, and keep them in sync.
+    /// Copy the tables of a PostgreSQL or MySQL database, and keep them in sync.
     Mirror(crate::commands::pipeline::Mirror),
-    /// Keep many tables in sync with Kafka, PostgreSQL, a landing zone or a Delta table.
+    /// Keep many tables in sync with Kafka, PostgreSQL, MySQL, a landing zone or a Delta table.
     #[command(subcommand)]
     Pipeline(crate::commands::pipeline::Noun),
     /// Detect the format of a file, and print a table spec for it.

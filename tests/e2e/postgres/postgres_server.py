@@ -2,7 +2,6 @@
 
 import contextlib
 import fcntl
-import io
 import os
 import shutil
 import signal
@@ -11,7 +10,7 @@ import subprocess
 import time
 from pathlib import Path
 
-import pyarrow.parquet
+from mirror import Mirror
 
 ROOT = Path(__file__).resolve().parents[3]
 PASSWORD = "open sesame"
@@ -103,8 +102,10 @@ def literal(value):
     return str(value)
 
 
-class Database:
+class Database(Mirror):
     """A database whose owner is not a superuser, and its mirror in the namespace `shop`."""
+
+    source, pattern = "{postgres: {url: 'env:PG_URL'}}", "public.*"
 
     def __init__(self, server, name, cli):
         self.server, self.name, self.cli = server, name, cli
@@ -129,41 +130,11 @@ class Database:
             yield
             psql.communicate(b"COMMIT;")
 
-    def pipeline(self, tables="[{match: public.*, name: 'shop.{table}'}]", trigger="{interval: 100ms}"):
-        text = f"name: shop\nsource: {{postgres: {{url: 'env:PG_URL'}}}}\ntrigger: {trigger}\ntables: {tables}\n"
-        return self.cli.write("shop.yaml", text)
-
-    def sync(self, **options):
-        """Runs the pipeline once, and returns its diagnostics."""
-        if not (self.cli.cwd / "shop.yaml").exists():
-            self.pipeline()
-        return self.cli.run("pipeline", "run", "-f", "shop.yaml", "--once", **options).stderr
-
-    @contextlib.contextmanager
-    def running(self):
-        """Runs the pipeline until it is killed at the end. Yields a function that returns its diagnostics."""
-        log = self.cli.cwd / "pipeline.log"
-        command = [self.cli.binary, "pipeline", "run", "-f", "shop.yaml"]
-        with log.open("w") as output:
-            process = subprocess.Popen(command, cwd=self.cli.cwd, env=self.cli.env, stdout=output, stderr=output)
-
-        def diagnostics():
-            assert process.poll() is None, log.read_text()
-            return log.read_text()
-
-        try:
-            yield diagnostics
-        finally:
-            process.kill()
-            process.wait()
-
     def differences(self, table, query=None):
         """Loads the mirror into the database, and returns the start of each row that only one side has."""
-        command = [self.cli.binary, "sql", query or f"SELECT * FROM shop.{table}", "-o", "parquet"]
-        done = subprocess.run(command, cwd=self.cli.cwd, env=self.cli.env, capture_output=True)
-        if done.returncode:
-            return [done.stderr.decode()]
-        mirror = pyarrow.parquet.read_table(io.BytesIO(done.stdout))
+        mirror = self.read(table, query)
+        if isinstance(mirror, str):
+            return [mirror]
         names = [name for name in mirror.column_names if name != "_row_id"]
         columns = f"SELECT attname FROM pg_attribute WHERE attrelid = '{table}'::regclass AND attnum > 0"
         expected = self.admin(f"{columns} AND NOT attisdropped").splitlines()
@@ -182,18 +153,6 @@ class Database:
             f"SELECT 'missing ' || left(r, 300) FROM ({source} EXCEPT ALL {copy}) d(r) UNION ALL "
             f"SELECT 'extra ' || left(r, 300) FROM ({copy} EXCEPT ALL {source}) d(r) LIMIT 10"
         ).splitlines()
-
-    def assert_mirrored(self, *tables):
-        differing = {table: found for table in tables if (found := self.differences(table))}
-        assert not differing, differing
-
-    def recopies(self):
-        """The tables that were copied again, each with the reason."""
-        events = self.cli.json("pipeline", "events", "shop")
-        return {e["table"]: e["message"].partition("because ")[2] for e in events if "copying it again" in e["message"]}
-
-    def warnings(self, table):
-        return [warning["code"] for warning in self.cli.json("table", "describe", table)["warnings"]]
 
     def slots(self):
         return self.admin("SELECT slot_name FROM pg_replication_slots WHERE database = current_database()").split()

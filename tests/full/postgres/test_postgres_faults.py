@@ -1,20 +1,14 @@
 """Every table equals the database after a concurrent workload and faults."""
 
-import contextlib
-import json
-import os
-import random
 import resource
 import shutil
-import signal
 import threading
-import time
 
 import pytest
+from mirror import writers
 from postgres_server import Database, Server
 from postgres_types import COLUMNS, SETUP, rows
 
-SEED = int(os.environ.get("TIDEGATE_TEST_SEED", "1"))
 KEYED, BAGS, PARTED = [f"k{n}" for n in range(40)], [f"b{n}" for n in range(5)], [f"p{n}" for n in range(4)]
 TABLES = [*KEYED, *BAGS, *PARTED, "typed"]
 TABLE = "CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 1)"
@@ -74,47 +68,21 @@ def schema_change(rng):
     )
 
 
-@contextlib.contextmanager
 def workload(db, alters=True):
-    """Three sessions write until the end. Conflicts and outages fail some of their transactions."""
-    stop = threading.Event()
+    def run(script):
+        db.sql("\n\\set ON_ERROR_STOP off\n" + script)
 
-    def write(rng):
-        while not stop.is_set():
-            script = [f"BEGIN; {change(rng)}; SELECT pg_sleep(0.01); {change(rng)}; COMMIT;" for _ in range(40)]
-            if alters:
-                script.insert(rng.randrange(40), schema_change(rng) + ";")
-            with contextlib.suppress(AssertionError):
-                db.sql("\n\\set ON_ERROR_STOP off\n" + "\n".join(script))
-            time.sleep(0.1)
-
-    threads = [threading.Thread(target=write, args=[random.Random(SEED * 10 + n)]) for n in range(3)]
-    for thread in threads:
-        thread.start()
-    try:
-        yield
-    finally:
-        stop.set()
-        for thread in threads:
-            thread.join()
+    return writers(run, change, "SELECT pg_sleep(0.01)", schema_change if alters else None)
 
 
 def test_kills_and_restarts_under_a_workload(db):
-    rng = random.Random(SEED)
     create_tables(db)
     db.pipeline(
         "[{match: public.*, name: 'shop.{table}'}, {match: typed, name: history, stored_as_scd_type: 2}]",
         "{interval: 200ms, max_events: 60}",
     )
     with workload(db):
-        for number in range(8):
-            with db.running() as diagnostics:
-                time.sleep(rng.uniform(2, 10))
-                if number % 3 == 2:
-                    db.server.stop(crash=number == 2)
-                    db.server.start()
-                    time.sleep(3)
-                diagnostics()
+        db.kill_and_restart(8)
         db.pipeline("[{match: public.*, name: 'shop.{table}'}, {match: typed, name: history, stored_as_scd_type: 2}]")
     db.sync()
     db.assert_mirrored(*TABLES)
@@ -189,37 +157,8 @@ def test_a_failover_that_lost_commits_is_an_error_until_the_tables_are_copied_ag
 
 def test_another_node_takes_over_from_a_killed_or_frozen_owner(db, serve, free_port, eventually):
     create_tables(db)
-    ports = [free_port() for _ in range(3)]
-    peers = ",".join(f"http://127.0.0.1:{port}" for port in ports)
-
-    def start(port):
-        return serve("--peers", peers, "--lake", db.cli.cwd / "lake", data=f"node-{port}", port=port)
-
-    def ask(node, *command):
-        done = node.run(*command, "-o", "json", code=None)
-        return json.loads(done.stdout) if done.returncode == 0 else {}
-
-    def owner(asked, other_than=None):
-        found = ids.get(ask(asked, "pipeline", "status", "shop").get("owner"))
-        return found != other_than and found
-
-    nodes = {port: start(port) for port in ports}
-    first = nodes[ports[0]]
-    eventually(lambda: sum("voter" in own["roles"] for own in ask(first, "cluster", "status").get("nodes", [])) == 3)
-    ids = {own["node_id"]: int(own["endpoint"].rpartition(":")[2]) for own in first.json("cluster", "status")["nodes"]}
-    first.run("pipeline", "create", "-f", db.pipeline(trigger="{interval: 500ms}"))
     with workload(db):
-        for fault in [signal.SIGKILL, signal.SIGSTOP]:
-            time.sleep(10)
-            lost = eventually(lambda: owner(nodes[ports[0]]))
-            nodes[lost].process.send_signal(fault)
-            db.cli = nodes[next(port for port in ports if port != lost)]
-            eventually(lambda lost=lost: owner(db.cli, lost))
-            time.sleep(10)
-            if fault == signal.SIGKILL:
-                nodes[lost].process.wait()
-                nodes[lost] = start(lost)
-            nodes[lost].process.send_signal(signal.SIGCONT)
+        db.fail_over(serve, free_port, eventually)
     for table in TABLES:
         eventually(lambda table=table: db.differences(table) == [], 300)
     assert len(db.slots()) == 1

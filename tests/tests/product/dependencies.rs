@@ -22,11 +22,12 @@ const SINGLE: [&str; 11] = [
 ];
 
 /// Second versions that the dependencies bring and that no choice of ours avoids, with the reason.
-const SEVERAL: [(&str, &str); 24] = [
+const SEVERAL: [(&str, &str); 25] = [
     ("block-buffer", "follows digest"),
     ("crypto-common", "follows digest"),
     ("digest", "follows md-5 and sha2"),
     ("md-5", "object_store is on 0.10, datafusion on 0.11"),
+    ("sha1", "mysql_common is on 0.10, datafusion on 0.11"),
     ("sha2", "datafusion is on 0.11, others on 0.10"),
     (
         "base64",

@@ -10,7 +10,7 @@ use crate::{Cell, EventFile, Layout, Lsn, Staged, Stamp};
 
 /// The size that chunks aim for.
 const CHUNK_BYTES: usize = 64 << 20;
-/// The rows of the first chunk, whose width is not known yet.
+/// The rows of the first key range, whose width is not known yet.
 const FIRST_ROWS: usize = 20_000;
 
 /// How to copy a table.
@@ -59,6 +59,8 @@ pub struct Chunks {
     layout: Layout,
     /// The rows of the next key range.
     limit: usize,
+    /// The rows that the current key range has had.
+    in_range: usize,
     file: EventFile,
     /// The rows and bytes of the current chunk.
     size: (usize, usize),
@@ -75,6 +77,7 @@ impl Chunks {
             plan,
             layout,
             size: (0, 0),
+            in_range: 0,
             copied: 0,
         }
     }
@@ -113,7 +116,7 @@ impl Chunks {
         let plan = &self.plan;
         let stamp = self.stamp(if plan.is_exact { 0 } else { plan.ordinal });
         self.size = (self.size.0 + 1, self.size.1 + bytes);
-        self.copied += 1;
+        (self.copied, self.in_range) = (self.copied + 1, self.in_range + 1);
         if self.layout.has_key {
             self.file.push(SourceOperation::Copy, stamp, row, None)?;
         } else {
@@ -124,7 +127,8 @@ impl Chunks {
         Ok(plan.is_exact && (self.size.0 >= plan.rows_max || self.size.1 >= CHUNK_BYTES))
     }
 
-    /// Ends the chunk, whose query may have ended too. `last_key` is asked for if a key range has rows.
+    /// Ends the chunk, whose query may have ended too. None if it has room for another key range, which the caller
+    /// then reads. `last_key` is asked for if a key range has rows.
     ///
     /// # Errors
     /// `IO`, or the error of `last_key`.
@@ -132,12 +136,21 @@ impl Chunks {
         &mut self,
         has_ended: bool,
         last_key: impl FnOnce() -> Result<Vec<String>>,
-    ) -> Result<Chunk> {
+    ) -> Result<Option<Chunk>> {
+        let ((rows, bytes), in_range) = (self.size, std::mem::take(&mut self.in_range));
+        let is_last = has_ended && (self.plan.is_exact || in_range < self.limit);
+        if !self.plan.is_exact && in_range > 0 {
+            self.limit = (rows * CHUNK_BYTES / bytes.max(1)).clamp(1, self.plan.rows_max);
+            self.plan.cursor = Some(last_key()?);
+            if !is_last && rows * 2 <= self.limit {
+                self.limit -= rows;
+                return Ok(None);
+            }
+        }
         let next = EventFile::new(&self.layout, self.plan.epoch, &self.plan.directory);
         let mut file = std::mem::replace(&mut self.file, next);
-        let (rows, bytes) = std::mem::take(&mut self.size);
         let is_first = self.copied == rows as i64;
-        let is_last = has_ended && (self.plan.is_exact || rows < self.limit);
+        (self.size, self.plan.ordinal) = ((0, 0), self.plan.ordinal + 1);
         // Rows without a key get new ids, so the old ones go first.
         if self.plan.replaces
             && if self.layout.has_key {
@@ -148,16 +161,11 @@ impl Chunks {
         {
             file.push(SourceOperation::Truncate, self.stamp(0), &[], None)?;
         }
-        if !self.plan.is_exact && rows > 0 {
-            self.limit = (rows * CHUNK_BYTES / bytes.max(1)).clamp(1, self.plan.rows_max);
-            self.plan.cursor = Some(last_key()?);
-            self.plan.ordinal += 1;
-        }
-        Ok(Chunk {
+        Ok(Some(Chunk {
             file: file.finish()?,
             rows,
             cursor: self.plan.cursor.clone(),
             is_last,
-        })
+        }))
     }
 }

@@ -164,7 +164,9 @@ impl Spooler {
         match kind {
             events::GTID | events::TAGGED_GTID => self.begin(events::gtid(kind, body)?),
             events::TABLE_MAP
-            | events::WRITE_ROWS..=events::DELETE_ROWS
+            | events::WRITE_ROWS
+            | events::UPDATE_ROWS
+            | events::DELETE_ROWS
             | events::PARTIAL_UPDATE_ROWS => {
                 self.events += usize::from(kind != events::TABLE_MAP);
                 self.push(event.get(TYPE_AT..).unwrap_or_default())

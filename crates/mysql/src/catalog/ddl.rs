@@ -56,7 +56,6 @@ pub enum Verdict {
 }
 
 /// One column, through the statements.
-#[derive(Clone)]
 struct Lineage<'a> {
     /// None if a statement added it.
     known: Option<&'a Column>,
@@ -131,14 +130,13 @@ fn apply(columns: &mut Vec<Lineage<'_>>, step: usize, edits: &[Edit]) -> Result<
 }
 
 fn follow(known: &Shape, statements: &[(Lsn, &[Edit])], table: &Table) -> Result<Verdict, String> {
-    let start = |own| Lineage {
+    let columns = known.columns.iter().map(|own| Lineage {
         known: Some(own),
-        name: Column::clone(own).name,
+        name: own.name.clone(),
         names: Vec::new(),
         is_defined: false,
-    };
-    let (mut columns, live): (Vec<_>, _) =
-        (known.columns.iter().map(start).collect(), &table.shape);
+    });
+    let (mut columns, live) = (Vec::from_iter(columns), &table.shape);
     for (step, (_, edits)) in statements.iter().enumerate() {
         apply(&mut columns, step, edits)?;
     }

@@ -178,7 +178,7 @@ impl Table {
         for part in parts {
             let name: String = cell(part, 2)?;
             key.push(self.shape.columns.iter().position(|own| own.name == name));
-            self.shape.has_partial_index |= cell::<u8>(part, 3)? == 1;
+            self.shape.is_unordered |= cell::<u8>(part, 3)? == 1;
         }
         self.shape.key = key.into_iter().collect::<Option<_>>().unwrap_or_default();
         Ok(())

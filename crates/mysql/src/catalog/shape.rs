@@ -62,9 +62,9 @@ pub struct Shape {
     pub(crate) columns: Vec<Column>,
     /// The positions of the primary key's columns.
     pub(crate) key: Vec<usize>,
-    /// Whether the key's index has prefixes or descending parts, so that it cannot supply the order of the key.
+    /// Whether no index supplies the order of the key: it has prefixes or descending parts, or was chosen.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_partial_index: bool,
+    pub(crate) is_unordered: bool,
 }
 
 impl Column {
@@ -191,9 +191,7 @@ impl Shape {
     /// Whether it has a key in whose ranges it can be read.
     #[must_use]
     pub fn has_ordered_key(&self) -> bool {
-        !self.key.is_empty()
-            && !self.has_partial_index
-            && self.key_columns().all(Column::is_comparable)
+        !self.key.is_empty() && !self.is_unordered && self.key_columns().all(Column::is_comparable)
     }
 
     /// Takes other columns as the key.
@@ -206,7 +204,9 @@ impl Shape {
             let message = || format!("{} has no column {name}", self.source());
             found.ok_or_else(|| Error::new(Code::InvalidSpec, message()))
         };
-        self.key = names.iter().map(position).collect::<Result<_>>()?;
+        let key = names.iter().map(position).collect::<Result<_>>()?;
+        self.is_unordered |= key != self.key;
+        self.key = key;
         Ok(())
     }
 

@@ -117,6 +117,9 @@ impl Statement<'_> {
                 cursor.take("IF").then(|| cursor.take("EXISTS"));
                 return Some(vec![(Scope::Database(cursor.name()?), action)]);
             }
+            if cursor.take("INDEX") && names_primary_key(cursor) {
+                return Some(self.named(cursor.0, &Action::Recopy("its key was dropped")));
+            }
             Some(if cursor.take("TABLE TABLES") {
                 self.named(cursor.0, &action)
             } else {
@@ -170,14 +173,14 @@ impl Statement<'_> {
     }
 }
 
+fn names_primary_key(cursor: Cursor<'_>) -> bool {
+    let mut names = cursor.0.iter().filter_map(Token::name);
+    names.any(|name| name.eq_ignore_ascii_case("PRIMARY"))
+}
+
 /// Adds the edits of one clause of `ALTER TABLE`. None if it may change rows in another way.
 fn read_clause(mut cursor: Cursor<'_>, edits: &mut Vec<Edit>) -> Option<()> {
-    let is_primary = |token: &Token| {
-        token
-            .name()
-            .is_some_and(|name| name.eq_ignore_ascii_case("PRIMARY"))
-    };
-    if cursor.0.iter().any(is_primary) {
+    if names_primary_key(cursor) {
         return None;
     }
     if cursor.take("ADD") {

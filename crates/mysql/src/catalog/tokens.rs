@@ -6,10 +6,10 @@ use std::str::Chars;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Token {
     Word(String),
-    /// In backticks or double quotes.
+    /// A name in backticks, or in double quotes under `ANSI_QUOTES`.
     Quoted(String),
-    /// A string in single quotes.
-    Text,
+    /// A string or an integer.
+    Literal,
     Symbol(char),
 }
 
@@ -17,7 +17,7 @@ impl Token {
     pub(super) fn name(&self) -> Option<&str> {
         match self {
             Self::Word(name) | Self::Quoted(name) => Some(name),
-            Self::Text | Self::Symbol(_) => None,
+            Self::Literal | Self::Symbol(_) => None,
         }
     }
 
@@ -72,12 +72,18 @@ pub(super) fn split(sql: &str, sql_mode: u64) -> Vec<Token> {
             }
             ('"' | '\'', ..) => {
                 quoted(&mut characters, first, has_escapes);
-                tokens.push(Token::Text);
+                tokens.push(Token::Literal);
             }
             _ if first.is_ascii_whitespace() => {}
             _ if is_letter(&first) => {
                 let rest = std::iter::from_fn(|| characters.next_if(is_letter));
-                tokens.push(Token::Word(std::iter::once(first).chain(rest).collect()));
+                let word: String = std::iter::once(first).chain(rest).collect();
+                let is_number = word.bytes().all(|byte| byte.is_ascii_digit());
+                tokens.push(if is_number {
+                    Token::Literal
+                } else {
+                    Token::Word(word)
+                });
             }
             _ => tokens.push(Token::Symbol(first)),
         }

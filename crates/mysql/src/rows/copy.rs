@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 use chrono::DateTime;
-use tidegate_capture::{Address, Cell, Chunk, Chunks, CopyPlan, Lsn, sleep};
+use tidegate_capture::{Address, Cell, Chunk, Chunks, CopyPlan, Lsn};
 use tidegate_change::{Code, Error, Result};
 
 use super::value::{Clock, Moment, Value, cells};
@@ -12,8 +12,9 @@ use crate::catalog::shape::Kind;
 use crate::wire::{Connection, Fields, has_bit, identifier, is_end, literal, malformed};
 use crate::{Shape, Table, executed};
 
-/// Writers queue behind a lock that is waited for, so each of these attempts waits only a second.
-const LOCK_ATTEMPTS: u32 = 3;
+/// The locks to try, for a second each. Overlapping writers starve `READ`. They queue behind `WRITE`, but that waits
+/// for readers too, and a replica rejects it. `FLUSH TABLES` could block the table for as long as a query runs.
+const LOCKS: [&str; 4] = ["READ", "WRITE", "READ", "WRITE"];
 
 /// A copy in progress, on its own connection.
 #[derive(Debug)]
@@ -71,6 +72,15 @@ impl TableCopy {
     /// # Errors
     /// `IO`, or an error of the connection.
     pub async fn next_chunk(&mut self) -> Result<Chunk> {
+        loop {
+            if let Some(chunk) = self.read().await? {
+                return Ok(chunk);
+            }
+        }
+    }
+
+    /// Reads up to the end of a chunk or a key range.
+    async fn read(&mut self) -> Result<Option<Chunk>> {
         let columns = match self.columns.take() {
             Some(columns) => columns,
             None => {
@@ -158,11 +168,10 @@ impl TableCopy {
 }
 
 async fn lock(connection: &mut Connection, shape: &Shape) -> Result<()> {
-    let sql = format!("LOCK TABLES {} READ", shape.relation());
-    for attempt in 0..LOCK_ATTEMPTS {
-        sleep(std::time::Duration::from_secs(attempt.into())).await;
+    for mode in LOCKS {
+        let sql = format!("LOCK TABLES {} {mode}", shape.relation());
         match connection.query(&sql).await {
-            Err(error) if error.code() == Code::TimedOut => {}
+            Err(error) if error.code() == Code::TimedOut || mode == "WRITE" => {}
             Err(error) if error.code() == Code::PermissionDenied => {
                 let database = identifier(&shape.database);
                 return Err(

@@ -45,14 +45,22 @@ fn counted<'a>(fields: &mut Fields<'a>) -> Result<&'a [u8]> {
 
 /// The shortest digits, with an exponent only for a very small number or one that would end in many zeros.
 fn double(value: f64) -> String {
-    let scientific = format!("{value:e}");
-    let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
+    let shortest = format!("{value:e}");
+    let (mantissa, exponent) = shortest.split_once('e').unwrap_or_default();
     let point = exponent.parse::<i32>().unwrap_or(0) + 1;
     let digits = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
-    match point {
-        _ if point < -14 || (point > 15 && digits <= point) => scientific,
-        _ if digits <= point => format!("{value}.0"),
-        _ => value.to_string(),
+    // Of two last digits that are equally close, the server takes the even one, as only a given precision does here.
+    let exact = |text: String| (text.parse() == Ok(value)).then_some(text);
+    let (precision, fraction) = (
+        (digits - 1).max(0) as usize,
+        (digits - point).max(0) as usize,
+    );
+    if point < -14 || (point > 15 && fraction == 0) {
+        exact(format!("{value:.precision$e}")).unwrap_or(shortest)
+    } else if fraction == 0 {
+        format!("{value}.0")
+    } else {
+        exact(format!("{value:.fraction$}")).unwrap_or_else(|| value.to_string())
     }
 }
 

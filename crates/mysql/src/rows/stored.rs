@@ -101,6 +101,16 @@ fn signed(bytes: &[u8]) -> i64 {
         .cast_signed()
 }
 
+/// The labels whose bits are set, as the server prints them.
+fn members(bits: u64, labels: &[Vec<u8>], charset: &Charset) -> String {
+    let mut text = String::new();
+    for (_, label) in (0..64).zip(labels).filter(|(bit, _)| bits >> bit & 1 == 1) {
+        text.extend((!text.is_empty()).then_some(','));
+        text.extend(charset.decode(label).cell().text());
+    }
+    text
+}
+
 impl Stored {
     /// Whether every value that is stored like this is one of a column of that kind.
     pub(super) fn fits(&self, kind: Kind) -> bool {
@@ -203,15 +213,7 @@ impl Stored {
                 }
             },
             (Self::Set(_, labels), _) => {
-                let (members, mut text) = (little_endian(bytes), String::new());
-                for (_, label) in (0..64)
-                    .zip(labels)
-                    .filter(|(bit, _)| members >> bit & 1 == 1)
-                {
-                    text.extend((!text.is_empty()).then_some(','));
-                    text.extend(charset.decode(label).cell().text());
-                }
-                Value::Text(text)
+                Value::Text(members(little_endian(bytes), labels, charset))
             }
             (Self::Padded(size), _) if bytes.len() < *size => {
                 let mut padded = bytes.to_vec();

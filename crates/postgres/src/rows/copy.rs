@@ -51,6 +51,15 @@ impl TableCopy {
     /// # Errors
     /// `IO`, or an error of the connection.
     pub async fn next_chunk(&mut self) -> Result<Chunk> {
+        loop {
+            if let Some(chunk) = self.read().await? {
+                return Ok(chunk);
+            }
+        }
+    }
+
+    /// Reads up to the end of a chunk or a key range.
+    async fn read(&mut self) -> Result<Option<Chunk>> {
         if !self.chunks.plan.is_exact {
             let (begin, path) = (begin(&self.table), self.table.search_path());
             let sql = format!("{begin}; {path}; {}", self.statement());

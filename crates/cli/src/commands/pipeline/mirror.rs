@@ -15,14 +15,15 @@ use crate::render;
 /// Arguments of `mirror`.
 #[derive(Args)]
 pub(crate) struct Mirror {
-    /// postgres://USER:PASSWORD@HOST:PORT/DATABASE, or env:NAME or file:PATH for a URL stored there.
+    /// postgres://USER:PASSWORD@HOST:PORT/DATABASE or mysql://…, or env:NAME or file:PATH for a URL stored there.
     url: String,
-    /// Tables to mirror, as schema.table patterns. A name without a schema is in public.
+    /// Tables to mirror, as schema.table patterns. A name without a schema is in public, or in the
+    /// URL's MySQL database.
     #[arg(
         long,
         value_name = "PATTERN",
         value_delimiter = ',',
-        default_value = "public.*"
+        default_value = "*"
     )]
     tables: Vec<String>,
     /// Name of the pipeline, and namespace of its tables. Defaults to the database's name.
@@ -46,7 +47,7 @@ impl std::fmt::Debug for Mirror {
 pub(crate) struct Recopy {
     /// Pipeline name.
     name: String,
-    /// Copy only this table. Without it, the replication slot is replaced too.
+    /// Copy only this table. Without it, the log is read from its end, with a new replication slot.
     #[arg(long)]
     table: Option<String>,
 }

@@ -76,9 +76,9 @@ pub(crate) enum Noun {
     },
     /// Move the positions of tables in a Kafka source, to accept a gap or to skip or repeat records.
     Seek(seek::Seek),
-    /// Compare the tables with their PostgreSQL source, allowing for changes in flight.
+    /// Compare the tables with their source database, allowing for changes in flight.
     Verify(verify::Verify),
-    /// Copy the tables of a PostgreSQL source again.
+    /// Copy the tables of a source database again.
     Recopy(mirror::Recopy),
     /// Remove a pipeline and its replication slot, keeping its tables.
     Drop(Name),

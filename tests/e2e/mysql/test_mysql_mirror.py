@@ -1,0 +1,41 @@
+"""The guide leads from an unconfigured server to a queried table, and a mirror equals the database."""
+
+import os
+
+from mysql_types import COLUMNS, LENIENT, rows
+
+DEFAULTS = [
+    "gtid_mode = ON_PERMISSIVE",
+    "gtid_mode = OFF_PERMISSIVE",
+    "gtid_mode = OFF",
+    "enforce_gtid_consistency = DEFAULT",
+    "binlog_row_metadata = DEFAULT",
+]
+
+
+def test_the_guide_works_as_written(repo, tmp_path, binary, mysql, monkeypatch):
+    monkeypatch.syspath_prepend(repo / "tests/e2e/docs")
+    from transcript import follow
+
+    mysql.sql("".join(f"SET GLOBAL {setting};" for setting in DEFAULTS))
+    monkeypatch.setenv("PATH", f"{mysql.client.parent}{os.pathsep}{os.environ['PATH']}")
+    text = (repo / "docs/mysql.md").read_text().replace("3306", str(mysql.port))
+    assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0
+
+
+def test_copied_and_logged_values_of_all_types_equal_the_database(db):
+    db.sql(
+        f"{LENIENT}; CREATE TABLE t (id int PRIMARY KEY, {COLUMNS}); INSERT INTO t VALUES {rows(0)};"
+        "CREATE TABLE bag AS SELECT * FROM t; INSERT INTO bag TABLE t"
+    )
+    db.sync()
+    db.assert_mirrored("t", "bag")
+    # A logged delete finds its row in `bag` only if each of its values equals the copied one.
+    db.sql(
+        f"{LENIENT}; INSERT INTO t VALUES {rows(100)}; DELETE FROM bag LIMIT 17;"
+        "ALTER TABLE t ADD added int DEFAULT 7, RENAME COLUMN c0 TO renamed; SET binlog_transaction_compression = ON;"
+        "XA START 'x'; UPDATE t SET id = id + 200 WHERE id % 2; XA END 'x'; XA PREPARE 'x'; XA COMMIT 'x'"
+    )
+    db.sync()
+    db.assert_mirrored("t", "bag")
+    assert db.recopies() == {}
