@@ -48,7 +48,7 @@ pub(crate) struct Backlog {
     /// In files, run by run.
     pieces: Vec<Piece>,
     splitters: Splitters,
-    /// The parts of all runs so far.
+    /// An upper bound of the arrival numbers of all runs so far.
     arrivals: usize,
     piece_bytes_max: usize,
     /// Which payload columns some part carries (R-N5).
@@ -184,8 +184,9 @@ impl Backlog {
         let interval = (range_bytes / row_bytes / SAMPLES_PER_RANGE).max(SAMPLE_INTERVAL_MIN);
         let sample = self.sample_held(interval)?;
         self.splitters.refine(&sample);
-        let (parts, arrival) = (std::mem::take(&mut self.parts), self.arrivals);
-        self.arrivals += parts.len();
+        let arrival = self.arrivals;
+        self.arrivals += self.held_rows() + self.parts.len();
+        let parts = std::mem::take(&mut self.parts);
         self.bytes = 0;
         cut_run(parts, &self.layout, &self.splitters, arrival)
     }

@@ -183,7 +183,8 @@ impl OpenFiles {
         };
         WriterOptions {
             is_sparse: rows.iter().any(has_sparse_rows),
-            is_sorted: self.is_sorted,
+            // An append table's rows arrive by position, not by its clustering columns.
+            is_sorted: self.is_sorted && !table.resolved.spec.keys.is_empty(),
             zstd_level: zstd_level(rows_expected),
             has_dictionaries: self.held_bytes_max.is_some(),
             ..state_files::writer_options(table, table.now_ms)

@@ -14,7 +14,7 @@ use crate::events::partition::{Picked, Regrouped};
 use crate::spill::{SpillFile, SpilledBatch, batched};
 
 /// Bytes of events that are reordered together: few enough that each column stays in the CPU's cache.
-const BLOCK_BYTES: usize = 8 << 20;
+const BLOCK_BYTES: usize = 4 << 20;
 
 /// Events of one key range, in order of arrival.
 #[derive(Debug)]
@@ -68,10 +68,14 @@ pub(crate) fn cut_run(
     splitters: &Splitters,
     arrival: usize,
 ) -> Result<Vec<Vec<Piece>>> {
-    let blocks = batched(parts, EventPart::bytes, BLOCK_BYTES);
+    let parts = parts.into_iter().flat_map(within_blocks).collect();
+    let blocks = batched(parts, |(_, bytes)| *bytes, BLOCK_BYTES);
     let blocks: Vec<_> = (arrival..).zip(blocks).collect();
     // Each block is freed as soon as it is reordered.
-    let cut = |(arrival, parts): (usize, Vec<EventPart>)| cut(&parts, layout, splitters, arrival);
+    let cut = |(arrival, block): (usize, Vec<(EventPart, usize)>)| {
+        let (parts, sizes): (Vec<_>, Vec<_>) = block.into_iter().unzip();
+        cut((&parts, sizes.iter().sum()), layout, splitters, arrival)
+    };
     let blocks: Vec<_> = blocks.into_par_iter().map(cut).collect::<Result<_>>()?;
     let mut ranges: Vec<Vec<Piece>> = (0..splitters.ranges()).map(|_| Vec::new()).collect();
     for (range, piece) in blocks.into_iter().flatten() {
@@ -80,12 +84,26 @@ pub(crate) fn cut_run(
     Ok(ranges)
 }
 
-/// Reorders parts into one block, and returns a piece for each range that has events.
+/// Slices a part so that each slice fits in a block, and estimates their sizes.
+fn within_blocks(part: EventPart) -> Vec<(EventPart, usize)> {
+    let (bytes, len) = (part.bytes(), part.len());
+    if bytes <= BLOCK_BYTES {
+        return vec![(part, bytes)];
+    }
+    let step = len.div_ceil(bytes.div_ceil(BLOCK_BYTES)).max(1);
+    let slice = |start: usize| {
+        let rows = start..len.min(start + step);
+        (part.slice(rows.clone()), bytes * rows.len() / len)
+    };
+    (0..len).step_by(step).map(slice).collect()
+}
+
+/// Reorders parts of so many bytes into one block, and returns a piece for each range that has events.
 ///
 /// # Errors
 /// `INTERNAL` if the parts disagree on types.
 pub(super) fn cut(
-    parts: &[EventPart],
+    (parts, bytes): (&[EventPart], usize),
     layout: &TableLayout,
     splitters: &Splitters,
     arrival: usize,
@@ -116,7 +134,6 @@ pub(super) fn cut(
         (true, _) => source.gather(&Picked::All)?,
         (false, _) => source.gather(&Picked::Places(by_range(&ranges, starts.clone())))?,
     });
-    let bytes = block.bytes();
     let piece = |(range, bounds): (usize, Option<(&[u8], &[u8])>)| {
         let (first, last) = bounds?;
         let (start, rows) = (starts[range], counts[range]);

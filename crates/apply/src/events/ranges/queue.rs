@@ -173,7 +173,12 @@ impl SliceQueue {
                 continue;
             }
             let parts = [piece.load(&self.reader)?];
-            for (_, own) in piece::cut(&parts, &self.layout, &splitters, piece.arrival)? {
+            for (_, own) in piece::cut(
+                (&parts, piece.bytes),
+                &self.layout,
+                &splitters,
+                piece.arrival,
+            )? {
                 pieces.push(match piece.spilled() {
                     Some(_) => self.on_disk(own, &mut file)?,
                     None => own,
