@@ -8,7 +8,6 @@ use tidegate_change::{AttemptId, Error, Result};
 
 use crate::actions::CdcFile;
 use crate::data;
-use crate::error;
 use crate::names;
 use crate::path;
 use crate::schema::{TableSchema, split_by_partition};
@@ -63,7 +62,7 @@ pub async fn write_changes(
             partition.directory()
         );
         let Some(first) = rows.first() else { continue };
-        let size = write_file(root, &relative, &rows, first.schema()).await?;
+        let size = data::write_for_scans(root, &relative, first.schema(), &rows).await?;
         files.push(CdcFile {
             path: path::encode(&relative),
             partition_values: partition.values().clone(),
@@ -73,37 +72,4 @@ pub async fn write_changes(
         });
     }
     Ok(files)
-}
-
-async fn write_file(
-    root: &TableRoot,
-    relative: &str,
-    rows: &[RecordBatch],
-    schema: arrow::datatypes::SchemaRef,
-) -> Result<u64> {
-    use parquet::arrow::ArrowWriter;
-    use parquet::arrow::arrow_writer::ArrowWriterOptions;
-    use parquet::file::properties::{EnabledStatistics, WriterProperties};
-
-    let failed = |e| error::parquet(format!("file {relative}"), e);
-    let count = rows.iter().map(RecordBatch::num_rows).sum();
-    let compression = data::compression(data::zstd_level(count)).map_err(failed)?;
-    let properties = WriterProperties::builder()
-        .set_compression(compression)
-        .set_statistics_enabled(EnabledStatistics::Chunk)
-        .set_max_row_group_bytes(Some(64 << 20))
-        .build();
-    let options = ArrowWriterOptions::new()
-        .with_properties(properties)
-        .with_skip_arrow_metadata(true);
-    let mut writer =
-        ArrowWriter::try_new_with_options(Vec::new(), schema, options).map_err(failed)?;
-    let mut upload = crate::upload::Upload::new(root, relative)?;
-    for batch in rows {
-        writer.write(batch).map_err(failed)?;
-        upload.take(writer.inner_mut()).await?;
-    }
-    writer.finish().map_err(failed)?;
-    upload.take(writer.inner_mut()).await?;
-    upload.finish().await
 }

@@ -9,6 +9,7 @@ import daft
 import polars
 import pytest
 from open_tables_rig import COLUMNS, TYPED, delta_rows, events, spec, typed_events
+from page_rig import PAGE_COLUMNS, page_values
 from pyiceberg.catalog import load_catalog
 from pyspark.sql import SparkSession
 from trino_rig import running_trino
@@ -19,11 +20,16 @@ TABLES = {
     "parts": {"partition_by": ["note"]},
     "versions": {"stored_as_scd_type": 2},
     "changed": {"columns": COLUMNS | {"old": "long"}},
+    "pages": {"columns": COLUMNS | PAGE_COLUMNS},
 }
 # A range, and a deleted, an updated and an untouched key.
 FILTERS = ["id >= 0", "id >= 17000 AND id <= 17500", f"id IN ({97 * 150}, {89 * 150}, 15001)"]
-SCALARS = {"typed": ["tiny", "price", "ratio"], "changed": ["new"]}
+SCALARS = {"typed": ["tiny", "price", "ratio"], "changed": ["new"], "pages": list(PAGE_COLUMNS)}
 ICEBERG_RUNTIME = "org.apache.iceberg:iceberg-spark-runtime-3.5_2.12:1.7.1"
+
+
+def page_events(ids, seq):
+    return [event | page_values(event["id"]) for event in events(ids, seq)]
 
 
 @pytest.fixture
@@ -34,7 +40,7 @@ def lake(serve, free_port, eventually):
     node.http = f"http://{address}"
     for name, fields in TABLES.items():
         node.create(spec(f"shop.{name}", iceberg_interval="1ms", maintenance="manual", **fields))
-        make, table = typed_events if name == "typed" else events, f"shop.{name}"
+        make, table = {"typed": typed_events, "pages": page_events}.get(name, events), f"shop.{name}"
         node.apply(table, [event | {"note": f"n {event['id'] % 3}/é"} for event in make(range(ROWS), 1)])
         node.apply(table, make(range(0, ROWS, 83), 2))
         node.run("optimize", table, "--full")

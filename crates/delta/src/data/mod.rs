@@ -5,11 +5,13 @@
 //! - [`read_floors`]: the deletes below the rows of a data file; [`write_floors`]: those that rows get later.
 //! - [`write_rows`], [`read_rows`] and [`look_up_rows`]: hidden state, rejects and the like.
 //!
+//! `chunks` encodes columns, `points` reads them by position, and `pages` holds the encodings that both use.
 //! [`MetadataCache`] keeps what a node knows of the files that each batch looks into.
 //!
 //! Data files hold hidden columns (`__tidegate_…`) beside the visible ones; readers that go by the
 //! table's schema do not see them.
 
+mod chunks;
 mod compression;
 #[cfg(test)]
 mod data_test;
@@ -17,9 +19,10 @@ mod floors;
 mod key_range;
 mod metadata_cache;
 mod object;
+mod pages;
 mod plain;
+mod points;
 mod reader;
-mod row_group;
 mod scan;
 mod stats;
 mod writer;
@@ -34,6 +37,6 @@ pub use writer::{
     has_sparse_rows,
 };
 
-pub(crate) use compression::compression;
 pub(crate) use object::ObjectReader;
+pub(crate) use plain::write_for_scans;
 pub(crate) use reader::rows_count;

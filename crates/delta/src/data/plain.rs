@@ -1,18 +1,22 @@
-//! Private Parquet files of any shape: hidden state, rejects.
+//! Parquet files of any shape: hidden state, rejects and change files.
 
 use std::sync::Arc;
 
 use arrow::array::{RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
 use arrow::datatypes::SchemaRef;
-use parquet::arrow::ArrowWriter;
-use parquet::file::properties::{EnabledStatistics, WriterProperties};
+use parquet::arrow::{ArrowSchemaConverter, ArrowWriter};
+use parquet::file::properties::{
+    DEFAULT_MAX_ROW_GROUP_ROW_COUNT, EnabledStatistics, WriterProperties,
+};
 use tidegate_change::Result;
 
+use super::chunks::{FileWriter, Layout};
 use super::compression::{compression, zstd_level};
 use super::metadata_cache::{has_room, is_asked_often};
 use super::reader::RowSelection;
 use super::scan::{OpenFile, Scan};
+use super::writer::DICTIONARY_BYTES_MAX;
 use crate::error;
 use crate::table::TableRoot;
 use crate::upload::Upload;
@@ -50,6 +54,41 @@ pub async fn write_rows(
     }
     writer.finish().map_err(failed)?;
     upload.take(writer.inner_mut()).await?;
+    upload.finish().await
+}
+
+/// Writes a file that is only read whole, so its pages are not split into frames. Returns its size.
+pub(crate) async fn write_for_scans(
+    root: &TableRoot,
+    relative: &str,
+    schema: SchemaRef,
+    batches: &[RecordBatch],
+) -> Result<u64> {
+    let failed = |e| error::parquet(format!("file {relative}"), e);
+    let layout = Layout {
+        zstd_level: zstd_level(batches.iter().map(RecordBatch::num_rows).sum()),
+        frame_bytes: usize::MAX,
+        key_frame_bytes: usize::MAX,
+        row_group_rows_max: DEFAULT_MAX_ROW_GROUP_ROW_COUNT,
+        row_group_bytes_max: 64 << 20,
+    };
+    let properties = WriterProperties::builder()
+        .set_compression(compression(layout.zstd_level).map_err(failed)?)
+        .set_statistics_enabled(EnabledStatistics::Chunk)
+        .set_dictionary_page_size_limit(DICTIONARY_BYTES_MAX)
+        .build();
+    let stored = ArrowSchemaConverter::new()
+        .convert(&schema)
+        .map_err(failed)?;
+    let mut writer = FileWriter::new(schema, &stored, properties, layout).map_err(failed)?;
+    let mut upload = Upload::new(root, relative)?;
+    for batch in batches {
+        writer.write(batch).map_err(failed)?;
+        upload.take(writer.output()).await?;
+    }
+    upload
+        .take(&mut writer.finish(Vec::new()).map_err(failed)?)
+        .await?;
     upload.finish().await
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
 use futures::TryStreamExt;
 use parquet::arrow::ProjectionMask;
@@ -15,6 +15,7 @@ use parquet::file::metadata::PageIndexPolicy;
 use tidegate_change::{Error, Result, leaf_types};
 
 use super::object::ObjectReader;
+use super::points::PointReader;
 use super::reader::RowSelection;
 use crate::error;
 use crate::table::TableRoot;
@@ -24,7 +25,8 @@ const DENSE_ONE_OF: usize = 32;
 
 /// An open Parquet file.
 pub(crate) struct OpenFile {
-    builder: ParquetRecordBatchStreamBuilder<ObjectReader>,
+    pub(super) reader: ObjectReader,
+    pub(super) metadata: ArrowReaderMetadata,
     name: String,
     is_indexed: bool,
 }
@@ -51,8 +53,30 @@ fn with_whole_timestamps(
 
 /// Rows with their positions.
 pub(crate) struct Scan {
-    stream: ParquetRecordBatchStream<ObjectReader>,
     name: String,
+    source: Source,
+}
+
+enum Source {
+    General(GeneralScan),
+    Points(Box<PointScan>),
+}
+
+/// Rows at positions, of which the point reader reads some columns.
+struct PointScan {
+    reader: PointReader,
+    schema: SchemaRef,
+    /// For each column, whether `reader` reads it.
+    is_point: Vec<bool>,
+    /// The other columns, if there are any. Their batches then decide the positions that are read next.
+    others: Option<GeneralScan>,
+    positions: std::vec::IntoIter<u32>,
+    batch_rows: usize,
+}
+
+/// Rows that the `parquet` crate decodes.
+struct GeneralScan {
+    stream: ParquetRecordBatchStream<ObjectReader>,
     wanted: Wanted,
 }
 
@@ -100,32 +124,32 @@ impl OpenFile {
                 read
             }
         };
-        let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(reader, metadata);
         let name = format!("file {relative}");
         Ok(Self {
-            builder,
+            reader,
+            metadata,
             name,
             is_indexed,
         })
     }
 
     pub(crate) fn schema(&self) -> &SchemaRef {
-        self.builder.schema()
+        self.metadata.schema()
     }
 
     /// Whether the file tells where its pages are.
     pub(crate) fn has_pages(&self) -> bool {
-        self.builder.metadata().offset_index().is_some()
+        self.metadata.metadata().offset_index().is_some()
     }
 
     pub(crate) fn rows(&self) -> usize {
-        usize::try_from(self.builder.metadata().file_metadata().num_rows()).unwrap_or_default()
+        usize::try_from(self.metadata.metadata().file_metadata().num_rows()).unwrap_or_default()
     }
 
     /// What a row takes in these root columns, bytes, about: their mean before compression.
     pub(crate) fn row_bytes(&self, columns: &[usize]) -> usize {
-        let mask = ProjectionMask::roots(self.builder.parquet_schema(), columns.iter().copied());
-        let groups = self.builder.metadata().row_groups().iter();
+        let mask = ProjectionMask::roots(self.metadata.parquet_schema(), columns.iter().copied());
+        let groups = self.metadata.metadata().row_groups().iter();
         let chunks = groups.flat_map(|group| group.columns().iter().enumerate());
         let bytes = chunks
             .filter(|(leaf, _)| mask.leaf_included(*leaf))
@@ -137,15 +161,66 @@ impl OpenFile {
     /// Reads the root columns at these places of some rows.
     pub(crate) fn scan(
         self,
-        columns: Vec<usize>,
+        mut columns: Vec<usize>,
         rows: RowSelection,
         batch_rows: usize,
     ) -> Result<Scan> {
-        let total = self.rows();
-        let name = self.name;
-        let mask = ProjectionMask::roots(self.builder.parquet_schema(), columns);
-        let mut builder = self
-            .builder
+        columns.sort_unstable();
+        columns.dedup();
+        let source = match rows {
+            RowSelection::Positions(positions) => {
+                self.at_positions(columns, positions, batch_rows)?
+            }
+            rows => Source::General(self.general(columns, rows, batch_rows)?),
+        };
+        Ok(Scan {
+            name: self.name,
+            source,
+        })
+    }
+
+    fn at_positions(
+        &self,
+        mut columns: Vec<usize>,
+        mut positions: Vec<u32>,
+        batch_rows: usize,
+    ) -> Result<Source> {
+        check_positions(&self.name, &positions, self.rows())?;
+        let (reader, read) = PointReader::new(self.reader.clone(), &self.metadata, &columns);
+        let schema = self.schema().project(&columns);
+        let schema = schema.map_err(|e| error::arrow_internal("failed to project a file", e))?;
+        let is_read = |column: &usize| read.binary_search(column).is_ok();
+        let is_point = columns.iter().map(is_read).collect();
+        columns.retain(|column| !is_read(column));
+        let mut others = None;
+        if !columns.is_empty() {
+            let rows = RowSelection::Positions(std::mem::take(&mut positions));
+            let general = self.general(columns, rows, batch_rows)?;
+            if read.is_empty() {
+                return Ok(Source::General(general));
+            }
+            others = Some(general);
+        }
+        Ok(Source::Points(Box::new(PointScan {
+            reader,
+            schema: Arc::new(schema),
+            is_point,
+            others,
+            positions: positions.into_iter(),
+            batch_rows,
+        })))
+    }
+
+    fn general(
+        &self,
+        columns: Vec<usize>,
+        rows: RowSelection,
+        batch_rows: usize,
+    ) -> Result<GeneralScan> {
+        let (total, name) = (self.rows(), &self.name);
+        let mask = ProjectionMask::roots(self.metadata.parquet_schema(), columns);
+        let (reader, metadata) = (self.reader.clone(), self.metadata.clone());
+        let mut builder = ParquetRecordBatchStreamBuilder::new_with_metadata(reader, metadata)
             .with_projection(mask)
             .with_batch_size(batch_rows);
         let at = |p: u32| usize::try_from(p).unwrap_or(usize::MAX);
@@ -153,7 +228,7 @@ impl OpenFile {
             RowSelection::All => Wanted::All(0),
             RowSelection::Range(range) => {
                 if range.start > range.end || at(range.end) > total {
-                    return Err(misplaced(&name, total));
+                    return Err(misplaced(name, total));
                 }
                 let selected = std::iter::once(at(range.start)..at(range.end));
                 let selection = PageSelection::from_consecutive_ranges(selected, total);
@@ -161,7 +236,6 @@ impl OpenFile {
                 Wanted::All(range.start)
             }
             RowSelection::Positions(positions) => {
-                check_positions(&name, &positions, total)?;
                 let runs = || positions.chunk_by(|a, b| a + 1 == *b);
                 if runs().count().saturating_mul(DENSE_ONE_OF) < total && self.is_indexed {
                     let ranges = runs().map(|run| at(run[0])..at(run[0]) + run.len());
@@ -179,12 +253,8 @@ impl OpenFile {
                 }
             }
         };
-        let stream = builder.build().map_err(|e| error::parquet(&name, e))?;
-        Ok(Scan {
-            stream,
-            name,
-            wanted,
-        })
+        let stream = builder.build().map_err(|e| error::parquet(name, e))?;
+        Ok(GeneralScan { stream, wanted })
     }
 }
 
@@ -210,6 +280,51 @@ fn misplaced(name: &str, total: usize) -> Error {
 impl Scan {
     /// The next rows with their positions; None behind the last.
     pub(crate) async fn next(&mut self) -> Result<Option<(RecordBatch, Vec<u32>)>> {
+        match &mut self.source {
+            Source::General(scan) => scan.next(&self.name).await,
+            Source::Points(scan) => Box::pin(scan.next(&self.name)).await,
+        }
+    }
+}
+
+impl PointScan {
+    async fn next(&mut self, name: &str) -> Result<Option<(RecordBatch, Vec<u32>)>> {
+        let (others, positions) = match &mut self.others {
+            Some(others) => match others.next(name).await? {
+                Some((batch, positions)) => (batch.into_parts().1, positions),
+                None => return Ok(None),
+            },
+            None if self.positions.len() == 0 => return Ok(None),
+            None => (
+                Vec::new(),
+                self.positions
+                    .by_ref()
+                    .take(self.batch_rows.max(1))
+                    .collect(),
+            ),
+        };
+        let points = self.reader.read(&positions).await;
+        let mut points = points.map_err(|e| error::parquet(name, e))?.into_iter();
+        let mut others = others.into_iter();
+        let column = |is_point: &bool| {
+            if *is_point {
+                points.next()
+            } else {
+                others.next()
+            }
+        };
+        let columns: Vec<ArrayRef> = self.is_point.iter().filter_map(column).collect();
+        let options = RecordBatchOptions::new().with_row_count(Some(positions.len()));
+        let rows = RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options);
+        Ok(Some((
+            rows.map_err(|e| error::arrow_read(name, e))?,
+            positions,
+        )))
+    }
+}
+
+impl GeneralScan {
+    async fn next(&mut self, name: &str) -> Result<Option<(RecordBatch, Vec<u32>)>> {
         loop {
             if let Wanted::Filtered(_, rest) = &mut self.wanted
                 && rest.peek().is_none()
@@ -220,7 +335,7 @@ impl Scan {
                 .stream
                 .try_next()
                 .await
-                .map_err(|e| error::parquet(&self.name, e))?;
+                .map_err(|e| error::parquet(name, e))?;
             let Some(batch) = next else { return Ok(None) };
             let count = u32::try_from(batch.num_rows()).unwrap_or(u32::MAX);
             match &mut self.wanted {

@@ -3,19 +3,18 @@
 use std::collections::BTreeMap;
 
 use arrow::array::{Array, RecordBatch};
-use arrow::datatypes::{DECIMAL64_MAX_PRECISION, DataType, Field, SchemaRef};
+use arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use bytes::Bytes;
-use parquet::arrow::arrow_writer::ArrowWriterOptions;
-use parquet::arrow::{ArrowSchemaConverter, ArrowWriter};
+use parquet::arrow::ArrowSchemaConverter;
 use parquet::basic::{Compression, Encoding};
 use parquet::file::metadata::KeyValue;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::schema::types::ColumnPath;
 use tidegate_change::{Error, Result, hidden};
 
+use super::chunks::{FileWriter, Layout, is_stored_as_integer};
 use super::compression::{ZSTD_LEVEL, compression};
 use super::key_range::KeyRange;
-use super::row_group::encode_row_group;
 use super::stats::{SequenceBounds, StatsCollector};
 use crate::actions::{AddFile, tags};
 use crate::definition::has_bounds;
@@ -32,9 +31,12 @@ pub const SPARSE_COLUMNS: [&str; 3] = [hidden::FLOOR, hidden::LEAVES, hidden::DE
 pub const ROW_GROUP_ROWS: usize = 128 << 10;
 
 /// Bytes of a dictionary at most: who reads a single row decodes it too.
-const DICTIONARY_BYTES_MAX: usize = 128 << 10;
-/// Most delta-packed columns of a file: the encoder allocates 1 MiB for each, even for one row.
+pub(super) const DICTIONARY_BYTES_MAX: usize = 128 << 10;
+/// Most delta-encoded struct members of a file: the `parquet` crate allocates 1 MiB for each, even for one row.
 const PACKED_COLUMNS_MAX: usize = 48;
+/// Uncompressed bytes of a zstd frame. Smaller frames make point reads cheaper, and writes and scans more expensive.
+const FRAME_BYTES: usize = 16 << 10;
+const SINGLE_ROW_FRAME_BYTES: usize = 4 << 10;
 
 /// How a data file is written.
 #[derive(Clone, Debug)]
@@ -60,8 +62,10 @@ pub struct WriterOptions {
     /// Whether columns of few values get dictionaries: they cost time in small files, save space, and spare whoever reads
     /// single rows the unpacking of pages.
     pub has_dictionaries: bool,
-    /// Rows of a page at most: what reading one row decodes.
+    /// Rows of a page at most, in columns other than flat integers, strings and binaries.
     pub page_rows_max: usize,
+    /// Uncompressed bytes of the strings that are decompressed to read one of them, approximately.
+    pub frame_bytes: usize,
     /// Rows of a row group at most.
     pub row_group_rows_max: usize,
     /// Encoded bytes of a row group at most: what the writer holds.
@@ -83,16 +87,18 @@ impl WriterOptions {
             zstd_level: Some(ZSTD_LEVEL),
             has_dictionaries: false,
             page_rows_max: 1024,
+            frame_bytes: FRAME_BYTES,
             row_group_rows_max: ROW_GROUP_ROWS,
             row_group_bytes_max: 64 << 20,
         }
     }
 
-    /// The same with smaller pages, for tables whose changes read whole rows: less is decoded for each.
+    /// The same with smaller pages and frames, for tables whose changes read whole rows: less is decoded for each.
     #[must_use]
     pub fn for_single_rows(self) -> Self {
         Self {
             page_rows_max: 512,
+            frame_bytes: SINGLE_ROW_FRAME_BYTES,
             ..self
         }
     }
@@ -148,10 +154,13 @@ pub fn encode_file(
     };
     let relative_path = encoder.relative_path.clone();
     let failed = |e| error::parquet(&relative_path, e);
-    let writer = encoder.options.writer(schema, first.schema());
+    let mut writer = encoder
+        .options
+        .writer(schema, first.schema())
+        .map_err(failed)?;
+    writer.write_row_group(&batches).map_err(failed)?;
     let (mut add, notes) = encoder.describe()?;
-    let bytes = encode_row_group(writer.map_err(failed)?, first.schema_ref(), &batches, notes);
-    let bytes = bytes.map_err(failed)?;
+    let bytes = writer.finish(notes).map_err(failed)?;
     add.size = i64::try_from(bytes.len()).unwrap_or(i64::MAX);
     Ok(Some(EncodedFile {
         bytes: bytes.into(),
@@ -205,7 +214,7 @@ impl DataFileWriter {
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         let writer = self.encoder.writer.as_ref();
-        self.upload.held_bytes() + writer.map_or(0, ArrowWriter::memory_size)
+        self.upload.held_bytes() + writer.map_or(0, FileWriter::memory_bytes)
     }
 
     /// Rows so far: the position of the next row.
@@ -218,9 +227,7 @@ impl DataFileWriter {
     #[must_use]
     pub fn bytes(&self) -> usize {
         let writer = self.encoder.writer.as_ref();
-        writer.map_or(0, |writer| {
-            writer.bytes_written() + writer.in_progress_size()
-        })
+        writer.map_or(0, FileWriter::bytes)
     }
 
     /// Appends rows with the columns of the table's file schema.
@@ -239,7 +246,7 @@ impl DataFileWriter {
     pub async fn end_row_group(&mut self) -> Result<()> {
         if let Some(writer) = &mut self.encoder.writer {
             writer
-                .flush()
+                .end_row_group()
                 .map_err(|e| error::parquet(&self.encoder.relative_path, e))?;
         }
         self.send().await
@@ -263,10 +270,8 @@ impl DataFileWriter {
     }
 
     async fn send(&mut self) -> Result<()> {
-        match &mut self.encoder.writer {
-            Some(writer) if !writer.inner().is_empty() => {
-                self.upload.take(writer.inner_mut()).await
-            }
+        match self.encoder.writer.as_mut().map(FileWriter::output) {
+            Some(bytes) if !bytes.is_empty() => self.upload.take(bytes).await,
             _ => Ok(()),
         }
     }
@@ -279,7 +284,7 @@ struct Encoder {
     partition: PartitionValues,
     relative_path: String,
     options: WriterOptions,
-    writer: Option<ArrowWriter<Vec<u8>>>,
+    writer: Option<FileWriter>,
     stats: StatsCollector,
     sequence: SequenceBounds,
     key_range: KeyRange,
@@ -363,18 +368,16 @@ impl Encoder {
     }
 
     fn finish(mut self) -> Result<Option<(Vec<u8>, AddFile)>> {
-        let Some(mut writer) = self.writer.take() else {
+        let Some(writer) = self.writer.take() else {
             return Ok(None);
         };
         let relative_path = self.relative_path.clone();
         let (add, notes) = self.describe()?;
-        for note in notes {
-            writer.append_key_value_metadata(note);
-        }
-        writer
-            .finish()
-            .map_err(|e| error::parquet(&relative_path, e))?;
-        Ok(Some((std::mem::take(writer.inner_mut()), add)))
+        let bytes = writer.finish(notes);
+        Ok(Some((
+            bytes.map_err(|e| error::parquet(&relative_path, e))?,
+            add,
+        )))
     }
 
     /// The action of the file, without its size, and what the file says of its rows itself.
@@ -420,7 +423,7 @@ impl WriterOptions {
         &self,
         schema: &TableSchema,
         file_schema: SchemaRef,
-    ) -> parquet::errors::Result<ArrowWriter<Vec<u8>>> {
+    ) -> parquet::errors::Result<FileWriter> {
         let mut properties = WriterProperties::builder()
             .set_compression(compression(self.zstd_level)?)
             .set_dictionary_enabled(self.has_dictionaries)
@@ -428,8 +431,6 @@ impl WriterOptions {
             .set_statistics_enabled(EnabledStatistics::None)
             .set_data_page_row_count_limit(self.page_rows_max)
             .set_write_batch_size(self.page_rows_max.min(1024))
-            .set_max_row_group_row_count(Some(self.row_group_rows_max))
-            .set_max_row_group_bytes(Some(self.row_group_bytes_max))
             .set_created_by(format!(
                 "{}/{}",
                 crate::actions::ENGINE,
@@ -444,7 +445,7 @@ impl WriterOptions {
                 .any(|key| schema.physical_name(key) == field.name());
             !is_key && !field.name().starts_with(tidegate_change::HIDDEN_PREFIX)
         });
-        let integers = fields.into_iter().flat_map(|field| integer_leaves(field));
+        let integers = fields.into_iter().flat_map(|field| integer_members(field));
         for column in integers.take(PACKED_COLUMNS_MAX) {
             properties = properties
                 .set_column_encoding(column.clone(), Encoding::DELTA_BINARY_PACKED)
@@ -457,36 +458,31 @@ impl WriterOptions {
             let column = ColumnPath::new(vec![schema.physical_name(key).to_owned()]);
             properties = properties.set_column_statistics_enabled(column, EnabledStatistics::Chunk);
         }
-        let mut options = ArrowWriterOptions::new()
-            .with_properties(properties.build())
-            .with_skip_arrow_metadata(true);
-        if let Some(identified) = schema.identify(&file_schema) {
-            options =
-                options.with_parquet_schema(ArrowSchemaConverter::new().convert(&identified)?);
-        }
-        ArrowWriter::try_new_with_options(Vec::new(), file_schema, options)
+        let identified = schema.identify(&file_schema);
+        let stored =
+            ArrowSchemaConverter::new().convert(identified.as_ref().unwrap_or(&file_schema))?;
+        let layout = Layout {
+            zstd_level: self.zstd_level,
+            frame_bytes: self.frame_bytes,
+            // A lookup knows the keys of its rows.
+            key_frame_bytes: FRAME_BYTES,
+            row_group_rows_max: self.row_group_rows_max,
+            row_group_bytes_max: self.row_group_bytes_max,
+        };
+        FileWriter::new(file_schema, &stored, properties.build(), layout)
     }
 }
 
-/// The columns that a field is stored as, where these are integers.
-fn integer_leaves(field: &Field) -> Vec<ColumnPath> {
-    let is_integer = |data_type: &DataType| match data_type {
-        DataType::Date32 | DataType::Timestamp(_, _) => true,
-        DataType::Decimal128(precision, _) => *precision <= DECIMAL64_MAX_PRECISION,
-        other => other.is_integer(),
+/// The members of a struct that are stored as integers.
+fn integer_members(field: &Field) -> Vec<ColumnPath> {
+    let DataType::Struct(members) = field.data_type() else {
+        return Vec::new();
     };
-    let path =
-        |names: &[&str]| ColumnPath::new(names.iter().map(|&name| name.to_owned()).collect());
-    match field.data_type() {
-        DataType::Struct(parts) => {
-            let parts = parts.iter().filter(|part| is_integer(part.data_type()));
-            parts
-                .map(|part| path(&[field.name(), part.name()]))
-                .collect()
-        }
-        data_type if is_integer(data_type) => vec![path(&[field.name()])],
-        _ => Vec::new(),
-    }
+    let integers = members
+        .iter()
+        .filter(|member| is_stored_as_integer(member.data_type()));
+    let path = |member: &FieldRef| vec![field.name().clone(), member.name().clone()].into();
+    integers.map(path).collect()
 }
 
 fn without_sparse_columns(batch: &RecordBatch) -> Result<RecordBatch> {

@@ -4,7 +4,6 @@ use std::fmt;
 use std::fs;
 use std::io::{self, Read};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::{Path as FsPath, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
@@ -19,6 +18,8 @@ use object_store::{
     MultipartUpload, ObjectMeta, ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload,
     PutResult, RenameOptions, RenameTargetMode, Result, UploadPart,
 };
+use rustix::buffer::spare_capacity;
+use rustix::io::Errno;
 use tidegate_change::store::FileWanted;
 
 use super::disk::{Disk, TEMPORARY_PREFIX, Temporary};
@@ -398,11 +399,20 @@ pub(super) fn e_tag(metadata: &fs::Metadata) -> String {
     )
 }
 
-/// One system call for a range that the system gives at once.
+/// Reads a range into memory that is not zeroed first.
 fn read_range(file: &fs::File, range: Range<u64>) -> io::Result<Bytes> {
     let length = range.end.saturating_sub(range.start);
-    let mut buffer = vec![0; usize::try_from(length).map_err(io::Error::other)?];
-    file.read_exact_at(&mut buffer, range.start)?;
+    let length = usize::try_from(length).map_err(io::Error::other)?;
+    let (mut buffer, mut offset) = (Vec::with_capacity(length), range.start);
+    while buffer.len() < length {
+        match rustix::io::pread(file, spare_capacity(&mut buffer), offset) {
+            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(read) => offset += u64::try_from(read).map_err(io::Error::other)?,
+            Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    buffer.truncate(length);
     Ok(buffer.into())
 }
 

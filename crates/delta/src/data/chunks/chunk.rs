@@ -1,0 +1,194 @@
+//! The pages of one column in one row group, and their metadata.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, NullBufferBuilder};
+use parquet::basic::Encoding;
+use parquet::column::writer::ColumnCloseResult;
+use parquet::errors::{ParquetError, Result};
+use parquet::file::metadata::ColumnChunkMetaData;
+use parquet::file::page_index::offset_index::{OffsetIndexMetaData, PageLocation};
+use parquet::file::properties::{EnabledStatistics, WriterProperties};
+use parquet::file::statistics::{Statistics, ValueStatistics};
+use parquet::schema::types::ColumnDescPtr;
+
+use super::super::compression::compression;
+use super::super::pages::header::Header;
+use super::super::pages::{frames, hybrid};
+use super::{Closed, Sizes};
+
+pub(super) struct Chunk {
+    pub(super) column: ColumnDescPtr,
+    pub(super) zstd_level: Option<i32>,
+    pub(super) has_statistics: bool,
+    /// Which rows of the open page have a value.
+    valid: NullBufferBuilder,
+    bytes: Vec<u8>,
+    locations: Vec<PageLocation>,
+    encodings: Vec<Encoding>,
+    rows: usize,
+    nulls: usize,
+    uncompressed_bytes: usize,
+    dictionary_bytes: usize,
+}
+
+impl Chunk {
+    pub(super) fn new(
+        column: &ColumnDescPtr,
+        properties: &WriterProperties,
+        zstd_level: Option<i32>,
+    ) -> Self {
+        Self {
+            column: Arc::clone(column),
+            zstd_level,
+            has_statistics: properties.statistics_enabled(column.path()) != EnabledStatistics::None,
+            valid: NullBufferBuilder::new(0),
+            bytes: Vec::new(),
+            locations: Vec::new(),
+            encodings: vec![Encoding::RLE],
+            rows: 0,
+            nulls: 0,
+            uncompressed_bytes: 0,
+            dictionary_bytes: 0,
+        }
+    }
+
+    /// Counts rows for the open page.
+    pub(super) fn add_rows(&mut self, values: &dyn Array) -> Result<()> {
+        match values.nulls().filter(|nulls| nulls.null_count() > 0) {
+            None => self.valid.append_n_non_nulls(values.len()),
+            Some(_) if self.column.max_def_level() == 0 => {
+                let message = format!("required column {} has a NULL", self.column.name());
+                return Err(ParquetError::General(message));
+            }
+            Some(nulls) => self.valid.append_buffer(nulls),
+        }
+        self.nulls += values.null_count();
+        Ok(())
+    }
+
+    pub(super) fn open_rows(&self) -> usize {
+        self.valid.len()
+    }
+
+    pub(super) fn has_pages(&self) -> bool {
+        !self.locations.is_empty()
+    }
+
+    /// Ends the open page, as one frame if the chunk is compressed.
+    pub(super) fn end_page(&mut self, encoding: Encoding, values: &[u8]) -> Result<()> {
+        let level = self.zstd_level;
+        self.end_page_with(encoding, values.len(), |levels| {
+            stored([levels, values].concat(), level)
+        })
+    }
+
+    /// Ends the open page. `store` gets its definition levels, and returns the stored bytes of levels and values.
+    pub(super) fn end_page_with(
+        &mut self,
+        encoding: Encoding,
+        value_bytes: usize,
+        store: impl FnOnce(&[u8]) -> Result<Vec<u8>>,
+    ) -> Result<()> {
+        let (count, nulls) = (self.valid.len(), self.valid.finish());
+        let levels = match self.column.max_def_level() {
+            0 => Vec::new(),
+            _ => hybrid::encode_levels(count, nulls.as_ref()),
+        };
+        let header = Header {
+            is_dictionary: false,
+            count,
+            encoding,
+            uncompressed_bytes: levels.len() + value_bytes,
+        };
+        let offset = self.bytes.len();
+        let size = self.put(header, &store(&levels)?)?;
+        self.locations.push(PageLocation {
+            offset: offset as i64,
+            compressed_page_size: i32::try_from(size)?,
+            first_row_index: self.rows as i64,
+        });
+        self.rows += count;
+        Ok(())
+    }
+
+    /// Puts a dictionary of plain values before the pages.
+    pub(super) fn add_dictionary(&mut self, count: usize, values: Vec<u8>) -> Result<()> {
+        let header = Header {
+            is_dictionary: true,
+            count,
+            encoding: Encoding::PLAIN,
+            uncompressed_bytes: values.len(),
+        };
+        self.dictionary_bytes = self.put(header, &stored(values, self.zstd_level)?)?;
+        self.bytes.rotate_right(self.dictionary_bytes);
+        for location in &mut self.locations {
+            location.offset += self.dictionary_bytes as i64;
+        }
+        Ok(())
+    }
+
+    /// The sizes of the ended pages, plus what the column holds for the open one.
+    pub(super) fn sizes(&self, open: Sizes) -> Sizes {
+        Sizes {
+            encoded: self.bytes.len() + open.encoded,
+            memory: self.bytes.capacity() + open.memory,
+        }
+    }
+
+    /// Ends the chunk, whose last page has ended. `bounds` are its least and greatest value.
+    pub(super) fn close<T>(self, bounds: Option<(T, T)>) -> Result<Closed>
+    where
+        Statistics: From<ValueStatistics<T>>,
+    {
+        let is_signed = self.column.sort_order().is_signed();
+        let mut metadata = ColumnChunkMetaData::builder(self.column)
+            .set_compression(compression(self.zstd_level)?)
+            .set_encodings(self.encodings)
+            .set_num_values(self.rows as i64)
+            .set_total_compressed_size(self.bytes.len() as i64)
+            .set_total_uncompressed_size(self.uncompressed_bytes as i64)
+            .set_dictionary_page_offset((self.dictionary_bytes > 0).then_some(0))
+            .set_data_page_offset(self.dictionary_bytes as i64);
+        if self.has_statistics {
+            let (least, greatest) = bounds.unzip();
+            let statistics =
+                ValueStatistics::new(least, greatest, None, Some(self.nulls as u64), false);
+            let statistics = statistics.with_backwards_compatible_min_max(is_signed);
+            metadata = metadata.set_statistics(statistics.into());
+        }
+        let result = ColumnCloseResult {
+            bytes_written: self.bytes.len() as u64,
+            rows_written: self.rows as u64,
+            metadata: metadata.build()?,
+            bloom_filter: None,
+            column_index: None,
+            offset_index: Some(OffsetIndexMetaData {
+                page_locations: self.locations,
+                unencoded_byte_array_data_bytes: None,
+            }),
+        };
+        Ok(Closed::Own(self.bytes.into(), Box::new(result)))
+    }
+
+    /// Appends a page, and returns its size with the header.
+    fn put(&mut self, header: Header, body: &[u8]) -> Result<usize> {
+        let start = self.bytes.len();
+        header.write(body, &mut self.bytes)?;
+        let size = self.bytes.len() - start;
+        self.uncompressed_bytes += size - body.len() + header.uncompressed_bytes;
+        if !self.encodings.contains(&header.encoding) {
+            self.encodings.push(header.encoding);
+        }
+        Ok(size)
+    }
+}
+
+fn stored(bytes: Vec<u8>, zstd_level: Option<i32>) -> Result<Vec<u8>> {
+    let Some(level) = zstd_level else {
+        return Ok(bytes);
+    };
+    let mut frame = Vec::new();
+    frames::compress(&bytes, frames::Framing::whole(level), &mut frame)?;
+    Ok(frame)
+}

@@ -1,0 +1,252 @@
+//! A column of strings or binaries: a dictionary while values repeat, and otherwise plain pages in small zstd frames.
+
+use arrow::array::{Array, AsArray, BinaryArray};
+use arrow::compute::kernels::aggregate::{max_binary, min_binary};
+use parquet::basic::Encoding;
+use parquet::data_type::ByteArray;
+use parquet::errors::{ParquetError, Result};
+use parquet::file::properties::WriterProperties;
+use parquet::schema::types::ColumnDescPtr;
+
+use super::super::pages::frames::{self, Framing};
+use super::super::pages::{hybrid, plain};
+use super::chunk::Chunk;
+use super::dictionary::Dictionary;
+use super::{Closed, Layout, Sizes};
+
+const PAGE_ROWS_MAX: usize = 4096;
+/// A plain page ends at this size, since a point read fetches and verifies all of it.
+const PAGE_BYTES: usize = 64 << 10;
+/// Long values need neighbours to compress well, so their pages grow to this many rows or bytes.
+const LONG_PAGE_ROWS: usize = 256;
+const LONG_PAGE_BYTES: usize = 1 << 20;
+/// Rows between two checks of the open page's size, unless they exceed [`PAGE_BYTES`].
+const STEP_ROWS: usize = 256;
+/// Frames may make a page larger by one part in this many.
+const GROWTH_PARTS: usize = 5;
+/// A smaller page says too little about its chunk.
+const FITTED_BYTES_MIN: usize = 8 << 10;
+/// Statistics omit longer bounds.
+const BOUND_BYTES_MAX: usize = 1 << 10;
+
+pub(super) struct StringColumn {
+    chunk: Chunk,
+    dictionary: Option<Dictionary>,
+    dictionary_bytes_max: usize,
+    /// The values of the open page: indices while there is a dictionary, and otherwise `count` plain values.
+    indices: Vec<u32>,
+    values: Vec<u8>,
+    count: usize,
+    frame_bytes: usize,
+    /// Set once it was fitted to a page of this chunk.
+    framing: Option<Framing>,
+    bounds: Option<(Vec<u8>, Vec<u8>)>,
+}
+
+impl StringColumn {
+    pub(super) fn new(
+        column: &ColumnDescPtr,
+        properties: &WriterProperties,
+        layout: Layout,
+    ) -> Self {
+        let chunk = Chunk::new(column, properties, layout.zstd_level);
+        let has_dictionary = properties.dictionary_enabled(column.path());
+        Self {
+            frame_bytes: match chunk.has_statistics {
+                true => layout.key_frame_bytes,
+                false => layout.frame_bytes,
+            },
+            chunk,
+            dictionary: has_dictionary.then(Dictionary::default),
+            dictionary_bytes_max: properties.dictionary_page_size_limit(),
+            indices: Vec::new(),
+            values: Vec::new(),
+            count: 0,
+            framing: None,
+            bounds: None,
+        }
+    }
+
+    pub(super) fn write(&mut self, values: &dyn Array) -> Result<()> {
+        let values = match (values.as_string_opt::<i32>(), values.as_binary_opt::<i32>()) {
+            (Some(strings), _) => BinaryArray::from(strings.clone()),
+            (_, Some(binaries)) => binaries.clone(),
+            _ => {
+                let message = format!("expected byte arrays, found {}", values.data_type());
+                return Err(ParquetError::General(message));
+            }
+        };
+        if self.chunk.has_statistics {
+            self.widen_bounds(&values);
+        }
+        let mut start = 0;
+        while let [first, ends @ ..] = &values.value_offsets()[start..]
+            && !ends.is_empty()
+        {
+            let room = STEP_ROWS.min(PAGE_ROWS_MAX - self.chunk.open_rows());
+            let ends = &ends[..ends.len().min(room)];
+            let rows = ends
+                .partition_point(|end| (end - first) as usize <= PAGE_BYTES)
+                .max(1);
+            self.push(&values.slice(start, rows))?;
+            start += rows;
+        }
+        Ok(())
+    }
+
+    pub(super) fn sizes(&self) -> Sizes {
+        let (entries, table) = self
+            .dictionary
+            .as_ref()
+            .map_or((0, 0), |own| (own.bytes(), own.memory_bytes()));
+        self.chunk.sizes(Sizes {
+            encoded: entries + self.indices.len() + self.values.len(),
+            memory: table + self.indices.capacity() * size_of::<u32>() + self.values.capacity(),
+        })
+    }
+
+    pub(super) fn close(mut self) -> Result<Closed> {
+        self.end_page()?;
+        self.end_dictionary()?;
+        let bounds = self
+            .bounds
+            .filter(|(a, b)| a.len().max(b.len()) <= BOUND_BYTES_MAX);
+        self.chunk
+            .close(bounds.map(|(a, b)| (ByteArray::from(a), ByteArray::from(b))))
+    }
+
+    fn widen_bounds(&mut self, values: &BinaryArray) {
+        if let Some((low, high)) = min_binary(values).zip(max_binary(values)) {
+            let (least, greatest) = self.bounds.as_ref().map_or((low, high), |(a, b)| (a, b));
+            self.bounds = Some((least.min(low).to_vec(), greatest.max(high).to_vec()));
+        }
+    }
+
+    fn push(&mut self, values: &BinaryArray) -> Result<()> {
+        self.chunk.add_rows(values)?;
+        let valid = values.iter().flatten();
+        match &mut self.dictionary {
+            Some(dictionary) => {
+                self.indices
+                    .extend(valid.map(|value| dictionary.index_of(value)));
+                if dictionary.bytes() > self.dictionary_bytes_max {
+                    self.end_dictionary()?;
+                }
+            }
+            None => {
+                valid.for_each(|value| plain::put_value(value, &mut self.values));
+                self.count += values.len() - values.null_count();
+            }
+        }
+        let (rows, bytes) = (self.chunk.open_rows(), self.values.len());
+        let bytes_max = if rows < LONG_PAGE_ROWS {
+            LONG_PAGE_BYTES
+        } else {
+            PAGE_BYTES
+        };
+        if rows >= PAGE_ROWS_MAX || bytes >= bytes_max {
+            self.end_page()?;
+        }
+        Ok(())
+    }
+
+    /// Whether the dictionary so far saves nothing: no page uses it, and at most one value in 16 is a repeat.
+    fn is_useless(&self, dictionary: &Dictionary) -> bool {
+        let values = self.indices.len();
+        !self.chunk.has_pages() && values > 0 && values - dictionary.len() <= values / 16
+    }
+
+    /// Continues with plain values.
+    fn end_dictionary(&mut self) -> Result<()> {
+        let Some(dictionary) = self.dictionary.take() else {
+            return Ok(());
+        };
+        if self.is_useless(&dictionary) {
+            self.count = self.indices.len();
+            for index in std::mem::take(&mut self.indices) {
+                plain::put_value(dictionary.value(index), &mut self.values);
+            }
+            return Ok(());
+        }
+        if self.chunk.open_rows() > 0 {
+            self.end_indexed_page(dictionary.len())?;
+        }
+        self.chunk
+            .add_dictionary(dictionary.len(), dictionary.into_plain())
+    }
+
+    fn end_page(&mut self) -> Result<()> {
+        if self
+            .dictionary
+            .as_ref()
+            .is_some_and(|own| self.is_useless(own))
+        {
+            self.end_dictionary()?;
+        }
+        match &self.dictionary {
+            _ if self.chunk.open_rows() == 0 => Ok(()),
+            Some(dictionary) => self.end_indexed_page(dictionary.len()),
+            None => self.end_plain_page(),
+        }
+    }
+
+    fn end_indexed_page(&mut self, entries: usize) -> Result<()> {
+        let width = entries.next_power_of_two().ilog2().max(1);
+        let mut encoded = vec![width as u8];
+        hybrid::encode(&self.indices, width as usize, &mut encoded);
+        self.indices.clear();
+        self.chunk.end_page(Encoding::RLE_DICTIONARY, &encoded)
+    }
+
+    fn end_plain_page(&mut self) -> Result<()> {
+        let (values, count) = (self.values.as_slice(), self.count);
+        match self.chunk.zstd_level {
+            None => self.chunk.end_page(Encoding::PLAIN, values)?,
+            Some(level) => self
+                .chunk
+                .end_page_with(Encoding::PLAIN, values.len(), |levels| {
+                    let compress = |framing| {
+                        let mut page = Vec::with_capacity(values.len());
+                        frames::compress_split((levels, values), count, framing, &mut page)
+                            .map(|()| page)
+                    };
+                    let wanted = Framing {
+                        frame_bytes: self.frame_bytes,
+                        ..Framing::whole(level)
+                    };
+                    if self.framing.is_some() || values.len() < FITTED_BYTES_MIN {
+                        return compress(self.framing.unwrap_or(wanted));
+                    }
+                    let (framing, page) = fit(wanted, compress)?;
+                    self.framing = Some(framing);
+                    Ok(page)
+                })?,
+        }
+        self.values.clear();
+        self.count = 0;
+        Ok(())
+    }
+}
+
+/// Chooses the framing of a chunk by compressing one page in several ways. Returns that page too.
+fn fit(
+    mut framing: Framing,
+    compress: impl Fn(Framing) -> Result<Vec<u8>>,
+) -> Result<(Framing, Vec<u8>)> {
+    let whole = compress(Framing::whole(framing.level))?.len();
+    let mut page = compress(framing)?;
+    // Values that mostly repeat their neighbours, such as JSON documents, need larger frames.
+    while page.len() > whole + whole / GROWTH_PARTS {
+        framing.frame_bytes = framing.frame_bytes.saturating_mul(2);
+        page = compress(framing)?;
+    }
+    let quick = Framing {
+        has_few_matches: true,
+        ..framing
+    };
+    let other = compress(quick)?;
+    Ok(match other.len() <= page.len() {
+        true => (quick, other),
+        false => (framing, page),
+    })
+}
