@@ -82,7 +82,7 @@ pub use reject::reject_schema;
 pub use remote_object::{ObjectVersion, RemoteObject};
 pub use reshape::{Reshape, ReshapeWork};
 pub use table::progress;
-pub use table::state_files::STATISTICS_COLUMNS;
+pub use table::state_files::{CLUSTERING_COLUMNS, STATISTICS_COLUMNS};
 pub use tidegate_index::{
     LARGE_ENTRIES as LARGE_RUN_ENTRIES, OpenIndexes, is_damage as is_index_damage,
 };

@@ -13,6 +13,7 @@ use tidegate_delta::dv::DeletionVector;
 use super::plan::HELD_BYTES_MAX;
 use super::sorted::{BATCH_ROWS, SortKeys, too_many};
 use crate::table::TableView;
+use crate::table::state_files::clustering_columns;
 
 /// Runs of a file that are read beside each other at most: each has a batch in memory.
 const RUNS_MAX: usize = 64;
@@ -144,8 +145,11 @@ pub(super) async fn find(
 /// Where runs begin: positions, and the numbers of these rows among the live ones. None where they are too many. Reads the
 /// keys alone.
 async fn starts(table: &TableView, file: &InputFile) -> Result<Option<Vec<(u32, u32)>>> {
-    let keys = table.layout.key_columns();
-    let keys: Vec<Field> = keys
+    let clustering = clustering_columns(&table.resolved.spec, &table.schema);
+    let columns = table.layout.columns.iter();
+    let keys: Vec<Field> = columns
+        .filter(|column| clustering.contains(&column.name))
+        .chain(table.layout.key_columns())
         .map(|key| Field::new(&key.name, key.data_type.clone(), true))
         .collect();
     let mut options = ReadOptions::live(Arc::new(Schema::new(keys)));

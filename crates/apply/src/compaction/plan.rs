@@ -20,6 +20,7 @@ use super::clustering::{self, Goal, Span};
 use crate::limits;
 use crate::table::progress;
 use crate::table::progress::{StateFile, StateManifest};
+use crate::table::state_files::clustering_columns;
 
 /// How many times larger the files of one size class may be than those of the next.
 const CLASS_RATIO: u64 = 8;
@@ -189,7 +190,7 @@ pub fn plan(
             .values()
             .filter_map(|files| overlapping(files, scope, bounds).transpose());
         if let Some(job) = jobs.next().transpose()?
-            && has_keys(snapshot)?
+            && has_order(snapshot)?
         {
             groups.push(job);
         }
@@ -252,9 +253,11 @@ fn overlapping(
     Ok(group(&chosen, scope, bounds))
 }
 
-fn has_keys(snapshot: &TableSnapshot) -> Result<bool> {
+fn has_order(snapshot: &TableSnapshot) -> Result<bool> {
     let resolved: Option<ResolvedSpec> = snapshot.domain(SPEC_DOMAIN)?;
-    Ok(resolved.is_some_and(|resolved| !resolved.spec.keys.is_empty()))
+    Ok(resolved.is_some_and(|ResolvedSpec { spec, .. }| {
+        !spec.keys.is_empty() || !clustering_columns(&spec, snapshot.schema()).is_empty()
+    }))
 }
 
 fn has_runs_due(snapshot: &TableSnapshot) -> bool {

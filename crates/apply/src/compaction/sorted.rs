@@ -19,6 +19,7 @@ use crate::limits::Limits;
 use crate::spill::SpillDirectory;
 use crate::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
+use crate::table::state_files::clustering_columns;
 
 /// Rows that are decoded at once, at most.
 pub(super) const BATCH_ROWS: usize = 8192;
@@ -38,7 +39,7 @@ pub(super) struct SortKeys {
 }
 
 impl SortKeys {
-    /// The keys of rows that have the table's key columns.
+    /// The keys of rows that have the table's key columns. In a table without a key, its clustering columns come first.
     ///
     /// # Errors
     /// `CORRUPT` for a row without key.
@@ -47,6 +48,11 @@ impl SortKeys {
         let canonical = CanonicalKeys::encode(&keys)?;
         let hashes = tidegate_change::history::row_hashes(&canonical, rows, table.index.seed());
         let failed = |e| Error::internal("key columns of a type without order").with_source(e);
+        let clustering = clustering_columns(&table.resolved.spec, &table.schema);
+        let clustering = clustering
+            .iter()
+            .filter_map(|name| rows.column_by_name(name));
+        let keys: Vec<ArrayRef> = clustering.cloned().chain(keys).collect();
         let fields = keys
             .iter()
             .map(|key| SortField::new(key.data_type().clone()));

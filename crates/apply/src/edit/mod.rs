@@ -36,7 +36,7 @@ use crate::writing::attempt_output::AttemptOutput;
 use crate::writing::feed_decision::{FeedDecision, FeedOutline, decide_feed};
 use crate::writing::open_files::OpenFiles;
 use crate::writing::slice_output::Output;
-pub use rules::needs_stored_values;
+pub use rules::{needs_stored_values, only_compares_stored_values};
 
 /// A statement that creates a table edits version 0, as does the next one. Their rows need different numbers.
 const FIRST_REPLACING_ROW: u64 = 1 << 63;
@@ -77,6 +77,8 @@ pub struct TargetRows {
     /// The rows with their hidden columns, in `TableLayout::file_schema()`. Unless [`needs_stored_values`] holds,
     /// all columns but the keys may be NULL.
     pub rows: RecordBatch,
+    /// Whether the visible columns were left NULL, which [`only_compares_stored_values`] allows.
+    pub omits_values: bool,
     /// The data file and position of each row.
     pub addresses: Vec<(Arc<str>, u32)>,
 }

@@ -46,6 +46,13 @@ pub fn needs_stored_values(spec: &TableSpec) -> bool {
         || spec.change_data_feed == FeedMode::True
 }
 
+/// Whether edits need the visible values of stored rows only to detect an update that changes nothing. The edit can
+/// then read them itself, and stop at the first difference.
+#[must_use]
+pub fn only_compares_stored_values(spec: &TableSpec) -> bool {
+    spec.mode == TableMode::Append && spec.change_data_feed != FeedMode::True
+}
+
 fn keeps_tombstones(table: &TableView) -> bool {
     let spec = &table.resolved.spec;
     matches!(spec.mode, TableMode::Cdc | TableMode::Snapshot)

@@ -1,8 +1,11 @@
 //! Updated rows, and how new values are written.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, BinaryArray, BooleanArray, RecordBatch, make_comparator};
+use arrow::array::{
+    ArrayRef, BinaryArray, BooleanArray, DynComparator, RecordBatch, make_comparator,
+};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{SortOptions, filter_record_batch};
 use tidegate_change::Result;
@@ -11,6 +14,7 @@ use tidegate_delta::cdc::change_type::{UPDATE_POSTIMAGE, UPDATE_PREIMAGE};
 use tidegate_merge::foreign::{ForeignRows, adopt};
 
 use super::{Pass, TargetRows, failed, needs_stored_values};
+use crate::lookup::stored_rows::{Asked, read_together};
 use crate::writing::slice_output::Output;
 
 /// First byte of the position of a row that a statement wrote; sources use lower ones (`tidegate_change::position`).
@@ -20,6 +24,7 @@ impl Pass<'_> {
     pub(super) async fn update(&mut self, old: &TargetRows, new: &RecordBatch) -> Result<()> {
         let has_values = needs_stored_values(&self.table.resolved.spec);
         let changed = match has_values {
+            true if old.omits_values => self.differing_from_stored(old, new).await?,
             true => differing(old.rows.columns(), new.columns(), new.num_rows())?,
             false => BooleanBuffer::new_set(new.num_rows()),
         };
@@ -48,6 +53,46 @@ impl Pass<'_> {
         self.remove(&old)?;
         self.record_updates(&old.rows, &new)?;
         self.write(&new, has_values.then_some(&old.rows)).await
+    }
+
+    /// The rows whose new values differ from the stored ones. Reads the columns of a fixed width first, which are cheap,
+    /// and the others only for the rows that are equal so far.
+    async fn differing_from_stored(
+        &self,
+        old: &TargetRows,
+        new: &RecordBatch,
+    ) -> Result<BooleanBuffer> {
+        let is_cheap = |column: &usize| new.column(*column).data_type().is_primitive();
+        let (cheap, others): (Vec<_>, Vec<_>) = (0..new.num_columns()).partition(is_cheap);
+        let mut changed = vec![false; new.num_rows()];
+        for columns in [cheap, others].iter().filter(|columns| !columns.is_empty()) {
+            let new = new.project(columns).map_err(failed)?;
+            let mut by_file = BTreeMap::<_, Vec<_>>::new();
+            for (row, (path, position)) in old
+                .addresses
+                .iter()
+                .enumerate()
+                .filter(|(row, _)| !changed[*row])
+            {
+                by_file.entry(path).or_default().push((*position, row));
+            }
+            let asked = by_file
+                .into_iter()
+                .map(|(path, rows)| (Arc::clone(path), rows, new.schema()));
+            let mut asked: Vec<Asked> = asked.collect();
+            let read = read_together(self.table, &mut asked).await?;
+            let mut rows = asked
+                .iter()
+                .flat_map(|(_, rows, _)| rows)
+                .map(|(_, row)| *row);
+            for stored in read.iter().flatten() {
+                let comparators = comparators(stored.columns(), new.columns())?;
+                for (at, row) in (0..stored.num_rows()).zip(&mut rows) {
+                    changed[row] = comparators.iter().any(|compare| compare(at, row).is_ne());
+                }
+            }
+        }
+        Ok(changed.into())
     }
 
     /// Marks rows as deleted in their files.
@@ -120,6 +165,7 @@ impl TargetRows {
         let addresses = mask.set_indices().filter_map(|row| self.addresses.get(row));
         Ok(Self {
             rows: select(&self.rows, mask)?,
+            omits_values: self.omits_values,
             addresses: addresses.cloned().collect(),
         })
     }
@@ -141,13 +187,15 @@ pub(super) fn select(rows: &RecordBatch, mask: &BooleanBuffer) -> Result<RecordB
     filter_record_batch(rows, &BooleanArray::new(mask.clone(), None)).map_err(failed)
 }
 
+fn comparators(old: &[ArrayRef], new: &[ArrayRef]) -> Result<Vec<DynComparator>> {
+    let pairs = old.iter().zip(new);
+    let comparators = pairs.map(|(old, new)| make_comparator(old, new, SortOptions::default()));
+    comparators.collect::<Result<_, _>>().map_err(failed)
+}
+
 /// The rows that differ in any of the columns that both sides have.
 fn differing(old: &[ArrayRef], new: &[ArrayRef], rows: usize) -> Result<BooleanBuffer> {
-    let comparators = old
-        .iter()
-        .zip(new)
-        .map(|(old, new)| make_comparator(old, new, SortOptions::default()));
-    let comparators = comparators.collect::<Result<Vec<_>, _>>().map_err(failed)?;
+    let comparators = comparators(old, new)?;
     Ok(BooleanBuffer::collect_bool(rows, |row| {
         comparators.iter().any(|compare| compare(row, row).is_ne())
     }))

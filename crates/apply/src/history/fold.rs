@@ -67,11 +67,14 @@ impl<'a> Fold<'a> {
         let hashes = CanonicalKeys::encode(keys)?.index_hashes(table.index.seed());
         let places = locate(table, &hashes).await?;
         let bytes_max = limits.stored_bytes(at_once());
-        let mut heads = RecordQueue::new(bytes_max / 2);
-        heads.waiting.extend(places.iter().flatten().cloned());
+        let mut heads = RecordQueue::new(table, keys, bytes_max / 2)?;
+        let found = places.iter().zip(0..);
+        heads
+            .waiting
+            .extend(found.filter_map(|(place, key)| Some((place.clone()?, key))));
         let mut output = Output::default();
         if !rules.new_truncates().is_empty() {
-            for place in &heads.waiting {
+            for (place, _) in &heads.waiting {
                 output
                     .seen
                     .entry(Arc::clone(&place.path))
@@ -86,7 +89,7 @@ impl<'a> Fold<'a> {
             hashes,
             unplanned: (0..).zip(places).collect(),
             heads,
-            older: RecordQueue::new(bytes_max / 2),
+            older: RecordQueue::new(table, keys, bytes_max / 2)?,
             bytes_max,
             sink: Sink::default(),
             output,
@@ -145,7 +148,7 @@ impl<'a> Fold<'a> {
             let older = plan.steps.iter().rev().skip(1).rev();
             self.older
                 .waiting
-                .extend(older.map(|step| step.place.clone()));
+                .extend(older.map(|step| (step.place.clone(), plan.key as usize)));
         }
         Ok(plans)
     }

@@ -13,11 +13,14 @@ use tidegate_index::{IndexHash, Location};
 use tidegate_merge::history::{HistoryRules, Record, RecordPlace};
 
 use crate::allocated::allocated_bytes;
+use crate::lookup::known_keys::KnownKeys;
 use crate::lookup::stored_rows::{READS_AT_ONCE, check_count};
 use crate::table::{TableView, state_files};
 
 /// Assumed bytes of a record until one has been read.
 const FIRST_RECORD_BYTES: usize = 32 << 10;
+/// Most records that are read to learn their size, if not all fit. Later reads fetch the same pages of the files again.
+const SAMPLE_RECORDS: usize = 64;
 
 /// Where the index has these records.
 pub(crate) async fn locate(
@@ -47,7 +50,7 @@ pub(crate) async fn visit_records(
     mut visit: impl FnMut(usize, &Record) -> Result<()>,
 ) -> Result<usize> {
     let hashes = CanonicalKeys::encode(keys)?.index_hashes(table.index.seed());
-    let mut queue = RecordQueue::new(page_bytes);
+    let mut queue = RecordQueue::new(table, keys, page_bytes)?;
     let mut slots: Vec<(usize, i32)> = (0..hashes.len()).map(|key| (key, 0)).collect();
     // The heads, then the older records that they count.
     while !slots.is_empty() {
@@ -56,7 +59,10 @@ pub(crate) async fn visit_records(
             .map(|(key, slot)| slot_hash(hashes[*key], *slot))
             .collect();
         let places = locate(table, &wanted).await?;
-        queue.waiting.extend(places.iter().flatten().cloned());
+        let found = places.iter().zip(&slots);
+        queue
+            .waiting
+            .extend(found.filter_map(|(place, (key, _))| Some((place.clone()?, *key))));
         for ((key, slot), place) in std::mem::take(&mut slots).into_iter().zip(places) {
             if place.is_some() {
                 let record = queue.pop(table, rules).await?;
@@ -114,23 +120,27 @@ async fn read_one_file(
 
 /// Records that will be needed in a known order, read ahead in pages of bounded size.
 pub(super) struct RecordQueue {
-    pub(super) waiting: VecDeque<RecordPlace>,
+    /// Each with the position of its key.
+    pub(super) waiting: VecDeque<(RecordPlace, usize)>,
     ready: VecDeque<Record>,
+    keys: KnownKeys,
     page_bytes: usize,
-    record_bytes: usize,
+    /// None until a record has been read.
+    record_bytes: Option<usize>,
     /// Bytes read since the caller last reset this.
     pub(super) loaded_bytes: usize,
 }
 
 impl RecordQueue {
-    pub(super) fn new(page_bytes: usize) -> Self {
-        Self {
+    pub(super) fn new(table: &TableView, keys: &[ArrayRef], page_bytes: usize) -> Result<Self> {
+        Ok(Self {
             waiting: VecDeque::new(),
             ready: VecDeque::new(),
+            keys: KnownKeys::new(table, keys)?,
             page_bytes,
-            record_bytes: FIRST_RECORD_BYTES,
+            record_bytes: None,
             loaded_bytes: 0,
-        }
+        })
     }
 
     /// Whether the next record is in memory.
@@ -148,20 +158,29 @@ impl RecordQueue {
     }
 
     async fn read_page(&mut self, table: &TableView, rules: &HistoryRules) -> Result<()> {
-        let count = (self.page_bytes / self.record_bytes)
-            .max(1)
-            .min(self.waiting.len());
-        let places: Vec<RecordPlace> = self.waiting.drain(..count).collect();
+        let fitting = self.page_bytes / self.record_bytes.unwrap_or(FIRST_RECORD_BYTES);
+        let count = match self.record_bytes {
+            _ if self.waiting.len() <= fitting => self.waiting.len(),
+            Some(_) => fitting.max(1),
+            None => fitting.clamp(1, SAMPLE_RECORDS),
+        };
+        let (places, keys): (Vec<_>, Vec<_>) = self.waiting.drain(..count).unzip();
         let state = state_files::stored_schema(&table.layout);
         let (mut records, mut bytes) = (vec![None; count], 0);
-        for (rows, indices) in read_places(table, &places, (&table.file_schema, &state)).await? {
+        let columns = (&self.keys.projection, &state);
+        for (mut rows, indices) in read_places(table, &places, columns).await? {
+            if indices.first().is_some_and(|at| places[*at].is_visible) {
+                rows = self
+                    .keys
+                    .complete(&rows, indices.iter().map(|at| keys[*at]))?;
+            }
             bytes += allocated_bytes(rows.columns());
             for (at, record) in indices.into_iter().zip(Record::decode(rules, &rows)?) {
                 records[at] = Some(record);
             }
         }
         self.loaded_bytes += bytes;
-        self.record_bytes = size_of::<Record>() + bytes / count.max(1);
+        self.record_bytes = Some(size_of::<Record>() + bytes / count.max(1));
         self.ready.extend(records.into_iter().flatten());
         Ok(())
     }

@@ -3,6 +3,7 @@
 pub(crate) mod heads;
 pub(crate) mod holder;
 pub(crate) mod key_state;
+pub(crate) mod known_keys;
 pub(crate) mod need;
 pub(crate) mod stored_rows;
 
@@ -23,6 +24,7 @@ use tidegate_merge::StoredRef;
 use crate::limits;
 use crate::lookup::heads::{Heads, head_columns};
 use crate::lookup::holder::Holder;
+use crate::lookup::known_keys::KnownKeys;
 use crate::lookup::need::{Need, Positions, set};
 use crate::lookup::stored_rows::{Asked, READS_AT_ONCE, check_count, read_together};
 use crate::table::state_files::arrivals;
@@ -71,6 +73,7 @@ pub(crate) struct Sought {
     refs: Vec<StoredRef>,
     /// Rows that are needed whole.
     wanted: Positions,
+    keys: KnownKeys,
     tombstones: Positions,
     /// Floors of rows that are not read, each column with the keys that its values belong to.
     floors: Vec<(ArrayRef, Vec<usize>)>,
@@ -151,7 +154,7 @@ impl Sought {
     /// Failures of storage; `CORRUPT` when index and files contradict each other.
     pub(crate) async fn read(self, table: &TableView) -> Result<Found> {
         let mut refs = self.refs;
-        let rows = read_live(table, self.wanted, &mut refs).await?;
+        let rows = read_live(table, self.wanted, &self.keys, &mut refs).await?;
         let tombstones = read_tombstones(table, self.tombstones, &mut refs).await?;
         let tombstones = with_floors(tombstones, self.floors, &mut refs)?;
         Ok(Found {
@@ -242,6 +245,7 @@ pub(crate) async fn seek(table: &TableView, keys: &[ArrayRef], need: Need<'_>) -
         located,
         refs,
         wanted,
+        keys: KnownKeys::new(table, keys)?,
         tombstones,
         floors,
         late: 0,
@@ -310,22 +314,24 @@ fn with_floors(
 async fn read_live(
     table: &TableView,
     wanted: Positions,
+    known: &KnownKeys,
     refs: &mut [StoredRef],
 ) -> Result<RecordBatch> {
     let mut parts = Vec::with_capacity(wanted.len());
-    let mut next = 0u32;
     let wanted = wanted.into_iter();
-    let wanted = wanted.map(|(path, rows)| (path, rows, Arc::clone(&table.file_schema)));
+    let wanted = wanted.map(|(path, rows)| (path, rows, Arc::clone(&known.projection)));
     let mut wanted: Vec<Asked> = wanted.collect();
     for some in wanted.chunks_mut(READS_AT_ONCE) {
         parts.extend(read_together(table, some).await?.into_iter().flatten());
-        for (_, key) in some.iter().flat_map(|(_, positions, _)| positions) {
-            set(refs, *key, StoredRef::Row(next));
-            next += 1;
-        }
     }
-    concat_batches(&table.file_schema, &parts)
-        .map_err(|e| Error::internal("stored rows cannot be joined").with_source(e))
+    let keys = wanted.iter().flat_map(|(_, positions, _)| positions);
+    let keys = keys.map(|(_, key)| *key);
+    for (row, key) in (0..).zip(keys.clone()) {
+        set(refs, key, StoredRef::Row(row));
+    }
+    let rows = concat_batches(&known.projection, &parts)
+        .map_err(|e| Error::internal("failed to concatenate stored rows").with_source(e))?;
+    known.complete(&rows, keys)
 }
 
 /// Tombstones by position; those that arrived before the purge are not there (R-G2).

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, new_null_array};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, Fields, Int64Type, Schema, SchemaRef};
+use tidegate_change::TableSpec;
 use tidegate_change::spec::{FeedMode, TableLayout};
 use tidegate_change::{Error, Result, hidden, history, types};
 use tidegate_delta::TableRoot;
+use tidegate_delta::TableSchema;
 use tidegate_delta::data::{RowSelection, WriterOptions, look_up_rows, read_rows, write_rows};
 use tidegate_delta::schema::conform;
 
@@ -16,22 +18,43 @@ use crate::table::progress::StateFile;
 
 /// A property of a spec: the columns besides the keys whose bounds are recorded for each file, separated by commas.
 pub const STATISTICS_COLUMNS: &str = "statistics.columns";
+/// A property of a spec: the columns of `CLUSTER BY`, separated by commas.
+pub const CLUSTERING_COLUMNS: &str = "clusteringColumns";
 
 /// How a table's data files are written, but for what their rows decide.
 pub(crate) fn writer_options(table: &TableView, now_ms: i64) -> WriterOptions {
     let spec = &table.resolved.spec;
     let bounded = spec.properties.get(STATISTICS_COLUMNS).into_iter();
     let bounded = bounded.flat_map(|names| names.split(',').map(str::to_owned));
-    let options = WriterOptions {
-        bounded: bounded.filter(|name| !spec.keys.contains(name)).collect(),
-        is_clustered: table.schema.partition_columns().is_empty() && !spec.keys.is_empty(),
-        ..WriterOptions::new(spec.keys.clone(), now_ms)
+    let keys = match spec.keys.is_empty() {
+        true => clustering_columns(spec, &table.schema),
+        false => spec.keys.clone(),
     };
-    // Changes read the rows that they replace.
-    match spec.change_data_feed == FeedMode::True || spec.is_soft_delete() || spec.keeps_history() {
+    let options = WriterOptions {
+        bounded: bounded.filter(|name| !keys.contains(name)).collect(),
+        is_clustered: table.schema.partition_columns().is_empty() && !spec.keys.is_empty(),
+        ..WriterOptions::new(keys, now_ms)
+    };
+    let reads_replaced_rows = spec.change_data_feed == FeedMode::True
+        || !spec.ignore_null_updates.is_off()
+        || spec.is_soft_delete()
+        || spec.keeps_history();
+    match reads_replaced_rows {
         true => options.for_single_rows(),
         false => options,
     }
+}
+
+/// The columns that order the files of a table without a key. Omits those that were dropped or have no order.
+pub(crate) fn clustering_columns(spec: &TableSpec, schema: &TableSchema) -> Vec<String> {
+    let names = spec.properties.get(CLUSTERING_COLUMNS);
+    let names = names.filter(|_| spec.keys.is_empty()).into_iter();
+    let is_ordered = |name: &&str| {
+        let field = schema.arrow().field_with_name(name);
+        field.is_ok_and(|field| !field.data_type().is_nested()) && !schema.is_partition_column(name)
+    };
+    let names = names.flat_map(|names| names.split(','));
+    names.filter(is_ordered).map(str::to_owned).collect()
 }
 
 /// Columns of a state file: the key, the delete's sequence, the deletes of soft delete, the arrival.

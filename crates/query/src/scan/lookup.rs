@@ -13,7 +13,6 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{CanonicalKeys, Error, Result};
 use tidegate_delta::DeltaLog;
 use tidegate_delta::actions::SPEC_DOMAIN;
-use tidegate_delta::data::RowSelection;
 use tidegate_delta::log::{CommitOrigin, classify};
 use tidegate_index::{FileRef, Index, IndexManifest, Location, Presence, is_damage};
 
@@ -130,15 +129,10 @@ pub(super) async fn locate(scan: &Scan, keys: &[ArrayRef]) -> Result<Option<Vec<
     let unit = |(file, mut rows): (u32, Vec<u32>)| {
         rows.sort_unstable();
         rows.dedup();
-        Some(ScanUnit {
-            file: Arc::clone(
-                snapshot
-                    .files
-                    .get(&located.files.get(file as usize)?.path)?,
-            ),
-            rows: rows.len() as u64,
-            selection: RowSelection::Positions(rows),
-        })
+        let file = snapshot
+            .files
+            .get(&located.files.get(file as usize)?.path)?;
+        Some(ScanUnit::at(Arc::clone(file), rows))
     };
     Ok(positions.into_iter().map(unit).collect())
 }

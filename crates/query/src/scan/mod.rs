@@ -9,11 +9,11 @@ mod pruning;
 use std::sync::Arc;
 
 use arrow::array::ArrayRef;
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use datafusion_physical_expr::PhysicalExpr;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use tidegate_change::{Code, Error, Result, hidden};
+use tidegate_change::{Code, Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{FileBatch, ReadOptions, RowSelection, read_file};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
@@ -49,6 +49,27 @@ pub struct ScanUnit {
     /// An estimate of the number of rows.
     pub rows: u64,
     selection: RowSelection,
+}
+
+impl ScanUnit {
+    /// The rows of a file at ascending positions.
+    #[must_use]
+    pub fn at(file: Arc<AddFile>, positions: Vec<u32>) -> Self {
+        Self {
+            file,
+            rows: positions.len() as u64,
+            selection: RowSelection::Positions(positions),
+        }
+    }
+
+    /// The positions that the key index selected; empty for a unit of a scan.
+    #[must_use]
+    pub fn positions(&self) -> &[u32] {
+        match &self.selection {
+            RowSelection::Positions(positions) => positions,
+            RowSelection::All | RowSelection::Range(_) => &[],
+        }
+    }
 }
 
 impl Scan {
@@ -94,20 +115,9 @@ impl Scan {
         unit: &ScanUnit,
         projection: &SchemaRef,
     ) -> BoxStream<'static, Result<FileBatch>> {
-        let mut fields = projection.fields().to_vec();
-        let wanted: Vec<usize> = (0..fields.len()).collect();
-        let schema = self.snapshot.schema();
-        if matches!(unit.selection, RowSelection::Positions(_))
-            && fields
-                .iter()
-                .all(|field| schema.is_partition_column(field.name()))
-        {
-            // Selecting rows by position needs a column that is stored in the file.
-            fields.push(Arc::new(Field::new(hidden::SCHEMA, DataType::Int32, true)));
-        }
         let options = ReadOptions {
             rows: unit.selection.clone(),
-            ..ReadOptions::live(Arc::new(Schema::new(fields)))
+            ..ReadOptions::live(Arc::clone(projection))
         };
         let (scan, file) = (self.clone(), Arc::clone(&unit.file));
         let opened = async move {
@@ -120,13 +130,6 @@ impl Scan {
             .or_else(move |error| {
                 let (scan, file) = (scan.clone(), Arc::clone(&file));
                 async move { Err(scan.explained(&file, error).await) }
-            })
-            .map(move |batch: Result<FileBatch>| {
-                let FileBatch { rows, positions } = batch?;
-                let rows = rows
-                    .project(&wanted)
-                    .map_err(|e| Error::internal("failed to project rows").with_source(e))?;
-                Ok(FileBatch { rows, positions })
             })
             .boxed()
     }

@@ -50,12 +50,12 @@ pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<
         return Ok(outcome.boxed().await?.with_notes(notes));
     }
     let Some(query) = statement.query else {
-        writer.create_table(spec).boxed().await?;
-        let note = if statement.definition.cluster_by.is_empty() {
-            ""
-        } else {
-            " (CLUSTER BY is recorded, but does not order files)"
+        let columns = &statement.definition.cluster_by;
+        let note = match columns.is_empty() || spec.keys.is_empty() || spec.keys == *columns {
+            true => "",
+            false => " (CLUSTER BY is recorded, but the primary key orders the files)",
         };
+        writer.create_table(spec).boxed().await?;
         return Ok(Outcome::status(format!("created table {table}{note}"))?.with_notes(notes));
     };
     let replaces = false;

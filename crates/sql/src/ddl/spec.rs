@@ -2,6 +2,7 @@
 
 use arrow::datatypes::Schema;
 use serde_json::{Value, json};
+use tidegate_apply::CLUSTERING_COLUMNS;
 use tidegate_change::spec::{ColumnSpec, TableMode};
 use tidegate_change::{Code, Error, Result, TableSpec, types, yaml};
 
@@ -165,7 +166,7 @@ impl TableDefinition {
         }
         if !self.cluster_by.is_empty() {
             spec.properties.insert(
-                "clusteringColumns".to_owned(),
+                CLUSTERING_COLUMNS.to_owned(),
                 find(&self.cluster_by)?.join(","),
             );
         }

@@ -5,18 +5,18 @@
 
 use std::sync::Arc;
 
-use arrow::array::{AsArray, BooleanArray, RecordBatch};
+use arrow::array::{AsArray, BooleanArray, RecordBatch, UInt64Array};
 use arrow::compute::filter_record_batch;
-use arrow::datatypes::{Int64Type, UInt64Type};
+use arrow::datatypes::Int64Type;
 use datafusion::logical_expr::{Case, Expr, LogicalPlan, LogicalPlanBuilder, ident, lit};
 use futures::{StreamExt, TryStreamExt, stream};
 use roaring::RoaringTreemap;
 use tidegate_apply::edit::{RowEdit, RowEdits, TargetRows};
 use tidegate_change::{Code, Error, Result};
+use tidegate_query::Rows;
 
 use super::target::Target;
 use crate::error::{from_arrow, from_datafusion};
-use crate::plan::Planner;
 use crate::sources::ROW_ID;
 use crate::syntax::statement::Action;
 
@@ -32,7 +32,6 @@ pub(super) enum Matches {
 }
 
 pub(super) struct EditQuery {
-    pub(super) rows: LogicalPlanBuilder,
     /// The position in `clauses` of the one that applies to a row, or NULL.
     pub(super) clause: Expr,
     /// Each action, with its value for every visible column.
@@ -51,7 +50,8 @@ pub(super) fn project(rows: LogicalPlanBuilder, values: Vec<Expr>) -> Result<Log
 }
 
 impl EditQuery {
-    pub(super) async fn run(self, planner: &Planner<'_>, target: &Arc<Target>) -> Result<RowEdits> {
+    /// The query over some rows of the target, or of its join with a source.
+    pub(super) fn plan(&self, rows: LogicalPlanBuilder, target: &Target) -> Result<LogicalPlan> {
         let mut values = vec![ident(CLAUSE), target.column(ROW_ID)];
         values.extend(
             target
@@ -63,15 +63,18 @@ impl EditQuery {
         for (position, field) in target.visible.fields().iter().enumerate() {
             values.push(self.new_value(position, target.old_value(field)));
         }
-        let mut inputs: Vec<_> = self
-            .rows
+        let mut inputs: Vec<_> = rows
             .schema()
             .columns()
             .into_iter()
             .map(Expr::Column)
             .collect();
-        inputs.push(self.clause.alias(CLAUSE));
-        let plan = project(self.rows.project(inputs).map_err(from_datafusion)?, values)?;
+        inputs.push(self.clause.clone().alias(CLAUSE));
+        project(rows.project(inputs).map_err(from_datafusion)?, values)
+    }
+
+    /// Converts the results of one or more such queries, and computes them on the SQL threads.
+    pub(super) fn edits(&self, results: Rows, target: &Arc<Target>) -> RowEdits {
         let mut converter = Converter {
             target: Arc::clone(target),
             files: target
@@ -81,19 +84,18 @@ impl EditQuery {
                 .iter()
                 .map(|file| file.path.as_str().into())
                 .collect(),
-            actions: self.clauses.into_iter().map(|(action, _)| action).collect(),
+            actions: self
+                .clauses
+                .iter()
+                .map(|(action, _)| action.clone())
+                .collect(),
             matches: self.matches,
             seen: RoaringTreemap::new(),
         };
-        let batches = target
-            .deadline
-            .stream(planner.execute(&plan).await?)
-            .into_stream();
+        let batches = target.deadline.stream(results).into_stream();
         let edits = batches.map(move |batch| converter.convert(&batch?));
-        Ok(edits
-            .map_ok(|edits| stream::iter(edits).map(Ok))
-            .try_flatten()
-            .boxed())
+        let edits = edits.map_ok(|edits| stream::iter(edits).map(Ok));
+        edits.try_flatten().boxed()
     }
 
     /// `CASE` evaluates a clause's value only for the rows of that clause, so a condition can guard it.
@@ -118,6 +120,11 @@ impl EditQuery {
     }
 }
 
+/// The id of each result row's target row; NULL for a source row without a match.
+pub(super) fn row_ids(results: &RecordBatch) -> &UInt64Array {
+    results.column(1).as_primitive()
+}
+
 struct Converter {
     target: Arc<Target>,
     files: Vec<Arc<str>>,
@@ -129,10 +136,7 @@ struct Converter {
 impl Converter {
     fn convert(&mut self, batch: &RecordBatch) -> Result<Vec<RowEdit>> {
         let mut clauses: Vec<_> = batch.column(0).as_primitive::<Int64Type>().iter().collect();
-        for (clause, id) in clauses
-            .iter_mut()
-            .zip(batch.column(1).as_primitive::<UInt64Type>())
-        {
+        for (clause, id) in clauses.iter_mut().zip(row_ids(batch)) {
             // As in Databricks Runtime 16, a match counts only if a clause applies to it.
             if clause.is_some() && id.is_some_and(|id| !self.seen.insert(id)) {
                 if self.matches == Matches::Unique {
@@ -160,10 +164,11 @@ impl Converter {
     fn edit(&self, action: &Action, batch: &RecordBatch) -> Result<RowEdit> {
         let (stored, new) = batch.columns()[2..].split_at(self.target.stored.fields().len());
         let old = || -> Result<TargetRows> {
-            let ids = batch.column(1).as_primitive::<UInt64Type>().values().iter();
+            let ids = row_ids(batch).values().iter();
             Ok(TargetRows {
                 rows: RecordBatch::try_new(Arc::clone(&self.target.stored), stored.to_vec())
                     .map_err(from_arrow)?,
+                omits_values: self.target.omits_values,
                 addresses: ids
                     .map(|id| (Arc::clone(&self.files[(id >> 32) as usize]), *id as u32))
                     .collect(),

@@ -28,6 +28,7 @@ use crate::execution::spawn;
 use crate::outcome::{Outcome, expectation_notes, rows_of};
 use crate::plan::Planner;
 use crate::script::settings::EVOLVES_SCHEMA;
+use crate::sources::Subset;
 use crate::syntax::Fragment;
 use crate::syntax::statement::{Action, Dml, DmlKind, InsertColumns};
 use crate::views::check_no_view;
@@ -276,7 +277,7 @@ async fn modify(
     action: &Action,
     filter: Option<&Fragment>,
 ) -> Result<RowEdits> {
-    let mut rows = target.rows(None)?;
+    let mut rows = target.rows(Subset::All)?;
     let schema = Arc::clone(rows.schema());
     if let Some(filter) = filter {
         rows = rows
@@ -285,12 +286,12 @@ async fn modify(
     }
     let values = target.values(planner, action, &schema, &schema).await?;
     let query = EditQuery {
-        rows,
         clause: lit(0_i64),
         clauses: vec![(action.clone(), values)],
         matches: Matches::Distinct,
     };
-    query.run(planner, target).await
+    let rows = planner.execute(&query.plan(rows, target)?).await?;
+    Ok(query.edits(rows, target))
 }
 
 async fn insert(

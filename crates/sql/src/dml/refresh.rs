@@ -52,6 +52,7 @@ impl Unmatched {
                 RowEdit::Delete(TargetRows {
                     addresses: addresses.filter(|own| *own.1).map(|own| own.0).collect(),
                     rows: select(&old.rows, is_gone.into())?,
+                    omits_values: old.omits_values,
                 })
             }
             update @ RowEdit::Update(..) => update,

@@ -7,27 +7,29 @@ use arrow::datatypes::{DataType, Field, SchemaRef};
 use datafusion::common::{Column, DFSchema, ScalarValue, TableReference};
 use datafusion::functions::core::expr_fn::{get_field, named_struct};
 use datafusion::logical_expr::{Expr, LogicalPlanBuilder, lit};
-use tidegate_apply::edit::needs_stored_values;
+use tidegate_apply::edit::{needs_stored_values, only_compares_stored_values};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableSpec, json};
 use tidegate_delta::actions::SPEC_DOMAIN;
-use tidegate_query::{Scan, ScanPlan};
+use tidegate_query::Scan;
 
 use crate::ddl::{APPEND_ONLY, find_column, is_not_null};
 use crate::error::{from_arrow, from_datafusion, invalid, unknown_column};
 use crate::execution::Deadline;
 use crate::functions::Function;
 use crate::plan::Planner;
-use crate::sources::{TableRows, scan_of};
+use crate::sources::{Subset, TableRows, scan_of};
 use crate::syntax::statement::{Action, Dml, DmlKind, Values};
 use crate::views::DEFINITION;
 
 pub(super) struct Target {
     name: String,
-    qualifier: TableReference,
+    pub(super) qualifier: TableReference,
     spec: TableSpec,
     /// Whether `*` skips the columns that the source lacks.
     evolves_schema: bool,
+    /// Whether edits get only the hidden columns of stored rows. A `MERGE` often needs few of the others.
+    pub(super) omits_values: bool,
     pub(super) scan: Scan,
     pub(super) visible: SchemaRef,
     /// The visible columns, then the hidden ones.
@@ -49,6 +51,8 @@ impl Target {
         Ok(Self {
             name: name.to_owned(),
             qualifier,
+            omits_values: matches!(statement.kind, DmlKind::Merge(_))
+                && only_compares_stored_values(&resolved.spec),
             spec: resolved.spec,
             evolves_schema: matches!(&statement.kind, DmlKind::Merge(own) if own.evolves_schema),
             scan,
@@ -58,10 +62,8 @@ impl Target {
         })
     }
 
-    /// All rows, or those that the key index located.
-    pub(super) fn rows(&self, located: Option<ScanPlan>) -> Result<LogicalPlanBuilder> {
-        let mut rows = TableRows::target(self.name.clone(), self.scan.clone(), &self.stored);
-        rows.located = located;
+    pub(super) fn rows(&self, subset: Subset) -> Result<LogicalPlanBuilder> {
+        let rows = TableRows::target(self.name.clone(), self.scan.clone(), &self.stored, subset);
         scan_of(self.qualifier.clone(), Arc::new(rows))
     }
 
@@ -74,7 +76,9 @@ impl Target {
 
     /// A stored column, or NULL if the edit does not need it, so that it is not read.
     pub(super) fn old_value(&self, field: &Field) -> Expr {
-        if needs_stored_values(&self.spec) || self.spec.keys.contains(field.name()) {
+        let is_omitted = self.omits_values && self.visible.index_of(field.name()).is_ok();
+        if (needs_stored_values(&self.spec) && !is_omitted) || self.spec.keys.contains(field.name())
+        {
             return self.column(field.name());
         }
         Function::Cast(field.data_type().clone()).call(vec![lit(ScalarValue::Null)])

@@ -23,6 +23,8 @@ mod table_functions;
 mod variables;
 mod views;
 
+pub(crate) use results::Executor;
+
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;

@@ -24,27 +24,49 @@ use crate::functions::{convert, hide_padded_constants, table_type};
 use crate::outcome::rows_of;
 use crate::repetition;
 
-impl Planner<'_> {
-    /// The rows of a plan, with DataFusion's names and types.
-    pub(crate) async fn execute(&self, plan: &LogicalPlan) -> Result<Rows> {
-        if self.streams.source.is_some() && self.streams.input.is_none() {
-            return Err(outside_of_flow());
-        }
-        self.rows(plan).await
-    }
+/// What running the plans of one statement needs.
+#[derive(Clone)]
+pub(crate) struct Executor {
+    pub(crate) state: Box<SessionState>,
+    is_restartable: bool,
+}
 
-    async fn rows(&self, plan: &LogicalPlan) -> Result<Rows> {
-        // A stream can be read only once, and a view with expectations counts every row that is read.
-        let streams = &self.streams;
-        let is_restartable =
-            streams.source.is_none() && streams.input.is_none() && streams.tested.is_empty();
+impl Executor {
+    /// As [`Planner::execute`].
+    pub(crate) async fn execute(&self, plan: &LogicalPlan) -> Result<Rows> {
         let plan = optimized(&self.state, plan)?;
         Box::pin(repetition::execute(
             self.state.clone(),
             plan,
-            is_restartable,
+            self.is_restartable,
         ))
         .await
+    }
+}
+
+impl Planner<'_> {
+    /// The rows of a plan, with DataFusion's names and types.
+    pub(crate) async fn execute(&self, plan: &LogicalPlan) -> Result<Rows> {
+        self.executor()?.execute(plan).await
+    }
+
+    /// Runs plans of this statement, also after the planner is dropped.
+    pub(crate) fn executor(&self) -> Result<Executor> {
+        if self.streams.source.is_some() && self.streams.input.is_none() {
+            return Err(outside_of_flow());
+        }
+        Ok(self.unchecked_executor())
+    }
+
+    fn unchecked_executor(&self) -> Executor {
+        // A stream can be read only once, and a view with expectations counts every row that is read.
+        let streams = &self.streams;
+        Executor {
+            state: self.state.clone(),
+            is_restartable: streams.source.is_none()
+                && streams.input.is_none()
+                && streams.tested.is_empty(),
+        }
     }
 
     /// The plan with its final types: those of `UNION` and `CASE` are only known after type coercion.
@@ -115,7 +137,8 @@ impl Planner<'_> {
             .project([value])
             .and_then(LogicalPlanBuilder::build);
         let row = self
-            .rows(&plan.map_err(from_datafusion)?)
+            .unchecked_executor()
+            .execute(&plan.map_err(from_datafusion)?)
             .await?
             .next_batch()
             .await?;

@@ -3,8 +3,10 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use arrow::array::{RecordBatch, UInt64Array};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, UInt64Array};
+use arrow::compute::{filter_record_batch, take};
+use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use arrow::error::ArrowError;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result as PlanResult};
@@ -14,7 +16,9 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::ExecutionPlan;
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use tidegate_query::{Scan, ScanPlan, ScanUnit};
+use roaring::RoaringTreemap;
+use tidegate_delta::data::FileBatch;
+use tidegate_query::{Scan, ScanUnit};
 
 use super::lowercase;
 use super::partitions::{Part, Partitions};
@@ -27,14 +31,109 @@ pub(crate) const ROW_ID: &str = "__tidegate_row_id";
 const PARTITION_ROWS: usize = 16 << 10;
 /// The same for a lookup, in which each key costs a page.
 const PARTITION_KEYS: usize = 64;
+/// Most positions of one part of [`Subset::Only`].
+const PART_POSITIONS: usize = 256 << 10;
+
+pub(crate) fn row_id(file: u64, position: u32) -> u64 {
+    (file << 32) | u64::from(position)
+}
+
+/// The number that each file has in a [`ROW_ID`], by path.
+pub(crate) fn file_numbers(scan: &Scan) -> HashMap<&str, u64> {
+    let paths = scan.snapshot.files.iter().map(|file| file.path.as_str());
+    paths.zip(0..).collect()
+}
+
+/// Which rows of a DML target are read.
+#[derive(Clone, Debug)]
+pub(crate) enum Subset {
+    All,
+    /// At least those that satisfy these conditions, which only skip files.
+    Within(Vec<Expr>),
+    /// Those with these ids.
+    Only(Arc<Located>),
+    /// Those without these ids.
+    Except(Arc<RoaringTreemap>),
+}
+
+/// Rows that a statement has located.
+#[derive(Debug, Default)]
+pub(crate) struct Located {
+    pub(crate) ids: RoaringTreemap,
+    /// Columns that it has read already, with the ascending ids of their rows.
+    pub(crate) known: Option<(UInt64Array, RecordBatch)>,
+}
+
+impl Subset {
+    fn known(&self, name: &str) -> Option<(&UInt64Array, &ArrayRef)> {
+        let Self::Only(located) = self else {
+            return None;
+        };
+        let (ids, columns) = located.known.as_ref()?;
+        Some((ids, columns.column_by_name(name)?))
+    }
+
+    /// Adds ids and known columns to the rows of a file, and removes the excluded rows.
+    fn complete(
+        &self,
+        wanted: &SchemaRef,
+        file: u64,
+        read: &FileBatch,
+    ) -> Result<RecordBatch, ArrowError> {
+        let ids = || {
+            read.positions
+                .iter()
+                .map(|position| row_id(file, *position))
+        };
+        let column = |field: &FieldRef| match self.known(field.name()) {
+            Some((all, values)) => {
+                let rank = |id| all.values().partition_point(|other| *other < id) as u64;
+                take(
+                    values,
+                    &UInt64Array::from_iter_values(ids().map(rank)),
+                    None,
+                )
+            }
+            None if field.name() == ROW_ID => {
+                Ok(Arc::new(UInt64Array::from_iter_values(ids())) as ArrayRef)
+            }
+            None => Ok(Arc::clone(
+                read.rows
+                    .column(read.rows.schema_ref().index_of(field.name())?),
+            )),
+        };
+        let columns = wanted
+            .fields()
+            .iter()
+            .map(column)
+            .collect::<Result<_, _>>()?;
+        let options = RecordBatchOptions::new().with_row_count(Some(read.positions.len()));
+        let rows = RecordBatch::try_new_with_options(Arc::clone(wanted), columns, &options)?;
+        match self {
+            Self::Except(excluded) => {
+                let kept: BooleanArray = ids().map(|id| Some(!excluded.contains(id))).collect();
+                filter_record_batch(&rows, &kept)
+            }
+            _ => Ok(rows),
+        }
+    }
+}
+
+/// The parts of a scan, and what describes them.
+struct Selected {
+    parts: Vec<Part>,
+    method: &'static str,
+    files: usize,
+    rows: u64,
+    partition_rows: usize,
+}
 
 #[derive(Clone, Debug)]
 pub(crate) struct TableRows {
     name: String,
     scan: Scan,
     columns: SchemaRef,
-    /// The rows to read, if the statement has located them by key.
-    pub(crate) located: Option<ScanPlan>,
+    subset: Subset,
 }
 
 impl TableRows {
@@ -43,19 +142,19 @@ impl TableRows {
             name,
             columns: Arc::clone(scan.snapshot.schema().arrow()),
             scan,
-            located: None,
+            subset: Subset::All,
         }
     }
 
     /// The stored columns, hidden ones included, and then [`ROW_ID`].
-    pub(crate) fn target(name: String, scan: Scan, stored: &Schema) -> Self {
+    pub(crate) fn target(name: String, scan: Scan, stored: &Schema, subset: Subset) -> Self {
         let mut fields = stored.fields().to_vec();
         fields.push(Arc::new(Field::new(ROW_ID, DataType::UInt64, true)));
         Self {
             name,
             scan,
             columns: Arc::new(Schema::new(fields)),
-            located: None,
+            subset,
         }
     }
 
@@ -65,7 +164,11 @@ impl TableRows {
         state: &dyn Session,
         filters: &[Expr],
     ) -> PlanResult<Option<Arc<dyn PhysicalExpr>>> {
-        let Some(filter) = conjunction(filters.iter().cloned()) else {
+        let bounds = match &self.subset {
+            Subset::Within(bounds) => bounds.as_slice(),
+            _ => &[],
+        };
+        let Some(filter) = conjunction(filters.iter().chain(bounds).cloned()) else {
             return Ok(None);
         };
         let schema = self.schema();
@@ -83,32 +186,79 @@ impl TableRows {
             .map(Some)
     }
 
-    fn part(&self, unit: ScanUnit, file: u64, wanted: &SchemaRef) -> Part {
-        let id_column = wanted
-            .fields()
-            .iter()
-            .position(|field| field.name() == ROW_ID);
-        let stored = wanted
-            .fields()
-            .iter()
-            .filter(|field| field.name() != ROW_ID);
+    async fn scanned(
+        &self,
+        predicate: Option<Arc<dyn PhysicalExpr>>,
+        wanted: &SchemaRef,
+    ) -> PlanResult<Selected> {
+        let plan = self.scan.plan(predicate.as_ref().zip(Some(&self.columns)));
+        let plan = plan.await.map_err(to_datafusion)?;
+        let numbers = file_numbers(&self.scan);
+        let paths: HashSet<_> = plan.units.iter().map(|unit| &unit.file.path).collect();
+        let part = |unit: &ScanUnit| {
+            let (file, unit) = (numbers[unit.file.path.as_str()], unit.clone());
+            self.part(move || unit.clone(), file, wanted)
+        };
+        let (method, partition_rows) = match plan.uses_index {
+            true => ("key index", PARTITION_KEYS),
+            false => ("scan", PARTITION_ROWS),
+        };
+        Ok(Selected {
+            parts: plan.units.iter().map(part).collect(),
+            method,
+            files: paths.len(),
+            rows: plan.units.iter().map(|unit| unit.rows).sum(),
+            partition_rows,
+        })
+    }
+
+    /// A part lists its positions when it is opened, since a bitmap holds many of them in far less memory.
+    fn by_id(&self, ids: &RoaringTreemap, wanted: &SchemaRef, partitions: usize) -> Selected {
+        let files: Vec<_> = self.scan.snapshot.files.iter().collect();
+        let step = (ids.len() as usize).div_ceil(partitions.max(1));
+        let step = step.clamp(PARTITION_KEYS, PART_POSITIONS);
+        let mut parts = Vec::new();
+        for (number, positions) in ids.bitmaps() {
+            let positions = Arc::new(positions.clone());
+            for first in positions.iter().step_by(step) {
+                let (file, positions) =
+                    (Arc::clone(files[number as usize]), Arc::clone(&positions));
+                let unit = move || {
+                    ScanUnit::at(
+                        Arc::clone(&file),
+                        positions.range(first..).take(step).collect(),
+                    )
+                };
+                parts.push(self.part(unit, number.into(), wanted));
+            }
+        }
+        Selected {
+            parts,
+            method: "located rows",
+            files: ids.bitmaps().count(),
+            rows: ids.len(),
+            partition_rows: PARTITION_KEYS,
+        }
+    }
+
+    fn part(
+        &self,
+        unit: impl Fn() -> ScanUnit + Send + Sync + 'static,
+        file: u64,
+        wanted: &SchemaRef,
+    ) -> Part {
+        let is_stored =
+            |field: &&FieldRef| field.name() != ROW_ID && self.subset.known(field.name()).is_none();
+        let stored = wanted.fields().iter().filter(is_stored);
         let stored = Arc::new(Schema::new(stored.cloned().collect::<Vec<_>>()));
         let (scan, wanted) = (self.scan.clone(), Arc::clone(wanted));
+        let subset = self.subset.clone();
         Arc::new(move || {
-            let wanted = Arc::clone(&wanted);
-            let batches = scan.read(&unit, &stored).map(move |batch| {
-                let batch = batch?;
-                let Some(id_column) = id_column else {
-                    return Ok(batch.rows);
-                };
-                let ids = batch
-                    .positions
-                    .iter()
-                    .map(|position| (file << 32) | u64::from(*position));
-                let mut columns = batch.rows.columns().to_vec();
-                columns.insert(id_column, Arc::new(UInt64Array::from_iter_values(ids)));
-                RecordBatch::try_new(Arc::clone(&wanted), columns).map_err(from_arrow)
-            });
+            let (wanted, subset) = (Arc::clone(&wanted), subset.clone());
+            let complete = move |batch: Result<FileBatch, _>| {
+                subset.complete(&wanted, file, &batch?).map_err(from_arrow)
+            };
+            let batches = scan.read(&unit(), &stored).map(complete);
             batches.boxed()
         })
     }
@@ -162,52 +312,28 @@ impl TableRows {
         filters: &'a [Expr],
     ) -> BoxFuture<'a, PlanResult<Arc<dyn ExecutionPlan>>> {
         Box::pin(async move {
-            let predicate = self.predicate(state, filters)?;
-            let plan = match &self.located {
-                Some(plan) => plan.clone(),
-                None => self
-                    .scan
-                    .plan(predicate.as_ref().zip(Some(&self.columns)))
-                    .await
-                    .map_err(to_datafusion)?,
-            };
             let wanted = datafusion::common::project_schema(&self.columns, projection)?;
-            let files: HashMap<&str, u64> = self
-                .scan
-                .snapshot
-                .files
-                .iter()
-                .map(|file| file.path.as_str())
-                .zip(0..)
-                .collect();
-            let read = plan
-                .units
-                .iter()
-                .map(|unit| &unit.file.path)
-                .collect::<HashSet<_>>()
-                .len();
-            let rows = usize::try_from(plan.units.iter().map(|unit| unit.rows).sum::<u64>())
-                .unwrap_or(usize::MAX);
-            let (version, method) = (
-                self.scan.snapshot.version,
-                if plan.uses_index { "key index" } else { "scan" },
-            );
-            let part =
-                |unit: &ScanUnit| self.part(unit.clone(), files[unit.file.path.as_str()], &wanted);
-            let useful = if plan.uses_index {
-                rows.div_ceil(PARTITION_KEYS)
-            } else {
-                rows.div_ceil(PARTITION_ROWS)
+            let count = state.config().target_partitions();
+            let selected = match &self.subset {
+                Subset::Only(located) => self.by_id(&located.ids, &wanted, count),
+                _ => {
+                    self.scanned(self.predicate(state, filters)?, &wanted)
+                        .await?
+                }
             };
+            let rows = usize::try_from(selected.rows).unwrap_or(usize::MAX);
             let partitions = Partitions {
                 description: format!(
-                    "{} version {version}, {method}, {read} of {} files",
+                    "{} version {}, {}, {} of {} files",
                     self.name,
-                    files.len()
+                    self.scan.snapshot.version,
+                    selected.method,
+                    selected.files,
+                    self.scan.snapshot.files.len()
                 ),
                 schema: lowercase(&wanted),
-                parts: plan.units.iter().map(part).collect(),
-                count: state.config().target_partitions().min(useful),
+                parts: selected.parts,
+                count: count.min(rows.div_ceil(selected.partition_rows)),
                 rows: Some(rows),
             };
             Ok(partitions.into_plan())
