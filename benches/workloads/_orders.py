@@ -68,6 +68,9 @@ class Tidegate:
     binary: Path
     directory: Path
 
+    def __post_init__(self) -> None:
+        self.binary = self.binary.absolute()
+
     def command(self, *words: object) -> list[str]:
         return [str(word) for word in (self.binary, "--local", self.directory / "data", "--quiet", *words)]
 

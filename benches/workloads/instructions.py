@@ -25,7 +25,8 @@ TOLERANCE = 0.05
 class CountedCommand(TidegateCommand):
     def count(self, source: Path) -> int:
         output = self.directory / "counts"
-        valgrind = ["valgrind", "--quiet", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={output}"]
+        valgrind = ["valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={output}"]
+        valgrind.append(f"--log-file={self.directory / 'valgrind.log'}")
         command = self.tidegate.command("apply", "payments", source)
         subprocess.run([*valgrind, *command], check=True, stdout=subprocess.DEVNULL)
         return int(re.findall(r"^summary: (\d+)", output.read_text(), re.MULTILINE)[0])
@@ -53,7 +54,10 @@ def main() -> None:
         found = {key: count(options.bin, key, base) for key in COUNTED}
     if options.record:
         BASELINE.write_text(json.dumps(found, indent=2) + "\n")
-    changes = {key: found[key] / before - 1 for key, before in json.loads(BASELINE.read_text()).items()}
+    baseline = json.loads(BASELINE.read_text())
+    if missing := sorted(found.keys() - baseline.keys()):
+        sys.exit(f"the baseline has no count for {', '.join(missing)}; run again with --record")
+    changes = {key: found[key] / baseline[key] - 1 for key in found}
     print(table(["Workload", "Instructions", "Change"], ([key, found[key], f"{changes[key]:+.1%}"] for key in found)))
     if max(changes.values()) > TOLERANCE:
         sys.exit(f"a count rose by more than {TOLERANCE:.0%}; if that is intended, run again with --record")
