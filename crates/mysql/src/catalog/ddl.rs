@@ -203,8 +203,9 @@ fn fill(column: &Column, table: &Table) -> Option<Option<String>> {
         Some(constant) => Some(constant.as_deref()?),
     };
     let text = match (column.kind(), default) {
-        (Kind::Integer { .. }, None) | (Kind::Boolean, None | Some("b'0'")) => "0",
-        (Kind::Boolean, Some("b'1'")) => "1",
+        (Kind::Integer { .. }, None) => "0",
+        (Kind::Boolean, None | Some("b'0'")) => "false",
+        (Kind::Boolean, Some("b'1'")) => "true",
         (Kind::Text, None) => "",
         // The catalog prints characters beyond its own character set as `?`, or the whole default in hex.
         (Kind::Text | Kind::Labels, Some(text))
