@@ -24,3 +24,17 @@ def test_the_guide_works_as_written(repo, tmp_path, binary, monkeypatch):
         assert server.sql("TABLE pg_replication_slots") == ""
     finally:
         server.close()
+
+
+def test_the_polling_page_works_as_written(repo, tmp_path, binary, monkeypatch):
+    monkeypatch.syspath_prepend(repo / "tests/e2e/docs")
+    from transcript import follow
+
+    server = Server(tmp_path, wal_level="replica")
+    try:
+        monkeypatch.setenv("PATH", f"{server.bin}{os.pathsep}{os.environ['PATH']}")
+        text = (repo / "docs/polling.md").read_text()
+        text = text.replace("5432", str(server.port)).replace("localhost", "127.0.0.1")
+        assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0
+    finally:
+        server.close()

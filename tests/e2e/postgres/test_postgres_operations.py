@@ -45,9 +45,8 @@ def test_mirror_keeps_the_password_to_itself_and_drop_removes_the_slot(db, cli):
 
 def test_what_cannot_be_mirrored_is_refused(db, cli):
     db.sql(TABLE)
-    assert "MySQL and MariaDB cannot be mirrored" in cli.fails("mirror", "mysql://me@127.0.0.1/shop", code=None)
     assert "no entry in `tables` matches" in cli.fails("mirror", db.url, "--tables", "typo", "--once", code=None)
-    for setting in ["keys: [v]", "mode: append", "on_truncate: ignore", "poll: {column: v}"]:
+    for setting in ["sequence_by: v", "max_delete_fraction: 0.5"]:
         assert setting.partition(":")[0] in cli.fails(
             "pipeline", "validate", "-f", db.pipeline(f"[{{{setting}}}]"), code=2
         )

@@ -22,7 +22,9 @@ def test_the_dashboard_has_data_and_quorum_loss_fires_an_alert(request, repo, cl
         panels = json.loads((templates / "dashboard.json").read_text())["panels"]
         expressions = [target["expr"] for panel in panels for target in panel["targets"]]
         rules = [rule["query"] for group in server.get("rules")["groups"] for rule in group["rules"]]
-        expressions += sorted(set(re.findall(r"\btidegate_\w+", " ".join(rules))) - {"tidegate_pipeline_warnings"})
+        # The tests of mirrors check the metrics that only a source database has.
+        absent = re.compile(r"tidegate_pipeline_(warnings|\w+_wal_bytes|verify_\w+)")
+        expressions += sorted(set(re.findall(r"\btidegate_\w+", absent.sub("", " ".join(rules)))))
         for template in expressions:
             print(template)
             expression = template.replace("$job", "tidegate").replace("$table", ".*").replace("$__rate_interval", "5m")
