@@ -49,6 +49,7 @@ TYPES = {
     "varchar(10)": ["'trailing '", "'a\\0\\n\\t\\\\'"],
     "varchar(300)": ["repeat('😀', 300)"],
     "varchar(9) CHARSET latin1": ["'é€ÿ'", "x'81'"],
+    "varchar(9) CHARSET ascii": ["'plain'"],
     "varchar(9) CHARSET cp1251": ["'привет'"],
     "varchar(9) CHARSET sjis": ["'表ｱa'"],
     "varchar(9) CHARSET ujis": ["'日ｱ丂'"],

@@ -66,6 +66,15 @@ def test_doubles_in_json_print_as_on_the_server(db):
     mirrored(db, "CREATE TABLE t (id int PRIMARY KEY, j json)", f"INSERT INTO t VALUES {rows}")
 
 
+def test_text_is_converted_from_every_character_set(db):
+    names = [line.split()[0] for line in db.sql("SHOW CHARSET WHERE charset <> 'gb18030'").splitlines()]
+    columns = ", ".join(f"in_{name} text CHARSET {name}" for name in names)
+    values = ", ".join(f"CONVERT('a{{~éßłжλשب€ก日本語한😀' USING {name})" for name in names)
+    insert = f"SET sql_mode = ''; INSERT INTO t SELECT count(*), {values} FROM t"
+    mirrored(db, f"CREATE TABLE t (id int PRIMARY KEY, {columns}); {insert}", insert)
+    assert db.recopies() == {}
+
+
 def test_a_row_may_span_several_packets(db):
     insert = "INSERT INTO t VALUES ({}, repeat('ab', 9000000))"
     db.sql(f"CREATE TABLE t (id int PRIMARY KEY, body longblob); {insert.format(1)}")
@@ -140,3 +149,11 @@ def test_an_unrepresentable_key_fails_only_its_table(db):
     query = db.sync(code=1).partition("to find the row, run: ")[2].partition(";")[0]
     assert db.sql(query) == "0000-00-00"
     db.assert_mirrored("t")
+
+
+def test_a_chunk_may_have_several_key_ranges(db):
+    doublings = "".join(f"INSERT INTO t SELECT id + {2**power}, v FROM t;" for power in range(1, 16))
+    db.sql(f"{TABLE}; {doublings}")
+    db.pipeline(trigger="{max_events: 50000}")
+    assert "copied 50000 " in db.sync()
+    assert db.cli.json("sql", "SELECT count(*) AS n, max(id) AS last FROM shop.t") == [{"n": 65536, "last": 65536}]

@@ -218,10 +218,8 @@ fn fill(column: &Column, table: &Table) -> Option<Option<String>> {
         {
             text
         }
-        (
-            Kind::Year | Kind::Date | Kind::Datetime | Kind::Timestamp | Kind::Time { .. },
-            Some(text),
-        ) => text,
+        // Not `timestamp`, whose default the catalog prints in the time zone of the session that set it.
+        (Kind::Year | Kind::Date | Kind::Datetime | Kind::Time { .. }, Some(text)) => text,
         _ => return None,
     };
     Some(Some(text.to_owned()))

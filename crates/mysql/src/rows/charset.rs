@@ -63,7 +63,7 @@ async fn read(connection: &mut Connection, name: &str) -> Result<Charset> {
          codes(n, size) AS (SELECT n, 1 FROM bytes UNION ALL SELECT n, 2 FROM pairs \
             UNION ALL SELECT 9371648 + n, 3 FROM pairs WHERE n >= 41377 AND n % 256 > 160), \
          texts(n, size, own) AS (SELECT n, size, CONVERT(CHAR(n) USING {charset}) FROM codes) \
-         SELECT n, {text} FROM texts WHERE length(own) = size AND char_length(own) = 1"
+         SELECT n, {text} FROM texts WHERE length(own) = size AND char_length(own) = 1 AND char_length({text}) = 1"
     );
     let rows = connection.query(&sql).await?;
     let characters = rows.iter().map(|row| Ok((cell(row, 0)?, cell(row, 1)?)));
