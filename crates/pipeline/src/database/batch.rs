@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use arrow::array::AsArray;
 use tidegate_apply::SourceInput;
 use tidegate_capture::{Changes, Chunk, Layout, Lsn, Staged};
-use tidegate_change::spec::{OnInvalid, OnTruncate, OnUnrepresentable, TableMode};
+use tidegate_change::spec::{OnInvalid, OnTruncate, OnUnrepresentable};
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::FileFormat;
 use tidegate_query::ReadOptions;
@@ -32,7 +32,12 @@ impl Share {
     /// None if it has no events.
     fn delivery(&self, mirror: &Mirror<impl Tracking>) -> Option<Delivery> {
         let chunk = self.chunk.as_ref().and_then(|chunk| chunk.file.as_ref());
-        let files = [(self.changes.as_ref(), "changes"), (chunk, "copy")];
+        // An append table identifies copied rows by their file, so each chunk needs its own name.
+        let name = match mirror.copy.as_ref().map_or(0, |copy| copy.rows) {
+            0 => "copy".to_owned(),
+            rows => format!("copy after row {rows}"),
+        };
+        let files = [(self.changes.as_ref(), "changes"), (chunk, name.as_str())];
         let staged = files.iter().filter_map(|(file, _)| *file);
         let unrepresentable = staged.flat_map(|file| file.unrepresentable.iter().copied());
         let invalid_rows = mirror
@@ -130,7 +135,7 @@ impl<D: Database> Driver<'_, D> {
         }
     }
 
-    /// Applies the settings that the table itself cannot: `on_truncate: fail` and `transform`.
+    /// Applies the settings that the table itself cannot: `on_truncate: fail`, `transform` and `mode: append`.
     async fn convert(&self, table: &str, share: &mut Share) -> Result<()> {
         let Some((target, mirror)) = self.session.target(table).zip(self.mirrors().get(table))
         else {
@@ -147,19 +152,18 @@ impl<D: Database> Driver<'_, D> {
                 "to accept that, run `tidegate pipeline recopy {name} --table {table}`; to keep the rows, set on_truncate: ignore"
             )));
         }
-        if target.transform.is_none() || (share.changes.is_none() && share.chunk.is_none()) {
+        if share.changes.is_none() && share.chunk.is_none() {
             return Ok(());
         }
-        let Some(transform) = self.transform(table, &mirror.source.layout()).await? else {
-            return Ok(());
-        };
-        let appends = self.session.host.sink.latest(table).await?.1.mode == TableMode::Append;
+        let (layout, directory) = (mirror.source.layout(), self.scratch.path());
+        let (transform, appends) = (self.transform(table, &layout).await?, target.appends());
         let chunk = share.chunk.as_mut().map(|chunk| (&mut chunk.file, false));
         for (slot, deletes_filtered) in chunk.into_iter().chain([(&mut share.changes, !appends)]) {
-            if let Some(file) = slot.take() {
-                *slot = transform
-                    .apply(&file, deletes_filtered, self.scratch.path())
-                    .await?;
+            if let Some((transform, file)) = transform.as_ref().zip(slot.as_ref()) {
+                *slot = transform.apply(file, deletes_filtered, directory).await?;
+            }
+            if let Some(file) = slot.as_ref().filter(|_| appends) {
+                *slot = events::without_old_keys(file, &layout, directory).await?;
             }
         }
         Ok(())

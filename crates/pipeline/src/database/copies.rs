@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tidegate_capture::{Chunk, CopyPlan, Lsn, Problem};
 use tidegate_change::spec::{ScdType, TableMode};
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, Warning};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
@@ -19,6 +19,7 @@ use super::source::{Database, SourceTable, TableCopy};
 use super::state::{CopyProgress, Mirror};
 use super::target;
 use crate::run::Event;
+use crate::spec::Target;
 
 /// Each copy uses one connection.
 const RUNNING_MAX: usize = 4;
@@ -312,6 +313,14 @@ impl<D: Database> Driver<'_, D> {
         let replaces = existed && spec.mode == TableMode::Cdc;
         for warning in source.warnings() {
             self.session.warn(Some(table), warning).await?;
+        }
+        let chosen = self.session.target(table).map(Target::source_keys);
+        if chosen.transpose()?.is_some_and(|keys| !keys.is_empty()) && !source.has_ordered_key() {
+            let message = "`keys` is not the source's primary key; unless a unique index covers it, rows that share a \
+                key overwrite each other, which `tidegate pipeline verify` reports";
+            self.session
+                .warn(Some(table), Warning::new("UNCHECKED_KEY", message))
+                .await?;
         }
         let start = self.database.position();
         Ok(Mirror {

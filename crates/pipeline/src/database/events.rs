@@ -59,6 +59,23 @@ pub(super) async fn has_truncate(file: &Staged) -> Result<bool> {
     Ok(false)
 }
 
+/// The events for a table without a key, which has no use for the previous values of the source's key.
+pub(super) async fn without_old_keys(
+    file: &Staged,
+    layout: &Layout,
+    directory: &Path,
+) -> Result<Option<Staged>> {
+    let (mut batches, mut output) = (read(file)?, Writer::new(directory));
+    while let Some(mut events) = batches.try_next().await? {
+        for position in 0..layout.key_positions.len() {
+            let index = events.schema_ref().index_of(&capture::old_key(position));
+            events.remove_column(index.map_err(failed)?);
+        }
+        output.write(&events)?;
+    }
+    output.finish()
+}
+
 /// Writes batches of one schema to a file, which it creates with the first row.
 pub(crate) struct Writer<'a> {
     directory: &'a Path,

@@ -314,6 +314,11 @@ impl Target {
                 .is_some_and(|mode| mode == "insert_only")
     }
 
+    /// Whether it has `mode: append`.
+    pub(crate) fn appends(&self) -> bool {
+        self.fields.get("mode").is_some_and(|mode| mode == "append")
+    }
+
     /// Whether it learns of deletes only by periodic comparison.
     pub(crate) fn defers_deletes(&self) -> bool {
         self.poll.as_ref().is_some_and(|poll| poll.column.is_some())
