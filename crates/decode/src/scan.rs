@@ -606,8 +606,8 @@ mod tests {
         for length in 0..20 {
             let mut text = vec![b'-'; length];
             assert_eq!(find_any(&text, *b",\n\r"), None);
-            for at in (0..length).rev() {
-                text[at] = b",\n\r"[at % 3];
+            for (at, wanted) in (0..length).rev().zip(b",\n\r".iter().cycle()) {
+                *text.get_mut(at).unwrap() = *wanted;
                 assert_eq!(find_any(&text, *b",\n\r"), Some(at));
             }
         }

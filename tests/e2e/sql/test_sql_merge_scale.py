@@ -1,5 +1,6 @@
 """MERGE with a source that exceeds memory, what it reads of its target, and CLUSTER BY."""
 
+from hashlib import md5
 from pathlib import Path
 
 import duckdb
@@ -56,7 +57,9 @@ def test_other_columns_are_read_only_for_matching_rows(cli):
     assert "CORRUPT" in cli.fails("sql", "SELECT sum(n) FROM t")
     merge = f"""MERGE INTO t USING (SELECT md5('{last}') AS k) s ON t.k = s.k
         WHEN MATCHED AND t.n = {last} THEN UPDATE SET n = 0"""
-    assert cli.json("sql", merge)[0]["num_updated_rows"] == 1
+    cli.run("sql", merge)
+    (added,) = set(path.parent.glob("*.parquet")) - {path}
+    assert pq.read_table(added, columns=["k", "n"]).to_pylist() == [{"k": md5(str(last).encode()).hexdigest(), "n": 0}]
 
 
 def test_cluster_by_orders_the_files_of_a_table_without_a_key(cli):

@@ -78,12 +78,13 @@ fn convert(plan: &DecodePlan, mut batch: SourceBatch) -> Result<SourceBatch> {
     }
 }
 
-const NOT_CAPTURED: &str = "expected a change that a pipeline captured from PostgreSQL";
+const NOT_CAPTURED: &str = "expected a change that a pipeline captured from a database";
 
 fn control<'a>(rows: &'a RecordBatch, name: &str) -> Result<&'a ArrayRef> {
     rows.column_by_name(name).ok_or_else(|| {
-        Error::new(Code::InvalidRecord, NOT_CAPTURED)
-            .with_hint("only a pipeline with `source.postgres` writes tables of this format")
+        Error::new(Code::InvalidRecord, NOT_CAPTURED).with_hint(
+            "only a pipeline with `source.postgres` or `source.mysql` writes tables of this format",
+        )
     })
 }
 

@@ -121,7 +121,7 @@ fn apply(columns: &mut Vec<Lineage<'_>>, step: usize, edits: &[Edit]) -> Result<
             Edit::Default(_) if column.known.is_some() => {}
             Edit::Rename(..) => column.name.clone_from(to),
             Edit::Define(..) if !column.is_defined => {
-                (column.name, column.is_defined) = (to.clone(), true)
+                (column.name, column.is_defined) = (to.clone(), true);
             }
             _ => return Err(format!("column {from} was changed more than once")),
         }

@@ -68,7 +68,7 @@ pub(super) fn split(sql: &str, sql_mode: u64) -> Vec<Token> {
             }
             ('`', ..) => tokens.push(Token::Quoted(quoted(&mut characters, first, false))),
             ('"', ..) if has_ansi_quotes => {
-                tokens.push(Token::Quoted(quoted(&mut characters, first, false)))
+                tokens.push(Token::Quoted(quoted(&mut characters, first, false)));
             }
             ('"' | '\'', ..) => {
                 quoted(&mut characters, first, has_escapes);

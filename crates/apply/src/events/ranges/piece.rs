@@ -16,6 +16,9 @@ use crate::spill::{SpillFile, SpilledBatch, batched};
 /// Bytes of events that are reordered together: few enough that each column stays in the CPU's cache.
 const BLOCK_BYTES: usize = 4 << 20;
 
+/// The least and the greatest key.
+type Bounds<'a> = (&'a [u8], &'a [u8]);
+
 /// Events of one key range, in order of arrival.
 #[derive(Debug)]
 pub(crate) struct Piece {
@@ -111,7 +114,7 @@ pub(super) fn cut(
     let keys = parts.iter().map(|part| key_rows(&part.keys));
     let keys: Vec<_> = keys.collect::<Result<_>>()?;
     let ranges: Vec<_> = keys.iter().map(|own| splitters.ranges_of(own)).collect();
-    let mut found: Vec<Option<(&[u8], &[u8])>> = vec![None; splitters.ranges()];
+    let mut found: Vec<Option<Bounds<'_>>> = vec![None; splitters.ranges()];
     let mut counts = vec![0; splitters.ranges()];
     for (key, range) in keys.iter().flatten().zip(ranges.iter().flatten()) {
         let key = key.data();
@@ -134,7 +137,7 @@ pub(super) fn cut(
         (true, _) => source.gather(&Picked::All)?,
         (false, _) => source.gather(&Picked::Places(by_range(&ranges, starts.clone())))?,
     });
-    let piece = |(range, bounds): (usize, Option<(&[u8], &[u8])>)| {
+    let piece = |(range, bounds): (usize, Option<Bounds<'_>>)| {
         let (first, last) = bounds?;
         let (start, rows) = (starts[range], counts[range]);
         let piece = Piece {

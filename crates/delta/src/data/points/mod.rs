@@ -124,7 +124,7 @@ impl PointReader {
                     Some(rows) => {
                         column
                             .pages
-                            .read(page, rows, &mut buffer, &mut values[request.column])?
+                            .read(page, rows, &mut buffer, &mut values[request.column])?;
                     }
                     None => {
                         column.pages.read_dictionary(page, &mut buffer)?;
