@@ -30,10 +30,9 @@ pub(crate) fn decode_lines(plan: &DecodePlan, chunk: &Chunk, bytes: &Bytes) -> R
     let source = LineRecords::of(chunk, bytes, true);
     let format = plan.change.source.format;
     // Directories supply columns only to plain rows.
-    let path: &[PathValue] = if format.has_envelope() {
-        &[]
-    } else {
-        &chunk.path
+    let path: &[PathValue] = match format.has_envelope() {
+        true => &[],
+        false => &chunk.path,
     };
     let file = StreamFile::new(&chunk.name);
     let all = bytes.strip_suffix(b"\n").unwrap_or(bytes);
