@@ -9,14 +9,16 @@ import pyarrow.parquet as pq
 import pytest
 
 EVENTS = 120_000
+# Enough for several runs in 2 MiB of memory.
+SPILLED_EVENTS = 40_000
 SPEC = {"name": "t", "keys": ["id"], "sequence_by": "seq", "apply_as_deletes": "op = 'D'", "maintenance": "manual"}
 # The key of event n.
 KEYS = {
     "random": "md5((hash(n) % 90000)::TEXT)",
     "descending": "-n // 2",
     "ascending with stragglers": "if(n % 50 = 0, hash(n) % (n + 1), n)::BIGINT",
-    "random after ascending": "if(n < 60000, n, hash(n) % 60000)::BIGINT",
-    "nested ranges": "if(n % 2 = 0, n, 240000 - n)",
+    "random after ascending": "if(n < 20000, n, hash(n) % 20000)::BIGINT",
+    "nested ranges": "if(n % 2 = 0, n, 80000 - n)",
     "hot keys": "if(n % 4 = 0, hash(n) % 50000, 25000 + n % 2)::BIGINT",
 }
 
@@ -27,10 +29,10 @@ def export(cli, name, query):
     return table
 
 
-def events(key, start=0):
+def events(key, start=0, count=EVENTS):
     return f"""SELECT {key} AS id, {start} + n AS seq, if(hash(n, {start}) % 9 = 0, 'D', 'U') AS op,
         'value ' || n AS value
-               FROM range({EVENTS}) t(n)"""
+               FROM range({count}) t(n)"""
 
 
 def latest(*batches):
@@ -59,14 +61,14 @@ def assert_files_sorted_and_disjoint(cli):
 @pytest.mark.parametrize("shape", KEYS)
 def test_a_spilled_load_is_clustered_and_a_spilled_update_has_the_right_feed(cli, shape):
     cli.create(SPEC | {"change_data_feed": True})
-    first = export(cli, "first.parquet", events(KEYS[shape]))
-    cli.apply("t", "first.parquet", "--memory", "4MiB")
+    first = export(cli, "first.parquet", events(KEYS[shape], 0, SPILLED_EVENTS))
+    cli.apply("t", "first.parquet", "--memory", "2MiB")
     before = latest(first)
     assert stored(cli) == before
     assert_files_sorted_and_disjoint(cli)
 
-    second = export(cli, "second.parquet", events(KEYS[shape], EVENTS))
-    version = cli.apply("t", "second.parquet", "--memory", "4MiB")["version"]
+    second = export(cli, "second.parquet", events(KEYS[shape], SPILLED_EVENTS, SPILLED_EVENTS))
+    version = cli.apply("t", "second.parquet", "--memory", "2MiB")["version"]
     after = latest(first, second)
     assert stored(cli) == after
     cli.run("verify", "t", "--index")
