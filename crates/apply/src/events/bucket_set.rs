@@ -7,8 +7,9 @@ use arrow::buffer::BooleanBuffer;
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::UInt64Type;
 use tidegate_change::{Error, KeyHash, Result};
+use tidegate_merge::key_rows;
 
-use crate::events::ranges::splitters::{Splitters, key_rows};
+use crate::events::ranges::splitters::Splitters;
 
 /// Some buckets of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]

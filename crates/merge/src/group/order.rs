@@ -54,7 +54,10 @@ pub(super) fn order(events: &Events, pool: &Pool) -> Result<Order> {
 }
 
 /// Key columns as comparable rows.
-pub(crate) fn key_rows(keys: &[ArrayRef]) -> Result<Rows> {
+///
+/// # Errors
+/// `INTERNAL` for keys without an order.
+pub fn key_rows(keys: &[ArrayRef]) -> Result<Rows> {
     let failed = |e| Error::internal("key columns of a type without order").with_source(e);
     let fields = keys
         .iter()

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use rayon::iter::{IntoParallelIterator, ParallelIterator};
 use tidegate_change::Result;
 use tidegate_change::spec::TableLayout;
+use tidegate_merge::key_rows;
 
-use super::splitters::{Key, Splitters, key_rows};
+use super::splitters::{Key, Splitters};
 use crate::events::backlog::EventReader;
 use crate::events::event_part::EventPart;
 use crate::events::partition::{Picked, Regrouped};

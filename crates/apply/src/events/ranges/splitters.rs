@@ -2,9 +2,10 @@
 
 use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::take_arrays;
-use arrow::row::{RowConverter, Rows, SortField};
+use arrow::row::Rows;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Error, Result};
+use tidegate_merge::key_rows;
 
 /// A key in Arrow's row format, so that keys compare as bytes.
 pub(crate) type Key = Box<[u8]>;
@@ -19,17 +20,6 @@ const BOUNDS_MAX: usize = 1024;
 const OWNER_RANGES: usize = 256;
 /// Keys that travel between nodes are truncated. A truncated key is still a valid bound.
 const SENT_KEY_BYTES_MAX: usize = 256;
-
-/// Encodes key columns.
-///
-/// # Errors
-/// `INTERNAL` for keys without an order.
-pub(crate) fn key_rows(keys: &[ArrayRef]) -> Result<Rows> {
-    let fields = keys.iter().map(|key| key.data_type().clone());
-    RowConverter::new(fields.map(SortField::new).collect())
-        .and_then(|converter| converter.convert_columns(keys))
-        .map_err(|e| Error::internal("failed to encode keys").with_source(e))
-}
 
 /// Takes keys at a fixed interval, across parts.
 #[derive(Debug)]
