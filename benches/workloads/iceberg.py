@@ -23,13 +23,15 @@ def changes(rows: int, batch: int) -> str:
     return f"SELECT *, {batch} AS seq FROM ({orders(rows, str(batch)).replace(f'range({rows})', keys)})"
 
 
+def latest_summary(location: Path) -> dict[str, str]:
+    number = (location / "metadata/version-hint.text").read_text()
+    snapshots = json.loads((location / f"metadata/v{number}.metadata.json").read_text())["snapshots"]
+    return dict(snapshots[-1]["summary"])
+
+
 def await_publication(location: Path) -> None:
     version = max(int(path.stem) for path in (location / "_delta_log").glob("*.json"))
-    while True:
-        number = (location / "metadata/version-hint.text").read_text()
-        snapshots = json.loads((location / f"metadata/v{number}.metadata.json").read_text())["snapshots"]
-        if int(snapshots[-1]["summary"]["tidegate.delta-version"]) >= version:
-            return
+    while int(latest_summary(location)["tidegate.delta-version"]) < version:
         time.sleep(0.005)
 
 
@@ -58,6 +60,17 @@ def scan(relation: str) -> tuple[float, object]:
     return statistics.median(times), results[-1]
 
 
+def scans(tidegate: Tidegate) -> tuple[str, float, float]:
+    """A title, and the CPU time of DuckDB's Delta and Iceberg scans."""
+    location = tidegate.directory / "data/lake/orders"
+    (delta, expected), (iceberg, found) = scan(f"delta_scan('{location}')"), scan(f"iceberg_scan('{location}')")
+    if found != expected:
+        sys.exit("results differ")
+    summary = latest_summary(location)
+    deleted = int(summary["total-position-deletes"]) / int(summary["total-records"])
+    return f"DuckDB scan, {deleted:.0%} of the stored rows deleted", delta, iceberg
+
+
 def main() -> None:
     parser = argument_parser(__doc__)
     parser.add_argument("--batches", type=int, default=500, help=f"batches in all, a multiple of {PERIODS}")
@@ -66,13 +79,14 @@ def main() -> None:
     length = options.batches // PERIODS
     with tempfile.TemporaryDirectory() as scratch:
         plain = batch_seconds(Tidegate(options.bin, Path(scratch, "plain")), options.rows, length, False)
-        published = batch_seconds(Tidegate(options.bin, Path(scratch, "iceberg")), options.rows, length, True)
-        location = f"{scratch}/iceberg/data/lake/orders"
-        (delta, expected), (iceberg, found) = scan(f"delta_scan('{location}')"), scan(f"iceberg_scan('{location}')")
-    if found != expected:
-        sys.exit("results differ")
-    names = [f"Mean of batches {period * length + 1} to {(period + 1) * length}" for period in range(PERIODS)]
-    figures = zip([*names, "DuckDB scan"], [*plain, delta], [*published, iceberg], strict=True)
+        tidegate = Tidegate(options.bin, Path(scratch, "iceberg"))
+        published = batch_seconds(tidegate, options.rows, length, True)
+        names = [f"Mean of batches {period * length + 1} to {(period + 1) * length}" for period in range(PERIODS)]
+        figures = list(zip(names, plain, published, strict=True))
+        figures.append(("Mean of all batches", statistics.mean(plain), statistics.mean(published)))
+        figures.append(scans(tidegate))
+        tidegate.measure("optimize", "orders", "--full")
+        figures.append(scans(tidegate))
     lines = ([name, without, own, own / without] for name, without, own in figures)
     header = [f"CPU seconds on {options.rows:,} rows", "Delta", "Iceberg", "Ratio"]
     publish("iceberg", table(header, lines), options.record)

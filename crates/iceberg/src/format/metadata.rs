@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tidegate_change::{Error, Result, TableVersion};
 use tidegate_delta::schema::FIELD_ID_MAX;
@@ -21,7 +22,7 @@ pub(crate) struct TableSchema {
     pub(crate) fields: Vec<Value>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct Snapshot {
     pub(crate) snapshot_id: i64,
@@ -32,21 +33,28 @@ pub(crate) struct Snapshot {
     pub(crate) timestamp_ms: i64,
     pub(crate) manifest_list: String,
     pub(crate) schema_id: u32,
-    pub(crate) summary: BTreeMap<String, String>,
+    /// A map of strings. It stays text, because a publication copies the summaries of all earlier snapshots.
+    pub(crate) summary: Box<RawValue>,
 }
 
 impl Snapshot {
     pub(crate) fn delta_version(&self) -> Option<TableVersion> {
-        Some(TableVersion(self.summary.get(DELTA_VERSION)?.parse().ok()?))
+        Some(TableVersion(self.summarized(DELTA_VERSION)?.parse().ok()?))
     }
 
     pub(crate) fn delta_time_ms(&self) -> Option<i64> {
-        self.summary.get(DELTA_TIME)?.parse().ok()
+        self.summarized(DELTA_TIME)?.parse().ok()
+    }
+
+    fn summarized(&self, key: &str) -> Option<String> {
+        let mut summary: BTreeMap<String, String> =
+            serde_json::from_str(self.summary.get()).ok()?;
+        summary.remove(key)
     }
 }
 
 /// The fields that vary; all others follow from them.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct TableMetadata {
     pub(crate) table_uuid: String,

@@ -92,18 +92,14 @@ impl DeleteWriter<'_, '_> {
             };
             let vectors = dv::of_files(self.draft.root, files).await?;
             for (file, vector) in files.iter().zip(vectors) {
-                let rows = match earlier.next() {
-                    Some(earlier) if earlier.difference(&vector).is_empty() => {
-                        vector.difference(&earlier)
-                    }
+                let added = earlier.next().and_then(|own| added_to(&own, &vector));
+                if added.is_none() {
                     // A restore brought rows back, or the published positions are unknown.
-                    _ => {
-                        self.stale
-                            .extend(plan.live.get(&file.path).map(|own| own.id));
-                        vector
-                    }
-                };
-                self.add(self.draft.data_url(&file.path)?, &rows);
+                    self.stale
+                        .extend(plan.live.get(&file.path).map(|own| own.id));
+                }
+                let rows = positions_of(&file.path, &added.unwrap_or(vector))?;
+                self.add(self.draft.data_url(&file.path)?, rows);
                 if self.pending_rows >= ROWS_MAX {
                     self.flush().await?;
                 }
@@ -124,16 +120,24 @@ impl DeleteWriter<'_, '_> {
                 .get(&url)
                 .is_some_and(|id| !self.stale.contains(id))
             {
-                self.add(url, &rows);
+                self.add(url, rows);
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, url: String, rows: &DeletionVector) {
-        if !rows.is_empty() {
-            self.pending_rows += self.pending.entry(url).or_default().merge(rows);
+    fn add(&mut self, url: String, mut rows: Vec<u32>) {
+        if rows.is_empty() {
+            return;
         }
+        let pending = self.pending.entry(url).or_default();
+        let before = pending.len();
+        rows.append(pending);
+        // The stable sort merges two ascending runs in linear time.
+        rows.sort();
+        rows.dedup();
+        self.pending_rows += (rows.len() - before) as u64;
+        *pending = rows;
     }
 
     async fn flush(&mut self) -> Result<()> {
@@ -158,4 +162,15 @@ impl DeleteWriter<'_, '_> {
         self.files.push(file);
         Ok(())
     }
+}
+
+/// The positions that were added to `earlier`; None if any was removed.
+fn added_to(earlier: &DeletionVector, now: &DeletionVector) -> Option<DeletionVector> {
+    let added = now.difference(earlier);
+    (earlier.len() + added.len() == now.len()).then_some(added)
+}
+
+fn positions_of(path: &str, vector: &DeletionVector) -> Result<Vec<u32>> {
+    let rows: std::result::Result<_, _> = vector.iter().map(u32::try_from).collect();
+    rows.map_err(|e| Error::corrupt(format!("file {path}: invalid deleted row")).with_source(e))
 }

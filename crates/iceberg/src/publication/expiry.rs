@@ -131,7 +131,7 @@ impl Expiry {
                 .sequence_number
                 .min(current.current.sequence_number),
         );
-        if metadata == current.metadata {
+        if metadata.snapshots.len() == current.metadata.snapshots.len() {
             return Ok(());
         }
         latest

@@ -217,7 +217,8 @@ impl Publisher<'_> {
             timestamp_ms: parent.map_or(self.now_ms, |own| self.now_ms.max(own.timestamp_ms + 1)),
             manifest_list: draft.url(&list_path),
             schema_id: schema.schema_id,
-            summary,
+            summary: serde_json::value::to_raw_value(&summary)
+                .map_err(|e| Error::internal("failed to encode a summary").with_source(e))?,
         };
         let mut metadata = metadata.clone();
         metadata.push(current, schema);
