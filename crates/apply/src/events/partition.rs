@@ -214,21 +214,25 @@ impl Regrouped<'_> {
         of: impl Fn(&EventPart, usize) -> Option<T>,
     ) -> Result<Vec<T>> {
         let lacking = || Error::internal("an event of the batch is not there");
+        let mut values = Vec::new();
         match picked {
             Picked::All => {
-                let all = self
-                    .parts
-                    .iter()
-                    .flat_map(|part| (0..part.len()).map(move |event| (part, event)));
-                all.map(|(part, event)| of(part, event))
-                    .collect::<Option<_>>()
+                values.reserve_exact(self.parts.iter().map(EventPart::len).sum());
+                for part in self.parts {
+                    for event in 0..part.len() {
+                        values.push(of(part, event).ok_or_else(lacking)?);
+                    }
+                }
             }
-            Picked::Places(places) => places
-                .iter()
-                .map(|(part, event)| of(self.parts.get(*part)?, *event))
-                .collect::<Option<_>>(),
+            Picked::Places(places) => {
+                values.reserve_exact(places.len());
+                for (part, event) in places {
+                    let value = self.parts.get(*part).and_then(|part| of(part, *event));
+                    values.push(value.ok_or_else(lacking)?);
+                }
+            }
         }
-        .ok_or_else(lacking)
+        Ok(values)
     }
 
     /// The values of a payload column; None where no part carries it.

@@ -21,13 +21,15 @@ use crate::writing::slice_output::Output;
 
 /// The slice size for an empty table. Without lookups to share, larger slices would only miss the CPU's cache.
 const LOAD_SLICE_BYTES: usize = 4 << 20;
+/// The slice size where lookups are cheap. With its stored rows and change feed, a slice takes up to eight times as much.
+const LOCAL_SLICE_BYTES: usize = 16 << 20;
 
 struct Lane {
     means: SliceMeans,
     queue: SliceQueue,
     /// The rest of a slice whose stored rows did not fit in memory.
     cut: VecDeque<Slice>,
-    joined_bytes: usize,
+    is_first_slice: bool,
     slice_bytes: usize,
     stored_bytes: usize,
 }
@@ -68,12 +70,29 @@ impl Lane {
         })
     }
 
+    /// The size up to which small key ranges are merged as one slice.
+    fn joined_bytes(&self) -> usize {
+        let table = &self.means.table;
+        // Only a lookup shows whether the index is local.
+        let is_remote = !self.is_first_slice && table.index.asks_for_ranges();
+        if table.index.manifest().runs.is_empty() {
+            LOAD_SLICE_BYTES
+        } else if is_remote || !table.resolved.spec.partition_by.is_empty() {
+            // Each slice downloads most of the index, or visits every partition.
+            self.slice_bytes
+        } else {
+            LOCAL_SLICE_BYTES
+        }
+    }
+
     async fn merge_next(&mut self) -> Result<Option<Sliced>> {
         let whole = |output| Some(Sliced::Merged(Box::new(output)));
         if let Some(slice) = self.cut.pop_front() {
             return history::merge_whole(&self.means, slice).await.map(whole);
         }
-        match self.queue.next(self.joined_bytes, self.slice_bytes)? {
+        let joined_bytes = self.joined_bytes().min(self.slice_bytes);
+        self.is_first_slice = false;
+        match self.queue.next(joined_bytes, self.slice_bytes)? {
             None => Ok(None),
             Some(Next::Slice(parts)) => {
                 let slice = one_slice(&parts, &self.means.table.layout)?;
@@ -95,10 +114,6 @@ impl Merging<'_> {
         let rows = queue.rows;
         // The last run of events stays in memory, and has the rest of the share.
         let slice_bytes = self.limits.slice_bytes(at_once()) / 4 * 3;
-        let joined_bytes = match self.means.table.index.manifest().runs.is_empty() {
-            true => slice_bytes.min(LOAD_SLICE_BYTES),
-            false => slice_bytes,
-        };
         let queues = queue.into_lanes(at_once(), slice_bytes)?;
         let (mut tasks, count) = (JoinSet::new(), queues.len());
         for queue in queues {
@@ -109,7 +124,7 @@ impl Merging<'_> {
                 },
                 queue,
                 cut: VecDeque::new(),
-                joined_bytes,
+                is_first_slice: true,
                 slice_bytes,
                 stored_bytes: self.limits.stored_bytes(at_once()),
             });
