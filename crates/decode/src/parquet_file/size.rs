@@ -106,6 +106,11 @@ fn entry_lengths(
     let rows = usize::try_from(group.num_rows()).unwrap_or(0);
     let mut pages =
         SerializedPageReader::new(Arc::new(file.clone()), column, rows, None).map_err(broken)?;
+    // Reading a page decompresses it, and DuckDB writes a whole plain column as one page.
+    let first = pages.peek_next_page().map_err(broken)?;
+    if !first.is_some_and(|page| page.is_dict) {
+        return Ok((0, 0));
+    }
     let Some(Page::DictionaryPage { buf, .. }) = pages.get_next_page().map_err(broken)? else {
         return Ok((0, 0));
     };
