@@ -1,7 +1,6 @@
 //! A column of strings or binaries: a dictionary while values repeat, and otherwise plain pages in small zstd frames.
 
 use arrow::array::{Array, AsArray, BinaryArray};
-use arrow::compute::kernels::aggregate::{max_binary, min_binary};
 use parquet::basic::Encoding;
 use parquet::data_type::ByteArray;
 use parquet::errors::{ParquetError, Result};
@@ -24,6 +23,8 @@ const LONG_PAGE_BYTES: usize = 1 << 20;
 const STEP_ROWS: usize = 256;
 /// Frames may make a page larger by one part in this many.
 const GROWTH_PARTS: usize = 5;
+/// Skipping short matches may make a page larger by one part in this many. It halves the time to compress hashes.
+const QUICK_GROWTH_PARTS: usize = 10;
 /// A smaller page says too little about its chunk.
 const FITTED_BYTES_MIN: usize = 8 << 10;
 /// Statistics omit longer bounds.
@@ -116,10 +117,17 @@ impl StringColumn {
     }
 
     fn widen_bounds(&mut self, values: &BinaryArray) {
-        if let Some((low, high)) = min_binary(values).zip(max_binary(values)) {
-            let (least, greatest) = self.bounds.as_ref().map_or((low, high), |(a, b)| (a, b));
-            self.bounds = Some((least.min(low).to_vec(), greatest.max(high).to_vec()));
+        let mut bounds = self.bounds.as_ref().map(|(a, b)| (&a[..], &b[..]));
+        // Keys mostly ascend, and then take one comparison each.
+        for value in values.iter().flatten() {
+            let (least, greatest) = bounds.get_or_insert((value, value));
+            if value > *greatest {
+                *greatest = value;
+            } else if value < *least {
+                *least = value;
+            }
         }
+        self.bounds = bounds.map(|(a, b)| (a.to_vec(), b.to_vec()));
     }
 
     fn push(&mut self, values: &BinaryArray) -> Result<()> {
@@ -245,8 +253,10 @@ fn fit(
         ..framing
     };
     let other = compress(quick)?;
-    Ok(match other.len() <= page.len() {
-        true => (quick, other),
-        false => (framing, page),
-    })
+    Ok(
+        match other.len() <= page.len() + page.len() / QUICK_GROWTH_PARTS {
+            true => (quick, other),
+            false => (framing, page),
+        },
+    )
 }
