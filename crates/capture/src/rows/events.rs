@@ -2,20 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::fs::File;
-use std::io::BufWriter;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use arrow::error::ArrowError;
-use arrow::ipc::writer::StreamWriter;
-use tempfile::TempPath;
 use tidegate_change::source::SourceOperation;
 use tidegate_change::text::Failure;
 use tidegate_change::{Code, Error, Result, capture, types};
 
+use super::staged::{Staged, StagedWriter, failed};
 use crate::{Cell, Layout, Lsn, Values};
 
 /// A record batch ends at about this size. Each table of a spool holds one in memory.
@@ -36,15 +32,6 @@ pub struct Stamp {
     pub xid: Option<i64>,
 }
 
-/// A finished file of events, which is deleted when this is dropped.
-#[derive(Debug)]
-pub struct Staged {
-    /// An Arrow IPC stream.
-    pub path: TempPath,
-    /// The positions of the columns with a value that Delta cannot represent.
-    pub unrepresentable: BTreeSet<usize>,
-}
-
 struct Controls {
     operation: SourceOperation,
     stamp: Stamp,
@@ -54,7 +41,6 @@ struct Controls {
 
 /// A file of events under construction.
 pub struct EventFile {
-    directory: PathBuf,
     schema: SchemaRef,
     epoch: i64,
     columns: Vec<Values>,
@@ -63,17 +49,13 @@ pub struct EventFile {
     controls: Vec<Controls>,
     unrepresentable: BTreeSet<usize>,
     bytes: usize,
-    output: Option<(StreamWriter<BufWriter<File>>, TempPath)>,
+    output: StagedWriter,
 }
 
 impl fmt::Debug for EventFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EventFile").finish_non_exhaustive()
     }
-}
-
-fn failed(error: ArrowError) -> Error {
-    Error::new(Code::Io, "failed to stage events in a temporary file").with_source(error)
 }
 
 fn names(names: &[&str]) -> Option<String> {
@@ -96,7 +78,6 @@ impl EventFile {
         }
         fields.extend(capture::controls().map(|(name, own)| Field::new(name, own, true)));
         Self {
-            directory: directory.to_owned(),
             schema: Arc::new(Schema::new(fields)),
             epoch,
             columns,
@@ -104,7 +85,7 @@ impl EventFile {
             controls: Vec::new(),
             unrepresentable: BTreeSet::new(),
             bytes: 0,
-            output: None,
+            output: StagedWriter::new(directory),
         }
     }
 
@@ -211,17 +192,7 @@ impl EventFile {
         self.controls.clear();
         self.bytes = 0;
         let batch = RecordBatch::try_new(Arc::clone(&self.schema), arrays).map_err(failed)?;
-        let (writer, _) = match &mut self.output {
-            Some(output) => output,
-            None => {
-                let file = tempfile::NamedTempFile::new_in(&self.directory);
-                let file = file.map_err(|e| Error::io(self.directory.display(), e))?;
-                let (file, path) = file.into_parts();
-                let writer = StreamWriter::try_new_buffered(file, &self.schema).map_err(failed)?;
-                self.output.insert((writer, path))
-            }
-        };
-        writer.write(&batch).map_err(failed)
+        self.output.write(&batch)
     }
 
     /// The file; none if it has no events.
@@ -230,16 +201,9 @@ impl EventFile {
     /// `IO`.
     pub fn finish(mut self) -> Result<Option<Staged>> {
         self.flush()?;
-        let Some((mut writer, path)) = self.output else {
-            return Ok(None);
-        };
-        writer
-            .finish()
-            .and_then(|()| writer.flush())
-            .map_err(failed)?;
-        Ok(Some(Staged {
-            path,
+        Ok(self.output.finish()?.map(|file| Staged {
             unrepresentable: self.unrepresentable,
+            ..file
         }))
     }
 }

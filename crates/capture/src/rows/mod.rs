@@ -5,4 +5,5 @@ pub(crate) mod chunks;
 pub(crate) mod events;
 pub(crate) mod layout;
 mod multiset;
+pub(crate) mod staged;
 pub(crate) mod values;

@@ -1,19 +1,15 @@
 //! Files of captured events as rows, and back.
 
-use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::BufWriter;
 use std::path::Path;
 use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch, StringArray};
 use arrow::datatypes::SchemaRef;
 use arrow::ipc::reader::StreamReader;
-use arrow::ipc::writer::StreamWriter;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use tempfile::{NamedTempFile, TempPath};
-use tidegate_capture::{EventFile, Layout, Staged};
+use tidegate_capture::{EventFile, Layout, Staged, StagedWriter};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::{Error, Result, capture};
 
@@ -65,7 +61,7 @@ pub(super) async fn without_old_keys(
     layout: &Layout,
     directory: &Path,
 ) -> Result<Option<Staged>> {
-    let (mut batches, mut output) = (read(file)?, Writer::new(directory));
+    let (mut batches, mut output) = (read(file)?, StagedWriter::new(directory));
     while let Some(mut events) = batches.try_next().await? {
         for position in 0..layout.key_positions.len() {
             let index = events.schema_ref().index_of(&capture::old_key(position));
@@ -74,51 +70,4 @@ pub(super) async fn without_old_keys(
         output.write(&events)?;
     }
     output.finish()
-}
-
-/// Writes batches of one schema to a file, which it creates with the first row.
-pub(crate) struct Writer<'a> {
-    directory: &'a Path,
-    output: Option<(StreamWriter<BufWriter<File>>, TempPath)>,
-}
-
-impl<'a> Writer<'a> {
-    pub(crate) fn new(directory: &'a Path) -> Self {
-        Self {
-            directory,
-            output: None,
-        }
-    }
-
-    pub(crate) fn write(&mut self, events: &RecordBatch) -> Result<()> {
-        if events.num_rows() == 0 {
-            return Ok(());
-        }
-        let (writer, _) = match &mut self.output {
-            Some(output) => output,
-            None => {
-                let file = NamedTempFile::new_in(self.directory);
-                let (file, path) = file
-                    .map_err(|e| Error::io(self.directory.display(), e))?
-                    .into_parts();
-                let writer = StreamWriter::try_new_buffered(file, events.schema_ref());
-                self.output.insert((writer.map_err(failed)?, path))
-            }
-        };
-        writer.write(events).map_err(failed)
-    }
-
-    pub(crate) fn finish(self) -> Result<Option<Staged>> {
-        let Some((mut writer, path)) = self.output else {
-            return Ok(None);
-        };
-        writer
-            .finish()
-            .and_then(|()| writer.flush())
-            .map_err(failed)?;
-        Ok(Some(Staged {
-            path,
-            unrepresentable: BTreeSet::new(),
-        }))
-    }
 }

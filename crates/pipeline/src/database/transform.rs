@@ -12,13 +12,13 @@ use arrow::array::{
 use arrow::compute::{concat_batches, filter, filter_record_batch, take};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
 use futures::{TryStreamExt, stream};
-use tidegate_capture::{Layout, Staged};
+use tidegate_capture::{Layout, Staged, StagedWriter};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::{Error, Result, capture};
 use tidegate_query::Rows;
 use tidegate_server::statements::ViewCounts;
 
-use super::events::{self, Writer, control};
+use super::events::{self, control};
 use crate::host::{Host, ROW_NUMBER, TransformInput};
 use crate::spec::{Target, invalid};
 use crate::staging::failed;
@@ -138,7 +138,7 @@ impl Transform {
         deletes_filtered: bool,
         directory: &Path,
     ) -> Result<Option<Staged>> {
-        let (mut input, mut output) = (events::read(file)?, Writer::new(directory));
+        let (mut input, mut output) = (events::read(file)?, StagedWriter::new(directory));
         loop {
             let (mut group, mut bytes) = (Vec::new(), 0);
             while bytes < GROUP_BYTES

@@ -9,13 +9,13 @@ use arrow::array::BooleanArray;
 use arrow::compute::filter_record_batch;
 use arrow::row::{RowConverter, SortField};
 use futures::TryStreamExt;
-use tidegate_capture::{Address, CopyPlan, Lsn, Staged};
+use tidegate_capture::{Address, CopyPlan, Lsn, Staged, StagedWriter};
 use tidegate_change::{Error, Result};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc};
 
 use super::Source;
 use super::watermark::Watermark;
-use crate::database::events::{self, Writer};
+use crate::database::events;
 use crate::database::{Clock, Reader};
 use crate::host::Host;
 use crate::staging::failed;
@@ -254,7 +254,7 @@ impl Read {
             .iter()
             .map(|own| SortField::new(own.data_type().clone()));
         let converter = RowConverter::new(types.collect()).map_err(failed)?;
-        let (mut output, mut digests) = (Writer::new(&self.directory), Vec::new());
+        let (mut output, mut digests) = (StagedWriter::new(&self.directory), Vec::new());
         let mut batches = events::read_all(Arc::new(files));
         while let Some(batch) = batches.try_next().await? {
             let rows = converter

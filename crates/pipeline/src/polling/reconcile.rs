@@ -6,7 +6,7 @@ use arrow::array::{
     ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray, new_null_array,
 };
 use arrow::datatypes::{Field, SchemaRef};
-use tidegate_capture::Staged;
+use tidegate_capture::{Staged, StagedWriter};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableSpec, capture, types};
@@ -15,7 +15,7 @@ use tidegate_query::{ReadOptions, Rows};
 
 use super::reads::{Outcome, Read};
 use super::watermark::Watermark;
-use crate::database::events::{self, Writer};
+use crate::database::events;
 use crate::staging::failed;
 use crate::verify::{Columns, explain_duplicate};
 
@@ -58,8 +58,10 @@ impl Read {
         } else {
             compared..compared + 1
         };
-        let (mut upserts, mut deletes) =
-            (Writer::new(&self.directory), Writer::new(&self.directory));
+        let (mut upserts, mut deletes) = (
+            StagedWriter::new(&self.directory),
+            StagedWriter::new(&self.directory),
+        );
         let mut correct = |correction| match correction {
             Correction::Upsert(rows) => upserts.write(&rows),
             Correction::Delete(rows) => {
