@@ -14,6 +14,7 @@ pub(crate) mod settle;
 pub(crate) mod snapshot;
 pub(crate) mod spec;
 pub(crate) mod summary;
+mod text_sequence;
 
 use std::sync::Arc;
 

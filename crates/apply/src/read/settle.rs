@@ -12,6 +12,7 @@ use tidegate_decode::{BatchRows, DdlMemory, Findings, Observed, SourceState, evo
 use tidegate_delta::actions::DomainMetadata;
 
 use super::mismatch::explained;
+use super::text_sequence;
 use crate::classify::{Classifier, nanoseconds};
 use crate::deliveries::{Comparison, Fingerprint};
 use crate::events::backlog::RANGED_EVENTS_MIN;
@@ -117,7 +118,9 @@ pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settle
         .extend(advance.sweep.map(|sequence| sequence.to_string()));
     let (stored, latest_ms) = (spec.stored.as_deref(), spec.order.latest_commit_ms());
     let columns = findings.column_warnings(stored, &spec.resolved, latest_ms);
-    for warning in advance.warnings.into_iter().chain(columns) {
+    let is_first = spec.is_unwritten && all.events > 0;
+    let text = text_sequence::warnings(&spec.resolved).filter(|_| is_first);
+    for warning in advance.warnings.into_iter().chain(columns).chain(text) {
         all.warnings.push(warning);
     }
     let mut settlement =

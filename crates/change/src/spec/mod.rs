@@ -259,6 +259,22 @@ pub struct TableSpec {
 }
 
 impl TableSpec {
+    /// The property in which a SQL flow stores the inferred columns of a directory.
+    #[must_use]
+    pub fn columns_property(path: &str) -> String {
+        format!("source.{path}.columns")
+    }
+
+    /// Whether a SQL flow derived `schema` from the inferred columns of files.
+    #[must_use]
+    pub fn has_derived_schema(&self) -> bool {
+        let mut paths = self
+            .properties
+            .keys()
+            .filter_map(|key| key.strip_prefix("source."));
+        paths.any(|path| path.ends_with(".columns"))
+    }
+
     /// Whether the spec authors whole rows, so that ties compare whole payloads (R-T2, R-T3).
     #[must_use]
     pub fn is_row_mode(&self) -> bool {

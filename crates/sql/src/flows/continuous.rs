@@ -7,7 +7,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use futures::FutureExt;
 use serde_json::{Value, json};
 use tidegate_apply::STATISTICS_COLUMNS;
-use tidegate_change::{BatchResult, Code, Digest, Error, Result};
+use tidegate_change::{BatchResult, Code, Digest, Error, Result, TableSpec};
 use tidegate_pipeline::{Host, PipelineSpec};
 
 use super::plain_name;
@@ -15,7 +15,7 @@ use super::target::{Events, Target};
 use super::transform::{Binding, HEADER, SqlTransformer};
 use crate::engine::Context;
 use crate::error::{invalid, unsupported};
-use crate::plan::streams::{StreamSource, columns_property};
+use crate::plan::streams::StreamSource;
 use crate::plan::{Destination, Planner, Shape};
 use crate::session::View;
 use crate::sources::FEED_COLUMNS;
@@ -95,7 +95,9 @@ pub(super) async fn run(
             }
             StreamSource::Files(options) => {
                 let (origin, columns) = (options.origin(), json!(options.columns).to_string());
-                events.properties.insert(columns_property(&origin), columns);
+                events
+                    .properties
+                    .insert(TableSpec::columns_property(&origin), columns);
                 let source =
                     json!({"format": "flat", "path": options.path, "file_format": options.format});
                 (origin, source)

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arrow::datatypes::{Field, Schema};
 use datafusion::logical_expr::LogicalPlan;
 use serde::{Deserialize, Serialize};
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_query::{ChangesStart, FeedBounds, stream_changes};
 
 use super::Planner;
@@ -75,11 +75,6 @@ pub(crate) struct Streams {
     pub(super) opened: Vec<Provider>,
     /// The views with expectations, and their queries.
     pub(crate) tested: Vec<(Provider, LogicalPlan)>,
-}
-
-/// The table property that holds the inferred columns of a directory.
-pub(crate) fn columns_property(path: &str) -> String {
-    format!("source.{path}.columns")
 }
 
 pub(super) fn outside_of_flow() -> Error {
@@ -255,7 +250,7 @@ impl Planner<'_> {
         let properties = self.streams.target_properties.as_ref();
         let stored = properties
             .ok_or_else(outside_of_flow)?
-            .get(&columns_property(&options.origin()));
+            .get(&TableSpec::columns_property(&options.origin()));
         let stored = stored.filter(|_| !options.is_fixed);
         stored.map_or(Ok(()), |stored| options.recall(stored))?;
         if !options.is_fixed && (stored.is_none() || self.streams.reads_all_files) {
