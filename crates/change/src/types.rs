@@ -173,6 +173,9 @@ fn no_delta_type(data_type: &DataType) -> Error {
     )
 }
 
+const TYPE_NAMES: &str = "use string, long, integer, short, byte, double, float, decimal(p,s), boolean, date, \
+    timestamp, timestamp_ntz, binary, array<…>, map<…> or struct<…>";
+
 struct Parser<'a> {
     text: &'a str,
     rest: &'a str,
@@ -213,7 +216,10 @@ impl Parser<'_> {
                 map_of(key, value)
             }
             "struct" => self.members(depth)?,
-            _ => return Err(self.invalid(&format!("unknown type name {name:?}"))),
+            _ => {
+                let error = self.invalid(&format!("unknown type name {name:?}"));
+                return Err(error.with_hint(TYPE_NAMES));
+            }
         })
     }
 

@@ -232,6 +232,7 @@ fn nearest<'a>(fields: &'a Fields, name: &str) -> Option<&'a str> {
             )
         })
         .filter(|(distance, known)| *distance <= known.chars().count().div_ceil(3))
+        .filter(|(distance, _)| *distance < name.chars().count())
         .min()
         .map(|(_, known)| known.as_str())
 }

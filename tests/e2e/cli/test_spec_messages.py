@@ -17,6 +17,7 @@ import pytest
         ("name: t\niceberg: 3", "expected true or false"),
         ("name: t\nmode: [cdc]", "expected a word"),
         ("name: t\nlog_retention: [1]", "expected text"),
+        ("name: t\nkeys: [a]\nschema: [{name: a, type: datetime}]", "use string, long, integer"),
     ],
 )
 def test_a_message_says_what_was_expected(cli, text, message):
@@ -25,3 +26,7 @@ def test_a_message_says_what_was_expected(cli, text, message):
 
 def test_a_variable_says_what_was_expected(cli):
     assert "expected a whole number" in cli.fails("config", "show", env={"TIDEGATE_LIMITS_STREAMS": "many"}, code=2)
+
+
+def test_a_script_name_is_not_taken_for_a_statement(cli):
+    assert "tidegate sql -f orders.sql" in cli.fails("sql", "orders.sql", code=2)

@@ -16,6 +16,7 @@ def test_the_packaged_binary_runs_the_demo_and_serves_the_python_client(cli, rep
         archive.extractall(tmp_path / "installed")
     (root,) = (tmp_path / "installed").iterdir()
     assert (root / "LICENSE").is_file()
+    assert (root / "docs/getting-started.md").is_file()
     assert "apply" in (root / "completions/tidegate.bash").read_text()
 
     cli.binary = root / "bin/tidegate"

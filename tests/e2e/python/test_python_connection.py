@@ -17,7 +17,10 @@ def test_a_local_directory_is_held_until_the_connection_closes(cli, binary):
     with tidegate.connect(local=cli.cwd / "data", binary=binary) as lake:
         lake.create_table(SPEC)
         lake.apply("t", [{"id": 1, "seq": 1}])
-        with pytest.raises(tidegate.TidegateError, match="DIRECTORY_HELD"):
+        assert lake.read("t", columns="seq").to_pylist() == [{"seq": 1}]
+        with pytest.raises(TypeError, match="expected True or False"):
+            lake.read("t", order="seq")
+        with pytest.raises(tidegate.TidegateError, match="(?s)DIRECTORY_HELD.*close the other connection"):
             tidegate.connect(local=cli.cwd / "data", binary=binary)
     with pytest.raises(ValueError, match="closed"):
         lake.tables()

@@ -12,9 +12,18 @@ use crate::render;
 pub(crate) struct Arguments {
     /// Table name.
     table: String,
-    /// The key, such as '{"region": "eu", "id": 7}'. A single-column key may be a bare JSON value.
-    #[arg(long, value_name = "JSON", allow_hyphen_values = true, value_parser = str::parse::<Value>)]
+    /// The key, such as '{"region": "eu", "id": 7}'. A single-column key may be a bare value.
+    #[arg(long, value_name = "JSON", allow_hyphen_values = true, value_parser = parse_key)]
     key: Value,
+}
+
+/// Text that does not look like JSON is a string.
+fn parse_key(text: &str) -> serde_json::Result<Value> {
+    let is_json = text.trim_start().starts_with(['{', '[', '"']);
+    match text.parse() {
+        Err(_) if !is_json => Ok(text.into()),
+        parsed => parsed,
+    }
 }
 
 pub(crate) async fn run(context: &Context, arguments: &Arguments) -> Result<()> {

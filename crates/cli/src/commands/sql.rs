@@ -50,6 +50,13 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
                 format!("unknown option {text}"),
             ));
         }
+        (Some(text), _) if names_a_script(&text) => {
+            let error = Error::new(
+                Code::Unsupported,
+                format!("{text} is a file, not a statement"),
+            );
+            return Err(error.with_hint(format!("run it with `tidegate sql -f {text}`")));
+        }
         (Some(text), _) => vec![ScriptFile { name: None, text }],
         (None, paths) if !paths.is_empty() => read_files(&paths)?,
         _ if std::io::stdin().is_terminal() && !arguments.check => {
@@ -61,6 +68,11 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
         true => check(context, files, session.as_deref()).await,
         false => run_script(context, files, &mut session).await,
     }
+}
+
+fn names_a_script(text: &str) -> bool {
+    let extension = Path::new(text).extension();
+    !text.contains(char::is_whitespace) && extension.is_some_and(|own| own == "sql")
 }
 
 fn read_files(arguments: &[PathBuf]) -> Result<Vec<ScriptFile>> {

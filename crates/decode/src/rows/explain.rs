@@ -78,10 +78,10 @@ fn expected(data_type: &DataType) -> String {
 
 fn shape_of_cell(cell: Cell<'_>) -> String {
     match cell {
-        Cell::Arrow(array, _) => format!(
-            "an incompatible {:.200} value",
-            array.data_type().to_string()
-        ),
+        Cell::Arrow(array, _) => match types::type_name(array.data_type()) {
+            Ok(name) => format!("an incompatible {name:.200} value"),
+            Err(_) => "an incompatible value".into(),
+        },
         Cell::Json(raw) | Cell::Typed(raw, _) => match raw.kind() {
             Kind::Boolean => "a boolean",
             Kind::Array => "an incompatible array",
@@ -153,6 +153,9 @@ fn advice(column: &PlanColumn, text: &str) -> Option<&'static str> {
         }
         _ if rules.is_inferred => {
             "the type was inferred from earlier data; declare a new column and map the field to it with source.columns"
+        }
+        integer if integer.is_integer() && is_number && text.contains('.') => {
+            "declare the column as decimal or double"
         }
         _ => return None,
     })

@@ -126,14 +126,17 @@ class Client:
         limit: int | None = None,
     ) -> pa.Table:
         """Returns a table's rows. `where` is a SQL condition, and `order` sorts by key."""
+        if isinstance(order, str | list | tuple):
+            raise TypeError("order: expected True or False; to sort by other columns than the key, use sql()")
         at = _present(version=version, timestamp_ms=_epoch_ms(timestamp))
-        return self._get(read=_present(table=table, columns=columns, where=where, order=order, limit=limit, **at))
+        names = _names(columns)
+        return self._get(read=_present(table=table, columns=names, where=where, order=order, limit=limit, **at))
 
     def scan(
         self, table: str, *, columns: Sequence[str] | None = None, where: str | None = None, version: int | None = None
     ) -> pa.RecordBatchReader:
         """Streams a table that may not fit in memory. A failure after the stream has started is not retried."""
-        ticket = _ticket(read=_present(table=table, columns=columns, where=where, version=version))
+        ticket = _ticket(read=_present(table=table, columns=_names(columns), where=where, version=version))
 
         def start(node: Node) -> pa.RecordBatchReader:
             with ExitStack() as call:
@@ -223,6 +226,10 @@ class Client:
 
 def _present(**fields: Any) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
+
+
+def _names(columns: Sequence[str] | None) -> Sequence[str] | None:
+    return [columns] if isinstance(columns, str) else columns
 
 
 def _ticket(**request: Any) -> flight.Ticket:

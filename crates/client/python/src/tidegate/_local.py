@@ -80,6 +80,9 @@ def _await_endpoint(node: subprocess.Popen[bytes], log: Path) -> str:
         status, printed = node.poll(), log.read_text(errors="replace")
         if status is not None:
             if error := re.search(r"error\[(\w+)\]: (.*)", printed, re.DOTALL):
+                if error[1] == "DIRECTORY_HELD":
+                    hint = "close the other connection, or run `tidegate serve` and connect to its endpoint"
+                    raise TidegateError(error[1], error[2].splitlines()[0], hint)
                 raise TidegateError(error[1], error[2].strip())
             raise TidegateError("UNAVAILABLE", f"tidegate serve exited with status {status}: {printed.strip()}")
         if serving := re.search(r"serving on (https?://[\w.]+:\d+)\D", printed):
