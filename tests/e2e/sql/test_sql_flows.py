@@ -113,7 +113,7 @@ def test_the_filter_keeps_most_cases():
     assert len(EXPRESSIBLE) >= 69
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.sampled(8)
 @pytest.mark.parametrize("case", EXPRESSIBLE, ids=lambda case: case["id"])
 def test_scenario(cli, case):
     spec, error = case["spec"], case["expect"].get("error")

@@ -40,7 +40,11 @@ fn pg_default_equals_its_source_at_every_stage() -> Result<()> {
 
 #[test]
 fn pg_string_equals_its_source_at_every_stage() -> Result<()> {
-    equals_its_source_at_every_stage(&PG_STRING)
+    match by_tier(false, true) {
+        true => equals_its_source_at_every_stage(&PG_STRING),
+        // Other readers see the same types in the default capture.
+        false => replay(&PG_STRING, &InProcess::new()?),
+    }
 }
 
 #[test]

@@ -13,8 +13,6 @@ use tidegate_tests::harness::{EventFile, Harness};
 use tidegate_tests::readers;
 
 const TABLE: &str = "modelled";
-/// Random histories.
-const SEEDS: u64 = 6;
 /// Batches of a history; between two of them others commit something or nothing.
 const BATCHES: u64 = 12;
 /// Keys that events name; those that only others write lie above.
@@ -221,7 +219,7 @@ fn run(seed: u64) -> Result<InProcess> {
 
 #[test]
 fn a_table_of_two_writers_is_what_both_say() -> Result<()> {
-    for seed in 0..SEEDS {
+    for seed in 0..tidegate_simulation::tier::by_tier(3, 6) {
         let tidegate = run(seed).with_context(|| format!("seed {seed}"))?;
         readers::check_kernel(tidegate.local())?;
         // One without a feed that others read: deltalake's shows the dead rows of a file that was removed with its

@@ -15,8 +15,6 @@ use tidegate_tests::s3::{BUCKET, Fault, Moto, Stub, variables};
 use tidegate_tests::workspace;
 
 const SPEC: &str = "name: t\nkeys: [id]\nsequence_by: seq\n";
-/// Cases of which one is run against the store.
-const CASES_EACH: usize = 7;
 /// Rows of the batch whose process is killed.
 const ROWS: u64 = 4_000;
 /// Times after which it is killed, milliseconds.
@@ -188,7 +186,10 @@ fn a_lake_on_s3_is_like_any_other() -> Result<()> {
 
 fn cases_pass(moto: &Moto) -> Result<()> {
     let cases = case::discover(&workspace::tests_dir("cases"))?;
-    for case in cases.iter().step_by(CASES_EACH) {
+    for case in cases
+        .iter()
+        .step_by(tidegate_simulation::tier::by_tier(14, 7))
+    {
         let lake = format!("s3://{BUCKET}/cases/{}", case.id);
         let tidegate = Binary::in_lake(&lake, variables(&moto.endpoint()))?;
         case.run(&tidegate).with_context(|| case.id.clone())?;

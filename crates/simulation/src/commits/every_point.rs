@@ -174,16 +174,21 @@ impl fmt::Display for Counts {
     }
 }
 
-/// Runs every event at every point, with commits in the log or staged.
+/// Runs every event at every point, with commits in the log or staged. A crash point of the protocol consists of many
+/// points: each event comes at the first of them, and then at one in `stride`.
 ///
 /// # Errors
 /// The runs that end otherwise than they must, with point and event.
-pub fn run_all(inline_bytes_max: usize) -> Result<Counts, String> {
+pub fn run_all(inline_bytes_max: usize, stride: usize) -> Result<Counts, String> {
     let labels = points(inline_bytes_max)?;
     let mut counts = Counts::default();
     let mut broken = Vec::new();
     for (at, label) in labels.iter().enumerate() {
-        for event in Event::ALL {
+        for (number, event) in Event::ALL.into_iter().enumerate() {
+            let is_repeat = counts.runs.contains_key(&(crash_point(label), event));
+            if is_repeat && !(at + number).is_multiple_of(stride) {
+                continue;
+            }
             match run_one(inline_bytes_max, at, event) {
                 Ok(cleaned_up) => {
                     *counts.runs.entry((crash_point(label), event)).or_default() += 1;

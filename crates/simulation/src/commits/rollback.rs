@@ -28,13 +28,17 @@ pub enum Rollback {
     AllAfterExpiry,
 }
 
-/// Restores a backup from every point and returns the number of runs.
+/// Restores a backup from one point in `stride`, and returns the number of all points.
 ///
 /// # Errors
 /// The first run that breaks an invariant.
-pub fn run_all(inline_bytes_max: usize, rollback: Rollback) -> Result<usize, String> {
+pub fn run_all(
+    inline_bytes_max: usize,
+    rollback: Rollback,
+    stride: usize,
+) -> Result<usize, String> {
     let labels = points(inline_bytes_max)?;
-    for (at, label) in labels.iter().enumerate() {
+    for (at, label) in labels.iter().enumerate().step_by(stride) {
         run_one(inline_bytes_max, at, rollback)
             .map_err(|what| format!("{rollback:?} to point {at}, {label}: {what}"))?;
     }

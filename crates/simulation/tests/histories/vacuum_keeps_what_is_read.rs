@@ -20,9 +20,9 @@ use tidegate_server::{ApplyOptions, Embedded, OpenOptions, SourceArgument, Verif
 use tidegate_simulation::Dice;
 use tidegate_simulation::drivers::arrow_rows::value_at;
 use tidegate_simulation::drivers::embedded::{SetClock, runtime, scratch};
+use tidegate_simulation::tier::by_tier;
 
 const TABLE: &str = "t";
-const HISTORIES: u64 = 8;
 const STEPS: usize = 40;
 const HOUR_MS: i64 = 3_600_000;
 const RETENTION_HOURS: i64 = 10;
@@ -281,7 +281,7 @@ async fn printed(mut rows: Rows) -> Result<Vec<String>, Error> {
 #[test]
 fn what_retention_keeps_reads_as_it_did_and_the_rest_goes() {
     let mut gone = 0;
-    for seed in 0..HISTORIES {
+    for seed in 0..by_tier(4, 8) {
         let scratch = scratch().unwrap();
         let mut world = World::new(scratch.path(), seed);
         for step in 0..STEPS {
@@ -296,5 +296,5 @@ fn what_retention_keeps_reads_as_it_did_and_the_rest_goes() {
         }
     }
     println!("{gone} files were deleted");
-    assert!(gone > 250, "only {gone} files were deleted");
+    assert!(gone > by_tier(125, 250), "only {gone} files were deleted");
 }

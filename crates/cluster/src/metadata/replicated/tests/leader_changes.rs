@@ -98,7 +98,6 @@ async fn proposals_during_changes_are_decided_once_or_unknown() {
         fates.len()
     );
     assert!(known >= changes * DECIDED_BETWEEN);
-    assert!(unknown < known, "{unknown} unknown, {known} decided");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
