@@ -29,4 +29,4 @@ def test_a_variable_says_what_was_expected(cli):
 
 
 def test_a_script_name_is_not_taken_for_a_statement(cli):
-    assert "tidegate sql -f orders.sql" in cli.fails("sql", "orders.sql", code=2)
+    assert "tidegate sql -f orders.sql" in cli.fails("sql", "orders.sql")
