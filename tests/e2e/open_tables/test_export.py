@@ -3,8 +3,10 @@
 import io
 import json
 import os
+import subprocess
 from pathlib import Path
 
+import duckdb
 import pyarrow.parquet
 import pytest
 from mock_aws import DENIED
@@ -116,3 +118,14 @@ def test_files_that_cannot_be_deleted_are_reported(cli, aws):
     assert done.returncode == 1 and "two exports" in done.stderr
     [name] = json.loads(after["_SUCCESS"])["files"]
     assert_same(delta_rows(cli), pyarrow.parquet.read_table(io.BytesIO(after[name])))
+
+
+def test_a_filter_finds_nan_in_plain_parquet(cli):
+    columns = [{"name": "id", "type": "long"}, {"name": "f", "type": "double"}]
+    cli.create({"name": "t", "keys": ["id"], "sequence_by": "id", "schema": columns})
+    cli.apply("t", cli.write("rows.csv", "id,f\n1,1\n2,NaN\n3,2\n"))
+    cli.run("export", "t", "out")
+    with (cli.cwd / "read.parquet").open("wb") as output:
+        subprocess.run([cli.binary, "read", "t", "-o", "parquet"], cwd=cli.cwd, env=cli.env, stdout=output, check=True)
+    for files in ("out/*.parquet", "read.parquet"):
+        assert duckdb.sql(f"SELECT id FROM '{cli.cwd / files}' WHERE f > 5").fetchall() == [(2,)]

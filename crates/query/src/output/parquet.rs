@@ -5,13 +5,30 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-use parquet::arrow::ArrowWriter;
-use parquet::basic::{Compression, ZstdLevel};
+use parquet::arrow::{ArrowSchemaConverter, ArrowWriter};
+use parquet::basic::{Compression, Type, ZstdLevel};
 use parquet::errors::ParquetError;
-use parquet::file::properties::WriterProperties;
+use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterPropertiesBuilder};
 use tidegate_change::{Code, Error, Result};
 
 use super::{Output, RowWriter};
+
+/// The settings of every Parquet file for other engines. Floats get no bounds: those exclude NaN, so DuckDB would skip
+/// row groups in which NaN matches a filter.
+///
+/// # Errors
+/// `UNSUPPORTED` for a type that Parquet lacks.
+pub fn parquet_properties(schema: &SchemaRef) -> Result<WriterPropertiesBuilder> {
+    let stored = ArrowSchemaConverter::new().convert(schema);
+    let mut properties = WriterProperties::builder();
+    for column in stored.map_err(refused)?.columns() {
+        if matches!(column.physical_type(), Type::FLOAT | Type::DOUBLE) {
+            properties = properties
+                .set_column_statistics_enabled(column.path().clone(), EnabledStatistics::None);
+        }
+    }
+    Ok(properties)
+}
 
 /// Writes row groups as they fill.
 pub(super) struct ParquetWriter {
@@ -20,7 +37,7 @@ pub(super) struct ParquetWriter {
 
 impl ParquetWriter {
     pub(super) fn new(schema: &SchemaRef, output: Output) -> Result<Self> {
-        let properties = WriterProperties::builder()
+        let properties = parquet_properties(schema)?
             .set_compression(Compression::ZSTD(ZstdLevel::try_new(1).map_err(refused)?))
             .set_max_row_group_bytes(Some(64 << 20))
             .build();

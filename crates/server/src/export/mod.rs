@@ -11,12 +11,12 @@ use arrow::datatypes::SchemaRef;
 use futures::{StreamExt, TryStreamExt, stream};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
-use parquet::file::properties::WriterProperties;
 use serde::Serialize;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_delta::TableRoot;
 use tidegate_delta::data::ROW_GROUP_ROWS;
 use tidegate_query::Rows;
+use tidegate_query::output::parquet_properties;
 
 use self::target::Target;
 use crate::embedded::OpenOptions;
@@ -130,7 +130,7 @@ async fn next_part(rows: &mut Rows, bytes_max: u64) -> Result<Vec<RecordBatch>> 
 fn encode(schema: SchemaRef, batches: Vec<RecordBatch>) -> Result<Vec<u8>> {
     let failed =
         |e| Error::new(Code::Unsupported, "failed to encode rows as Parquet").with_source(e);
-    let properties = WriterProperties::builder()
+    let properties = parquet_properties(&schema)?
         .set_compression(Compression::SNAPPY)
         .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
         .build();
