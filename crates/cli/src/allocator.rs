@@ -2,7 +2,8 @@
 //!
 //! Memory that was returned must be faulted in and zeroed again, which took a sixth of a large batch. A process with a
 //! large budget therefore reuses its memory while it is below that budget. One with a small budget returns it at once
-//! and uses no huge pages, which would add a few hundred megabytes to its resident size.
+//! and uses no huge pages, which would add a few hundred megabytes to its resident size. No process uses them
+//! while its heap is small, because zeroing them took up to half of a small batch.
 #![expect(unsafe_code, reason = "the mimalloc crate does not expose its options")]
 
 use std::ffi::{c_int, c_long};
@@ -18,6 +19,9 @@ const PURGE_DELAY: c_int = 15;
 /// `mi_option_minimal_purge_size`, in KiB.
 const MINIMAL_PURGE_SIZE: c_int = 44;
 const HUGE_PAGE_KIB: c_long = 2048;
+/// The heap from which huge pages save more page faults than they cost.
+const LARGE_HEAP_BYTES: u64 = 128 << 20;
+const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 /// Below the budget, one check in this many purges, so that an idle node shrinks.
 const CHECKS_PER_PURGE: usize = 30;
 
@@ -29,7 +33,14 @@ unsafe extern "C" {
 
 /// Call this before starting any thread.
 pub(crate) fn fit(plan: &MemoryPlan) {
+    allow_huge_pages(false);
     if plan.batch > SMALL_BATCH_BYTES {
+        start_thread("tidegate-pages", || {
+            while heap_bytes().is_some_and(|bytes| bytes < LARGE_HEAP_BYTES) {
+                std::thread::sleep(SHORT_INTERVAL);
+            }
+            allow_huge_pages(true);
+        });
         // Longer than the time between forced purges.
         set_option(PURGE_DELAY, 60_000);
         // Returning a part of a huge page splits it, and its small pages then fault one by one.
@@ -37,9 +48,7 @@ pub(crate) fn fit(plan: &MemoryPlan) {
         return purge_above(plan.batch, Duration::from_secs(1));
     }
     set_option(PURGE_DELAY, 10);
-    #[cfg(target_os = "linux")]
-    disable_huge_pages();
-    purge_above(0, Duration::from_millis(100));
+    purge_above(0, SHORT_INTERVAL);
 }
 
 fn set_option(option: c_int, value: c_long) {
@@ -64,9 +73,13 @@ fn purge_above(kept_bytes: u64, interval: Duration) {
             }
         }
     };
-    let thread = std::thread::Builder::new().name("tidegate-purge".to_owned());
-    if let Err(error) = thread.spawn(purge) {
-        tracing::warn!(%error, "failed to start the thread that returns freed memory");
+    start_thread("tidegate-purge", purge);
+}
+
+fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) {
+    let thread = std::thread::Builder::new().name(name.to_owned());
+    if let Err(error) = thread.spawn(work) {
+        tracing::warn!(%error, name, "failed to start a thread of the allocator");
     }
 }
 
@@ -78,19 +91,22 @@ fn heap_bytes() -> Option<u64> {
     Some(kibibytes << 10)
 }
 
+#[cfg(not(target_os = "linux"))]
+fn allow_huge_pages(_: bool) {}
+
 #[cfg(target_os = "linux")]
-fn disable_huge_pages() {
+fn allow_huge_pages(is_allowed: bool) {
     use std::ffi::c_ulong;
 
     const PR_SET_THP_DISABLE: c_int = 41;
     unsafe extern "C" {
         fn prctl(option: c_int, ...) -> c_int;
     }
-    let (on, unused): (c_ulong, c_ulong) = (1, 0);
+    let (on, unused): (c_ulong, c_ulong) = ((!is_allowed).into(), 0);
     // SAFETY: this operation takes only integers.
     if unsafe { prctl(PR_SET_THP_DISABLE, on, unused, unused, unused) } != 0 {
         let error = std::io::Error::last_os_error();
-        tracing::debug!(%error, "failed to disable transparent huge pages");
+        tracing::debug!(%error, is_allowed, "failed to set the use of transparent huge pages");
     }
 }
 
