@@ -13,7 +13,8 @@ def test_the_dashboard_has_data_and_quorum_loss_fires_an_alert(request, repo, cl
     landing = cli.write("landing/items/1.jsonl", [EVENT]).parents[1]
     nodes = rig.cluster(voters=3, workers=1, sources={"directories": [landing]})
     start_pipeline(nodes[0], landing)
-    nodes[0].create(spec("orders", on_invalid="quarantine", expectations=[{"name": "first", "expect": "seq = 1"}]))
+    expectations = [{"name": "first", "expect": "seq = 1"}]
+    nodes[0].create(spec("orders", on_invalid="quarantine", expectations=expectations, iceberg=True))
     nodes[0].apply("orders", [EVENT])
     with prometheus(rig, templates, nodes) as server:
         query = server.query
