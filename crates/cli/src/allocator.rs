@@ -35,16 +35,16 @@ unsafe extern "C" {
 pub(crate) fn fit(plan: &MemoryPlan) {
     allow_huge_pages(false);
     if plan.batch > SMALL_BATCH_BYTES {
+        // Longer than the time between forced purges.
+        set_option(PURGE_DELAY, 60_000);
+        // Returning a part of a huge page splits it, and its small pages then fault one by one.
+        set_option(MINIMAL_PURGE_SIZE, HUGE_PAGE_KIB);
         start_thread("tidegate-pages", || {
             while heap_bytes().is_some_and(|bytes| bytes < LARGE_HEAP_BYTES) {
                 std::thread::sleep(SHORT_INTERVAL);
             }
             allow_huge_pages(true);
         });
-        // Longer than the time between forced purges.
-        set_option(PURGE_DELAY, 60_000);
-        // Returning a part of a huge page splits it, and its small pages then fault one by one.
-        set_option(MINIMAL_PURGE_SIZE, HUGE_PAGE_KIB);
         return purge_above(plan.batch, Duration::from_secs(1));
     }
     set_option(PURGE_DELAY, 10);
