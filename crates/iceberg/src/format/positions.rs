@@ -1,6 +1,6 @@
 //! Position delete files: pairs of a data file's URL and a row position, sorted.
 //!
-//! A URL repeats for every deleted row of its file, so it is written and read as a run, never row by row.
+//! The URL column is run-length encoded directly, which avoids hashing or copying a URL for each deleted row.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
