@@ -126,6 +126,24 @@ def test_column_changes(cli):
     assert {row["n"] for row in iceberg_readers.duckdb_rows(cli.location("t")).to_pylist()} == {None}
 
 
+@pytest.mark.parametrize(("by", "scd_type"), [("alter", 1), ("batch", 1), ("alter", 2)])
+def test_filters_compare_a_widened_float_as_a_double(cli, by, scd_type):
+    fields = {"schema_evolution": "widen_types", "stored_as_scd_type": scd_type}
+    cli.create(spec(columns=COLUMNS | {"f": "float"}, **fields))
+    for key, value in enumerate([0.1, 0.05]):
+        cli.apply("t", events([key], 1, f=value))
+    if by == "alter":
+        alter(cli, spec(columns=COLUMNS | {"f": "double"}, **fields))
+    later = cli.cwd / "later.parquet"
+    pyarrow.parquet.write_table(pyarrow.Table.from_pylist(events([2], 1, f=0.1)), later)
+    cli.apply("t", later)
+    check(cli)
+    # The float nearest to 0.1 is 0.100000001490116…, which is greater than the double.
+    for reader, read in iceberg_readers.READERS.items():
+        for where, keys in (("f > 0.1", [0]), ("f = 0.1", [2])):
+            assert read(cli.location("t"), where=where)["id"].to_pylist() == keys, f"{reader} where {where}"
+
+
 def test_a_type_change_that_iceberg_lacks_names_the_choices(cli):
     cli.create(spec(columns=COLUMNS | {"n": "integer"}))
     cli.apply("t", events([1], 1, n=3))

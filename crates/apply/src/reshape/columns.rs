@@ -3,8 +3,9 @@
 use std::cmp::Reverse;
 
 use arrow::array::ArrayRef;
+use arrow::datatypes::DataType;
 use tidegate_change::spec::layout::{ColumnRole, TableColumn};
-use tidegate_change::spec::{ColumnChange, ResolvedSpec, TableLayout};
+use tidegate_change::spec::{ColumnChange, ColumnSpec, ResolvedSpec, TableLayout};
 use tidegate_change::{Result, json};
 
 /// A stored column after the change.
@@ -38,9 +39,7 @@ impl ColumnPlan {
         let changes = after.column_changes.get(before.column_changes.len()..);
         let changes = changes.unwrap_or_default();
         let has_default = after.columns.iter().any(|own| own.column.default.is_some());
-        // Iceberg needs field ids in every file. It also has other partition directories, which Polars cannot mix.
-        let changes_format = after.spec.iceberg != before.spec.iceberg
-            && (after.spec.iceberg || !after.spec.partition_by.is_empty());
+        let changes_format = changes_file_format(before, after);
         if before.columns.is_empty() || (changes.is_empty() && !has_default && !changes_format) {
             return Ok(None);
         }
@@ -90,6 +89,28 @@ impl ColumnPlan {
         let keys = self.before.keys.iter();
         let keys = keys.map(|at| &self.before.columns[*at].name);
         self.before.history.is_some() || keys.ne(&self.resolved.spec.keys)
+    }
+}
+
+/// Whether Iceberg readers, or Delta readers after them, need the same rows in new files.
+fn changes_file_format(before: &ResolvedSpec, after: &ResolvedSpec) -> bool {
+    let has_type = |column: &ColumnSpec, wanted| column.data_type().is_ok_and(|own| own == wanted);
+    let is_widened_float = |old: &ColumnSpec| {
+        let new = after.column(&old.name);
+        has_type(old, DataType::Float32)
+            && new.is_some_and(|new| has_type(&new.column, DataType::Float64))
+    };
+    match (before.spec.iceberg, after.spec.iceberg) {
+        (false, false) => false,
+        // Iceberg needs field ids in every file.
+        (false, true) => true,
+        // It also has other partition directories, which Polars cannot mix.
+        (true, false) => !after.spec.partition_by.is_empty(),
+        // DuckDB and PyIceberg round a filter's value to the type in the file, and then miss rows.
+        (true, true) => before
+            .columns
+            .iter()
+            .any(|own| is_widened_float(&own.column)),
     }
 }
 

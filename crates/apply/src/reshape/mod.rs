@@ -1,4 +1,4 @@
-//! Rewrites a table's files once, when columns are renamed, dropped or given a default.
+//! Rewrites a table's files once, when columns are renamed, dropped or given a default, or when Iceberg needs it.
 //!
 //! Delta's column mapping would avoid the rewrite, but some readers reject it and it cannot fill a default. `columns`
 //! decides what each column is made of, `rows` converts batches, and `authors` maintains the hidden record of which
