@@ -38,3 +38,14 @@ def test_a_sql_flow_warns_of_a_string_from_files(cli, hints, warns):
     flow = f"CREATE FLOW f AS AUTO CDC INTO t FROM {source} KEYS (id) SEQUENCE BY seq"
     cli.run("sql", f"CREATE OR REFRESH STREAMING TABLE t; {flow}")
     assert warnings(cli.json("table", "describe", "t")) == [("TEXT_SEQUENCE", "seq")] * warns
+
+
+@pytest.mark.parametrize("once", ["", "ONCE"])
+@pytest.mark.parametrize(("columns", "warns"), [("", True), ("(id BIGINT, seq STRING)", False)])
+def test_a_sql_flow_warns_of_a_string_from_a_table(cli, once, columns, warns):
+    cli.write("in/1.json", [{"id": 1, "seq": "9"}])
+    files = "STREAM read_files('in', format => 'json')"
+    cli.run("sql", f"CREATE OR REFRESH STREAMING TABLE bronze AS SELECT * FROM {files}")
+    flow = f"CREATE FLOW f AS AUTO CDC {once} INTO t FROM STREAM(bronze) KEYS (id) SEQUENCE BY seq"
+    cli.run("sql", f"CREATE OR REFRESH STREAMING TABLE t {columns}; {flow}")
+    assert warnings(cli.json("table", "describe", "t")) == [("TEXT_SEQUENCE", "seq")] * warns

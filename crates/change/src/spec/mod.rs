@@ -265,14 +265,10 @@ impl TableSpec {
         format!("source.{path}.columns")
     }
 
-    /// Whether a SQL flow derived `schema` from the inferred columns of files.
+    /// The property by which a SQL flow records that a `string` in `schema` is its query's type, not a declared one.
     #[must_use]
-    pub fn has_derived_schema(&self) -> bool {
-        let mut paths = self
-            .properties
-            .keys()
-            .filter_map(|key| key.strip_prefix("source."));
-        paths.any(|path| path.ends_with(".columns"))
+    pub fn inferred_property(column: &str) -> String {
+        format!("sequence.{column}.inferred")
     }
 
     /// Whether the spec authors whole rows, so that ties compare whole payloads (R-T2, R-T3).

@@ -18,7 +18,9 @@ use crate::engine::Context;
 use crate::error::{invalid, unsupported};
 use crate::session::{Session, exists};
 use crate::sources::{FEED_COLUMNS, RESCUED_DATA};
-use crate::syntax::statement::{CdcClauses, Choice, Flow, FlowKind, TableDefinition};
+use crate::syntax::statement::{
+    CdcClauses, Choice, ColumnDefinition, Flow, FlowKind, TableDefinition,
+};
 use crate::syntax::{Fragment, quote_name};
 use crate::views::{DEFINITION, check_no_view, move_timed_rules};
 
@@ -387,14 +389,17 @@ impl Events {
                 stored.type_name.clone_from(&column.type_name);
             }
         }
-        let takes_columns = stored.is_none_or(|own| own.columns.is_empty())
-            || spec.schema_evolution != SchemaEvolution::None;
+        let is_new = stored.is_none_or(|own| own.columns.is_empty());
+        let takes_columns = is_new || spec.schema_evolution != SchemaEvolution::None;
         for column in found.into_iter().filter(|_| takes_columns) {
             if definition
                 .columns
                 .iter()
                 .all(|declared| declared.name != column.name)
             {
+                if is_new {
+                    mark_text_sequence(spec, &column);
+                }
                 definition.columns.push(column);
             }
         }
@@ -407,5 +412,16 @@ impl Events {
         };
         definition.columns.retain(|column| !is_known(&column.name));
         Ok(())
+    }
+}
+
+/// Lets the first batch warn if an undeclared column orders the events as text.
+fn mark_text_sequence(spec: &mut TableSpec, column: &ColumnDefinition) {
+    let mut sequence = spec.sequence_by.iter().flat_map(|by| by.names());
+    if sequence.any(|name| *name == column.name)
+        && matches!(types::parse_type(&column.type_name), Ok(DataType::Utf8))
+    {
+        let property = TableSpec::inferred_property(&column.name);
+        spec.properties.insert(property, true.to_string());
     }
 }
