@@ -33,22 +33,27 @@ unsafe extern "C" {
 
 /// Call this before starting any thread.
 pub(crate) fn fit(plan: &MemoryPlan) {
+    let had_huge_pages = are_huge_pages_allowed();
     allow_huge_pages(false);
     if plan.batch > SMALL_BATCH_BYTES {
         // Longer than the time between forced purges.
         set_option(PURGE_DELAY, 60_000);
         // Returning a part of a huge page splits it, and its small pages then fault one by one.
         set_option(MINIMAL_PURGE_SIZE, HUGE_PAGE_KIB);
-        start_thread("tidegate-pages", || {
-            while heap_bytes().is_some_and(|bytes| bytes < LARGE_HEAP_BYTES) {
-                std::thread::sleep(SHORT_INTERVAL);
-            }
-            allow_huge_pages(true);
-        });
+        if had_huge_pages {
+            start_thread("tidegate-pages", allow_huge_pages_when_large);
+        }
         return purge_above(plan.batch, Duration::from_secs(1));
     }
     set_option(PURGE_DELAY, 10);
     purge_above(0, SHORT_INTERVAL);
+}
+
+fn allow_huge_pages_when_large() {
+    while heap_bytes().is_some_and(|bytes| bytes < LARGE_HEAP_BYTES) {
+        std::thread::sleep(SHORT_INTERVAL);
+    }
+    allow_huge_pages(true);
 }
 
 fn set_option(option: c_int, value: c_long) {
@@ -91,6 +96,12 @@ fn heap_bytes() -> Option<u64> {
     Some(kibibytes << 10)
 }
 
+/// False if the parent process has disabled them, as an operator may do for a service.
+fn are_huge_pages_allowed() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status");
+    status.is_ok_and(|status| !status.contains("THP_enabled:\t0"))
+}
+
 #[cfg(not(target_os = "linux"))]
 fn allow_huge_pages(_: bool) {}
 
@@ -120,5 +131,11 @@ mod tests {
         let found = heap_bytes().unwrap();
         assert!((32 << 20..32 << 30).contains(&found), "{found}");
         drop(block);
+    }
+
+    #[test]
+    fn disabled_huge_pages_are_detected() {
+        allow_huge_pages(false);
+        assert!(!are_huge_pages_allowed());
     }
 }
