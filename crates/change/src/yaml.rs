@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::{Code, Error, Result};
 
 /// The parser's phrases, and what they mean to the author of a file.
-const PHRASES: [(&str, &str); 8] = [
+const PHRASES: [(&str, &str); 9] = [
     ("expected sequence start", "expected a list, such as [a, b]"),
     (
         "expected mapping start",
@@ -20,6 +20,7 @@ const PHRASES: [(&str, &str); 8] = [
     ("invalid boolean", "expected true or false"),
     ("invalid floating point", "expected a number"),
     ("expected f64", "expected a number"),
+    ("null is not allowed here", "expected a value, found none"),
     ("unknown variant", "unknown value"),
 ];
 

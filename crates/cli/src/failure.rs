@@ -23,6 +23,10 @@ const LOG_FAILED: u8 = 70;
 /// The reader of the output went away: what a shell reports of a process that SIGPIPE ended.
 const BROKEN_PIPE: u8 = 141;
 
+/// The usual cause is another data directory or node, which only the command line knows how to choose.
+const MISSING_TABLE_HINT: &str =
+    "check the name with `tidegate table list`, and the value of --local or --endpoint";
+
 /// Prints a failure and returns its exit code.
 pub(crate) fn report(error: &Error, role: Role) -> ExitCode {
     if is_broken_pipe(error) {
@@ -74,7 +78,8 @@ pub(crate) fn tame_panics() {
 
 fn text_of(error: &Error) -> String {
     let mut text = format!("error[{}]: {error}\n", error.code());
-    if let Some(hint) = error.hint() {
+    let usual = (error.code() == Code::TableNotFound).then_some(MISSING_TABLE_HINT);
+    if let Some(hint) = error.hint().or(usual) {
         text.push_str(&format!("hint: {hint}\n"));
     }
     let mut cause = error.source();

@@ -6,7 +6,7 @@ import pytest
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("name:\nkeys: [id]", "null is not allowed here"),
+        ("name:\nkeys: [id]", "expected a value, found none"),
         ("name: t\nkeys: {id: 1}", "expected a list"),
         ("name: t\nsource: 3", "expected fields"),
         ("name: t\nsequence_by: {a: 1}", "expected a name or a list of names"),
@@ -30,3 +30,8 @@ def test_a_variable_says_what_was_expected(cli):
 
 def test_a_script_name_is_not_taken_for_a_statement(cli):
     assert "tidegate sql -f orders.sql" in cli.fails("sql", "orders.sql")
+
+
+@pytest.mark.parametrize("command", [("read", "absent"), ("sql", "SELECT * FROM absent")])
+def test_a_missing_table_says_where_to_look(cli, command):
+    assert "hint: check the name with `tidegate table list`" in cli.fails(*command)
