@@ -30,6 +30,7 @@ mod writer;
 pub use compression::zstd_level;
 pub use floors::{FileFloors, Floors, later_floors, read_floors, write_floors};
 pub use metadata_cache::MetadataCache;
+pub use pages::hybrid::put_repeated;
 pub use plain::{RowsFile, look_up_rows, read_rows, write_rows};
 pub use reader::{FileBatch, FileStream, ReadOptions, RowSelection, read_file, read_rest};
 pub use writer::{

@@ -19,6 +19,7 @@ use parquet::file::writer::{SerializedFileWriter, SerializedPageWriter, TrackedW
 use parquet::schema::parser::parse_message_type;
 use parquet::schema::types::ColumnDescPtr;
 use tidegate_change::{Error, Result};
+use tidegate_delta::data::put_repeated;
 use tidegate_delta::error;
 
 /// Reserved field id of the column `file_path`.
@@ -122,15 +123,7 @@ fn dictionary_and_runs(positions: &Positions) -> ParquetResult<(Vec<u8>, Vec<u8>
     for (index, (url, rows)) in (0_u32..).zip(positions) {
         urls.extend(u32::try_from(url.len())?.to_le_bytes());
         urls.extend(url.as_bytes());
-        // A run starts with twice its length, as a varint.
-        let mut header = rows.len() << 1;
-        while header >= 0x80 {
-            runs.push(u8::try_from(header & 0x7f)? | 0x80);
-            header >>= 7;
-        }
-        runs.push(u8::try_from(header)?);
-        let bytes = index.to_le_bytes().into_iter();
-        runs.extend(bytes.take(bits.div_ceil(8).into()));
+        put_repeated(index, rows.len(), bits.into(), &mut runs);
     }
     Ok((urls, runs))
 }

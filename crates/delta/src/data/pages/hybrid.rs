@@ -36,7 +36,8 @@ fn put_packed(values: &[u32], width: usize, out: &mut Vec<u8>) {
     }
 }
 
-fn put_repeated(value: u32, count: usize, width: usize, out: &mut Vec<u8>) {
+/// Appends a run of one value of `width` bits, in Parquet's run-length encoding.
+pub fn put_repeated(value: u32, count: usize, width: usize, out: &mut Vec<u8>) {
     put_varint((count as u64) << 1, out);
     out.extend(value.to_le_bytes().into_iter().take(width.div_ceil(8)));
 }
