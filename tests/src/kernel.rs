@@ -43,13 +43,13 @@ pub fn rows(table: &Path, version: u64) -> Result<Vec<Value>> {
     lines(&text)
 }
 
-/// The changes of versions `0..=last`, without their times.
+/// The changes of versions `first..=last`, without their times.
 ///
 /// # Errors
 /// When delta_kernel cannot read them.
-pub fn changes(table: &Path, last: u64) -> Result<Vec<Value>> {
+pub fn changes(table: &Path, first: u64, last: u64) -> Result<Vec<Value>> {
     let engine = Arc::new(DefaultEngineBuilder::new(Arc::new(LocalFileSystem::new())).build());
-    let feed = TableChanges::try_new(location(table)?, engine.as_ref(), 0, Some(last))?;
+    let feed = TableChanges::try_new(location(table)?, engine.as_ref(), first, Some(last))?;
     let mut text = Vec::new();
     for data in feed.into_scan_builder().build()?.execute(engine)? {
         json::write_rows(&data?.try_into_record_batch()?, &mut text)?;

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Schema};
 use serde_json::Value;
 use tidegate_change::TableVersion;
-use tidegate_change::spec::{FeedMode, ResolvedSpec};
+use tidegate_change::spec::FeedMode;
 use tidegate_server::Reader;
 use tokio::runtime::Builder;
 
@@ -45,45 +45,57 @@ pub fn check_kernel(local: &Path) -> Result<()> {
         .enable_all()
         .build()?;
     for table in runtime.block_on(reader.list())? {
-        let name = &table.name;
-        let resolved = runtime.block_on(reader.resolved(name))?;
-        let types = types_of(&resolved)?;
-        let location = Path::new(&table.location);
+        let (name, location) = (&table.name, Path::new(&table.location));
         let oldest = runtime.block_on(reader.log(name)?.oldest_version())?;
         let oldest = oldest.unwrap_or_default();
+        let mut versions = Vec::new();
         for version in oldest.0..=table.version.0 {
-            let own = runtime.block_on(rows_of(&reader, name, Some(TableVersion(version))))?;
-            let what = format!("{name} version {version}");
-            compare(
-                &types,
-                &what,
-                &own,
-                kernel::rows(location, version),
-                &mut problems,
+            let at = Some(TableVersion(version));
+            let types = types_of(
+                runtime
+                    .block_on(reader.snapshot(name, at))?
+                    .schema()
+                    .arrow(),
             );
+            let own = runtime.block_on(rows_of(&reader, name, at))?;
+            let what = format!("{name} version {version}");
+            let found = kernel::rows(location, version);
+            compare(&types, &what, &own, found, &mut problems);
+            versions.push((version, types));
             compared += 1;
         }
-        if resolved.spec.change_data_feed == FeedMode::True && oldest == TableVersion(0) {
-            let all = FeedRequest::Range {
-                from: Some(0),
-                to: None,
-                allow_out_of_range: false,
-            };
-            let mut own = runtime.block_on(changes_of(&reader, name, all))?;
-            for row in &mut own {
-                row.as_object_mut()
-                    .context("a change is no object")?
-                    .remove("_commit_timestamp");
-            }
-            let found = kernel::changes(location, table.version.0);
-            compare(&types, &format!("{name} feed"), &own, found, &mut problems);
+        let resolved = runtime.block_on(reader.resolved(name))?;
+        if resolved.spec.change_data_feed != FeedMode::True || oldest != TableVersion(0) {
+            continue;
         }
+        // delta_kernel reads a feed only between versions of one schema, and Tidegate shows the latest.
+        let latest = versions.chunk_by(|a, b| a.1 == b.1).next_back();
+        let (first, types) = latest.and_then(<[_]>::first).context("no version")?;
+        let own = runtime.block_on(own_changes(&reader, name, *first))?;
+        let found = kernel::changes(location, *first, table.version.0);
+        compare(types, &format!("{name} feed"), &own, found, &mut problems);
     }
     ensure!(compared > 0, "there is no table to compare");
     if !problems.is_empty() {
         bail!("delta_kernel differs:\n{}", problems.join("\n"));
     }
     Ok(())
+}
+
+/// The changes from version `first` on, without their times.
+async fn own_changes(reader: &Reader, table: &str, first: u64) -> Result<Vec<Value>> {
+    let range = FeedRequest::Range {
+        from: Some(first.try_into()?),
+        to: None,
+        allow_out_of_range: false,
+    };
+    let mut changes = changes_of(reader, table, range).await?;
+    for row in &mut changes {
+        row.as_object_mut()
+            .context("a change is no object")?
+            .remove("_commit_timestamp");
+    }
+    Ok(changes)
 }
 
 fn compare(
@@ -107,8 +119,7 @@ fn compare(
 }
 
 /// Types of all columns that rows and changes of a table have.
-fn types_of(resolved: &ResolvedSpec) -> Result<BTreeMap<String, DataType>> {
-    let schema = resolved.layout()?.table_schema();
+fn types_of(schema: &Schema) -> BTreeMap<String, DataType> {
     let mut types: BTreeMap<String, DataType> = schema
         .fields()
         .iter()
@@ -116,5 +127,5 @@ fn types_of(resolved: &ResolvedSpec) -> Result<BTreeMap<String, DataType>> {
         .collect();
     types.insert("_change_type".to_owned(), DataType::Utf8);
     types.insert("_commit_version".to_owned(), DataType::Int64);
-    Ok(types)
+    types
 }
