@@ -123,7 +123,8 @@ def test_a_node_runs_the_mirror(db, serve, free_port, eventually):
     node.run("pipeline", "recopy", "shop", "--table", "shop.t")
     db.sql("UPDATE t SET v = 2")
     eventually(lambda: db.differences("t") == [])
-    assert node.json("pipeline", "verify", "shop")[0]["equal"] == 1
+    # The rows can be equal before the copy has ended, and a table is skipped until then.
+    eventually(lambda: node.json("pipeline", "verify", "shop")[0]["equal"] == 1)
     with urllib.request.urlopen(f"http://{http}/metrics") as response:
         assert b'tidegate_pipeline_retained_wal_bytes{pipeline="shop"}' in response.read()
     node.run("pipeline", "drop", "shop")
