@@ -6,15 +6,15 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Result, TableSpec};
 use tidegate_decode::DecodePlan;
 
-use crate::composing::Composer;
-use crate::merging::MergeIntake;
-use crate::plan::{BatchContext, BatchTable, COMPOSER, MergePlan};
+use crate::compose::Composer;
+use crate::merge::MergeIntake;
+use crate::merge::plan::{BatchContext, BatchTable, COMPOSER, MergePlan};
+use crate::merge::writing::feed_decision::decide_feed;
+use crate::read::known_rows::KnownRows;
 use crate::read::settle::{Settled, Settlement, settle};
 use crate::read::spec::ReadSpec;
 use crate::read::{NumberedSource, ReadPart, read};
-use crate::snapshot::known_rows::KnownRows;
 use crate::work::{Manifest, PhaseMeans, Work};
-use crate::writing::feed_decision::decide_feed;
 
 /// Applies one batch and returns what its commit must say. Nothing is visible before that commit.
 ///

@@ -16,38 +16,18 @@
 //! nothing is visible before the commit. Memory is bounded by [`Limits`], whatever the batch (invariant 7).
 //! How the phases go to several machines: `docs/architecture.md`.
 
-pub mod compaction;
 pub mod edit;
-pub mod limits;
-pub mod observer;
 pub mod work;
 
-mod allocated;
-mod classify;
-mod composing;
-mod deliveries;
+mod compose;
 mod engine;
 mod events;
-mod expectations;
-mod foreign;
-mod history;
-mod index_rebuild;
-mod lookup;
-mod merging;
-mod plan;
+mod maintenance;
+mod merge;
 mod read;
-mod reader_features;
-mod reject;
 mod remote_object;
-mod reshape;
-mod slice;
-mod snapshot;
-mod spill;
+mod resources;
 mod table;
-mod tasks;
-mod timing;
-mod verify;
-mod writing;
 
 /// The phases of a batch, for nodes that share one.
 ///
@@ -56,35 +36,37 @@ mod writing;
 /// take the events of theirs and merge them ([`MergeIntake`](phases::MergeIntake)), one node composes the
 /// commit of their parts ([`Composer`](phases::Composer)). What passes between them is data.
 pub mod phases {
-    pub use crate::composing::Composer;
-    pub use crate::composing::part_stage::PartStage;
+    pub use crate::compose::Composer;
+    pub use crate::compose::part_stage::PartStage;
     pub use crate::events::bucket_set::BucketSet;
     pub use crate::events::ranges::splitters::{KeySample, Splitters};
-    pub use crate::merging::MergeIntake;
-    pub use crate::merging::part::{MergePart, PartBatch, PartKind, PartialManifest};
-    pub use crate::plan::{BatchContext, BatchTable, COMPOSER, MergePlan};
+    pub use crate::merge::MergeIntake;
+    pub use crate::merge::part::{MergePart, PartBatch, PartKind, PartialManifest};
+    pub use crate::merge::plan::{BatchContext, BatchTable, COMPOSER, MergePlan};
+    pub use crate::merge::writing::attempt_output::OwnerFiles;
+    pub use crate::merge::writing::feed_decision::{FeedDecision, FeedOutline, decide_feed};
     pub use crate::read::settle::{Settled, Settlement, settle};
     pub use crate::read::spec::{ReadCounts, ReadSpec};
     pub use crate::read::summary::{ReadSummary, RefusedEvent};
     pub use crate::read::{EventCursor, NumberedSource, ReadPart, read};
     pub use crate::work::PhaseMeans;
-    pub use crate::writing::attempt_output::OwnerFiles;
-    pub use crate::writing::feed_decision::{FeedDecision, FeedOutline, decide_feed};
 }
 
-pub use deliveries::identity::keep_record_identity;
 pub use engine::{check_supported, execute};
-pub use foreign::{ForeignCounts, ForeignWork, Integration, integrate};
-pub use limits::Limits;
-pub use lookup::key_state::{KeyState, key_state};
-pub use observer::{BatchObserver, BatchPhase, BatchProgress};
-pub use reject::reject_schema;
+pub use events::reject::reject_schema;
+pub use maintenance::compaction;
+pub use maintenance::foreign::{ForeignCounts, ForeignWork, Integration, integrate};
+pub use maintenance::reshape::{Reshape, ReshapeWork};
+pub use maintenance::verify::{TableCheck, VerifyWork, verify};
+pub use merge::lookup::key_state::{KeyState, key_state};
+pub use read::deliveries::identity::keep_record_identity;
 pub use remote_object::{ObjectVersion, RemoteObject};
-pub use reshape::{Reshape, ReshapeWork};
+pub use resources::limits::Limits;
+pub use resources::observer::{BatchObserver, BatchPhase, BatchProgress};
+pub use resources::{limits, observer};
 pub use table::progress;
 pub use table::state_files::{CLUSTERING_COLUMNS, STATISTICS_COLUMNS};
 pub use tidegate_index::{
     LARGE_ENTRIES as LARGE_RUN_ENTRIES, OpenIndexes, is_damage as is_index_damage,
 };
-pub use verify::{TableCheck, VerifyWork, verify};
 pub use work::{FileStamp, Manifest, SourceFile, SourceInput, Work};

@@ -13,8 +13,8 @@ use tidegate_delta::actions::Action;
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_index::OpenIndexes;
 
-use crate::limits::Limits;
-use crate::observer::BatchObserver;
+use crate::resources::limits::Limits;
+use crate::resources::observer::BatchObserver;
 
 /// Bytes of one source file.
 #[derive(Clone, Debug)]

@@ -5,8 +5,8 @@ use arrow::buffer::BooleanBuffer;
 use tidegate_change::spec::OnViolation;
 use tidegate_change::{Code, Error, ExpectationReport, Result, Warnings};
 
-use crate::classify::source_schema;
-use crate::expectations::Rule;
+use crate::read::classify::source_schema;
+use crate::read::expectations::Rule;
 use crate::table::TableView;
 
 /// The rules of a statement's target, and what they have found so far.

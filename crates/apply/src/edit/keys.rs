@@ -15,7 +15,7 @@ use tidegate_merge::foreign::bury;
 
 use super::updates::select;
 use super::{Pass, TargetRows, failed, rules};
-use crate::writing::slice_output::{Output, Placed};
+use crate::merge::writing::slice_output::{Output, Placed};
 
 /// The keys that the statement releases.
 #[derive(Default)]

@@ -26,16 +26,16 @@ use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::cdc::CHANGE_TYPE;
 use tidegate_delta::{TableRoot, TableSnapshot};
 
-use crate::index_rebuild;
-use crate::spill::SpillDirectory;
-use crate::spill::kept_batches::KeptBatches;
+use crate::maintenance::index_rebuild;
+use crate::merge::writing::attempt_output::AttemptOutput;
+use crate::merge::writing::feed_decision::{FeedDecision, FeedOutline, decide_feed};
+use crate::merge::writing::open_files::OpenFiles;
+use crate::merge::writing::slice_output::Output;
+use crate::resources::spill::SpillDirectory;
+use crate::resources::spill::kept_batches::KeptBatches;
 use crate::table::progress::{self, StateManifest};
 use crate::table::{Attempt, TableView};
 use crate::work::{Manifest, Work};
-use crate::writing::attempt_output::AttemptOutput;
-use crate::writing::feed_decision::{FeedDecision, FeedOutline, decide_feed};
-use crate::writing::open_files::OpenFiles;
-use crate::writing::slice_output::Output;
 pub use rules::{needs_stored_values, only_compares_stored_values};
 
 /// A statement that creates a table edits version 0, as does the next one. Their rows need different numbers.

@@ -14,8 +14,8 @@ use tidegate_delta::cdc::change_type::{UPDATE_POSTIMAGE, UPDATE_PREIMAGE};
 use tidegate_merge::foreign::{ForeignRows, adopt};
 
 use super::{Pass, TargetRows, failed, needs_stored_values};
-use crate::lookup::stored_rows::{Asked, read_together};
-use crate::writing::slice_output::Output;
+use crate::merge::lookup::stored_rows::{Asked, read_together};
+use crate::merge::writing::slice_output::Output;
 
 /// First byte of the position of a row that a statement wrote; sources use lower ones (`tidegate_change::position`).
 const STATEMENT_POSITION: u8 = 0x80;

@@ -14,9 +14,9 @@ use crate::events::event_part::{EventPart, EventSchema};
 use crate::events::ranges::piece::{Piece, cut_run, spill_run};
 use crate::events::ranges::queue::SliceQueue;
 use crate::events::ranges::splitters::{Key, KeySample, SAMPLES_PER_RANGE, Sampler, Splitters};
-use crate::limits::Limits;
-use crate::spill::{SpillDirectory, SpillFile, SpilledBatch};
-use crate::tasks::at_once;
+use crate::resources::limits::Limits;
+use crate::resources::spill::{SpillDirectory, SpillFile, SpilledBatch};
+use crate::resources::threads::at_once;
 
 /// Events from which a batch is partitioned by key range even if it fits in memory.
 pub(crate) const RANGED_EVENTS_MIN: u64 = 100_000;

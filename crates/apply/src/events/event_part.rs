@@ -18,9 +18,9 @@ use tidegate_change::spec::TableLayout;
 use tidegate_change::{Error, KeyHash, Result};
 use tidegate_merge::{EventKind, PayloadColumn};
 
-use crate::allocated::allocated_bytes;
-use crate::classify::Classified;
 use crate::events::clues;
+use crate::read::classify::Classified;
+use crate::resources::allocated::allocated_bytes;
 
 /// Events of a batch that were classified together or belong together. Every part has one entry per event.
 #[derive(Clone, Debug)]

@@ -7,3 +7,4 @@ pub(crate) mod event_part;
 pub(crate) mod partition;
 pub(crate) mod ranges;
 pub(crate) mod regrouping;
+pub(crate) mod reject;

@@ -6,7 +6,7 @@ use tidegate_change::{Error, Result};
 
 use crate::events::backlog::EventReader;
 use crate::events::event_part::EventPart;
-use crate::spill::{SpillFile, SpilledBatch};
+use crate::resources::spill::{SpillFile, SpilledBatch};
 
 /// Puts the events of parts into groups, part by part.
 pub(crate) struct Regrouping<'a> {

@@ -13,12 +13,12 @@ use super::settle::known_or_empty;
 use super::spec::ReadSpec;
 use super::summary::ReadSummary;
 use super::{NumberedSource, snapshot};
-use crate::classify::Classifier;
-use crate::deliveries::twins;
 use crate::events::event_part::EventPart;
-use crate::limits::Limits;
-use crate::reject;
-use crate::spill::SpillDirectory;
+use crate::events::reject;
+use crate::read::classify::Classifier;
+use crate::read::deliveries::twins;
+use crate::resources::limits::Limits;
+use crate::resources::spill::SpillDirectory;
 use crate::work::{SourceFile, SourceInput};
 
 /// What classifying events needs.

@@ -9,7 +9,7 @@ use tidegate_change::spec::ColumnChange;
 use tidegate_decode::{Chunk, DecodePlan};
 
 use super::spec::ReadSpec;
-use crate::classify::Classifier;
+use crate::read::classify::Classifier;
 
 /// Decodes records with the former columns.
 pub(super) struct FormerPlan {

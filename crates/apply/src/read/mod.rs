@@ -7,9 +7,14 @@
 //! keeps no events.
 
 pub(crate) mod chunks;
+pub(crate) mod classify;
+pub(crate) mod deliveries;
+pub(crate) mod expectations;
 mod former_keys;
+pub(crate) mod known_rows;
 mod mismatch;
 pub(crate) mod order;
+pub(crate) mod scope;
 pub(crate) mod settle;
 pub(crate) mod snapshot;
 pub(crate) mod spec;
@@ -25,12 +30,12 @@ use tidegate_decode::{DecodePlan, Findings, evolve};
 
 use crate::events::backlog::{Backlog, Cursor};
 use crate::events::bucket_set::BucketSet;
-use crate::observer::Progressing;
 use crate::read::chunks::{Classifying, Decoded, SourceChunk};
 use crate::read::spec::ReadSpec;
 use crate::read::summary::ReadSummary;
-use crate::spill::SpillDirectory;
-use crate::spill::kept_batches::KeptBatches;
+use crate::resources::observer::Progressing;
+use crate::resources::spill::SpillDirectory;
+use crate::resources::spill::kept_batches::KeptBatches;
 use crate::work::{PhaseMeans, SourceFile, SourceInput};
 
 /// A source with its number in the batch.

@@ -13,13 +13,13 @@ use tidegate_delta::actions::DomainMetadata;
 
 use super::mismatch::explained;
 use super::text_sequence;
-use crate::classify::{Classifier, nanoseconds};
-use crate::deliveries::{Comparison, Fingerprint};
 use crate::events::backlog::RANGED_EVENTS_MIN;
 use crate::events::ranges::splitters::Splitters;
+use crate::events::reject::refusal;
+use crate::read::classify::{Classifier, nanoseconds};
+use crate::read::deliveries::{Comparison, Fingerprint};
 use crate::read::spec::{DDL_DOMAIN, ReadCounts, ReadSpec};
 use crate::read::summary::{ReadSummary, RefusedEvent};
-use crate::reject::refusal;
 
 /// Rounds of reading after which the columns must be known.
 const ROUNDS_MAX: u32 = 8;

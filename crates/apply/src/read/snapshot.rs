@@ -13,8 +13,8 @@ use super::settle::{Settled, known_or_empty};
 use super::spec::ReadSpec;
 use super::{NumberedSource, source_bytes};
 use crate::events::event_part::EventPart;
-use crate::snapshot::known_rows::KnownRows;
-use crate::snapshot::scope::Scope;
+use crate::read::known_rows::KnownRows;
+use crate::read::scope::Scope;
 use crate::table::progress::{self, Progress, sequence_from_json};
 use crate::work::{SourceFile, Work};
 

@@ -9,8 +9,8 @@ use tidegate_decode::DdlMemory;
 use tidegate_delta::TableSnapshot;
 
 use super::order::ReadOrder;
-use crate::deliveries::Deliveries;
-use crate::merging::key_changes::journal::Journal;
+use crate::merge::key_changes::journal::Journal;
+use crate::read::deliveries::Deliveries;
 use crate::table::progress;
 use crate::work::Work;
 
@@ -110,7 +110,7 @@ pub struct ReadCounts {
     pub ignored: u64,
     /// Event times or commit times, if the table keeps them.
     #[serde(default)]
-    pub timing: crate::timing::Timing,
+    pub timing: crate::table::timing::Timing,
     /// Fields that JSON events lacked (R-N5).
     pub absent: u64,
     /// Values that Delta cannot hold (R-K9).

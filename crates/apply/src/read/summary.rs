@@ -12,10 +12,10 @@ use tidegate_change::{
 };
 use tidegate_decode::Findings;
 
-use crate::classify::Classified;
-use crate::deliveries::Fingerprint;
 use crate::events::event_part::EventPart;
 use crate::events::ranges::splitters::KeySample;
+use crate::read::classify::Classified;
+use crate::read::deliveries::Fingerprint;
 
 /// What a source holds, events apart.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ pub struct ReadSummary {
     pub ignored: u64,
     /// Event times or commit times, if the table keeps them.
     #[serde(default)]
-    pub timing: crate::timing::Timing,
+    pub timing: crate::table::timing::Timing,
     /// Fields that JSON events lacked (R-N5).
     pub absent: u64,
     /// Values that Delta cannot hold (R-K9).

@@ -1,8 +1,10 @@
 //! The table as one batch sees it: layout, rules' numbers, index and the files that rows are read from.
 
 pub mod progress;
+pub(crate) mod reader_features;
 pub(crate) mod retention;
 pub(crate) mod state_files;
+pub(crate) mod timing;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -13,8 +13,8 @@ use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_index::IndexManifest;
 
-use crate::merging::key_changes::journal::Journal;
-pub use crate::merging::key_changes::{KeyChanges, ended_warning};
+use crate::merge::key_changes::journal::Journal;
+pub use crate::merge::key_changes::{KeyChanges, ended_warning};
 
 /// Domain of [`Progress`].
 pub const PROGRESS: &str = "tidegate.progress";
@@ -39,8 +39,8 @@ pub struct Progress {
     /// Greatest sequence of a purged delete (R-G4).
     pub horizon: Value,
     /// Event times or commit times, if the table keeps them.
-    #[serde(skip_serializing_if = "crate::timing::SourceTimes::is_empty")]
-    pub times: crate::timing::SourceTimes,
+    #[serde(skip_serializing_if = "crate::table::timing::SourceTimes::is_empty")]
+    pub times: crate::table::timing::SourceTimes,
     /// Tombstones that arrived before this moment, ms, are purged (R-G2).
     pub purged_before_ms: Option<i64>,
     /// What is known about the source's log (R-T6).

@@ -12,7 +12,7 @@ use super::splitters::{Key, Splitters};
 use crate::events::backlog::EventReader;
 use crate::events::event_part::EventPart;
 use crate::events::partition::{Picked, Regrouped};
-use crate::spill::{SpillFile, SpilledBatch, batched};
+use crate::resources::spill::{SpillFile, SpilledBatch, batched};
 
 /// Bytes of events that are reordered together: few enough that each column stays in the CPU's cache.
 const BLOCK_BYTES: usize = 4 << 20;

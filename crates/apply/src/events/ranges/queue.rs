@@ -14,7 +14,7 @@ use super::piece::{self, Piece};
 use super::splitters::{SAMPLES_PER_RANGE, Sampler, Splitters};
 use crate::events::backlog::EventReader;
 use crate::events::event_part::EventPart;
-use crate::spill::{SpillFile, SpilledBatch};
+use crate::resources::spill::{SpillFile, SpilledBatch};
 
 /// The most ranges that one split makes.
 const SPLIT_MAX: usize = 64;

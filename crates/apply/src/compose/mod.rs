@@ -1,0 +1,320 @@
+//! The commit of a batch out of what the owners of its buckets did.
+//!
+//! It alone touches what several owners share: deletion vectors of old files, the rows that only a truncate
+//! reaches, the index run, rejects files, and the domains.
+
+mod caveats;
+mod merged_rejects;
+pub(crate) mod part_stage;
+mod reject_limit;
+pub(crate) mod truncation;
+mod warnings;
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use tidegate_change::mutants::{Mutant, is_on};
+use tidegate_change::sequence::SequenceBytes;
+use tidegate_change::spec::TableMode;
+use tidegate_change::spec::layout::SequenceSource;
+use tidegate_change::{Error, Result};
+use tidegate_delta::actions::{Action, DomainMetadata};
+use tidegate_delta::names;
+use tidegate_merge::MergeMode;
+use tokio::task::JoinSet;
+
+use crate::compose::part_stage::PartStage;
+use crate::events::reject;
+use crate::merge::history;
+use crate::merge::key_changes::journal::Journal;
+use crate::merge::merged::Merged;
+use crate::merge::part::{MergePart, PartBatch, PartKind, PartialManifest};
+use crate::merge::plan::{BatchTable, MergePlan, Numbers};
+use crate::merge::slice::SliceMeans;
+use crate::merge::snapshot::{self, missing};
+use crate::merge::writing::feed_decision::{FeedDecision, FeedOutline};
+use crate::resources::spill::SpillDirectory;
+use crate::resources::threads::{died, start};
+use crate::table::progress::{
+    Progress, RejectsChange, RejectsFile, StateManifest, sequence_from_json, sequence_to_json,
+};
+use crate::table::{TableView, progress, retention, state_files};
+use crate::work::{Manifest, PhaseMeans};
+
+/// Composes a commit.
+#[derive(Debug)]
+pub struct Composer {
+    table: BatchTable,
+    plan: MergePlan,
+    numbers: Numbers,
+    means: SliceMeans,
+    merged: Merged,
+}
+
+impl Composer {
+    /// A commit of nothing yet; `table` is opened for owner 0.
+    ///
+    /// # Errors
+    /// `CORRUPT` when the plan contradicts the table.
+    pub fn new(table: &BatchTable, plan: &MergePlan, means: &PhaseMeans) -> Result<Self> {
+        let numbers = Numbers::new(&table.view, plan)?;
+        let directory = SpillDirectory::new(&means.limits, table.view.attempt);
+        Ok(Self {
+            means: SliceMeans::new(&table.view, &numbers, &means.limits)?,
+            merged: Merged::new(&means.limits, &directory)?,
+            table: table.clone(),
+            plan: plan.clone(),
+            numbers,
+        })
+    }
+
+    /// Takes quarantined events of a reader.
+    ///
+    /// # Errors
+    /// `STORAGE_FULL` or what else the disk says.
+    pub fn take_rejects(&mut self, rejects: RecordBatch) -> Result<()> {
+        self.merged.rejects.push(rejects)
+    }
+
+    /// Takes the rows of a node, all of which are staged.
+    ///
+    /// # Errors
+    /// `CORRUPT` when they are no rows of a part; `STORAGE_FULL` or what else the disk says.
+    pub async fn take_stage(&mut self, stage: &PartStage) -> Result<()> {
+        for batch in stage.each() {
+            self.merged.take_batch(batch?).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes a part of this process as it is, its change rows included.
+    ///
+    /// # Errors
+    /// Failures of storage.
+    pub async fn take_part(&mut self, mut part: MergePart) -> Result<()> {
+        if self.merged.output.is_empty() {
+            // The one part of an embedded batch: nothing is copied.
+            let mut own = part.merged;
+            for rejects in own.rejects.take_each() {
+                self.merged.rejects.push(rejects?)?;
+            }
+            std::mem::swap(&mut own.rejects, &mut self.merged.rejects);
+            own.key_changes
+                .add(std::mem::take(&mut self.merged.key_changes));
+            self.merged = own;
+            return Ok(());
+        }
+        for kind in PartKind::ALL {
+            while let Some(rows) = part.next_batch(kind).await? {
+                self.merged.take_batch(PartBatch { kind, rows }).await?;
+            }
+        }
+        for changes in part.merged.output.feed.take_each() {
+            self.merged.output.feed.push(changes?)?;
+        }
+        self.take_manifest(part.manifest()?)
+    }
+
+    /// Takes what an owner on another node says beside rows, once its feed is finished.
+    ///
+    /// # Errors
+    /// `CORRUPT` when it contradicts the table.
+    pub fn take_manifest(&mut self, manifest: PartialManifest) -> Result<()> {
+        self.merged.take_manifest(&self.table, manifest)
+    }
+
+    /// Meets the rows that only a truncate reaches or that a snapshot lacks, once the dead rows of all owners are here.
+    ///
+    /// # Errors
+    /// Failures of storage.
+    pub async fn sweep(&mut self) -> Result<()> {
+        let (numbers, means) = (&self.numbers, &self.means);
+        let (table, output) = (&means.table, &mut self.merged.output);
+        if let Some(sequence) = &numbers.snapshot {
+            missing::check_rejects(table, &self.merged.rejects, self.plan.settled.counts.events)?;
+            if numbers.truncates.iter().any(|own| own >= sequence) {
+                self.plan
+                    .settled
+                    .counts
+                    .warnings
+                    .push(snapshot::stale_position());
+            }
+            let scope = self.plan.settled.snapshot_scope.as_deref();
+            let missing = missing::Missing::new(means, sequence, scope)?;
+            missing.check_fraction(&output.seen).await?;
+            if let Some(warning) = missing.check_moves(&output.seen).await? {
+                self.plan.settled.counts.warnings.push(warning);
+            }
+            if table.resolved.spec.mode == TableMode::Snapshot {
+                return Box::pin(missing.delete(output)).await;
+            }
+        }
+        if let Some(rules) = means
+            .history
+            .as_ref()
+            .filter(|own| !own.new_truncates().is_empty())
+        {
+            return Box::pin(history::truncation::sweep(means, rules, output)).await;
+        }
+        // With hard deletes a truncate below an earlier one has nothing left to do.
+        let rises = self.means.rules.mode() == MergeMode::Flagged
+            || numbers.new_truncates.last() > numbers.truncates.iter().max();
+        let sweeps = rises && !is_on(Mutant::TruncateOfNamedKeys);
+        if let Some(greatest) = numbers.new_truncates.last().filter(|_| sweeps) {
+            truncation::sweep(table, &numbers.sweep_rules(table)?, greatest, output).await?;
+        }
+        Ok(())
+    }
+
+    /// What the decision on change files must know of the composer's own rows, and of parts that it took
+    /// whole.
+    #[must_use]
+    pub fn outline(&self) -> FeedOutline {
+        self.merged.outline(self.means.rules.feed())
+    }
+
+    /// Writes what is left and says what the commit must say.
+    ///
+    /// # Errors
+    /// Failures of storage; `CORRUPT` when the parts contradict the table.
+    pub async fn compose(mut self, decision: FeedDecision) -> Result<Manifest> {
+        let table = Arc::clone(&self.table.view);
+        let output = &mut self.merged.output;
+        output.finish_feed(&table, decision).await?;
+        let data_change = decision != FeedDecision::Invisible;
+        let mut actions = std::mem::take(&mut self.table.definition);
+        // Each takes a core for itself.
+        let (index, own) = (output.take_index(), Arc::clone(&table));
+        let mut writing = JoinSet::new();
+        start(&mut writing, async move { index.write(&own).await });
+        let files = output.file_actions(&table, data_change).await;
+        let index = writing.join_next().await;
+        actions.append(&mut files?);
+        let index = index.ok_or_else(|| Error::internal("no index is written"))?;
+        actions.extend(output.take_written_index(index.map_err(died)??));
+        let mut states = retention::surviving(&table);
+        states.append(&mut output.states);
+        let states = StateManifest { files: states };
+        if states != table.states {
+            actions.push(Action::Domain(DomainMetadata::of(
+                progress::STATE,
+                &states,
+            )?));
+        }
+        actions.extend(self.write_rejects().await?);
+        actions.extend(Box::pin(self.advance_journal()).await?);
+        let progress = self.next_progress()?;
+        if progress != table.progress {
+            actions.push(Action::Domain(DomainMetadata::of(
+                progress::PROGRESS,
+                &progress,
+            )?));
+        }
+        let mut settled = self.plan.settled;
+        actions.extend(settled.domains.drain(..).map(Action::Domain));
+        caveats::report_reader_features(&table.snapshot, &actions, &mut settled.counts.warnings);
+        let output = &mut self.merged.output;
+        let counters = &mut output.counters;
+        counters.events = settled.counts.events;
+        counters.ignored = settled.counts.ignored;
+        counters.absent = settled.counts.absent;
+        counters.unrepresentable = settled.counts.unrepresentable;
+        counters.unresolved = self.merged.unresolved;
+        let tie = self.merged.tie_example.as_deref();
+        let mark = caveats::check_truncated_sequence(&table.snapshot, &settled, counters, tie)?;
+        actions.extend(mark);
+        let mut warnings = warnings::of_batch(
+            &table.layout,
+            &settled.counts,
+            counters,
+            self.merged.tie_example,
+        );
+        let timing = &settled.counts.timing;
+        timing.report(&table.resolved.spec, counters, &mut warnings);
+        warnings.extend(history::unknown_tracked_columns(&table));
+        Ok(Manifest {
+            actions,
+            counters: *counters,
+            watermark: progress.watermark,
+            offsets: settled.counts.offsets,
+            other: settled.counts.other,
+            expectations: settled.counts.expectations,
+            written: std::mem::take(&mut output.written),
+            resolved: settled.evolved.then_some(settled.resolved),
+            warnings,
+        })
+    }
+
+    /// Adds the batch's departures to the journal of key changes, and drops old ones (R-K6).
+    async fn advance_journal(&mut self) -> Result<Option<Action>> {
+        let (report, output) = (&self.merged.key_changes, &mut self.merged.output);
+        let (table, rules) = (&self.table.view, &self.means.rules);
+        let (action, abandoned) = Journal::advance(table, rules, &report.journal, output).await?;
+        for warning in report.warnings(abandoned) {
+            self.plan.settled.counts.warnings.push(warning);
+        }
+        Ok(action)
+    }
+
+    /// Writes the rejects, a file for as many as fit into memory, merges small files and forgets old ones.
+    async fn write_rejects(&mut self) -> Result<Vec<Action>> {
+        let (table, merged) = (&self.table.view, &mut self.merged);
+        let counters = &mut merged.output.counters;
+        counters.quarantined = merged.rejects.rows();
+        reject_limit::check(
+            &table.resolved.spec,
+            counters.quarantined,
+            self.plan.settled.counts.events,
+        )?;
+        let mut written = Vec::new();
+        let version = table.snapshot.version.next().0;
+        for (number, group) in (0u32..).zip(merged.rejects.take_groups()) {
+            let path = names::rejects_file(table.attempt, number);
+            let batch = reject::sorted_rejects(&group.load()?)?;
+            counters.bytes_written += state_files::write_file(&table.root, &path, &batch).await?;
+            counters.files_written += 1;
+            merged.output.written.push(path.clone());
+            written.push(RejectsFile {
+                path,
+                rows: batch.num_rows() as u64,
+                version,
+                arrived_ms: table.now_ms,
+                decoded_bytes: Some(batch.get_array_memory_size() as u64),
+                ..RejectsFile::default()
+            });
+        }
+        let retention_ms = table.resolved.spec.rejects_retention.ms();
+        let mut change = RejectsChange {
+            added: written,
+            begin_ms: retention_ms.map(|ms| table.now_ms.saturating_sub(ms)),
+            ..RejectsChange::default()
+        };
+        let paths = Box::pin(merged_rejects::merge(table, &mut change, counters)).await?;
+        merged.output.written.extend(paths);
+        progress::rejects_actions(&table.snapshot, change)
+    }
+
+    fn next_progress(&self) -> Result<Progress> {
+        let (table, numbers): (&TableView, _) = (&self.table.view, &self.numbers);
+        let encoder = &table.encoder;
+        let before: Option<SequenceBytes> = sequence_from_json(encoder, &table.progress.watermark)?
+            .filter(|_| !is_on(Mutant::WatermarkFalls));
+        // Tables without a sequence have none to remember (R-W1).
+        let has_sequence = table.layout.sequence_by != SequenceSource::None;
+        let greatest = self.merged.max_sequence.clone().filter(|_| has_sequence);
+        let watermark = before.max(greatest).max(numbers.max_truncate.clone());
+        let watermark = watermark.max(numbers.snapshot.clone());
+        let mut watermark = sequence_to_json(encoder, watermark.as_ref())?;
+        if table.layout.sequence_by == SequenceSource::Position {
+            watermark = tidegate_decode::without_unused_members(watermark);
+        }
+        Ok(Progress {
+            watermark,
+            source: self.plan.settled.source.clone(),
+            truncates: numbers.remembered(table, self.means.rules.mode())?,
+            horizon: sequence_to_json(encoder, numbers.horizon.as_ref())?,
+            times: numbers.times.clone(),
+            purged_before_ms: table.purged_before_ms,
+        })
+    }
+}

@@ -1,0 +1,582 @@
+//! What is worth rewriting: a pure function of a version's files.
+//!
+//! Files of one partition are merged when many are of one size, as in any log-structured tree, so that a row
+//! is rewritten a few times in its life. Files whose rows die are rewritten when their dead fraction passes
+//! the one at which rewriting rows costs as much as rewriting deletion vectors for ever (key index document,
+//! "The term that is NOT flat"): `x = sqrt(r M / N)` for rows of `r` bytes, `M` of them a commit, `N` in all.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::{AttemptId, Result};
+use tidegate_delta::actions::{AddFile, SPEC_DOMAIN};
+use tidegate_delta::data::ROW_GROUP_ROWS;
+use tidegate_delta::names::{self, FileLevel};
+use tidegate_delta::{TableSnapshot, path};
+use tidegate_index::IndexManifest;
+
+use super::clustering::{self, Goal, Span};
+use crate::resources::limits;
+use crate::table::progress;
+use crate::table::progress::{StateFile, StateManifest};
+use crate::table::state_files::clustering_columns;
+
+/// How many times larger the files of one size class may be than those of the next.
+const CLASS_RATIO: u64 = 8;
+/// Size classes; the last holds everything smaller.
+const CLASSES: u32 = 5;
+/// Files of one size class from which merging them is due, unless the caller says otherwise.
+const FILES_DUE: usize = 16;
+/// How many files of one attempt count at least: no key is in two of them, so that nobody looks into all for one.
+const SAME_ATTEMPT_MAX: usize = 4;
+/// How many files count as one where nearly all are of one attempt: too many are a burden to every commit.
+const APART_PER_CROWDED: usize = 4;
+/// Dead rows below which rewriting a file is not due, whatever their share.
+const DEAD_ROWS_DUE: u64 = 100_000;
+/// The greatest dead fraction that is left alone, and the least that is not.
+const FRACTION_RANGE: (f64, f64) = (0.02, 0.30);
+/// The dead fraction from which a deletion vector has a bit for each row, and grows no more.
+const DENSE_FRACTION: f64 = 1.0 / 16.0;
+/// Files below this fraction of the target size are left to size classes: reading them whole is cheap.
+const CLUSTERED_FRACTION: u64 = 128;
+/// Bytes of tombstones that need no merging with others.
+const STATE_BYTES: u64 = 16 << 20;
+/// Encoded bytes of an input that are in memory while it is read: a row group.
+pub(super) const HELD_BYTES_MAX: u64 = 64 << 20;
+/// What an input takes in memory however small it is: its reader and some decoded rows.
+const OPEN_BYTES: u64 = 2 << 20;
+/// Rows that are decoded at once however large they are.
+const OPEN_ROWS: u64 = 64;
+
+/// What makes a file one to rewrite.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CompactionScope {
+    /// What saves more than it costs.
+    Due,
+    /// Of that, the smallest files where they are many: a short job, for the time that a long one takes.
+    Young,
+    /// Whatever leaves fewer files or dead rows.
+    Asked,
+    /// Every file, or those that no attempt from this one on wrote: the first job of several.
+    All {
+        /// The attempt.
+        since: Option<AttemptId>,
+    },
+}
+
+/// How much one job takes, and how large its files become.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompactionBounds {
+    /// Bytes of a data file, about.
+    pub target_bytes: u64,
+    /// Rows that a job reads at most: it remembers where each went.
+    pub rows_max: u64,
+    /// Encoded bytes that its inputs hold in memory at most.
+    pub held_bytes_max: u64,
+    /// Files of one size class from which merging them is due.
+    pub files_due: usize,
+}
+
+impl CompactionBounds {
+    /// What fits into memory, with files of the usual size.
+    #[must_use]
+    pub fn of_memory(memory_bytes: u64) -> Self {
+        Self {
+            target_bytes: limits::FILE_BYTES,
+            rows_max: (memory_bytes / 16).max(1 << 20),
+            held_bytes_max: (memory_bytes / 2).max(HELD_BYTES_MAX),
+            files_due: FILES_DUE,
+        }
+    }
+}
+
+/// What one job rewrites.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct CompactionPlan {
+    /// Data files that are merged with each other, by partition.
+    pub groups: Vec<FileGroup>,
+    /// Files of tombstones that are merged into one.
+    pub states: Vec<StateFile>,
+    /// Whether runs of the key index are merged.
+    pub merges_runs: bool,
+}
+
+/// Data files of one partition, and what they become.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FileGroup {
+    /// The files.
+    pub files: Vec<Arc<AddFile>>,
+    /// The level of the files that take their place.
+    pub level: FileLevel,
+}
+
+impl CompactionPlan {
+    /// The paths of the data files that it rewrites.
+    pub fn inputs(&self) -> impl Iterator<Item = &str> {
+        let files = self.groups.iter().flat_map(|group| &group.files);
+        files.map(|file| file.path.as_str())
+    }
+
+    /// Whether there is nothing to do.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.groups.is_empty() && self.states.is_empty() && !self.merges_runs
+    }
+}
+
+/// Chooses what to rewrite of a version; `taken` are the paths of data files that other jobs rewrite.
+///
+/// # Errors
+/// `CORRUPT` when the version's files or domains cannot be read.
+pub fn plan(
+    snapshot: &TableSnapshot,
+    scope: CompactionScope,
+    bounds: CompactionBounds,
+    taken: &BTreeSet<String>,
+) -> Result<CompactionPlan> {
+    // Beside another job, whose own run takes its place among them, runs of the index stay as they are.
+    let merges_runs = scope != CompactionScope::Young && taken.is_empty() && has_runs_due(snapshot);
+    if merges_runs && scope == CompactionScope::Due {
+        // By themselves: else they would wait for files, and be in vain when the node dies meanwhile.
+        return Ok(CompactionPlan {
+            merges_runs,
+            ..CompactionPlan::default()
+        });
+    }
+    let mut partitions: BTreeMap<&BTreeMap<String, Option<String>>, Vec<&Arc<AddFile>>> =
+        BTreeMap::new();
+    // What other engines appended to a table without keys has no hidden columns to be sorted by.
+    let is_free = |file: &&Arc<AddFile>| file.is_own() && !taken.contains(&file.path);
+    for file in snapshot.files.iter().filter(is_free) {
+        partitions
+            .entry(&file.partition_values)
+            .or_default()
+            .push(file);
+    }
+    let candidates = partitions
+        .values()
+        .filter(|files| may_be_due(files, scope, bounds.files_due));
+    let candidates: Vec<_> = candidates.collect();
+    let mut budget = Budget {
+        rows: bounds.rows_max,
+        held_bytes: bounds.held_bytes_max,
+        is_whole: true,
+    };
+    let fraction = match candidates.is_empty() {
+        true => FRACTION_RANGE.1,
+        false => dead_fraction_due(snapshot)?,
+    };
+    let mut groups = Vec::new();
+    for files in candidates {
+        let mut sizes = files
+            .iter()
+            .copied()
+            .map(Size::of)
+            .collect::<Result<Vec<_>>>()?;
+        sizes.sort_by(|a, b| (a.bytes, &a.file.path).cmp(&(b.bytes, &b.file.path)));
+        let chosen = choose(&sizes, scope, bounds, fraction);
+        let chosen = budget.cut(chosen, scope);
+        groups.extend(group(&chosen, scope, bounds));
+    }
+    if scope == CompactionScope::Young {
+        return Ok(CompactionPlan {
+            groups,
+            ..CompactionPlan::default()
+        });
+    }
+    if groups.is_empty() {
+        let mut jobs = partitions
+            .values()
+            .filter_map(|files| overlapping(files, scope, bounds).transpose());
+        if let Some(job) = jobs.next().transpose()?
+            && has_order(snapshot)?
+        {
+            groups.push(job);
+        }
+    }
+    let states: StateManifest = snapshot.domain(progress::STATE)?;
+    Ok(CompactionPlan {
+        groups,
+        states: crowded_states(&states, scope, bounds.files_due),
+        merges_runs,
+    })
+}
+
+/// Files of a partition that are rewritten because their key ranges overlap.
+fn overlapping(
+    files: &[&Arc<AddFile>],
+    scope: CompactionScope,
+    bounds: CompactionBounds,
+) -> Result<Option<FileGroup>> {
+    let is_full = matches!(scope, CompactionScope::All { .. });
+    let bytes = |file: &AddFile| u64::try_from(file.size).unwrap_or_default();
+    // A full rewrite ignores the files of concurrent batches, or it would never end.
+    let counts = |file: &&Arc<AddFile>| match is_full {
+        true => FileLevel::of(&file.path) == Some(FileLevel::Base) && file.key_range().is_some(),
+        false => bytes(file) >= bounds.target_bytes / CLUSTERED_FRACTION,
+    };
+    let sizes = files
+        .iter()
+        .copied()
+        .filter(counts)
+        .map(Size::of)
+        .collect::<Result<Vec<_>>>()?;
+    let spans: Vec<_> = sizes
+        .iter()
+        .map(|size| Span {
+            range: size.file.key_range(),
+            bytes: size.bytes,
+        })
+        .collect();
+    let fit = |job: &[usize]| {
+        let (mut rows, mut held) = (0, 0);
+        let fitting = job.iter().take_while(|file| {
+            rows += sizes[**file].rows;
+            held += sizes[**file].held_bytes();
+            rows <= bounds.rows_max && held <= bounds.held_bytes_max
+        });
+        // A requested job always makes progress.
+        fitting
+            .count()
+            .max(if scope == CompactionScope::Due { 0 } else { 2 })
+    };
+    let goal = if is_full {
+        Goal::Disjoint
+    } else {
+        Goal::Bounded
+    };
+    let chosen: Vec<_> = clustering::choose(&spans, goal, fit)
+        .into_iter()
+        .map(|file| sizes[file])
+        .collect();
+    Ok(group(&chosen, scope, bounds))
+}
+
+fn has_order(snapshot: &TableSnapshot) -> Result<bool> {
+    let resolved: Option<ResolvedSpec> = snapshot.domain(SPEC_DOMAIN)?;
+    Ok(resolved.is_some_and(|ResolvedSpec { spec, .. }| {
+        !spec.keys.is_empty() || !clustering_columns(&spec, snapshot.schema()).is_empty()
+    }))
+}
+
+fn has_runs_due(snapshot: &TableSnapshot) -> bool {
+    let index = snapshot.domains.get(progress::INDEX);
+    // One that cannot be read is made anew by the next batch.
+    let index = index.and_then(|text| IndexManifest::from_json(text).ok());
+    index.is_some_and(|index| index.merge_due())
+}
+
+/// Whether a look at the files' rows could find something, so that most batches cost no such look.
+fn may_be_due(files: &[&Arc<AddFile>], scope: CompactionScope, files_due: usize) -> bool {
+    let dead = || files.iter().map(|file| file.deleted_count()).sum::<u64>();
+    match scope {
+        CompactionScope::Due => files.len() >= files_due || dead() >= DEAD_ROWS_DUE,
+        CompactionScope::Young => files.len() >= files_due,
+        CompactionScope::Asked | CompactionScope::All { .. } => true,
+    }
+}
+
+/// A file by what rewriting it costs and saves.
+#[derive(Clone, Copy, Debug)]
+struct Size<'a> {
+    file: &'a Arc<AddFile>,
+    bytes: u64,
+    rows: u64,
+    dead: u64,
+}
+
+impl<'a> Size<'a> {
+    fn of(file: &'a Arc<AddFile>) -> Result<Self> {
+        Ok(Self {
+            bytes: u64::try_from(file.size).unwrap_or_default(),
+            rows: file.num_records()?,
+            dead: file.deleted_count(),
+            file,
+        })
+    }
+
+    /// What it takes in memory while it is read.
+    fn held_bytes(&self) -> u64 {
+        let row_bytes = limits::row_bytes(self.file.size, self.rows);
+        let decoded = row_bytes.saturating_mul(self.rows.min(OPEN_ROWS));
+        // A sorted file is read one row group at a time.
+        let groups = self
+            .file
+            .key_range()
+            .map_or(1, |_| self.rows / ROW_GROUP_ROWS as u64);
+        OPEN_BYTES
+            .max(decoded)
+            .saturating_add((self.bytes / groups.max(1)).min(HELD_BYTES_MAX))
+    }
+
+    fn is_dying(&self, fraction: f64) -> bool {
+        share(self.dead, self.rows) >= fraction
+    }
+}
+
+/// The files of a partition that are worth rewriting, smallest first.
+fn choose<'a>(
+    sizes: &[Size<'a>],
+    scope: CompactionScope,
+    bounds: CompactionBounds,
+    fraction: f64,
+) -> Vec<Size<'a>> {
+    if let CompactionScope::All { since } = scope {
+        let is_done = |size: &&Size<'_>| {
+            path::decode(&size.file.path).is_ok_and(|path| is_written_since(&path, since))
+        };
+        let mut rest: Vec<_> = sizes
+            .iter()
+            .filter(|size| !is_done(size))
+            .copied()
+            .collect();
+        // Neighbours go into one job, so that disjoint files stay disjoint.
+        rest.sort_by_key(|size| size.file.key_range());
+        return rest;
+    }
+    let (files_due, dead_due) = match scope {
+        CompactionScope::Due => (bounds.files_due, DEAD_ROWS_DUE),
+        CompactionScope::Young => (bounds.files_due, u64::MAX),
+        CompactionScope::Asked | CompactionScope::All { .. } => (2, 1),
+    };
+    let classes: Vec<u32> = sizes
+        .iter()
+        .map(|size| class_of(size.bytes, bounds.target_bytes))
+        .collect();
+    let paths = sizes.iter().map(|size| size.file.path.as_str());
+    let crowded = crowded_class(&classes, paths, files_due, scope);
+    let dying = sizes.iter().filter(|size| size.is_dying(fraction));
+    let is_worth_it = dying.map(|size| size.dead).sum::<u64>() >= dead_due;
+    let all = sizes.iter().zip(&classes);
+    let mut chosen: Vec<Size<'a>> = all
+        .filter(|(size, class)| {
+            let is_crowded = crowded.is_some_and(|crowded| **class >= crowded);
+            // Small files go along with the large ones: their rows are the newer ones of the same keys.
+            is_crowded || (is_worth_it && (size.is_dying(fraction) || **class > 0))
+        })
+        .map(|(size, _)| *size)
+        .collect();
+    if matches!(chosen.as_slice(), [only] if only.dead == 0) {
+        chosen.clear();
+    }
+    chosen
+}
+
+/// The size class of a file: 0 for those that need no company, greater for smaller ones.
+fn class_of(bytes: u64, target_bytes: u64) -> u32 {
+    let mut bound = target_bytes / CLASS_RATIO;
+    let mut class = 0;
+    while bytes < bound && class + 1 < CLASSES {
+        class += 1;
+        bound /= CLASS_RATIO;
+    }
+    class
+}
+
+/// The class of the largest files that are many, or of the smallest for a short job; all smaller ones are merged with them.
+fn crowded_class<'a>(
+    classes: &[u32],
+    paths: impl Iterator<Item = &'a str>,
+    files_due: usize,
+    scope: CompactionScope,
+) -> Option<u32> {
+    if !matches!(scope, CompactionScope::Due | CompactionScope::Young) {
+        let small = classes.iter().filter(|class| **class > 0).count();
+        return (small >= files_due).then_some(1);
+    }
+    let mut by_class: BTreeMap<u32, BTreeMap<Option<AttemptId>, usize>> = BTreeMap::new();
+    for (class, path) in classes.iter().zip(paths) {
+        // Names that Tidegate gives have nothing to decode but their partition, which tells no attempt.
+        let attempts = by_class.entry(*class).or_default();
+        *attempts.entry(names::attempt_of(path)).or_default() += 1;
+    }
+    let is_crowded = |class: &u32| {
+        let own = by_class.get(class);
+        own.is_some_and(|own| crowd(own) >= files_due)
+    };
+    match scope {
+        CompactionScope::Young => (1..CLASSES).rev().find(is_crowded),
+        _ => (1..CLASSES).find(is_crowded),
+    }
+}
+
+/// How many files it is to a reader that looks for a key.
+fn crowd(by_attempt: &BTreeMap<Option<AttemptId>, usize>) -> usize {
+    let all: usize = by_attempt.values().sum();
+    let apart = by_attempt.iter().map(|(attempt, files)| match attempt {
+        Some(_) => (*files).min(SAME_ATTEMPT_MAX),
+        None => *files,
+    });
+    apart.sum::<usize>().max(all / APART_PER_CROWDED)
+}
+
+fn crowded_states(
+    states: &StateManifest,
+    scope: CompactionScope,
+    files_due: usize,
+) -> Vec<StateFile> {
+    if let CompactionScope::All { since } = scope {
+        return unwritten_states(states, since);
+    }
+    let classes: Vec<u32> = states
+        .files
+        .iter()
+        .map(|file| class_of(file.planned_bytes(), STATE_BYTES))
+        .collect();
+    let files_due = match scope {
+        CompactionScope::Due | CompactionScope::Young => files_due,
+        CompactionScope::Asked | CompactionScope::All { .. } => 2,
+    };
+    let paths = states.files.iter().map(|file| file.path.as_str());
+    let Some(crowded) = crowded_class(&classes, paths, files_due, scope) else {
+        return Vec::new();
+    };
+    let all = states.files.iter().zip(classes);
+    let mut bytes = 0;
+    all.filter(|(_, class)| *class >= crowded)
+        .map(|(file, _)| file.clone())
+        .take_while(|file| {
+            bytes += file.planned_bytes();
+            file.decoded_bytes.is_none() || bytes <= STATE_BYTES
+        })
+        .collect()
+}
+
+/// The next state files of a full rewrite, which drops every tombstone that the index does not point to.
+fn unwritten_states(states: &StateManifest, since: Option<AttemptId>) -> Vec<StateFile> {
+    if states.files.len() < 2 {
+        return Vec::new();
+    }
+    let mut bytes = 0;
+    let fits = |file: &&StateFile| {
+        let is_first = bytes == 0;
+        bytes += file.planned_bytes();
+        is_first || bytes <= STATE_BYTES
+    };
+    states
+        .files
+        .iter()
+        .filter(|file| !is_written_since(&file.path, since))
+        .take_while(fits)
+        .cloned()
+        .collect()
+}
+
+fn is_written_since(path: &str, since: Option<AttemptId>) -> bool {
+    names::attempt_of(path)
+        .zip(since)
+        .is_some_and(|(own, since)| own.writer == since.writer && own.index >= since.index)
+}
+
+/// What is left of what a job may take.
+#[derive(Clone, Copy, Debug)]
+struct Budget {
+    rows: u64,
+    held_bytes: u64,
+    /// Whether no file was taken.
+    is_whole: bool,
+}
+
+impl Budget {
+    /// As many of the files as fit, and none where that would leave as many as there were. One fits always: it would
+    /// keep its dead rows for ever.
+    fn cut<'a>(&mut self, chosen: Vec<Size<'a>>, scope: CompactionScope) -> Vec<Size<'a>> {
+        let mut rest = *self;
+        let mut taken = Vec::new();
+        for size in chosen {
+            let held = size.held_bytes();
+            let is_first = taken.is_empty() && rest.is_whole;
+            if !is_first && (size.rows > rest.rows || held > rest.held_bytes) {
+                continue;
+            }
+            rest.rows = rest.rows.saturating_sub(size.rows);
+            rest.held_bytes = rest.held_bytes.saturating_sub(held);
+            taken.push(size);
+        }
+        let is_useful = match taken.as_slice() {
+            [] => false,
+            [only] => match scope {
+                // A short job that rewrites one file leaves as many: it would go on for ever.
+                CompactionScope::Young => false,
+                CompactionScope::All { .. } => true,
+                CompactionScope::Due | CompactionScope::Asked => only.dead > 0,
+            },
+            _ => true,
+        };
+        if !is_useful {
+            return Vec::new();
+        }
+        // Partitions are read one after the other: only rows add up.
+        self.rows = rest.rows;
+        self.is_whole = false;
+        taken
+    }
+}
+
+fn group(
+    chosen: &[Size<'_>],
+    scope: CompactionScope,
+    bounds: CompactionBounds,
+) -> Option<FileGroup> {
+    if chosen.is_empty() {
+        return None;
+    }
+    let bytes = chosen.iter().map(|size| size.bytes).sum();
+    let level = match (class_of(bytes, bounds.target_bytes), scope) {
+        (0, _) | (_, CompactionScope::All { .. }) => FileLevel::Base,
+        _ => FileLevel::Merged,
+    };
+    let files = chosen.iter().map(|size| Arc::clone(size.file)).collect();
+    Some(FileGroup { files, level })
+}
+
+/// The dead fraction from which rewriting a file costs less than keeping it.
+fn dead_fraction_due(snapshot: &TableSnapshot) -> Result<f64> {
+    let (mut rows, mut bytes) = (0, 0);
+    let mut commits: BTreeMap<u64, u64> = BTreeMap::new();
+    for file in snapshot.files.iter() {
+        let own = file.num_records()?;
+        rows += own;
+        bytes += u64::try_from(file.size).unwrap_or_default();
+        let path = path::decode(&file.path)?;
+        if FileLevel::of(&path) == Some(FileLevel::Fresh)
+            && let Some(attempt) = names::attempt_of(&path)
+        {
+            *commits.entry(attempt.index).or_default() += own;
+        }
+    }
+    // The median, since a first load is no sign of what follows.
+    let mut commits: Vec<u64> = commits.into_values().collect();
+    commits.sort_unstable();
+    let (least, greatest) = FRACTION_RANGE;
+    let Some(per_commit) = commits.get(commits.len() / 2) else {
+        return Ok(greatest);
+    };
+    let due = (share(bytes, rows) * share(*per_commit, rows)).sqrt();
+    // Where the vector is dense before rewriting pays, rewriting saves commits nothing, ever: readers alone want it.
+    Ok(match due < DENSE_FRACTION {
+        true => due.max(least),
+        false => greatest,
+    })
+}
+
+fn share(part: u64, whole: u64) -> f64 {
+    match whole {
+        0 => 0.0,
+        _ => count(part) / count(whole),
+    }
+}
+
+/// A count as a number to reckon with.
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "rules of thumb need no more digits"
+)]
+fn count(of: u64) -> f64 {
+    of as f64
+}
+
+#[cfg(test)]
+#[path = "plan_tests.rs"]
+mod tests;

@@ -1,0 +1,75 @@
+//! Applies new truncates to the keys of an SCD 2 table that have no event in the batch (R-X6).
+
+use arrow::array::{AsArray, BooleanArray, RecordBatch};
+use arrow::compute::filter_record_batch;
+use arrow::datatypes::Int32Type;
+use tidegate_change::{CanonicalKeys, Error, Result, hidden};
+use tidegate_merge::history::HistoryRules;
+
+use super::fold_keys;
+use super::records::locate;
+use crate::merge::slice::SliceMeans;
+use crate::merge::slice::unseen::UnseenKeys;
+use crate::merge::writing::attempt_output::AttemptOutput;
+use crate::table::state_files;
+
+/// Visits each key once, through its head.
+///
+/// # Errors
+/// Storage failures.
+pub(crate) async fn sweep(
+    means: &SliceMeans,
+    rules: &HistoryRules,
+    output: &mut AttemptOutput,
+) -> Result<()> {
+    let table = &means.table;
+    let mut unseen = UnseenKeys::new(means, Some(hidden::SLOT));
+    while let Some(rows) = unseen.next(&output.seen).await? {
+        truncate(means, rules, &filtered(&rows, is_head(&rows)?)?, output).await?;
+    }
+    let schema = state_files::state_schema(&table.layout);
+    for file in &table.states.files {
+        let rows = state_files::read_state(&table.root, &file.path, &schema, None).await?;
+        let hashes =
+            CanonicalKeys::encode(&table.keys_of(&rows)?)?.index_hashes(table.index.seed());
+        let seen = output.seen.of(&file.path)?.positions;
+        // Superseded records stay in state files, so only the index knows which ones are heads.
+        let heads = (0u32..)
+            .zip(locate(table, &hashes).await?)
+            .map(|(row, head)| {
+                let is_head = head.is_some_and(|head| head.row == row && *head.path == file.path);
+                Some(is_head && !seen.contains(u64::from(row)))
+            });
+        let heads = filtered(&rows, heads.collect())?;
+        truncate(means, rules, &heads, output).await?;
+    }
+    Ok(())
+}
+
+async fn truncate(
+    means: &SliceMeans,
+    rules: &HistoryRules,
+    heads: &RecordBatch,
+    output: &mut AttemptOutput,
+) -> Result<()> {
+    let keys = means.table.keys_of(heads)?;
+    let mut fold = fold_keys(means, rules, &keys, None).await?;
+    fold.flush().await?;
+    let mut written = fold.into_output();
+    written.counters.unchanged = 0;
+    output.take(written).await
+}
+
+fn is_head(rows: &RecordBatch) -> Result<BooleanArray> {
+    let slots = rows.column_by_name(hidden::SLOT);
+    let slots = slots.ok_or_else(|| Error::internal("history rows were read without slots"))?;
+    Ok(BooleanArray::from_unary(
+        slots.as_primitive::<Int32Type>(),
+        |slot| slot == 0,
+    ))
+}
+
+fn filtered(rows: &RecordBatch, keep: BooleanArray) -> Result<RecordBatch> {
+    filter_record_batch(rows, &keep)
+        .map_err(|e| Error::internal("failed to filter rows").with_source(e))
+}

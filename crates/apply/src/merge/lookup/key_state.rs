@@ -1,0 +1,136 @@
+//! The stored state of one key, for `explain`.
+
+use arrow::array::{Array, ArrayRef, RecordBatch};
+use serde::Serialize;
+use serde_json::{Map, Value};
+use tidegate_change::spec::TableLayout;
+use tidegate_change::{Code, Error, HIDDEN_PREFIX, Result, hidden, json};
+use tidegate_merge::StoredRef;
+
+use super::need::Need;
+use crate::maintenance::verify::{VerifyWork, view};
+
+/// What one version of a table stores for a key.
+#[derive(Clone, Debug, Serialize)]
+pub struct KeyState {
+    /// `row`, `tombstone` or `absent`.
+    pub state: &'static str,
+    /// The sequence of the row or of the delete.
+    pub sequence: Value,
+    /// The row's visible columns.
+    pub row: Option<Map<String, Value>>,
+    /// The data file that holds the row.
+    pub file: Option<String>,
+}
+
+impl KeyState {
+    /// Whether nothing wrote the key since `earlier`. Moving the row or adding a column is not a write.
+    #[must_use]
+    pub fn continues(&self, earlier: &Self) -> bool {
+        let before = |name: &String| earlier.row.as_ref()?.get(name);
+        self.state == earlier.state
+            && self.sequence == earlier.sequence
+            && self
+                .row
+                .iter()
+                .flatten()
+                .all(|(name, value)| before(name).unwrap_or(&Value::Null) == value)
+    }
+}
+
+/// Looks a key up in the index of the version that `work` specifies.
+///
+/// # Errors
+/// `INVALID_ARGUMENT` if `key` is not a key of the table; storage errors.
+pub async fn key_state(work: &VerifyWork, key: &Value) -> Result<KeyState> {
+    let absent = KeyState {
+        state: "absent",
+        sequence: Value::Null,
+        row: None,
+        file: None,
+    };
+    if work.resolved.spec.keys.is_empty() {
+        return Err(Error::new(Code::InvalidArgument, "the table has no key"));
+    }
+    // The first batch may not have inferred the key's type yet.
+    let is_known = |name: &String| {
+        work.resolved
+            .columns
+            .iter()
+            .any(|own| own.column.name == *name)
+    };
+    if !work.resolved.spec.keys.iter().all(is_known) {
+        return Ok(absent);
+    }
+    let table = view(work)?;
+    let found = super::find(&table, &key_columns(&table.layout, key)?, Need::All).await?;
+    Ok(match found.refs.first() {
+        Some(StoredRef::Row(row)) => {
+            let mut values = values_of(&found.rows, *row)?;
+            let sequence = values.remove(hidden::SEQUENCE).unwrap_or_default();
+            values.retain(|name, _| !name.starts_with(HIDDEN_PREFIX));
+            KeyState {
+                state: "row",
+                sequence,
+                row: Some(values),
+                file: found.row_of(0).map(|(path, _)| path.to_string()),
+            }
+        }
+        Some(StoredRef::Tombstone(row)) => KeyState {
+            state: "tombstone",
+            sequence: values_of(&found.tombstones, *row)?
+                .remove(hidden::SEQUENCE)
+                .unwrap_or_default(),
+            ..absent
+        },
+        _ => absent,
+    })
+}
+
+fn values_of(rows: &RecordBatch, row: u32) -> Result<Map<String, Value>> {
+    let columns = rows.schema_ref().fields().iter().zip(rows.columns());
+    columns
+        .filter(|(field, _)| {
+            field.name() == hidden::SEQUENCE || !field.name().starts_with(HIDDEN_PREFIX)
+        })
+        .map(|(field, values)| Ok((field.name().clone(), json::value_at(values, row as usize)?)))
+        .collect()
+}
+
+/// Accepts an object by column name, an array in key order, or the bare value of a single-column key.
+fn key_columns(layout: &TableLayout, key: &Value) -> Result<Vec<ArrayRef>> {
+    let names: Vec<&str> = layout.key_columns().map(|own| own.name.as_str()).collect();
+    let invalid = || {
+        Error::new(
+            Code::InvalidArgument,
+            format!(
+                "invalid key: expected a JSON object with values for {}",
+                names.join(", ")
+            ),
+        )
+    };
+    let values: Vec<&Value> = match key {
+        Value::Object(fields) if fields.len() == names.len() => {
+            names.iter().filter_map(|name| fields.get(*name)).collect()
+        }
+        Value::Object(_) => return Err(invalid()),
+        Value::Array(values) => values.iter().collect(),
+        value => vec![value],
+    };
+    if values.len() != names.len() {
+        return Err(invalid());
+    }
+    layout
+        .key_columns()
+        .zip(values)
+        .map(|(column, value)| {
+            let array =
+                json::scalar(&column.data_type, value).map_err(|e| invalid().with_source(e))?;
+            if array.is_null(0) {
+                Err(invalid())
+            } else {
+                Ok(array)
+            }
+        })
+        .collect()
+}

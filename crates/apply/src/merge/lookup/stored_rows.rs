@@ -1,0 +1,94 @@
+//! Single rows of data files, read by several tasks: a store answers each request after a while, and such rows cost the
+//! decoding of whole pages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use tidegate_change::{Error, Result};
+use tidegate_delta::actions::AddFile;
+use tidegate_delta::data::{ReadOptions, read_file};
+use tidegate_delta::{TableRoot, TableSchema};
+use tokio::task::JoinSet;
+
+use crate::resources::threads::at_once;
+use crate::table::TableView;
+
+/// Reads at the same time: each holds pages of its file.
+pub(crate) const READS_AT_ONCE: usize = 16;
+/// Rows of a file that are worth a task of their own.
+const PIECE_ROWS_MIN: usize = 512;
+
+/// Rows of a file, with the key that has each, and the columns to read of them.
+pub(crate) type Asked = (Arc<str>, Vec<(u32, usize)>, SchemaRef);
+
+/// Reads rows of several files. Sorts the rows of each, which come in pieces, in order.
+///
+/// # Errors
+/// Failures of storage; `CORRUPT` when a file has other rows than those asked for.
+pub(crate) async fn read_together(
+    table: &TableView,
+    files: &mut [Asked],
+) -> Result<Vec<Vec<RecordBatch>>> {
+    let mut pieces = Vec::new();
+    for (number, (path, positions, columns)) in files.iter_mut().enumerate() {
+        positions.sort_unstable();
+        let file = table.file(path)?;
+        let rows = positions.len().div_ceil(at_once()).max(PIECE_ROWS_MIN);
+        for (piece, some) in positions.chunks(rows).enumerate() {
+            pieces.push(((number, piece), file, &*columns, some));
+        }
+    }
+    let mut pieces = pieces.into_iter();
+    let (mut tasks, mut read) = (JoinSet::new(), BTreeMap::new());
+    loop {
+        for (place, file, columns, some) in pieces.by_ref().take(READS_AT_ONCE - tasks.len()) {
+            let (root, schema) = (table.root.clone(), table.schema.clone());
+            let (file, columns) = (Arc::clone(file), Arc::clone(columns));
+            let rows = some.iter().map(|(row, _)| *row).collect();
+            tasks
+                .spawn(async move { (place, read_at(&root, &schema, &file, columns, rows).await) });
+        }
+        let Some(joined) = tasks.join_next().await else {
+            break;
+        };
+        let died = |e| Error::internal("the reading of stored rows died").with_source(e);
+        let (place, rows) = joined.map_err(died)?;
+        read.insert(place, rows?);
+    }
+    let mut by_file = vec![Vec::new(); files.len()];
+    for ((number, _), rows) in read {
+        if let Some(own) = by_file.get_mut(number) {
+            own.push(rows);
+        }
+    }
+    Ok(by_file)
+}
+
+/// These columns of rows of a file, in order.
+async fn read_at(
+    root: &TableRoot,
+    schema: &TableSchema,
+    file: &AddFile,
+    columns: SchemaRef,
+    rows: Vec<u32>,
+) -> Result<RecordBatch> {
+    let wanted = rows.len();
+    let options = ReadOptions::at(columns, rows);
+    let stream = read_file(root, schema, file, &options).await?;
+    let part = stream.collect().await?.rows;
+    check_count(&file.path, part.num_rows(), wanted)?;
+    Ok(part)
+}
+
+/// # Errors
+/// `CORRUPT` when a file has not all rows that the index names.
+pub(crate) fn check_count(path: &str, read: usize, wanted: usize) -> Result<()> {
+    if read == wanted {
+        return Ok(());
+    }
+    Err(Error::corrupt(format!(
+        "file {path}: expected {wanted} indexed rows, found {read}"
+    )))
+}

@@ -1,0 +1,58 @@
+//! The accumulated result of the slices that one owner has merged.
+
+use std::sync::Arc;
+
+use tidegate_change::Result;
+use tidegate_change::sequence::SequenceBytes;
+
+use crate::events::reject;
+use crate::merge::key_changes::KeyChanges;
+use crate::merge::slice::SliceOutput;
+use crate::merge::writing::attempt_output::AttemptOutput;
+use crate::resources::limits::Limits;
+use crate::resources::spill::SpillDirectory;
+use crate::resources::spill::kept_batches::KeptBatches;
+
+/// What all slices did together.
+#[derive(Debug)]
+pub(crate) struct Merged {
+    /// What they wrote.
+    pub output: AttemptOutput,
+    /// Events that are set apart.
+    pub rejects: KeptBatches,
+    /// Greatest sequence of the events that were taken (R-W1).
+    pub max_sequence: Option<SequenceBytes>,
+    /// The position of an event whose key has a tie.
+    pub tie_example: Option<String>,
+    /// Unavailable values that could not be carried (R-K6).
+    pub unresolved: u64,
+    /// What became of key changes.
+    pub key_changes: KeyChanges,
+}
+
+impl Merged {
+    /// Nothing yet.
+    ///
+    /// # Errors
+    /// `INTERNAL` when the place for temporary files is none.
+    pub(crate) fn new(limits: &Limits, directory: &Arc<SpillDirectory>) -> Result<Self> {
+        Ok(Self {
+            output: AttemptOutput::new(limits, directory)?,
+            rejects: KeptBatches::new(directory, limits.list_bytes()),
+            max_sequence: None,
+            tie_example: None,
+            unresolved: 0,
+            key_changes: KeyChanges::default(),
+        })
+    }
+
+    pub(crate) async fn take(&mut self, part: SliceOutput) -> Result<()> {
+        self.output.take(part.output).await?;
+        if !part.rejects.is_empty() {
+            self.rejects.push(reject::reject_rows(&part.rejects)?)?;
+        }
+        self.max_sequence = self.max_sequence.take().max(part.max_sequence);
+        self.tie_example = self.tie_example.take().or(part.tie_example);
+        Ok(())
+    }
+}

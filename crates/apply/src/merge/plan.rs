@@ -1,0 +1,305 @@
+//! What all phases of a batch agree on: the table as the batch sees it, what is read of the sources, and
+//! what is merged.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
+use tidegate_change::spec::{FeedMode, TableMode};
+use tidegate_change::{AttemptId, Error, Result};
+use tidegate_delta::actions::Action;
+use tidegate_delta::{TableDefinition, TableRoot, TableSnapshot};
+use tidegate_index::{IndexManifest, OpenIndexes};
+use tidegate_merge::{MergeContext, MergeMode, MergeRules};
+
+use crate::maintenance::index_rebuild;
+use crate::read::settle::{Settled, known_or_empty};
+use crate::resources::spill::SpillDirectory;
+use crate::table::progress::{sequence_from_json, sequence_to_json};
+use crate::table::timing::SourceTimes;
+use crate::table::{Attempt, TableView, retention};
+use crate::work::{PhaseMeans, Work};
+
+/// Number of the owner that composes, and of the only one of an embedded batch.
+pub const COMPOSER: u32 = 0;
+/// File numbers that one owner of buckets may give.
+const OWNER_FILES_BITS: u32 = 20;
+
+/// One try to apply a batch, as every node that works on it sees it.
+#[derive(Clone, Debug)]
+pub struct BatchContext {
+    /// Where the table lies.
+    pub root: TableRoot,
+    /// The table as the batch must see it.
+    pub snapshot: Arc<TableSnapshot>,
+    /// The attempt whose name every file carries.
+    pub attempt: AttemptId,
+    /// The batch's clock, milliseconds (R-G2).
+    pub now_ms: i64,
+    /// Names of all sources of the batch, by number.
+    pub sources: Vec<Arc<str>>,
+    /// Indexes that this node has open.
+    pub indexes: OpenIndexes,
+}
+
+impl BatchContext {
+    /// The context of a batch that this node coordinates.
+    #[must_use]
+    pub fn of(work: &Work) -> Self {
+        let names = work.sources.iter().map(|source| source.name.as_str());
+        Self {
+            root: work.root.clone(),
+            snapshot: Arc::clone(&work.snapshot),
+            attempt: work.attempt,
+            now_ms: work.now_ms,
+            sources: names.map(Arc::from).collect(),
+            indexes: work.indexes.clone(),
+        }
+    }
+}
+
+/// What the merge of a batch needs to know, beside events.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct MergePlan {
+    /// What reading came to.
+    pub settled: Settled,
+    /// The purge horizon, as JSON (R-G4).
+    pub horizon: Value,
+    /// The manifest of the index where it was made anew for the batch; owners look keys up in it.
+    pub rebuilt_index: Option<String>,
+    /// Whether owners may write index runs of their own.
+    #[serde(default)]
+    pub has_room_for_runs: bool,
+}
+
+/// A table opened for the phases of one node.
+#[derive(Clone, Debug)]
+pub struct BatchTable {
+    pub(crate) view: Arc<TableView>,
+    /// What the commit says of schema and spec.
+    pub(crate) definition: Vec<Action>,
+}
+
+impl BatchTable {
+    /// Opens the table by the settled spec. `owner` keeps the file names of nodes apart: [`COMPOSER`], or
+    /// any other number for an owner of buckets.
+    ///
+    /// # Errors
+    /// `INVALID_ALTER` and `INVALID_SPEC` for columns that the table cannot take, `CORRUPT` when a domain of
+    /// the table contradicts the spec.
+    pub fn open(context: &BatchContext, settled: &Settled, owner: u32) -> Result<Self> {
+        let resolved = &settled.resolved;
+        let definition = TableDefinition::evolve(resolved, &context.snapshot)?;
+        let first_file = owner
+            .checked_shl(OWNER_FILES_BITS)
+            .filter(|first| first >> OWNER_FILES_BITS == owner)
+            .ok_or_else(|| Error::internal("an owner's number is too large"))?;
+        let attempt = Attempt {
+            id: context.attempt,
+            now_ms: context.now_ms,
+            sources: context.sources.clone(),
+            first_file,
+            indexes: context.indexes.clone(),
+        };
+        let mut layout = known_or_empty(resolved, resolved.layout())?;
+        layout.authors_future_columns = settled.authors_future_columns;
+        let view = TableView::open(
+            &context.root,
+            &context.snapshot,
+            definition.schema()?,
+            (resolved.clone(), layout),
+            attempt,
+        )?;
+        Ok(Self {
+            view: Arc::new(view),
+            definition: definition.changes_from(&context.snapshot),
+        })
+    }
+}
+
+impl BatchTable {
+    /// Opens the table for an owner of buckets, by a plan that another node made.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_planned(context: &BatchContext, plan: &MergePlan, owner: u32) -> Result<Self> {
+        let mut table = Self::open(context, &plan.settled, owner)?;
+        if let Some(text) = &plan.rebuilt_index {
+            let view = table.view_mut()?;
+            view.index = view.index.with_manifest(IndexManifest::from_json(text)?);
+            view.has_own_index = true;
+        }
+        Ok(table)
+    }
+
+    /// Makes the index anew from the table's files, because a run of it is lost or damaged. The node that
+    /// plans does it before the plan, and commits it.
+    ///
+    /// # Errors
+    /// `CORRUPT` when two live rows have one key or a file is damaged; failures of storage.
+    pub async fn rebuild_index(&mut self, means: &PhaseMeans) -> Result<()> {
+        let view = self.view_mut()?;
+        let directory = SpillDirectory::new(&means.limits, view.attempt);
+        index_rebuild::rebuild(view, &means.limits, &directory).await
+    }
+
+    fn view_mut(&mut self) -> Result<&mut TableView> {
+        Arc::get_mut(&mut self.view)
+            .ok_or_else(|| Error::internal("the index of a table in use is replaced"))
+    }
+}
+
+impl MergePlan {
+    /// Adds what the table knows to what reading came to.
+    ///
+    /// # Errors
+    /// Failures of storage; `CORRUPT` when a state file contradicts the table.
+    pub async fn new(table: &BatchTable, settled: Settled) -> Result<Self> {
+        let horizon = retention::horizon(&table.view).await?;
+        Ok(Self {
+            settled,
+            horizon: sequence_to_json(&table.view.encoder, horizon.as_ref())?,
+            rebuilt_index: match table.view.has_own_index {
+                true => Some(table.view.index.manifest().to_json()?),
+                false => None,
+            },
+            has_room_for_runs: table.view.index.manifest().has_room_for_runs(),
+        })
+    }
+}
+
+/// Numbers of the batch that hold for all its events.
+#[derive(Clone, Debug)]
+pub(crate) struct Numbers {
+    /// Greatest purged delete.
+    pub horizon: Option<SequenceBytes>,
+    /// Truncates of earlier batches.
+    pub truncates: Vec<SequenceBytes>,
+    /// Truncates of this one that are not among them, ascending.
+    pub new_truncates: Vec<SequenceBytes>,
+    /// Greatest truncate of this one.
+    pub max_truncate: Option<SequenceBytes>,
+    /// Commit times of truncates in microseconds, for SCD 2 tables with timestamp bounds.
+    pub truncate_times: BTreeMap<SequenceBytes, i64>,
+    /// The source times after the batch.
+    pub times: SourceTimes,
+    /// The sequence of the batch's rows if it is a snapshot.
+    pub snapshot: Option<SequenceBytes>,
+}
+
+impl Numbers {
+    pub(crate) fn new(table: &TableView, plan: &MergePlan) -> Result<Self> {
+        let encoder = &table.encoder;
+        let stored = &table.progress.truncates;
+        let truncates = sequences(encoder, stored.iter().cloned())?;
+        let own = plan.settled.truncates.iter();
+        let own = own.map(|text| serde_json::from_str(text).unwrap_or_default());
+        let mut own = sequences(encoder, own)?;
+        own.sort();
+        own.dedup();
+        let (times, truncate_times) = source_times(table, &plan.settled)?;
+        Ok(Self {
+            horizon: sequence_from_json(encoder, &plan.horizon)?,
+            truncate_times,
+            times,
+            snapshot: sequence_from_json(encoder, &plan.settled.snapshot)?,
+            max_truncate: own.last().cloned(),
+            new_truncates: own
+                .into_iter()
+                .filter(|sequence| !truncates.contains(sequence))
+                .collect(),
+            truncates,
+        })
+    }
+
+    /// The rules of the merge.
+    pub(crate) fn rules(&self, table: &TableView) -> Result<Arc<MergeRules>> {
+        self.own_rules(table).map(Arc::new)
+    }
+
+    /// The same, to be adjusted.
+    pub(crate) fn own_rules(&self, table: &TableView) -> Result<MergeRules> {
+        let mut spec = Cow::Borrowed(&table.resolved.spec);
+        // Without stored rows a batch can only insert, which needs no change files (R-C8).
+        if spec.change_data_feed == FeedMode::True && table.snapshot.files.is_empty() {
+            spec.to_mut().change_data_feed = FeedMode::Inferred;
+        }
+        MergeRules::new(&table.layout, &spec, self.context(table))
+    }
+
+    /// The rules for rows that only a truncate reaches. An append table gets a truncate only from a second snapshot of
+    /// its source, which replaces its older rows.
+    pub(crate) fn sweep_rules(&self, table: &TableView) -> Result<MergeRules> {
+        let mut spec = table.resolved.spec.clone();
+        if spec.mode == TableMode::Append {
+            spec.mode = TableMode::Cdc;
+        }
+        MergeRules::new(&table.layout, &spec, self.context(table))
+    }
+
+    /// What the table remembers, and the batch's clock.
+    pub(crate) fn context(&self, table: &TableView) -> MergeContext {
+        MergeContext {
+            truncates: self.truncates.clone(),
+            new_truncates: self.new_truncates.clone(),
+            horizon: self.horizon.clone(),
+            now_ms: table.now_ms,
+        }
+    }
+
+    /// The truncates that the table remembers: the greatest with hard deletes, all with soft ones (R-X3).
+    pub(crate) fn remembered(&self, table: &TableView, mode: MergeMode) -> Result<Vec<Value>> {
+        let all = self.truncates.iter().chain(&self.new_truncates);
+        let mut all: Vec<&SequenceBytes> = all.collect();
+        all.sort();
+        match mode {
+            MergeMode::First | MergeMode::Once => all.clear(),
+            MergeMode::Last if table.layout.history.is_some() => {}
+            MergeMode::Last => all = all.last().copied().into_iter().collect(),
+            MergeMode::Flagged => {}
+        }
+        all.into_iter()
+            .map(|sequence| sequence_to_json(&table.encoder, Some(sequence)))
+            .collect()
+    }
+}
+
+/// The source times after a batch, and the commit time of each truncate.
+fn source_times(
+    table: &TableView,
+    settled: &Settled,
+) -> Result<(SourceTimes, BTreeMap<SequenceBytes, i64>)> {
+    let (mut times, own) = (table.progress.times.clone(), &settled.counts.timing);
+    let mut by_sequence = BTreeMap::new();
+    if table.layout.has_commit_times() {
+        // The truncate of a snapshot has no event of its own.
+        let snapshot = own
+            .copied
+            .unwrap_or_else(|| times.snapshot_time(table.now_ms));
+        let stated = times.truncates.iter().chain(&own.times.truncates);
+        for (text, time) in stated.chain(settled.truncates.iter().map(|text| (text, &snapshot))) {
+            let value = serde_json::from_str(text)
+                .map_err(|e| Error::corrupt("invalid sequence of a truncate").with_source(e))?;
+            if let Some(sequence) = sequence_from_json(&table.encoder, &value)? {
+                by_sequence.entry(sequence).or_insert(*time);
+            }
+        }
+    }
+    times.latest = times.latest.max(own.times.latest);
+    for (sequence, time) in &by_sequence {
+        let text = sequence_to_json(&table.encoder, Some(sequence))?.to_string();
+        times.truncates.insert(text, *time);
+    }
+    Ok((times, by_sequence))
+}
+
+fn sequences(
+    encoder: &SequenceEncoder,
+    values: impl Iterator<Item = Value>,
+) -> Result<Vec<SequenceBytes>> {
+    let one = |value| sequence_from_json(encoder, &value).transpose();
+    values.filter_map(one).collect()
+}

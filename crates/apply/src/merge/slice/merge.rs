@@ -1,0 +1,101 @@
+//! Groups, finds and resolves the events of a slice, in a table without history.
+
+use std::ops::Range;
+
+use tidegate_change::spec::TableMode;
+use tidegate_change::{Error, Result};
+use tidegate_merge::{Grouped, Stored, group, resolve};
+
+use super::{
+    MergedSlice, SliceMeans, SliceOutput, Sliced, accepted_max, rejects_of, tie_example,
+    write_together,
+};
+use crate::events::event_part::{Places, Sources};
+use crate::events::partition::Slice;
+use crate::merge::lookup::need::Need;
+use crate::merge::lookup::{self, Found};
+
+/// Merges one slice whatever stored rows it needs.
+///
+/// # Errors
+/// Storage failures.
+pub(crate) async fn merge_whole(means: &SliceMeans, mut slice: Slice) -> Result<SliceOutput> {
+    let SliceMeans { table, rules, .. } = means;
+    let grouped = group(rules, slice.take_events()?)?;
+    // A resync reads all rows, so that its counters show how far the table had drifted.
+    let need = match means.snapshot.is_some() && table.resolved.spec.mode == TableMode::Cdc {
+        true => Need::All,
+        false => Need::Merge(rules, &grouped),
+    };
+    let found = lookup::find(table, grouped.key_columns(), need).await?;
+    let resolved = merge(means, (&grouped, &slice.places), found)?;
+    write_together(means, vec![resolved]).await
+}
+
+/// Merges one slice without writing it, or cuts it if its stored rows exceed so many bytes.
+///
+/// # Errors
+/// Storage failures.
+pub(crate) async fn merge_slice(
+    means: &SliceMeans,
+    mut slice: Slice,
+    stored_bytes_max: usize,
+) -> Result<Sliced<MergedSlice>> {
+    let SliceMeans { table, rules, .. } = means;
+    let grouped = group(rules, slice.take_events()?)?;
+    let need = Need::Merge(rules, &grouped);
+    let sought = lookup::seek(table, grouped.key_columns(), need).await?;
+    if let Some(ranges) = sought.ranges(table, stored_bytes_max)? {
+        return cut(&grouped, &slice.places, &ranges).map(Sliced::Cut);
+    }
+    let found = sought.read(table).await?;
+    let resolved = merge(means, (&grouped, &slice.places), found)?;
+    Ok(Sliced::Merged(Box::new(resolved)))
+}
+
+/// The events of ranges of groups as slices, so that what they write follows each other as the groups do.
+fn cut(grouped: &Grouped, places: &Places, ranges: &[Range<usize>]) -> Result<Vec<Slice>> {
+    let part = |range: &Range<usize>| -> Result<Slice> {
+        let groups = range.clone();
+        let mut events: Vec<u32> = groups.flat_map(|own| grouped.event_rows(own)).collect();
+        // Events of a slice are in order of arrival.
+        events.sort_unstable();
+        Ok(Slice {
+            events: Some(grouped.events().take(&events)?),
+            places: places_of(places, &events)?,
+        })
+    };
+    ranges.iter().map(part).collect()
+}
+
+pub(crate) fn places_of(places: &Places, events: &[u32]) -> Result<Places> {
+    let own = events.iter().map(|event| places.get(*event as usize));
+    let own: Option<Vec<(u32, u64)>> = own.collect();
+    let own = own.ok_or_else(|| Error::internal("an event has no place"))?;
+    let (sources, rows) = own.into_iter().unzip();
+    Ok(Places {
+        sources: Sources::Each(sources),
+        rows,
+    })
+}
+
+fn merge(
+    SliceMeans { table, rules, .. }: &SliceMeans,
+    (grouped, places): (&Grouped, &Places),
+    found: Found,
+) -> Result<MergedSlice> {
+    let stored = Stored {
+        refs: &found.refs,
+        rows: &found.rows,
+        tombstones: &found.tombstones,
+    };
+    let mut merged = resolve(rules, grouped, &stored)?;
+    merged.counters.late += found.late;
+    Ok(MergedSlice {
+        rejects: rejects_of(table, places, grouped, &merged.rejects)?,
+        max_sequence: accepted_max(table, rules, grouped, &merged.rejects)?,
+        tie_example: tie_example(table, places, grouped, merged.tie_example),
+        found,
+        merged,
+    })
+}
