@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::Read;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,6 +20,8 @@ use crate::paths::{PathValue, path_values};
 use crate::plan::{DecodePlan, Envelope};
 use crate::syntax::csv::CsvRecords;
 use crate::syntax::frames::{BrokenArray, Context, frame, plain_lines};
+
+pub(crate) mod parts;
 
 /// Bytes of text in a chunk, about.
 const CHUNK_BYTES: usize = 8 << 20;
@@ -112,6 +115,8 @@ pub struct Chunks {
     row: u64,
     line: u64,
     failed: bool,
+    /// Whether it is text that can be read from any offset.
+    is_verbatim: bool,
     /// Bytes of the input that were taken.
     taken: Arc<AtomicU64>,
 }
@@ -156,7 +161,14 @@ pub fn open(
     input: Input,
     scratch: Option<&Path>,
 ) -> Result<Chunks> {
-    open_with(plan, format, name, input, scratch, path_values(name, None))
+    open_with(
+        plan,
+        format,
+        name,
+        input,
+        scratch,
+        (path_values(name, None), None),
+    )
 }
 
 /// Like [`open`], for a local file. Partition directories above `name` fill columns too.
@@ -177,7 +189,7 @@ pub fn open_path(
         name,
         input,
         scratch,
-        path_values(name, Some(path)),
+        (path_values(name, Some(path)), None),
     )
 }
 
@@ -187,13 +199,13 @@ fn open_with(
     name: &str,
     input: Input,
     scratch: Option<&Path>,
-    path: Vec<PathValue>,
+    (path, row_groups): (Vec<PathValue>, Option<Range<usize>>),
 ) -> Result<Chunks> {
-    let mut line = 1;
+    let (mut line, mut is_verbatim) = (1, false);
     let mut taken = Arc::new(AtomicU64::new(0));
     let cutter = match identify(format, name, input, scratch, plan.files.encoding)? {
         Opened::Text(opened) => {
-            taken = opened.taken;
+            (taken, is_verbatim) = (opened.taken, opened.is_verbatim);
             let mut text = TextCutter::new(opened.reader);
             match opened.format {
                 FileFormat::Csv => {
@@ -219,7 +231,7 @@ fn open_with(
         }
         Opened::Parquet(input) => {
             let cutter = plan.check_kind(FileFormat::Parquet);
-            let cutter = cutter.and_then(|()| ParquetCutter::new(input));
+            let cutter = cutter.and_then(|()| ParquetCutter::new(input, row_groups));
             Cutter::Parquet(cutter.map_err(|e| e.context(name))?)
         }
     };
@@ -231,6 +243,7 @@ fn open_with(
         line,
         path: path.into(),
         failed: false,
+        is_verbatim,
     })
 }
 
@@ -369,6 +382,8 @@ struct TextCutter {
     /// The buffers of earlier chunks, oldest first; each is reused once its chunk is dropped.
     lent: VecDeque<Bytes>,
     context: Context,
+    /// Bytes that were read, including those in `rest`.
+    read: u64,
     started: bool,
     ended: bool,
 }
@@ -380,6 +395,7 @@ impl TextCutter {
             rest: Vec::new(),
             lent: VecDeque::new(),
             context: Context::Start,
+            read: 0,
             started: false,
             ended: false,
         }
@@ -545,6 +561,7 @@ impl TextCutter {
         let read = self.reader.by_ref().take(limit).read_to_end(&mut self.rest);
         let read = read.map_err(unreadable)?;
         self.ended = read < missing;
+        self.read += read as u64;
         if !self.started {
             self.started = true;
             if self.rest.starts_with(b"\xef\xbb\xbf") {

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Cursor, Read, Seek, Write};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
 
 use crate::encoding::{self, Transcoder};
+use crate::parquet_file::ReadAt;
 
 /// Bytes that are looked at to tell what a file is.
 const SNIFF_BYTES: usize = 512;
@@ -94,6 +96,38 @@ impl std::fmt::Debug for Input {
     }
 }
 
+impl Input {
+    /// Another handle on the same bytes; None for a stream.
+    pub(crate) fn share(&self) -> io::Result<Option<Self>> {
+        Ok(match self {
+            Self::Read(_) => None,
+            Self::File(file) => Some(Self::File(file.try_clone()?)),
+            Self::Bytes(bytes) => Some(Self::Bytes(bytes.clone())),
+        })
+    }
+
+    /// A range of the bytes, which does not depend on a file's cursor. `taken` counts what is read of it.
+    pub(crate) fn section(
+        &self,
+        range: Range<u64>,
+        taken: &Arc<AtomicU64>,
+    ) -> io::Result<Box<dyn Read + Send>> {
+        let reader: Box<dyn Read + Send> = match self {
+            Self::Read(_) => return Err(io::ErrorKind::NotSeekable.into()),
+            Self::File(file) => Box::new(ReadAt::new(file.try_clone()?, range.start)),
+            Self::Bytes(bytes) => {
+                let mut cursor = Cursor::new(bytes.clone());
+                cursor.set_position(range.start);
+                Box::new(cursor)
+            }
+        };
+        Ok(Box::new(Counted {
+            reader: Box::new(reader.take(range.end.saturating_sub(range.start))),
+            taken: Arc::clone(taken),
+        }))
+    }
+}
+
 /// An input whose format is known.
 pub(crate) enum Opened {
     /// Decompressed text.
@@ -109,6 +143,8 @@ pub(crate) struct OpenedText {
     pub(crate) format: FileFormat,
     /// Whether neither the name nor `--format` said so.
     pub(crate) is_guessed: bool,
+    /// Whether the text is the input's own bytes, so that it can be read from any offset.
+    pub(crate) is_verbatim: bool,
     pub(crate) reader: Box<dyn Read + Send>,
     /// How many bytes of the input were taken so far.
     pub(crate) taken: Arc<AtomicU64>,
@@ -155,6 +191,7 @@ pub(crate) fn identify(
         return Ok(Opened::Text(OpenedText {
             format: FileFormat::JsonLines,
             is_guessed: false,
+            is_verbatim: false,
             reader: crate::avro_lines(reader),
             taken,
         }));
@@ -166,7 +203,9 @@ pub(crate) fn identify(
     check_text(&start, told).map_err(|e| e.context(name))?;
     // Broker records are written by Tidegate, always in UTF-8.
     let declared = encoding.filter(|_| told != Some(FileFormat::Records));
-    let (start, reader) = match encoding::detect(&start, declared).map_err(|e| e.context(name))? {
+    let encoding = encoding::detect(&start, declared).map_err(|e| e.context(name))?;
+    let is_verbatim = !gzip && !zstd && encoding.is_none();
+    let (start, reader) = match encoding {
         Some(encoding) => peek_reader(Box::new(Transcoder::new(reader, encoding)))
             .map_err(|e| unreadable(e).context(name))?,
         None => (start, reader),
@@ -178,6 +217,7 @@ pub(crate) fn identify(
     Ok(Opened::Text(OpenedText {
         format,
         is_guessed: told.is_none(),
+        is_verbatim,
         reader,
         taken,
     }))

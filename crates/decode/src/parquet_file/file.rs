@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, Cursor, Read};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
@@ -42,6 +43,15 @@ enum Stored {
 pub(crate) struct ReadAt {
     file: Arc<File>,
     position: u64,
+}
+
+impl ReadAt {
+    pub(crate) fn new(file: File, position: u64) -> Self {
+        Self {
+            file: Arc::new(file),
+            position,
+        }
+    }
 }
 
 impl Read for ReadAt {
@@ -120,7 +130,27 @@ impl ChunkReader for Stored {
 }
 
 impl ParquetFile {
-    fn open(input: Input) -> Result<Self> {
+    /// The bytes and the number of rows of each row group.
+    pub(crate) fn row_groups(&self) -> Vec<(Range<u64>, u64)> {
+        let chunk = |column: &ColumnChunkMetaData| {
+            let start = column.dictionary_page_offset().unwrap_or(i64::MAX);
+            let start = size(start.min(column.data_page_offset()));
+            start..start.saturating_add(size(column.compressed_size()))
+        };
+        let group = |group: &RowGroupMetaData| {
+            let chunks = group.columns().iter().map(chunk);
+            let bytes = chunks.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end));
+            (bytes.unwrap_or_default(), size(group.num_rows()))
+        };
+        self.metadata
+            .metadata()
+            .row_groups()
+            .iter()
+            .map(group)
+            .collect()
+    }
+
+    pub(crate) fn open(input: Input) -> Result<Self> {
         let bytes = match input {
             Input::Bytes(bytes) => Stored::Memory(bytes),
             Input::File(file) => {
@@ -189,7 +219,9 @@ pub(crate) struct GroupRows {
 #[derive(Debug)]
 pub(crate) struct ParquetCutter {
     file: ParquetFile,
-    /// The estimated decoded size of each row group.
+    /// The row groups that are read.
+    groups: Range<usize>,
+    /// The estimated decoded size of each.
     sizes: Vec<u64>,
     next: GroupRows,
     /// Bytes of values that are decoded at a time, about.
@@ -197,13 +229,16 @@ pub(crate) struct ParquetCutter {
 }
 
 impl ParquetCutter {
-    pub(crate) fn new(input: Input) -> Result<Self> {
+    /// Cuts some row groups, or all.
+    pub(crate) fn new(input: Input, groups: Option<Range<usize>>) -> Result<Self> {
         let file = ParquetFile::open(input)?;
+        let groups = groups.unwrap_or_else(|| 0..file.metadata.metadata().num_row_groups());
         Ok(Self {
-            sizes: decoded_sizes(&file)?,
+            sizes: decoded_sizes(&file, groups.clone())?,
             file,
+            groups: groups.clone(),
             next: GroupRows {
-                row_group: 0,
+                row_group: groups.start,
                 first: 0,
                 count: 0,
             },
@@ -236,17 +271,14 @@ impl ParquetCutter {
         loop {
             let metadata = self.file.metadata.metadata();
             let group = metadata.row_groups().get(self.next.row_group)?;
+            let decoded = *self.sizes.get(self.next.row_group - self.groups.start)?;
             let total = usize::try_from(group.num_rows()).unwrap_or(0);
             if self.next.first >= total {
                 self.next.row_group += 1;
                 self.next.first = 0;
                 continue;
             }
-            let rows = rows_at_once(
-                total,
-                *self.sizes.get(self.next.row_group)?,
-                self.decoded_bytes,
-            );
+            let rows = rows_at_once(total, decoded, self.decoded_bytes);
             let cut = GroupRows {
                 count: rows.min(total - self.next.first),
                 ..self.next

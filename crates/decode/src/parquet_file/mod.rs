@@ -20,7 +20,7 @@ use tidegate_change::{Code, Error, Result, Warning, Warnings, json};
 
 pub use calendar::LegacyCalendar;
 pub(crate) use cast::append_arrow;
-pub(crate) use file::{GroupRows, ParquetCutter, ParquetFile};
+pub(crate) use file::{GroupRows, ParquetCutter, ParquetFile, ReadAt};
 
 use crate::chunk::Chunk;
 use crate::column::single;

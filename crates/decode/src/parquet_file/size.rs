@@ -1,5 +1,6 @@
 //! Estimates the decoded size of row groups before they are read, and enforces the limits.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use parquet::basic::Type;
@@ -28,9 +29,10 @@ pub(super) fn size(bytes: i64) -> u64 {
 ///
 /// # Errors
 /// `RESOURCE_EXHAUSTED` for rows or a compression ratio beyond the limits.
-pub(super) fn decoded_sizes(file: &ParquetFile) -> Result<Vec<u64>> {
+pub(super) fn decoded_sizes(file: &ParquetFile, groups: Range<usize>) -> Result<Vec<u64>> {
     let (mut sizes, mut total) = (Vec::new(), 0u64);
-    for group in file.metadata.metadata().row_groups().iter() {
+    let all = file.metadata.metadata().row_groups().iter();
+    for group in all.take(groups.end).skip(groups.start) {
         let recorded = group
             .columns()
             .iter()
