@@ -254,6 +254,12 @@ impl AddFile {
         self.tag(tags::COLUMN_INDEX) != Some("false")
     }
 
+    /// Whether it is a file of Tidegate with both a column index and a deletion vector, which Trino reads incorrectly.
+    #[must_use]
+    pub fn is_misread_by_trino(&self) -> bool {
+        self.deletion_vector.is_some() && self.may_have_column_index() && self.is_own()
+    }
+
     /// Whether the file was written for Iceberg readers too.
     #[must_use]
     pub fn has_field_ids(&self) -> bool {
