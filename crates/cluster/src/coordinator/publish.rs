@@ -95,6 +95,9 @@ impl Coordinator {
             return Ok(());
         };
         if Digest::of(&slot) == pending.commit_digest {
+            if let Some(draft) = &ours {
+                self.snapshots.confirm(id, pending.version, draft);
+            }
             self.finalize(id, table, pending, &log).await?;
             self.report_commit(&table.name, pending.version, ours.as_deref());
             return Ok(());

@@ -36,6 +36,8 @@ struct Kept {
     snapshots: BTreeMap<TableId, KeptSnapshot>,
     /// Commits that this process drafted, until a snapshot holds them.
     drafts: BTreeMap<TableId, (TableVersion, Arc<CommitDraft>)>,
+    /// The size of the last commit that this process has found in its slot or written there.
+    published: BTreeMap<TableId, (TableVersion, Digest, u64)>,
     uses_count: u64,
 }
 
@@ -70,6 +72,7 @@ impl Kept {
                 return;
             };
             self.snapshots.remove(&oldest);
+            self.published.remove(&oldest);
         }
     }
 }
@@ -105,6 +108,7 @@ impl SnapshotCache {
     pub(super) fn forget(&self, id: &TableId) {
         let mut kept = self.kept();
         kept.snapshots.remove(id);
+        kept.published.remove(id);
         kept.drafts.remove(id);
     }
 
@@ -119,6 +123,21 @@ impl SnapshotCache {
             let known = (version, Arc::clone(draft));
             kept.drafts.insert(id.clone(), known);
         }
+    }
+
+    /// Notes that a draft is in its slot, so that nobody here reads it back.
+    pub(super) fn confirm(&self, id: &TableId, version: TableVersion, draft: &CommitDraft) {
+        let mut kept = self.kept();
+        if kept.snapshots.contains_key(id) {
+            let known = (version, draft.digest, draft.bytes.len() as u64);
+            kept.published.insert(id.clone(), known);
+        }
+    }
+
+    /// The size of a commit, if it is the last one that this process has published.
+    fn published_bytes(&self, id: &TableId, head: (TableVersion, Option<Digest>)) -> Option<u64> {
+        let (version, digest, bytes) = *self.kept().published.get(id)?;
+        ((version, Some(digest)) == head).then_some(bytes)
     }
 
     /// The commit with that digest, if this process drafted it for that version.
@@ -165,7 +184,10 @@ impl SnapshotCache {
         });
         let draft = digest.and_then(|digest| self.draft(id, version, digest));
         let advanced = match cached {
-            Some(cached) => advance(cached, log, version, draft).await?,
+            Some(cached) => {
+                let is_published = self.published_bytes(id, (version, digest)).is_some();
+                advance(cached, log, version, draft, is_published).await?
+            }
             None => None,
         };
         let (snapshot, found) = match advanced {
@@ -190,9 +212,10 @@ async fn advance(
     log: &DeltaLog,
     version: TableVersion,
     draft: Option<Arc<CommitDraft>>,
+    is_published: bool,
 ) -> Result<Option<Identified>> {
     if let Some(draft) = draft.filter(|_| snapshot.version.next() == version)
-        && log.read_slot(version).await?.as_ref() == Some(&draft.bytes)
+        && (is_published || log.read_slot(version).await?.as_ref() == Some(&draft.bytes))
     {
         return Ok(Some((
             Arc::new(snapshot.advance(version, &draft.actions)?),
@@ -247,6 +270,17 @@ impl Coordinator {
     pub async fn known_snapshot(&self, name: &str) -> Result<Arc<TableSnapshot>> {
         let found = self.known_table_named(name).await?;
         self.snapshot_of(name, found).await
+    }
+
+    /// The version and the size of a table's latest commit, if this process has published it.
+    #[must_use]
+    pub fn published_head(&self, id: &TableId, table: &TableState) -> Option<(TableVersion, u64)> {
+        let head = table.head?;
+        Some((
+            head,
+            self.snapshots
+                .published_bytes(id, (head, table.head_digest))?,
+        ))
     }
 
     async fn snapshot_of(

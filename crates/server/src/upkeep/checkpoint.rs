@@ -41,15 +41,16 @@ impl Backlog {
 pub(super) struct Backlogs(Mutex<BTreeMap<String, Backlog>>);
 
 impl Backlogs {
-    /// Whether enough was committed up to the snapshot since the last checkpoint.
+    /// Whether enough was committed up to the snapshot since the last checkpoint. `head` is a commit of known size.
     pub(super) async fn is_due(
         &self,
         log: &DeltaLog,
         snapshot: &TableSnapshot,
         spec: &CheckpointSpec,
+        head: Option<(TableVersion, u64)>,
     ) -> Result<bool> {
         let known = self.get(&snapshot.metadata.id);
-        let backlog = measured(log, known, snapshot.version).await?;
+        let backlog = measured(log, known, snapshot.version, head).await?;
         self.set(snapshot, backlog);
         Ok(backlog.is_due(spec))
     }
@@ -80,13 +81,17 @@ async fn measured(
     log: &DeltaLog,
     known: Option<Backlog>,
     version: TableVersion,
+    head: Option<(TableVersion, u64)>,
 ) -> Result<Backlog> {
     let follows =
         |known: &Backlog| known.until <= version && version.0 - known.until.0 <= FOLLOWED_MAX;
     if let Some(mut backlog) = known.filter(follows) {
         while backlog.until < version {
             backlog.until = backlog.until.next();
-            backlog.bytes += log.commit_bytes(backlog.until).await?;
+            backlog.bytes += match head {
+                Some((head, bytes)) if head == backlog.until => bytes,
+                _ => log.commit_bytes(backlog.until).await?,
+            };
         }
         return Ok(backlog);
     }

@@ -115,10 +115,11 @@ impl Embedded {
         };
         let snapshot = self.coordinator.known_snapshot(table).await?;
         let spec = spec_of(table, &snapshot)?.checkpoint;
-        let (_, state) = self.coordinator.known_table_named(table).await?;
+        let (id, state) = self.coordinator.known_table_named(table).await?;
+        let head = self.coordinator.published_head(&id, &state);
         let log = DeltaLog::new(self.lake().open(&state.location)?);
         let backlogs = &self.upkeep.backlogs;
-        if !backlogs.is_due(&log, &snapshot, &spec).await? {
+        if !backlogs.is_due(&log, &snapshot, &spec, head).await? {
             return Ok(());
         }
         let _running = jobs.running.acquire().await;
@@ -166,6 +167,7 @@ impl Reader {
                 limits: Limits {
                     memory_bytes: options.memory_bytes,
                     spill_directory: Some(options.spill.clone()),
+                    threads: None,
                 },
             };
             let check = verify(&work).await;
