@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use async_trait::async_trait;
 use futures::StreamExt;
-use tidegate_apply::phases::{PartialManifest, ReadSummary};
+use tidegate_apply::job::{Called, Capacity, Fetched, Order, Pool, Reply, Rows, Watcher};
 use tidegate_apply::work::SourceInput;
 use tidegate_apply::{Limits, Manifest, Work};
 use tidegate_change::Result as ChangeResult;
@@ -21,10 +21,9 @@ use tidegate_cluster::placement::{PlacedWorker, Placement, Placements, Seat};
 use tidegate_cluster::remote::RemoteParts;
 use tidegate_cluster::worker::grpc::{GrpcLinks, work_flight, work_service};
 use tidegate_cluster::worker::{
-    Called, Fetch, Fetched, FinishOrder, MergeOrder, MergeOutcome, ReadOrder, Rows, Watcher,
-    WorkToken, Worker, WorkerLink, WorkerLinks, WorkerParts,
+    Fetch, Gates, WorkToken, Worker, WorkerLink, WorkerLinks, WorkerParts,
 };
-use tidegate_cluster::{RemoteWorkers, Workers};
+use tidegate_cluster::{JobSize, RemoteWorkers, Workers};
 use tidegate_rpc::peers::Peers;
 use tidegate_server::Lake;
 use tokio::runtime::{Builder, Runtime};
@@ -40,31 +39,25 @@ const KEEP_EVERY: Duration = Duration::from_millis(50);
 /// A call of one node to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Moment {
-    /// Sources are read.
-    Read,
-    /// Buckets are merged.
-    Merge,
-    /// Events are fetched by an owner.
+    /// A task of the phase with this name is run.
+    Task(&'static str),
+    /// Events are fetched by a task.
     FetchEvents,
-    /// Rows that readers set apart are fetched.
-    FetchRejects,
-    /// Rows of an owner are fetched.
-    FetchMerged,
-    /// A merge is finished.
-    Finish,
-    /// What is held for an attempt is to stay.
+    /// The rows of a result are fetched by the coordinator.
+    FetchOutput,
+    /// Source bytes are fetched from the coordinator.
+    FetchSource,
+    /// What is held for a job is to stay.
     Keep,
 }
 
 impl Moment {
     /// Those that every batch takes.
-    pub const ALL: [Self; 6] = [
-        Self::Read,
-        Self::Merge,
+    pub const ALL: [Self; 4] = [
+        Self::Task("read"),
+        Self::Task("merge"),
         Self::FetchEvents,
-        Self::FetchRejects,
-        Self::FetchMerged,
-        Self::Finish,
+        Self::FetchOutput,
     ];
 }
 
@@ -185,7 +178,8 @@ impl Grid {
             local: Arc::clone(&self.here),
             endpoint: self.endpoint.clone(),
             random: Arc::new(SystemRandom),
-            owner_bytes: 1,
+            clock: Arc::new(SystemClock),
+            bytes_per_worker: 1,
             keep_every: KEEP_EVERY,
         };
         Arc::new(SharingWorkers {
@@ -236,15 +230,10 @@ impl Grid {
         self.with_hands(|hands| hands.values().map(|hand| hand.worker.rows_sent()).sum())
     }
 
-    /// Attempts that workers hold something for.
+    /// Jobs that workers hold something for.
     #[must_use]
-    pub fn sessions_count(&self) -> usize {
-        self.with_hands(|hands| {
-            hands
-                .values()
-                .map(|hand| hand.worker.sessions_count())
-                .sum()
-        })
+    pub fn jobs_count(&self) -> usize {
+        self.with_hands(|hands| hands.values().map(|hand| hand.worker.jobs_count()).sum())
     }
 }
 
@@ -256,18 +245,26 @@ fn hand(
 ) -> Result<(Hand, SocketAddr)> {
     let worker = Worker::new(WorkerParts {
         stores: Arc::new(Lake::new(data, None)?),
+        gates: Gates {
+            files: Arc::new(|path| Ok(path.to_owned())),
+            objects: Arc::new(|_| {
+                Err(tidegate_change::Error::internal(
+                    "the grid has no object store",
+                ))
+            }),
+        },
         links,
         clock: Arc::new(SystemClock),
         limits: Limits {
             memory_bytes,
             spill_directory: Some(data.join(format!("spill-{node}"))),
+            threads: None,
         },
         // Some leave the index to whoever composes the commit.
         run_entries_min: node.0 % 2 * u64::from(u32::MAX),
         node,
         incarnation: node.0,
     });
-    let worker = Arc::new(worker);
     let runtime = Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -279,14 +276,7 @@ fn hand(
         .add_service(work_service(
             Arc::clone(&worker),
             runtime.handle().clone(),
-            (
-                Arc::new(|path| Ok(path.to_owned())),
-                Arc::new(|_| {
-                    Err(tidegate_change::Error::internal(
-                        "the grid has no object store",
-                    ))
-                }),
-            ),
+            runtime.handle().clone(),
         ))
         .add_service(work_flight(
             Arc::clone(&worker),
@@ -313,6 +303,10 @@ impl Placements for SetPlacements {
         Ok(self.0.borrow().clone())
     }
 
+    fn known(&self) -> Placement {
+        self.0.borrow().clone()
+    }
+
     async fn newer(&self, epoch: u64) -> Placement {
         let mut placements = self.0.subscribe();
         let newer = placements
@@ -326,7 +320,7 @@ impl Placements for SetPlacements {
     }
 }
 
-/// Says that all nodes reach the files of a batch: they are on this machine.
+/// Lets the workers open every other file of a batch. They fetch the rest from the coordinator.
 #[derive(Debug)]
 struct SharingWorkers {
     workers: RemoteWorkers,
@@ -335,8 +329,16 @@ struct SharingWorkers {
 
 #[async_trait]
 impl Workers for SharingWorkers {
+    async fn pool(&self, job: JobSize<'_>) -> ChangeResult<Option<Arc<dyn Pool>>> {
+        self.workers.pool(job).await
+    }
+
+    fn count(&self) -> usize {
+        self.workers.count()
+    }
+
     async fn execute(&self, mut work: Work) -> ChangeResult<Manifest> {
-        for source in &mut work.sources {
+        for source in work.sources.iter_mut().step_by(2) {
             if let SourceInput::Path(path) = &source.input {
                 source.input = SourceInput::Shared(path.clone());
             }
@@ -395,21 +397,22 @@ impl HookedLink {
 
 #[async_trait]
 impl WorkerLink for HookedLink {
-    async fn read(&self, order: ReadOrder, watcher: Watcher) -> Called<Vec<ReadSummary>> {
-        self.around(Moment::Read, self.inner.read(order, watcher))
-            .await
-    }
-
-    async fn merge(&self, order: MergeOrder, watcher: Watcher) -> Called<MergeOutcome> {
-        self.around(Moment::Merge, self.inner.merge(order, watcher))
-            .await
+    async fn run(
+        &self,
+        token: WorkToken,
+        order: &Order,
+        is_background: bool,
+        watcher: Watcher,
+    ) -> Called<(Reply, Capacity)> {
+        let run = self.inner.run(token, order, is_background, watcher);
+        self.around(Moment::Task(order.task.name()), run).await
     }
 
     async fn fetch(&self, fetch: Fetch) -> Called<Rows> {
         let moment = match &fetch.what {
-            Fetched::Events { .. } => Moment::FetchEvents,
-            Fetched::Rejects { .. } => Moment::FetchRejects,
-            Fetched::Merged { .. } => Moment::FetchMerged,
+            Fetched::Events(_) | Fetched::Digests(..) => Moment::FetchEvents,
+            Fetched::Output(..) => Moment::FetchOutput,
+            Fetched::Source(..) => Moment::FetchSource,
         };
         let rows = self.around(moment, self.inner.fetch(fetch)).await?;
         let (hook, call) = (Arc::clone(&self.hook), self.call(moment));
@@ -425,15 +428,11 @@ impl WorkerLink for HookedLink {
         Ok(rows.boxed())
     }
 
-    async fn finish(&self, order: FinishOrder) -> Called<PartialManifest> {
-        self.around(Moment::Finish, self.inner.finish(order)).await
-    }
-
     async fn keep(&self, token: WorkToken) -> Called<()> {
         self.around(Moment::Keep, self.inner.keep(token)).await
     }
 
-    async fn abandon(&self, token: WorkToken) -> Called<()> {
-        self.inner.abandon(token).await
+    async fn end(&self, token: WorkToken) -> Called<()> {
+        self.inner.end(token).await
     }
 }

@@ -1,8 +1,11 @@
 //! A source in an object store, downloaded by whichever node decodes it.
 
 use std::fmt::Debug;
+use std::ops::Range;
 use std::path::PathBuf;
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use tidegate_change::Result;
 
 use crate::work::{SourceFile, SourceInput};
@@ -33,6 +36,9 @@ pub trait RemoteObject: Debug + Send + Sync {
     /// # Errors
     /// `BATCH_CONTENT_MISMATCH` if the object was overwritten, or a storage error.
     fn fetch(&self) -> Result<PathBuf>;
+
+    /// Downloads a range of a few megabytes, without a local copy. It fails as [`Self::fetch`] does.
+    fn read(&self, range: Range<u64>) -> BoxFuture<'static, Result<Bytes>>;
 }
 
 impl SourceFile {

@@ -15,6 +15,7 @@ use tidegate_index::OpenIndexes;
 
 use crate::resources::limits::Limits;
 use crate::resources::observer::BatchObserver;
+use crate::table::context::JobTable;
 
 /// Bytes of one source file.
 #[derive(Clone, Debug)]
@@ -29,8 +30,23 @@ pub enum SourceInput {
     Object(Arc<dyn crate::RemoteObject>),
 }
 
+impl SourceInput {
+    /// Its size as it is stored; None if it is not a regular file.
+    #[must_use]
+    pub fn bytes(&self) -> Option<u64> {
+        match self {
+            Self::Bytes(bytes) => Some(bytes.len() as u64),
+            Self::Object(object) => Some(object.version().bytes),
+            Self::Path(path) | Self::Shared(path) => {
+                let metadata = std::fs::metadata(path).ok()?;
+                metadata.is_file().then_some(metadata.len())
+            }
+        }
+    }
+}
+
 /// What tells whether a file is the one that was submitted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct FileStamp {
     /// Its size.
     pub bytes: u64,
@@ -121,6 +137,33 @@ pub struct Work {
     pub indexes: OpenIndexes,
     /// Who sees how far the batch is.
     pub observer: Option<Arc<dyn BatchObserver>>,
+}
+
+impl Work {
+    /// Bytes of all sources, as they are stored.
+    #[must_use]
+    pub fn source_bytes(&self) -> u64 {
+        let sizes = self
+            .sources
+            .iter()
+            .filter_map(|source| source.input.bytes());
+        sizes.sum()
+    }
+
+    /// The table, as the tasks of the batch see it.
+    pub(crate) fn table(&self) -> JobTable {
+        let names = self.sources.iter().map(|source| source.name.as_str());
+        JobTable {
+            root: self.root.clone(),
+            location: self.location.clone(),
+            snapshot: Arc::clone(&self.snapshot),
+            resolved: self.resolved.clone(),
+            attempt: self.attempt,
+            now_ms: self.now_ms,
+            sources: names.map(Arc::from).collect(),
+            indexes: self.indexes.clone(),
+        }
+    }
 }
 
 /// What a try wrote and what its commit must say; the coordinator adds `commitInfo`, `txn` and the batch marks.

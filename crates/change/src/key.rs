@@ -22,6 +22,10 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use crate::{Code, Error, Result};
 
+mod rank;
+
+pub use rank::{KeyRank, KeySpan};
+
 /// Neighbouring integers that share a hash: `1 << 10`.
 const BLOCK_BITS: u32 = 10;
 

@@ -6,7 +6,7 @@ use tidegate_delta::TableSnapshot;
 
 /// Version of the messages between nodes and of the state machine. Nodes cooperate only if theirs are equal.
 /// Nodes that send no version have version 1.
-pub const PROTOCOL: u32 = 3;
+pub const PROTOCOL: u32 = 4;
 /// The latest table format that this build writes to. Tables without [`TABLE_DOMAIN`] have format 1.
 const TABLE: u32 = 1;
 /// The domain in which a table declares a later format.

@@ -4,8 +4,8 @@
 //! - [`consensus`]: the log as the rest sees it.
 //! - [`coordinator`]: drives batches and schema changes through the protocol.
 //! - [`workers`]: the seams to execution and storage.
-//! - [`placement`]: which worker owns which buckets.
-//! - [`worker`]: the parts of batches that a node does for others; [`remote`]: a batch over several workers;
+//! - [`placement`]: which workers there are, and which coordinator runs which pipeline.
+//! - [`worker`]: the tasks that a node runs for others; [`remote`]: the workers of a job;
 //!   [`shuffle`]: rows on their way between them.
 //! - [`cancellation`]: how a submitter stops a batch.
 //! - [`catalog`]: where readers find tables without the log.
@@ -30,4 +30,4 @@ pub use coordinator::{
     CoordinatorParts, Restored, VacuumReport,
 };
 pub use remote::RemoteWorkers;
-pub use workers::{LocalWorkers, Stores, Workers};
+pub use workers::{JobKind, JobSize, LocalWorkers, Stores, Workers, with_pool};

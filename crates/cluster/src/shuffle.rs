@@ -13,12 +13,13 @@ use arrow_flight::encode::{DictionaryHandling, FlightDataEncoderBuilder};
 use arrow_flight::error::FlightError;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt, future, stream};
+use tidegate_apply::job::{CallError, Called, Rows};
 use tidegate_change::{Code, Error, Result};
 use tidegate_rpc::status::status_of;
 use tonic::Status;
 
+use crate::worker::Fetch;
 use crate::worker::grpc::lost_or_decided;
-use crate::worker::{CallError, Called, Fetch, Rows};
 
 /// Bytes of rows in a message, about.
 pub const MESSAGE_BYTES: usize = 1 << 20;

@@ -1,20 +1,82 @@
 //! What the coordinator needs from outside: workers that execute, stores that hold tables.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use async_trait::async_trait;
+use tidegate_apply::job::Pool;
 use tidegate_apply::{ForeignWork, Integration, Manifest, Work};
 use tidegate_change::Result;
 use tidegate_delta::TableRoot;
 
+/// How urgent a job is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobKind {
+    /// A batch, which fails in a cluster without workers.
+    Batch,
+    /// Other work that batches wait for. Its coordinator does it if there is no worker.
+    Foreground,
+    /// The same for work that yields to batches.
+    Background,
+}
+
+/// What decides the workers of a job.
+#[derive(Clone, Copy, Debug)]
+pub struct JobSize<'a> {
+    /// Identifies its table.
+    pub table: &'a str,
+    /// Bytes of its input.
+    pub bytes: u64,
+    /// How urgent it is.
+    pub kind: JobKind,
+}
+
+/// Runs a job with its pool, and then releases what the workers hold for it.
+///
+/// # Errors
+/// Those of [`Workers::pool`], and of the job.
+pub async fn with_pool<T, F: Future<Output = Result<T>>>(
+    workers: &(impl Workers + ?Sized),
+    size: JobSize<'_>,
+    job: impl FnOnce(Option<Arc<dyn Pool>>) -> F,
+) -> Result<T> {
+    let pool = workers.pool(size).await?;
+    let result = Box::pin(job(pool.clone())).await;
+    if let Some(pool) = pool {
+        pool.end().await;
+    }
+    result
+}
+
 /// Executes the work of an attempt.
 #[async_trait]
 pub trait Workers: Debug + Send + Sync {
+    /// The workers of a job; None if it runs in this process.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` for a batch in a cluster without workers.
+    async fn pool(&self, job: JobSize<'_>) -> Result<Option<Arc<dyn Pool>>> {
+        let _ = job;
+        Ok(None)
+    }
+
+    /// The number of processes that run tasks.
+    fn count(&self) -> usize {
+        1
+    }
+
     /// Writes the files of an attempt, under its name, and says what its commit must hold.
     ///
     /// # Errors
     /// When the batch is refused or storage fails; what was written is collected by the caller.
-    async fn execute(&self, work: Work) -> Result<Manifest>;
+    async fn execute(&self, work: Work) -> Result<Manifest> {
+        let size = JobSize {
+            table: &work.snapshot.metadata.id,
+            bytes: work.source_bytes(),
+            kind: JobKind::Batch,
+        };
+        with_pool(self, size, |pool| tidegate_apply::execute(&work, pool)).await
+    }
 
     /// Takes in what other engines committed: writes files under the attempt's name and says what its commit
     /// must hold. In this process, unless a worker does it elsewhere.
@@ -30,12 +92,7 @@ pub trait Workers: Debug + Send + Sync {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LocalWorkers;
 
-#[async_trait]
-impl Workers for LocalWorkers {
-    async fn execute(&self, work: Work) -> Result<Manifest> {
-        tidegate_apply::execute(&work).await
-    }
-}
+impl Workers for LocalWorkers {}
 
 /// Opens the places where tables lie.
 pub trait Stores: Debug + Send + Sync {

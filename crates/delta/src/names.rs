@@ -15,7 +15,9 @@ pub const PRIVATE_DIRECTORY: &str = "_tidegate";
 pub const STAGED_DIRECTORY: &str = "_tidegate/staged";
 
 /// How far a data file is in the life of compaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub enum FileLevel {
     /// As a batch wrote it.
     Fresh,

@@ -30,7 +30,7 @@ impl RunWriter {
     /// `INTERNAL` when two changes are of one key, or what the temporary place says.
     pub async fn into_changes(self) -> Result<Changes> {
         Ok(Changes {
-            merger: Merger::new(vec![self.into_source().await?]),
+            merger: Merger::new(self.into_sources().await?),
             step: Vec::new(),
         })
     }

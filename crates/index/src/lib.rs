@@ -10,6 +10,7 @@
 //!   ones.
 //! - [`Index::locate`] finds many keys: a filter tells which runs may know one, its hash which block to read.
 //!   [`OpenIndexes`] keeps directories and filters in memory from batch to batch.
+//! - A run may be a shard, which holds one key range, so that a worker reads only its part (`layers`).
 //! - [`rebuild`] makes an index from the table's rows, [`verify`] compares the two (invariant 4).
 //! - `format` holds the bytes of a run, `sort` and `merge` the streams of entries behind all writing.
 //!
@@ -28,6 +29,7 @@ mod changes;
 mod entry;
 mod error;
 mod format;
+mod layers;
 mod locate;
 mod manifest;
 mod mapping;
@@ -47,6 +49,7 @@ mod writer;
 pub use changes::{Change, Changes};
 pub use entry::{Entry, FileKind, FileOrdinal, FileRef, Located, Location, Presence};
 pub use error::{is_damage, is_said_twice};
+pub use layers::IndexJob;
 pub use locate::{Index, OpenRun};
 pub use manifest::{IndexManifest, MergedRuns, RunDescriptor, RunNames};
 pub use marks::Mark;
@@ -54,7 +57,7 @@ pub use open_indexes::OpenIndexes;
 pub use prepared::DeadPlaces;
 pub use rebuild::{KeyRows, rebuild};
 pub use sort::Spill;
-pub use tidegate_change::key::IndexHash;
+pub use tidegate_change::key::{IndexHash, KeyRank, KeySpan};
 pub use tidegate_change::{Error, Result};
 pub use tiers::{LARGE_ENTRIES, RUNS_MAX};
 pub use verify::{Difference, Position, VerifyReport, verify};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::ObjectStore;
 use object_store::path::Path;
-use tidegate_change::key::IndexHash;
+use tidegate_change::key::{IndexHash, KeyRank, KeySpan};
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::{Error, Result};
 use tokio::sync::OnceCell;
@@ -15,12 +15,13 @@ use crate::entry::{
     FileKind, FileRef, FileTable, GONE, Located, Location, Presence, PresenceOf, StoredHash,
     file_of,
 };
+use crate::format;
+use crate::layers::{layers, shards_of};
 use crate::manifest::{IndexManifest, MergedRuns, RunDescriptor, RunNames};
 use crate::marks::Marks;
 use crate::merge::{Merger, Source};
 use crate::run::{Hit, Probe, Run, TAIL_BYTES};
 use crate::sort::sort_by_hash;
-use crate::tiers;
 use crate::writer::{Order, RunWriter, Target, entries_of, missing, write_merged};
 
 /// Runs that are opened concurrently.
@@ -120,14 +121,20 @@ impl Index {
         &self.target.root
     }
 
-    /// Whether look-ups ask the store for ranges of runs that are neither in memory nor files of this machine, as those
-    /// that nobody opened yet may be.
+    /// Whether lookups ask the store for ranges of runs that are neither in memory nor local files, as unopened ones may
+    /// be. Unopened shards do not count, because a worker never opens most of them.
     #[must_use]
     pub fn asks_for_ranges(&self) -> bool {
         self.runs.iter().any(|slot| match slot.open.get() {
             Some(run) => run.asks_for_ranges(),
-            None => slot.descriptor.bytes > TAIL_BYTES,
+            None => slot.descriptor.bytes > TAIL_BYTES && slot.descriptor.keys.is_none(),
         })
+    }
+
+    /// Whether some runs are shards, so that [`Self::locate_ranked`] reads less than [`Self::locate`].
+    #[must_use]
+    pub fn has_shards(&self) -> bool {
+        self.manifest.runs.iter().any(|run| run.keys.is_some())
     }
 
     /// Bytes that open runs take, about.
@@ -160,50 +167,87 @@ impl Index {
         hashes: &[IndexHash],
         presence: &(dyn Fn(&FileRef) -> Presence + Sync),
     ) -> Result<Located> {
+        self.locate_ranked(hashes, &[], presence).await
+    }
+
+    /// As [`Self::locate`], but reads only the shards that span the keys. `ranks` has one for each hash, or none.
+    ///
+    /// # Errors
+    /// As [`Self::locate`].
+    pub async fn locate_ranked(
+        &self,
+        hashes: &[IndexHash],
+        ranks: &[KeyRank],
+        presence: &(dyn Fn(&FileRef) -> Presence + Sync),
+    ) -> Result<Located> {
         self.manifest.check()?;
         let mut answer = Answer::new(hashes.len(), presence);
         if self.runs.is_empty() {
             return Ok(answer.finish());
         }
         let mut probes = probes(hashes)?;
-        self.open_runs(&probes).await?;
-        for position in 0..self.runs.len() {
-            let newest = self.runs.len() - 1 - position;
-            let position = if is_on(Mutant::OldestRunWins) {
-                position
-            } else {
-                newest
-            };
-            let Some(slot) = self.runs.get(position) else {
-                continue;
-            };
-            if !slot.may_know(&probes) {
+        let mut routed = self.route(&probes, ranks);
+        self.open_runs(&probes, &routed).await?;
+        let mut order: Vec<_> = self.runs.iter().zip(&mut routed).collect();
+        if !is_on(Mutant::OldestRunWins) {
+            order.reverse();
+        }
+        let mut has_hits = false;
+        for (slot, routed) in order {
+            // Keys that a newer run has answered are dropped only when the list is needed again.
+            let is_stale = routed.is_some() || std::mem::take(&mut has_hits);
+            let probes = routed.as_mut().unwrap_or(&mut probes);
+            if is_stale {
+                probes.retain(|probe| !answer.is_resolved(probe.place));
+            }
+            if !slot.may_know(probes) {
                 continue;
             }
             let run = slot.run(&self.target).await?;
-            let found = run.search(&probes).await?;
+            let found = run.search(probes).await?;
             if found.is_empty() {
                 continue;
             }
+            has_hits = true;
             let mut codes = vec![None; run.files().len() + 1];
             for hit in &found {
                 answer.take(hit, run.files(), &mut codes)?;
-            }
-            probes.retain(|probe| !answer.is_resolved(probe.place));
-            if probes.is_empty() {
-                break;
             }
         }
         Ok(answer.finish())
     }
 
+    /// By run: the probes that a shard spans, or None if the run needs all of them.
+    fn route(&self, probes: &[Probe], ranks: &[KeyRank]) -> Vec<Option<Vec<Probe>>> {
+        let runs = &self.manifest.runs;
+        let mut routed = vec![None; runs.len()];
+        if ranks.len() != probes.len() {
+            return routed;
+        }
+        for layer in layers(runs) {
+            let (shards, routed) = (&runs[layer.clone()], &mut routed[layer]);
+            if shards.iter().any(|run| run.keys.is_none()) {
+                continue;
+            }
+            routed.fill(Some(Vec::new()));
+            for probe in probes {
+                let spanning = shards_of(shards, &ranks[format::size(probe.place)]);
+                for own in routed[spanning].iter_mut().flatten() {
+                    own.push(*probe);
+                }
+            }
+        }
+        routed
+    }
+
     /// Opens the runs that a lookup may need, concurrently.
-    async fn open_runs(&self, probes: &[Probe]) -> Result<()> {
-        let closed = self
-            .runs
-            .iter()
-            .filter(|slot| !slot.open.initialized() && slot.may_know(probes));
-        let opening: Vec<_> = closed.map(|slot| slot.run(&self.target).boxed()).collect();
+    async fn open_runs(&self, probes: &[Probe], routed: &[Option<Vec<Probe>>]) -> Result<()> {
+        let closed = self.runs.iter().zip(routed).filter(|(slot, routed)| {
+            !slot.open.initialized() && slot.may_know(routed.as_deref().unwrap_or(probes))
+        });
+        let opening: Vec<_> = closed
+            .map(|(slot, _)| slot.run(&self.target).boxed())
+            .collect();
         let mut opened = stream::iter(opening).buffer_unordered(CONCURRENT_OPENS);
         while opened.try_next().await?.is_some() {}
         Ok(())
@@ -227,12 +271,11 @@ impl Index {
         if changes.is_empty() {
             return Ok(self.manifest.clone());
         }
-        let mut sizes = self.manifest.sizes();
-        sizes.push(entries_of(&changes));
-        let due = tiers::runs_to_merge(&sizes, self.marks.kept_in(&self.manifest));
-        if let (None, Some(run)) = (due, changes.as_run()) {
+        let kept = self.marks.kept_in(&self.manifest);
+        let due = self.manifest.first_run_to_merge(entries_of(&changes), kept);
+        if let (None, Some(runs)) = (due, changes.as_runs()) {
             let mut manifest = self.manifest.clone();
-            manifest.runs.push(run.clone());
+            manifest.runs.extend_from_slice(runs);
             return Ok(manifest);
         }
         let first = due.unwrap_or(self.runs.len());
@@ -245,7 +288,7 @@ impl Index {
         Ok(manifest)
     }
 
-    /// Merges the runs that are due ([`IndexManifest::merge_due`]); None where none are.
+    /// Merges a range of runs that is due ([`IndexManifest::job_due`]).
     ///
     /// Commits may come meanwhile: [`IndexManifest::with_merged`] puts the result into the index of whatever
     /// version is the newest. `presence` speaks for the version of this index.
@@ -254,18 +297,17 @@ impl Index {
     /// As [`Index::locate`].
     pub async fn merge_runs(
         &self,
+        range: Range<usize>,
         names: &mut RunNames,
         presence: &(dyn Fn(&FileRef) -> Presence + Sync),
-    ) -> Result<Option<MergedRuns>> {
+    ) -> Result<MergedRuns> {
         self.manifest.check()?;
-        let Some(range) = tiers::runs_due(&self.manifest.sizes()) else {
-            return Ok(None);
-        };
         let replaced = self.manifest.runs.get(range.clone()).unwrap_or_default();
-        Ok(Some(MergedRuns {
+        let run = self.merge(range, None, names, presence).await?;
+        Ok(MergedRuns {
             replaced: replaced.to_vec(),
-            run: self.merge(range, None, names, presence).await?,
-        }))
+            runs: run.into_iter().collect(),
+        })
     }
 
     /// Merges all runs into one and returns the index that has it.
@@ -299,18 +341,29 @@ impl Index {
         let merged = self.manifest.runs.get(range.clone()).unwrap_or_default();
         let level = merged.iter().map(|run| run.level + 1).max();
         let added = changes.as_ref().map_or(0, entries_of);
+        // Neighbours of one layer stay a shard.
+        let spans = merged.iter().filter_map(|run| run.keys);
+        let keys = spans.reduce(KeySpan::union);
+        let keys = keys.filter(|_| changes.is_none() && layers(merged).len() == 1);
+        let before = self.manifest.runs.get(..range.start).unwrap_or_default();
+        let is_apart = |run: &RunDescriptor| {
+            run.keys
+                .zip(keys)
+                .is_some_and(|(older, own)| older.last < own.first)
+        };
         let order = Order {
             path: names.next_path(),
+            keys,
             level: level.unwrap_or(0),
             entries_max: merged.iter().map(|run| run.entries).sum::<u64>() + added,
-            is_oldest: range.start == 0,
+            is_oldest: before.iter().all(is_apart),
             inline_bytes_max: changes
                 .as_ref()
                 .map_or(0, |_| self.manifest.inline_bytes_max(range.start)),
         };
         let mut sources = self.sources(range).await?;
         if let Some(changes) = changes {
-            sources.push(changes.into_source().await?);
+            sources.extend(changes.into_sources().await?);
         }
         write_merged(Merger::new(sources), &self.target, order, Some(presence)).await
     }

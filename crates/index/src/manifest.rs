@@ -1,11 +1,11 @@
 //! Which runs make up the index of a table version.
 
 use serde::{Deserialize, Serialize};
+use tidegate_change::key::KeySpan;
 use tidegate_change::{AttemptId, Error, Random, Result};
 
 use crate::error;
 use crate::format::footer::Footer;
-use crate::tiers;
 
 const FORMAT: u32 = 2;
 /// Where runs lie below the table's root.
@@ -54,6 +54,9 @@ pub struct RunDescriptor {
     /// The bytes of a tiny run, as base64. No object exists then, and `path` only identifies the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inline: Option<String>,
+    /// Set for a shard: all its keys are in this span, so lookups of other keys skip it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<KeySpan>,
 }
 
 impl IndexManifest {
@@ -133,26 +136,6 @@ impl IndexManifest {
             .min(INLINE_RUN_BYTES_MAX)
     }
 
-    /// Entries of each run.
-    pub(crate) fn sizes(&self) -> Vec<u64> {
-        self.runs.iter().map(|run| run.entries).collect()
-    }
-
-    /// Whether large runs are so many that maintenance should merge some ([`crate::Index::merge_runs`]).
-    ///
-    /// A commit merges small runs only, so that no batch pays for large ones; when nobody merges those, a
-    /// batch that finds too many merges some.
-    #[must_use]
-    pub fn merge_due(&self) -> bool {
-        tiers::runs_due(&self.sizes()).is_some()
-    }
-
-    /// Whether a commit may add several large runs, so that maintenance merges them long before another commit has to.
-    #[must_use]
-    pub fn has_room_for_runs(&self) -> bool {
-        tiers::has_room(self.runs.len())
-    }
-
     /// This index with merged runs in place of theirs; None where it does not have them any more.
     #[must_use]
     pub fn with_merged(&self, merged: &MergedRuns) -> Option<Self> {
@@ -164,7 +147,7 @@ impl IndexManifest {
             return None;
         }
         let mut manifest = self.clone();
-        manifest.runs.splice(range, merged.run.clone());
+        manifest.runs.splice(range, merged.runs.iter().cloned());
         Some(manifest)
     }
 
@@ -204,6 +187,7 @@ impl RunDescriptor {
             first: footer.first.bits(),
             last: footer.last.bits(),
             inline: None,
+            keys: None,
         }
     }
 
@@ -215,26 +199,13 @@ impl RunDescriptor {
     }
 }
 
-/// Neighbours among the runs of an index, and the one that can take their place.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Consecutive runs of an index, and those that can replace them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MergedRuns {
-    pub(crate) replaced: Vec<RunDescriptor>,
-    /// None where no entry is left.
-    pub(crate) run: Option<RunDescriptor>,
-}
-
-impl MergedRuns {
-    /// The new run; None where no entry is left.
-    #[must_use]
-    pub fn run(&self) -> Option<&RunDescriptor> {
-        self.run.as_ref()
-    }
-
-    /// Where the new run lies, relative to the table's root.
-    #[must_use]
-    pub fn path(&self) -> Option<&str> {
-        self.run().map(|run| run.path.as_str())
-    }
+    /// The runs that were read.
+    pub replaced: Vec<RunDescriptor>,
+    /// The runs that were written; none if no entry is left.
+    pub runs: Vec<RunDescriptor>,
 }
 
 /// Names the runs that an attempt writes.

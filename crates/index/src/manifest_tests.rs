@@ -14,6 +14,7 @@ fn run(name: &str) -> RunDescriptor {
         first: 0,
         last: 0,
         inline: None,
+        keys: None,
     }
 }
 
@@ -45,6 +46,7 @@ fn manifests_survive_json() {
         first: 5,
         last: u128::MAX >> 32,
         inline: None,
+        keys: None,
     });
     let text = manifest.to_json().unwrap();
     assert_eq!(IndexManifest::from_json(&text).unwrap(), manifest);
@@ -72,7 +74,7 @@ fn runs_take_their_places_among_those_of_other_jobs() {
     };
     let merged = MergedRuns {
         replaced: of("b c").runs,
-        run: Some(run("bc")),
+        runs: vec![run("bc")],
     };
     let put = |names: &str| of(names).with_merged(&merged);
     assert_eq!(put("a b c d"), Some(of("a bc d")));
@@ -81,7 +83,10 @@ fn runs_take_their_places_among_those_of_other_jobs() {
     assert_eq!(put("a c d"), None);
 
     let mark = Mark::at("c");
-    let put = |names: &str, merged| of(names).with_run_at(&mark, merged, &run("new"));
+    let put = |names: &str, merged: Option<&MergedRuns>| {
+        let merged = Vec::from_iter(merged.cloned());
+        of(names).with_runs_at(&mark, &merged, &[run("new")])
+    };
     assert_eq!(put("a b c d", None), Some(of("a b c new d")));
     assert_eq!(put("a bc d", Some(&merged)), Some(of("a bc new d")));
     // The merge came to nothing.

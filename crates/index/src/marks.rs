@@ -64,25 +64,25 @@ impl Index {
 }
 
 impl IndexManifest {
-    /// This index with a run that is as old as a mark: what newer runs say of its keys stands. None where the marked
-    /// run is gone, but for one that is among `merged`.
+    /// This index with runs that are as old as a mark, so that newer runs override them. None if the marked run is
+    /// gone, unless it is among `merged`.
     #[must_use]
-    pub fn with_run_at(
+    pub fn with_runs_at(
         &self,
         mark: &Mark,
-        merged: Option<&MergedRuns>,
-        run: &RunDescriptor,
+        merged: &[MergedRuns],
+        runs: &[RunDescriptor],
     ) -> Option<Self> {
         let place = |path: &str| self.runs.iter().position(|run| run.path == path);
         let is_marked = |run: &RunDescriptor| run.path == mark.path;
-        let merged = merged.filter(|merged| merged.replaced.iter().any(is_marked));
-        let marked = place(&mark.path).or_else(|| place(merged?.path()?))?;
+        let merged = merged.iter().find(|own| own.replaced.iter().any(is_marked));
+        let marked = place(&mark.path).or_else(|| place(&merged?.runs.last()?.path))?;
         let place = match is_on(Mutant::LateRunIsNewest) {
             true => self.runs.len(),
             false => marked + 1,
         };
         let mut manifest = self.clone();
-        manifest.runs.insert(place, run.clone());
+        manifest.runs.splice(place..place, runs.iter().cloned());
         Some(manifest)
     }
 }

@@ -10,12 +10,17 @@ use tidegate_change::{Error, Result};
 
 use crate::entry::{FileKind, FileRef, FileTable, RawEntry, StoredHash, file_of};
 use crate::error;
+use crate::format::wide;
 use crate::prepared::DeadEntries;
 use crate::run::Run;
 use crate::sort::Sorted;
 
-/// Entries that one step yields at most.
+/// Entries at which a step ends.
 const STEP_ENTRIES: usize = 64 * 1024;
+/// Sources up to which each entry is found by comparing all heads. More are merged by sorting, and read less at a time.
+const FEW_SOURCES: usize = 16;
+/// Bytes of a run that are read at a time, at least and at most.
+const READ_BYTES: (u64, u64) = (64 << 10, 1 << 20);
 
 /// What becomes of two entries of one key in one source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,11 +102,11 @@ impl Source {
         self.position >= self.entries.len() && more
     }
 
-    async fn refill(&mut self) -> Result<()> {
+    async fn refill(&mut self, read_bytes: u64) -> Result<()> {
         self.position = 0;
         match &mut self.supply {
             Supply::Run { run, next_slot } => {
-                (self.entries, *next_slot) = run.read_from(*next_slot).await?;
+                (self.entries, *next_slot) = run.read_from(*next_slot, read_bytes).await?;
                 let damage = check(&self.entries, self.last, &self.files);
                 damage.map_err(|what| error::corrupt(run.path(), what))?;
             }
@@ -201,17 +206,48 @@ impl Merger {
     /// The next entries; empty at the end.
     pub(crate) async fn step(&mut self, out: &mut Vec<Merged>) -> Result<()> {
         out.clear();
+        let (least, most) = READ_BYTES;
+        let read_bytes =
+            (most * wide(FEW_SOURCES) / wide(self.sources.len().max(1))).clamp(least, most);
         loop {
             for source in &mut self.sources {
                 while source.is_dry() {
-                    source.refill().await?;
+                    source.refill(read_bytes).await?;
                 }
             }
             if out.len() >= STEP_ENTRIES || self.sources.iter().all(|s| s.head().is_none()) {
                 return Ok(());
             }
-            self.merge_decoded(out);
+            match self.sources.len() > FEW_SOURCES {
+                true => self.sort_decoded(out),
+                false => self.merge_decoded(out),
+            }
         }
+    }
+
+    /// Takes all entries up to the least last one in memory, because no later read can yield one before it.
+    fn sort_decoded(&mut self, out: &mut Vec<Merged>) {
+        let waiting = self.sources.iter().filter(|source| source.head().is_some());
+        let Some(frontier) = waiting
+            .filter_map(|own| Some(own.entries.last()?.hash))
+            .min()
+        else {
+            return;
+        };
+        let mut taken = Vec::new();
+        for (number, source) in self.sources.iter_mut().enumerate().rev() {
+            let rest = source.entries.get(source.position..).unwrap_or_default();
+            let count = rest.partition_point(|entry| entry.hash <= frontier);
+            taken.extend(rest.iter().take(count).map(|entry| Merged {
+                entry: *entry,
+                source: number,
+            }));
+            source.position += count;
+        }
+        // The sort is stable, so the newest entry of a key comes first.
+        taken.sort_by_key(|merged| merged.entry.hash);
+        taken.dedup_by_key(|merged| merged.entry.hash);
+        out.append(&mut taken);
     }
 
     /// Merges until enough entries are out or a source has to read.

@@ -66,28 +66,31 @@ impl DeadEntries {
     }
 }
 
-/// A run that stands for changes of a commit, without those whose rows died since it was written.
+/// Runs that stand for changes of a commit, without those whose rows died since they were written.
 #[derive(Debug)]
 pub(crate) struct Prepared {
-    descriptor: RunDescriptor,
-    run: Arc<Run>,
+    descriptors: Vec<RunDescriptor>,
+    runs: Vec<Arc<Run>>,
     dead: DeadPlaces,
 }
 
 impl Prepared {
-    /// Entries of the run; some of them may be dead.
+    /// Entries of the runs; some of them may be dead.
     pub(crate) fn len(&self) -> usize {
-        usize::try_from(self.descriptor.entries).unwrap_or(usize::MAX)
+        let entries: u64 = self.descriptors.iter().map(|run| run.entries).sum();
+        usize::try_from(entries).unwrap_or(usize::MAX)
     }
 
-    /// The run itself, where a commit may name it as it is.
-    pub(crate) fn whole(&self) -> Option<&RunDescriptor> {
-        self.dead.is_empty().then_some(&self.descriptor)
+    /// The runs themselves, if a commit may name them as they are.
+    pub(crate) fn whole(&self) -> Option<&[RunDescriptor]> {
+        self.dead.is_empty().then_some(&self.descriptors)
     }
 
-    pub(crate) fn source(&self) -> Source {
-        let dead = DeadEntries::new(self.run.files(), &self.dead);
-        Source::run(Arc::clone(&self.run)).without(dead)
+    pub(crate) fn sources(&self) -> Vec<Source> {
+        let source = |run: &Arc<Run>| {
+            Source::run(Arc::clone(run)).without(DeadEntries::new(run.files(), &self.dead))
+        };
+        self.runs.iter().map(source).collect()
     }
 }
 
@@ -106,25 +109,33 @@ impl Index {
         }
         let order = Order {
             path: names.next_path(),
+            keys: changes.keys(),
             level: 0,
             entries_max: entries_of(&changes),
-            is_oldest: false,
+            is_oldest: self.manifest().runs.is_empty(),
             inline_bytes_max: 0,
         };
-        let merger = Merger::new(vec![changes.into_source().await?]);
+        let merger = Merger::new(changes.into_sources().await?);
         write_merged(merger, self.target(), order, None).await
     }
 
-    /// The changes of a prepared run, but for those that place a key in a dead row.
+    /// The changes of prepared runs, except those that place a key in a dead row.
     ///
     /// # Errors
-    /// `CORRUPT` when the run's bytes are not what was written, and what the store says.
-    pub async fn changes_of(&self, run: RunDescriptor, dead: DeadPlaces) -> Result<RunWriter> {
+    /// `CORRUPT` when a run's bytes are not what was written; storage failures.
+    pub async fn changes_of(
+        &self,
+        descriptors: Vec<RunDescriptor>,
+        dead: DeadPlaces,
+    ) -> Result<RunWriter> {
         let target = self.target();
-        let open = Run::open(&target.store, &target.root, &run).await?;
+        let mut runs = Vec::with_capacity(descriptors.len());
+        for run in &descriptors {
+            runs.push(Arc::new(Run::open(&target.store, &target.root, run).await?));
+        }
         Ok(RunWriter::of_prepared(Prepared {
-            descriptor: run,
-            run: Arc::new(open),
+            descriptors,
+            runs,
             dead,
         }))
     }

@@ -1,7 +1,7 @@
 //! An index from the table itself: its rows and tombstones, sorted by hash in bounded memory.
 
 use futures::stream::{Stream, TryStreamExt};
-use tidegate_change::key::IndexHash;
+use tidegate_change::key::{IndexHash, KeySpan};
 use tidegate_change::{Error, Result};
 
 use crate::entry::{FileRef, FileTable, RawEntry, StoredHash};
@@ -20,6 +20,8 @@ pub struct KeyRows {
     pub rows: Vec<u32>,
     /// Hashes of their keys.
     pub hashes: Vec<IndexHash>,
+    /// The span of the keys, if they are for a shard.
+    pub keys: Option<KeySpan>,
 }
 
 /// Makes the index of a table version from its rows, as the only run of a new manifest.
@@ -36,9 +38,12 @@ pub async fn rebuild(
     spill: Spill,
     names: &mut RunNames,
 ) -> Result<IndexManifest> {
-    let (merger, entries) = sorted_rows(rows, spill).await?;
+    let mut keys: Option<KeySpan> = None;
+    let cover = |part: &KeyRows| keys = keys.into_iter().chain(part.keys).reduce(KeySpan::union);
+    let (merger, entries) = sorted_rows(rows.inspect_ok(cover), spill).await?;
     let order = Order {
         path: names.next_path(),
+        keys,
         level: 0,
         entries_max: entries,
         is_oldest: true,

@@ -30,8 +30,6 @@ pub(crate) const TAIL_BYTES: u64 = 1 << 20;
 /// A larger local run is read with `pread`. Lookups rarely return to its pages, so a mapping would cost a page fault for
 /// each key and grow the resident set to the size of the run.
 const MAPPED_BYTES_MAX: u64 = 1 << 30;
-/// Bytes that merges read at a time.
-const READ_BYTES: u64 = 1 << 20;
 /// Bytes of the run that one round of a look-up reaches over; a store may read all that lies between.
 const ROUND_BYTES: u64 = 8 << 20;
 /// Bytes of blocks in one round of a lookup in a local file, which is read without the bytes between them.
@@ -201,8 +199,12 @@ impl Run {
     }
 
     /// All entries of the next slots, in hash order, and the slot behind them.
-    pub(crate) async fn read_from(&self, slot: usize) -> Result<(Vec<RawEntry>, usize)> {
-        let end = self.directory.end_of(slot, READ_BYTES);
+    pub(crate) async fn read_from(
+        &self,
+        slot: usize,
+        bytes: u64,
+    ) -> Result<(Vec<RawEntry>, usize)> {
+        let end = self.directory.end_of(slot, bytes);
         let range = self.directory.range(slot).start..self.directory.range(end).start;
         // Not out of the mapping: the system reads ahead only where it is asked for the bytes.
         let whole = self.whole.as_ref();
@@ -491,8 +493,9 @@ mod tests {
             entries_max: wide(hashes.len()),
             is_oldest: true,
             inline_bytes_max: 0,
+            keys: None,
         };
-        let merger = Merger::new(vec![changes.into_source().await.unwrap()]);
+        let merger = Merger::new(changes.into_sources().await.unwrap());
         let written = write_merged(merger, &target, order, None)
             .await
             .unwrap()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use object_store::ObjectStore;
 use object_store::path::Path;
-use tidegate_change::key::IndexHash;
+use tidegate_change::key::{IndexHash, KeySpan};
 use tidegate_change::text::binary::write_base64;
 use tidegate_change::{Error, Result};
 
@@ -35,6 +35,7 @@ pub struct RunWriter {
     sorter: Sorter,
     /// A run that stands for all changes.
     prepared: Option<Prepared>,
+    keys: Option<KeySpan>,
 }
 
 impl RunWriter {
@@ -69,9 +70,19 @@ impl RunWriter {
         }
     }
 
-    /// The run that holds just these changes, where there is one.
-    pub(crate) fn as_run(&self) -> Option<&RunDescriptor> {
+    /// The runs that hold just these changes, if they are written already.
+    pub(crate) fn as_runs(&self) -> Option<&[RunDescriptor]> {
         self.prepared.as_ref()?.whole()
+    }
+
+    /// Makes the prepared run a shard that spans these keys too. A caller that uses this must cover all its changes.
+    pub fn cover(&mut self, keys: Option<KeySpan>) {
+        self.keys = self.keys.into_iter().chain(keys).reduce(KeySpan::union);
+    }
+
+    /// The span of a shard.
+    pub(crate) fn keys(&self) -> Option<KeySpan> {
+        self.keys
     }
 
     /// Makes room for this many more changes.
@@ -152,13 +163,13 @@ impl RunWriter {
         self.sorter.relieve().await
     }
 
-    /// The changes as the newest source of a merge, which refuses two of one key.
-    pub(crate) async fn into_source(mut self) -> Result<Source> {
+    /// The changes as the newest sources of a merge, which refuses two of one key.
+    pub(crate) async fn into_sources(mut self) -> Result<Vec<Source>> {
         if let Some(prepared) = &self.prepared {
-            return Ok(prepared.source());
+            return Ok(prepared.sources());
         }
         let sorted = self.sorter.finish().await?;
-        Ok(Source::sorted(sorted, &self.files, Doubles::Refused))
+        Ok(vec![Source::sorted(sorted, &self.files, Doubles::Refused)])
     }
 }
 
@@ -166,6 +177,8 @@ impl RunWriter {
 pub(crate) struct Order {
     /// Relative to the target's root.
     pub(crate) path: String,
+    /// Set for a shard.
+    pub(crate) keys: Option<KeySpan>,
     pub(crate) level: u32,
     /// Most entries that it may have.
     pub(crate) entries_max: u64,
@@ -187,7 +200,8 @@ pub(crate) async fn write_merged(
     let mut upload = Upload::new(Arc::clone(&target.store), path);
     let shape = RunShape {
         entries_max: order.entries_max,
-        has_filter: !order.is_oldest,
+        // Shards of a single rank are all searched for each of its keys.
+        has_filter: !order.is_oldest || order.keys.is_some_and(|keys| keys.first == keys.last),
     };
     let mut coding = Coding {
         encoder: RunEncoder::new(FileTable::default(), shape),
@@ -223,6 +237,7 @@ pub(crate) async fn write_merged(
         return Ok(None);
     };
     let mut run = RunDescriptor::new(order.path, &footer, bytes, order.level);
+    run.keys = order.keys;
     if bytes <= order.inline_bytes_max {
         let mut text = Vec::new();
         write_base64(&last, &mut text);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tidegate_apply::{FileStamp, SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::worker::grpc::{ObjectGate, SourceGate};
+use tidegate_cluster::worker::{ObjectGate, SourceGate};
 use tidegate_decode::FileFormat;
 
 use crate::config::Sources;

@@ -11,21 +11,23 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
-use tidegate_apply::{LARGE_RUN_ENTRIES, Limits, Manifest, Work};
+use tidegate_apply::job::Pool;
+use tidegate_apply::{LARGE_RUN_ENTRIES, Limits};
+use tidegate_change::clock::Clock;
 use tidegate_change::{Code, Error, Random, Result};
 use tidegate_cluster::metadata::NodeId;
 use tidegate_cluster::metadata::replicated::Member;
 use tidegate_cluster::placement::{MetadataView, PlacementKeeper, Placements, Seat};
 use tidegate_cluster::remote::RemoteParts;
 use tidegate_cluster::worker::grpc::{BeatClient, GrpcLinks, WorkEndpoint, work_service};
-use tidegate_cluster::worker::{KEEP_EVERY, Worker, WorkerLinks, WorkerParts};
-use tidegate_cluster::{Consensus, RemoteWorkers, Workers};
+use tidegate_cluster::worker::{Gates, KEEP_EVERY, Worker, WorkerLinks, WorkerParts};
+use tidegate_cluster::{Consensus, JobSize, RemoteWorkers, Workers};
 use tidegate_rpc::internal::work_service_server::WorkServiceServer;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::addresses::{gate_of, object_gate_of};
-use crate::config::{Config, NodeRole, Sources};
+use crate::config::{Config, NodeRole};
 use crate::embedded::OpenOptions;
 use crate::group::{Channels, LakeCheck, pause, within};
 use crate::lake::Lake;
@@ -46,14 +48,13 @@ pub(crate) struct NodeWork {
     pub(crate) worker: Arc<Worker>,
     links: Arc<GrpcLinks>,
     threads: Arc<WorkThreads>,
+    /// Threads for the tasks that yield to batches.
+    behind: Arc<WorkThreads>,
+    clock: Arc<dyn Clock>,
     endpoint: String,
     random: Arc<dyn Random>,
     bytes_per_worker: u64,
     lake_check: LakeCheck,
-    /// Files that other nodes may name.
-    sources: Sources,
-    source_stores: crate::RemoteStores,
-    downloads: std::path::PathBuf,
 }
 
 /// Who a node without the log is.
@@ -64,13 +65,16 @@ struct NodeFile {
 
 impl NodeWork {
     /// The work of a node.
+    ///
+    /// # Errors
+    /// If its threads cannot be started.
     pub(crate) fn new(
         config: &Config,
         options: &OpenOptions,
         (stores, channels): (Arc<Lake>, &Channels),
         (node, endpoint): (NodeId, String),
         threads: Arc<WorkThreads>,
-    ) -> Self {
+    ) -> Result<Self> {
         let links = Arc::new(GrpcLinks::new(channels.transport_options()));
         let spill = config.data.join(SPILL_DIRECTORY);
         clear(&spill);
@@ -82,40 +86,46 @@ impl NodeWork {
         );
         let worker = Worker::new(WorkerParts {
             stores,
+            gates: Gates {
+                files: gate_of(&config.sources),
+                objects: object_gate_of(&config.sources, &options.stores, &spill),
+            },
             links: Arc::clone(&links) as Arc<dyn WorkerLinks>,
             clock: Arc::clone(&options.clock),
             limits: Limits {
                 memory_bytes: match config.has_role(NodeRole::Worker) {
                     true => options.memory().worker,
-                    // It only reads the sources of its own batches.
-                    false => options.memory_bytes / 2,
+                    // It runs no tasks; its workers are assumed to have this much until they report.
+                    false => options.memory_bytes,
                 },
                 spill_directory: Some(spill),
+                threads: None,
             },
             // Later batches leave the runs alone that are as large.
             run_entries_min: LARGE_RUN_ENTRIES,
             node,
             incarnation: options.random.next_u64(),
         });
-        Self {
-            worker: Arc::new(worker),
+        Ok(Self {
+            worker,
             links,
             threads,
+            behind: Arc::new(WorkThreads::start_behind()?),
+            clock: Arc::clone(&options.clock),
             endpoint,
             random: Arc::clone(&options.random),
             bytes_per_worker: config.cluster.bytes_per_worker.0,
             lake_check,
-            sources: config.sources.clone(),
-            source_stores: options.stores.clone(),
-            downloads: config.data.join(SPILL_DIRECTORY),
-        }
+        })
     }
 
     /// What other nodes ask this one to do.
     pub(crate) fn service(&self) -> WorkServiceServer<WorkEndpoint> {
-        let worker = Arc::clone(&self.worker);
-        let objects = object_gate_of(&self.sources, &self.source_stores, &self.downloads);
-        work_service(worker, self.handle(), (gate_of(&self.sources), objects))
+        work_service(
+            Arc::clone(&self.worker),
+            self.handle(),
+            self.behind.handle(),
+        )
     }
 
     /// The threads that work runs on.
@@ -131,7 +141,8 @@ impl NodeWork {
             local: Arc::clone(&self.worker),
             endpoint: self.endpoint.clone(),
             random: Arc::clone(&self.random),
-            owner_bytes: self.bytes_per_worker,
+            clock: Arc::clone(&self.clock),
+            bytes_per_worker: self.bytes_per_worker,
             keep_every: KEEP_EVERY,
         })
     }
@@ -181,7 +192,7 @@ impl NodeWork {
                     Some(told) => is_told |= told.is_ok(),
                     None => client.give_up(),
                 }
-                if is_told && self.worker.sessions_count() == 0 {
+                if is_told && self.worker.jobs_count() == 0 {
                     return;
                 }
                 pause(DRAIN_PAUSE).await;
@@ -190,7 +201,7 @@ impl NodeWork {
         // When the whole cluster stops there is no leader left to tell.
         let idle_without_leader = async {
             pause(config.cluster.election.duration()).await;
-            while self.worker.sessions_count() > 0 {
+            while self.worker.jobs_count() > 0 {
                 pause(DRAIN_PAUSE).await;
             }
         };
@@ -304,11 +315,15 @@ impl LateWorkers {
 
 #[async_trait]
 impl Workers for LateWorkers {
-    async fn execute(&self, work: Work) -> Result<Manifest> {
+    async fn pool(&self, job: JobSize<'_>) -> Result<Option<Arc<dyn Pool>>> {
         match self.0.get() {
-            Some(workers) => workers.execute(work).await,
+            Some(workers) => workers.pool(job).await,
             None => Err(Error::new(Code::Unavailable, "the node is starting")),
         }
+    }
+
+    fn count(&self) -> usize {
+        self.0.get().map_or(1, Workers::count)
     }
 }
 

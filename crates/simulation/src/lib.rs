@@ -5,7 +5,7 @@
 //! - [`histories`]: random scenarios from a seed, and shrinking of those that fail;
 //! - [`drivers`] and [`property`]: histories through the product, compared with the model;
 //! - [`faults`]: crashes and disk failures at every durable step; [`toxic`]: a store that lies;
-//! - [`commits`]: the commit path of a cluster, simulated;
+//! - [`commits`]: the commit path of a cluster, simulated; [`workers`]: its tasks, lost, slow and repeated;
 //! - [`value`]: the model's values; [`dice`]: seeded randomness.
 
 pub mod commits;
@@ -19,6 +19,7 @@ pub mod scenario;
 pub mod tier;
 pub mod toxic;
 pub mod value;
+pub mod workers;
 
 pub use dice::Dice;
 pub use oracle::Oracle;

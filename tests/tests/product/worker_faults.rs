@@ -13,9 +13,7 @@ use async_trait::async_trait;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;
-use tidegate_change::{AttemptId, Code, WriterId};
 use tidegate_cluster::metadata::NodeId;
-use tidegate_cluster::worker::{CallError, FinishOrder, WorkToken, WorkerLink as _};
 use tidegate_tests::embedded::InProcess;
 use tidegate_tests::grid::{COORDINATOR, Call, CallHook, Grid, GridOptions, Moment};
 use tidegate_tests::harness::{EventFile, FeedRequest, Harness, WithBuckets};
@@ -185,28 +183,25 @@ fn a_worker_dies(moment: Moment, side: Side, displaces: bool) -> Result<()> {
     killer.armed.store(1, Ordering::SeqCst);
     ledger.batch(EVENTS)?;
     let killed = killer.killed.lock().unwrap().context("nobody was killed")?;
-    // Those that live merge what was theirs once, and what was lost at most once more for each try to reach
-    // the dead.
+    // Each worker has two tasks of a phase. A merge starts at most three times: until the dead worker is found lost.
     let calls = killer.calls.lock().unwrap().clone();
-    let merges = |node| calls.get(&(Moment::Merge, node)).copied().unwrap_or(0);
-    let nodes = (1..=u64::from(WORKERS)).map(NodeId);
-    for node in nodes.filter(|node| *node != killed) {
-        let own = merges(node);
-        let repeated = match moment {
-            // Nothing of the dead was needed any more but its buckets.
-            Moment::Finish => 1 + 3,
-            _ => 3 + 3,
-        };
-        ensure!((1..=repeated).contains(&own), "{node} merged {own} times");
-    }
+    let tasks = |phase| {
+        let calls = calls
+            .iter()
+            .filter(|((moment, _), _)| *moment == Moment::Task(phase));
+        calls.map(|(_, count)| count).sum::<u32>()
+    };
+    let (reads, merges) = (tasks("read"), tasks("merge"));
+    ensure!(merges <= 3 * 2 * WORKERS + 1, "{merges} merge tasks");
+    ensure!(reads < 2 * FILES as u32, "{reads} read tasks");
     // The cluster goes on without the dead.
     grid.displace(killed);
     ledger.batch(EVENTS / 2)?;
     ledger.rejects_are_those_without_a_key()?;
     ensure!(
-        grid.sessions_count() <= 1,
+        grid.jobs_count() <= 1,
         "only the dead hold something: {}",
-        grid.sessions_count()
+        grid.jobs_count()
     );
     Ok(())
 }
@@ -251,7 +246,7 @@ impl CallHook for Pauser {
 }
 
 #[test]
-fn a_worker_that_pauses_past_its_epoch_is_refused() -> Result<()> {
+fn a_worker_that_pauses_past_its_epoch_is_replaced() -> Result<()> {
     let pauser = Arc::new(Pauser::default());
     let hook: Arc<dyn CallHook> = Arc::clone(&pauser) as _;
     let (mut ledger, grid) = Ledger::new(&hook, WORKERS, MEMORY)?;
@@ -261,27 +256,6 @@ fn a_worker_that_pauses_past_its_epoch_is_refused() -> Result<()> {
     drop(pauser.pausing.blocking_lock());
     ledger.batch(EVENTS)?;
     ledger.rejects_are_those_without_a_key()?;
-    // Work of the old placement is refused by whoever knows the newer one.
-    let worker = grid.worker(NodeId(1))?;
-    let order = FinishOrder {
-        token: WorkToken {
-            attempt: AttemptId {
-                writer: WriterId(1),
-                index: 1,
-            },
-            secret: 1,
-            epoch: 1,
-        },
-        owner: 1,
-        decision: tidegate_apply::phases::FeedDecision::Leave,
-    };
-    let refused = tokio::runtime::Builder::new_current_thread()
-        .build()?
-        .block_on(worker.finish(order));
-    ensure!(
-        matches!(&refused, Err(CallError::Stale(e)) if e.code() == Code::Fenced),
-        "{refused:?}"
-    );
     Ok(())
 }
 

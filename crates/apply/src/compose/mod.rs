@@ -1,18 +1,16 @@
-//! The commit of a batch out of what the owners of its buckets did.
+//! The commit of a batch, composed of what its tasks did.
 //!
-//! It alone touches what several owners share: deletion vectors of old files, the rows that only a truncate
+//! It alone touches what several tasks share: deletion vectors of old files, the rows that only a truncate
 //! reaches, the index run, rejects files, and the domains.
 
 mod caveats;
 mod merged_rejects;
-pub(crate) mod part_stage;
 mod reject_limit;
 pub(crate) mod truncation;
 mod warnings;
 
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::spec::TableMode;
@@ -23,17 +21,17 @@ use tidegate_delta::names;
 use tidegate_merge::MergeMode;
 use tokio::task::JoinSet;
 
-use crate::compose::part_stage::PartStage;
 use crate::events::reject;
 use crate::merge::history;
 use crate::merge::key_changes::journal::Journal;
 use crate::merge::merged::Merged;
-use crate::merge::part::{MergePart, PartBatch, PartKind, PartialManifest};
+use crate::merge::part::{MergePart, PartialManifest};
 use crate::merge::plan::{BatchTable, MergePlan, Numbers};
 use crate::merge::slice::SliceMeans;
 use crate::merge::snapshot::{self, missing};
 use crate::merge::writing::feed_decision::{FeedDecision, FeedOutline};
 use crate::resources::spill::SpillDirectory;
+use crate::resources::stage::Stage;
 use crate::resources::threads::{died, start};
 use crate::table::progress::{
     Progress, RejectsChange, RejectsFile, StateManifest, sequence_from_json, sequence_to_json,
@@ -43,7 +41,7 @@ use crate::work::{Manifest, PhaseMeans};
 
 /// Composes a commit.
 #[derive(Debug)]
-pub struct Composer {
+pub(crate) struct Composer {
     table: BatchTable,
     plan: MergePlan,
     numbers: Numbers,
@@ -52,11 +50,11 @@ pub struct Composer {
 }
 
 impl Composer {
-    /// A commit of nothing yet; `table` is opened for owner 0.
+    /// A commit of nothing yet.
     ///
     /// # Errors
     /// `CORRUPT` when the plan contradicts the table.
-    pub fn new(table: &BatchTable, plan: &MergePlan, means: &PhaseMeans) -> Result<Self> {
+    pub(crate) fn new(table: &BatchTable, plan: &MergePlan, means: &PhaseMeans) -> Result<Self> {
         let numbers = Numbers::new(&table.view, plan)?;
         let directory = SpillDirectory::new(&means.limits, table.view.attempt);
         Ok(Self {
@@ -68,58 +66,33 @@ impl Composer {
         })
     }
 
-    /// Takes quarantined events of a reader.
+    /// Takes the rows of a task.
     ///
     /// # Errors
-    /// `STORAGE_FULL` or what else the disk says.
-    pub fn take_rejects(&mut self, rejects: RecordBatch) -> Result<()> {
-        self.merged.rejects.push(rejects)
+    /// `CORRUPT` when they have another schema; disk failures.
+    pub(crate) async fn take_stage(&mut self, stage: Stage) -> Result<()> {
+        self.merged.take_stage(stage).await
     }
 
-    /// Takes the rows of a node, all of which are staged.
+    /// Takes the only merge of a batch as it is, including its change rows. Only rejects may have come before it.
     ///
     /// # Errors
-    /// `CORRUPT` when they are no rows of a part; `STORAGE_FULL` or what else the disk says.
-    pub async fn take_stage(&mut self, stage: &PartStage) -> Result<()> {
-        for batch in stage.each() {
-            self.merged.take_batch(batch?).await?;
+    /// Disk failures.
+    pub(crate) fn take_part(&mut self, part: MergePart) -> Result<()> {
+        let mut own = part.merged;
+        for rejects in own.rejects.take_each() {
+            self.merged.rejects.push(rejects?)?;
         }
+        std::mem::swap(&mut own.rejects, &mut self.merged.rejects);
+        self.merged = own;
         Ok(())
     }
 
-    /// Takes a part of this process as it is, its change rows included.
-    ///
-    /// # Errors
-    /// Failures of storage.
-    pub async fn take_part(&mut self, mut part: MergePart) -> Result<()> {
-        if self.merged.output.is_empty() {
-            // The one part of an embedded batch: nothing is copied.
-            let mut own = part.merged;
-            for rejects in own.rejects.take_each() {
-                self.merged.rejects.push(rejects?)?;
-            }
-            std::mem::swap(&mut own.rejects, &mut self.merged.rejects);
-            own.key_changes
-                .add(std::mem::take(&mut self.merged.key_changes));
-            self.merged = own;
-            return Ok(());
-        }
-        for kind in PartKind::ALL {
-            while let Some(rows) = part.next_batch(kind).await? {
-                self.merged.take_batch(PartBatch { kind, rows }).await?;
-            }
-        }
-        for changes in part.merged.output.feed.take_each() {
-            self.merged.output.feed.push(changes?)?;
-        }
-        self.take_manifest(part.manifest()?)
-    }
-
-    /// Takes what an owner on another node says beside rows, once its feed is finished.
+    /// Takes what a task on another node reports apart from rows.
     ///
     /// # Errors
     /// `CORRUPT` when it contradicts the table.
-    pub fn take_manifest(&mut self, manifest: PartialManifest) -> Result<()> {
+    pub(crate) fn take_manifest(&mut self, manifest: PartialManifest) -> Result<()> {
         self.merged.take_manifest(&self.table, manifest)
     }
 
@@ -127,7 +100,7 @@ impl Composer {
     ///
     /// # Errors
     /// Failures of storage.
-    pub async fn sweep(&mut self) -> Result<()> {
+    pub(crate) async fn sweep(&mut self) -> Result<()> {
         let (numbers, means) = (&self.numbers, &self.means);
         let (table, output) = (&means.table, &mut self.merged.output);
         if let Some(sequence) = &numbers.snapshot {
@@ -169,7 +142,7 @@ impl Composer {
     /// What the decision on change files must know of the composer's own rows, and of parts that it took
     /// whole.
     #[must_use]
-    pub fn outline(&self) -> FeedOutline {
+    pub(crate) fn outline(&self) -> FeedOutline {
         self.merged.outline(self.means.rules.feed())
     }
 
@@ -177,7 +150,7 @@ impl Composer {
     ///
     /// # Errors
     /// Failures of storage; `CORRUPT` when the parts contradict the table.
-    pub async fn compose(mut self, decision: FeedDecision) -> Result<Manifest> {
+    pub(crate) async fn compose(mut self, decision: FeedDecision) -> Result<Manifest> {
         let table = Arc::clone(&self.table.view);
         let output = &mut self.merged.output;
         output.finish_feed(&table, decision).await?;
@@ -248,8 +221,9 @@ impl Composer {
     /// Adds the batch's departures to the journal of key changes, and drops old ones (R-K6).
     async fn advance_journal(&mut self) -> Result<Option<Action>> {
         let (report, output) = (&self.merged.key_changes, &mut self.merged.output);
+        let changes = (&report.journal, &mut self.merged.departures);
         let (table, rules) = (&self.table.view, &self.means.rules);
-        let (action, abandoned) = Journal::advance(table, rules, &report.journal, output).await?;
+        let (action, abandoned) = Journal::advance(table, rules, changes, output).await?;
         for warning in report.warnings(abandoned) {
             self.plan.settled.counts.warnings.push(warning);
         }

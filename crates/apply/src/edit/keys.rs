@@ -78,7 +78,7 @@ impl Pass<'_> {
     async fn take_over(&mut self, rows: &RecordBatch) -> Result<RecordBatch> {
         let table = self.table;
         let hashes = self.hashes(rows)?;
-        let located = table.index.locate(&hashes, &table.presence_of()).await?;
+        let located = table.locate(&table.keys_of(rows)?, &hashes).await?;
         let mut new = Vec::new();
         let mut replacing = BTreeMap::<&str, Vec<(u32, u32)>>::new();
         for ((number, location), hash) in (0..).zip(&located.locations).zip(hashes) {

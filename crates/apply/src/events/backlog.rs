@@ -9,32 +9,22 @@ use tidegate_change::spec::TableLayout;
 use tidegate_change::{Error, Result};
 use tidegate_merge::{EventKind, PayloadColumn};
 
-use crate::events::bucket_set::BucketSet;
 use crate::events::event_part::{EventPart, EventSchema};
+use crate::events::ranges::key::Key;
 use crate::events::ranges::piece::{Piece, cut_run, spill_run};
 use crate::events::ranges::queue::SliceQueue;
-use crate::events::ranges::splitters::{Key, KeySample, SAMPLES_PER_RANGE, Sampler, Splitters};
+use crate::events::ranges::splitters::{SAMPLES_PER_RANGE, Sampler, Splitters};
 use crate::resources::limits::Limits;
 use crate::resources::spill::{SpillDirectory, SpillFile, SpilledBatch};
-use crate::resources::threads::at_once;
 
 /// Events from which a batch is partitioned by key range even if it fits in memory.
 pub(crate) const RANGED_EVENTS_MIN: u64 = 100_000;
 /// The ranges of a full run. A range of all runs together fits in a slice until a batch is about 16 times its memory.
-const RUN_RANGES: usize = 256;
+pub(crate) const RUN_RANGES: usize = 256;
 /// The least size of a range in a run, which keeps the overhead of a piece small.
 const RANGE_BYTES_MIN: usize = 32 << 10;
 /// The least interval between sampled events, which keeps the bounds of pieces small even for very long keys.
 const SAMPLE_INTERVAL_MIN: usize = 16;
-/// Keys that a reader samples from its events in memory.
-const HELD_SAMPLES: usize = 4096;
-
-/// A place among the events of a backlog.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Cursor {
-    piece: usize,
-    part: usize,
-}
 
 /// Waiting events.
 #[derive(Debug)]
@@ -51,6 +41,8 @@ pub(crate) struct Backlog {
     /// An upper bound of the arrival numbers of all runs so far.
     arrivals: usize,
     piece_bytes_max: usize,
+    /// Set if other tasks fetch the events: the ranges of each run, however small it is.
+    shuffle_ranges: Option<usize>,
     /// Which payload columns some part carries (R-N5).
     carried: Vec<bool>,
     events: u64,
@@ -94,6 +86,22 @@ impl EventReader {
         }
     }
 
+    /// The events of a record batch that another task sent.
+    ///
+    /// # Errors
+    /// `CORRUPT` if it has another schema.
+    pub(crate) fn decode(&self, batch: &RecordBatch) -> Result<EventPart> {
+        self.schema.to_part(batch, &self.carried)
+    }
+
+    /// The events as a record batch for another task.
+    ///
+    /// # Errors
+    /// `INTERNAL` if they have another layout.
+    pub(crate) fn encode(&self, part: &EventPart) -> Result<RecordBatch> {
+        self.schema.to_batch(part)
+    }
+
     /// Puts events into a file.
     ///
     /// # Errors
@@ -134,13 +142,25 @@ impl Backlog {
             pieces: Vec::new(),
             splitters: Splitters::default(),
             arrivals: 0,
-            piece_bytes_max: limits.slice_bytes(at_once()) / 4,
+            piece_bytes_max: limits.slice_bytes(limits.at_once()) / 4,
+            shuffle_ranges: None,
             carried: vec![false; layout.payload_columns().count()],
             events: 0,
             has_key_changes: false,
             has_deletes: false,
             has_incomplete: false,
             are_lacking_void: false,
+        }
+    }
+
+    /// The same backlog for a task that only reads. Its runs have about so many ranges, with the given bounds where
+    /// those fit, and may take the memory that a merge would need.
+    pub(crate) fn for_shuffle(self, ranges: usize, splitters: Splitters) -> Self {
+        Self {
+            held_bytes_max: self.held_bytes_max.saturating_mul(2),
+            shuffle_ranges: Some(ranges.max(1)),
+            splitters,
+            ..self
         }
     }
 
@@ -179,7 +199,11 @@ impl Backlog {
 
     /// Takes the parts in memory as pieces, by range.
     fn cut_held(&mut self) -> Result<Vec<Vec<Piece>>> {
-        let range_bytes = (self.held_bytes_max / RUN_RANGES).max(RANGE_BYTES_MIN);
+        let range_bytes = match self.shuffle_ranges {
+            Some(ranges) => self.bytes / ranges,
+            None => self.held_bytes_max / RUN_RANGES,
+        };
+        let range_bytes = range_bytes.max(RANGE_BYTES_MIN);
         let row_bytes = (self.bytes / self.held_rows().max(1)).max(1);
         let interval = (range_bytes / row_bytes / SAMPLES_PER_RANGE).max(SAMPLE_INTERVAL_MIN);
         let sample = self.sample_held(interval)?;
@@ -201,19 +225,6 @@ impl Backlog {
             sampler.add(&part.keys)?;
         }
         Ok(sampler.finish())
-    }
-
-    /// The distribution of all keys.
-    ///
-    /// # Errors
-    /// `INTERNAL` for keys without an order.
-    pub(crate) fn sample(&self) -> Result<KeySample> {
-        let interval = self.held_rows().div_ceil(HELD_SAMPLES).max(1);
-        let held = self.sample_held(interval)?.into_iter();
-        let held = held.map(|key| (key, interval as u64));
-        let spilled = self.pieces.iter();
-        let spilled = spilled.map(|piece| (piece.first.clone(), piece.rows as u64));
-        Ok(KeySample::of(held.chain(spilled).collect()))
     }
 
     /// Calls with all events, part by part.
@@ -273,44 +284,6 @@ impl Backlog {
         Ok(())
     }
 
-    /// Takes events from another node.
-    ///
-    /// # Errors
-    /// As [`Self::take`]; `CORRUPT` when the record batch has another schema.
-    pub(crate) fn take_batch(&mut self, batch: &RecordBatch) -> Result<()> {
-        let part = EventSchema::new(&self.layout).to_part(batch, &self.carried)?;
-        self.take(part)
-    }
-
-    /// The next events of some buckets, as a record batch; None behind the last.
-    ///
-    /// # Errors
-    /// What the disk says.
-    pub(crate) fn next_batch(
-        &self,
-        at: &mut Cursor,
-        wanted: &BucketSet,
-    ) -> Result<Option<RecordBatch>> {
-        let keys = self.layout.key_columns().count();
-        while let Some(piece) = self.pieces.get(at.piece) {
-            at.piece += 1;
-            if let Some(batch) = piece.spilled()
-                && wanted.may_hold(&piece.first, &piece.last)
-                && let Some(own) = wanted.pick(batch.load()?, keys)?
-            {
-                return Ok(Some(own));
-            }
-        }
-        while let Some(part) = self.parts.get(at.part) {
-            at.part += 1;
-            let batch = EventSchema::new(&self.layout).to_batch(part)?;
-            if let Some(own) = wanted.pick(batch, keys)? {
-                return Ok(Some(own));
-            }
-        }
-        Ok(None)
-    }
-
     /// Which payload columns some source carries (R-N5).
     pub(crate) fn carried(&self) -> &[bool] {
         &self.carried
@@ -346,17 +319,50 @@ impl Backlog {
         })
     }
 
+    /// All events as pieces. The last run stays in memory if `keeps` accepts its size.
+    ///
+    /// # Errors
+    /// As [`Self::take`].
+    pub(crate) fn into_pieces(mut self, keeps: impl FnOnce(usize) -> bool) -> Result<Vec<Piece>> {
+        let is_kept = self.parts.is_empty() || keeps(self.bytes);
+        let run = self.cut_held()?;
+        let last = match is_kept {
+            true => run.into_iter().flatten().collect(),
+            false => spill_run(run, &self.layout, &self.reader(), self.piece_bytes_max)?,
+        };
+        self.pieces.extend(last);
+        Ok(self.pieces)
+    }
+
+    /// All events, which stay as they are if they fit in one slice of so many bytes.
+    ///
+    /// # Errors
+    /// As [`Self::take`].
+    pub(crate) fn finish_within(self, slice_bytes: usize) -> Result<Waiting> {
+        match !self.has_spilled() && self.bytes <= slice_bytes {
+            true => Ok(Waiting::Held(self.parts)),
+            false => self.into_queue(),
+        }
+    }
+
+    pub(crate) fn layout(&self) -> &TableLayout {
+        &self.layout
+    }
+
     /// All events. The last run stays in memory.
     ///
     /// # Errors
     /// As [`Self::take`].
-    pub(crate) fn finish(mut self) -> Result<Waiting> {
-        if !self.has_spilled() && self.events < RANGED_EVENTS_MIN {
-            return Ok(Waiting::Held(self.parts));
+    pub(crate) fn finish(self) -> Result<Waiting> {
+        match !self.has_spilled() && self.events < RANGED_EVENTS_MIN {
+            true => Ok(Waiting::Held(self.parts)),
+            false => self.into_queue(),
         }
-        let (held, reader) = (self.cut_held()?, self.reader());
-        self.pieces.extend(held.into_iter().flatten());
-        let queue = SliceQueue::new(self.pieces, reader, self.layout);
-        Ok(Waiting::Ranges(queue))
+    }
+
+    fn into_queue(self) -> Result<Waiting> {
+        let (reader, layout) = (self.reader(), self.layout.clone());
+        let pieces = self.into_pieces(|_| true)?;
+        Ok(Waiting::Ranges(SliceQueue::new(pieces, reader, layout)))
     }
 }

@@ -13,13 +13,12 @@ use arrow::array::{
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef, UInt32Type, UInt64Type};
-use tidegate_change::key::CanonicalKeys;
 use tidegate_change::spec::TableLayout;
 use tidegate_change::{Error, KeyHash, Result};
+use tidegate_merge::key_rows;
 use tidegate_merge::{EventKind, PayloadColumn};
 
 use crate::events::clues;
-use crate::read::classify::Classified;
 use crate::resources::allocated::allocated_bytes;
 
 /// Events of a batch that were classified together or belong together. Every part has one entry per event.
@@ -76,30 +75,6 @@ impl EventPart {
     /// Bytes of each event outside the Arrow columns.
     pub(crate) const LIST_BYTES: usize =
         size_of::<KeyHash>() + size_of::<EventKind>() + size_of::<u64>();
-
-    /// Takes the events out of a classified part of a source.
-    ///
-    /// # Errors
-    /// `UNSUPPORTED` for keys that cannot be hashed.
-    pub(crate) fn of(source: u32, classified: &mut Classified) -> Result<Self> {
-        let hashes = match classified.kinds.is_empty() {
-            true => Vec::new(),
-            false => CanonicalKeys::encode(&classified.keys)?.key_hashes(),
-        };
-        Ok(Self {
-            keys: std::mem::take(&mut classified.keys),
-            hashes,
-            sequence: Arc::clone(&classified.sequence),
-            kinds: std::mem::take(&mut classified.kinds),
-            payload: std::mem::take(&mut classified.payload),
-            old_keys: classified.old_keys.take(),
-            clues: None,
-            places: Places {
-                sources: Sources::One(source),
-                rows: std::mem::take(&mut classified.rows),
-            },
-        })
-    }
 
     /// Number of events.
     pub(crate) fn len(&self) -> usize {
@@ -163,6 +138,28 @@ impl EventPart {
                 rows: self.places.rows[events].to_vec(),
             },
         }
+    }
+
+    /// The events that `keeps` accepts, by their position.
+    ///
+    /// # Errors
+    /// As [`Self::take`].
+    pub(crate) fn retain(self, mut keeps: impl FnMut(usize) -> bool) -> Result<Self> {
+        let events = (0u32..).take(self.len());
+        let kept: Vec<u32> = events.filter(|event| keeps(*event as usize)).collect();
+        match kept.len() == self.len() {
+            true => Ok(self),
+            false => self.take(&kept),
+        }
+    }
+
+    /// The events that `keeps` accepts, by their key in Arrow's row format.
+    ///
+    /// # Errors
+    /// `INTERNAL` for keys without an order.
+    pub(crate) fn retain_keys(self, keeps: impl Fn(&[u8]) -> bool) -> Result<Self> {
+        let keys = key_rows(&self.keys)?;
+        self.retain(|event| keeps(keys.row(event).data()))
     }
 
     /// Some of the events.

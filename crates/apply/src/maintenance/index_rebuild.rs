@@ -1,26 +1,31 @@
-//! The index of a table whose runs are lost or damaged, made anew from its data and state files.
+//! Builds the index of a table, or one shard of it, from its data and state files.
 //!
-//! The new run carries the attempt's name and becomes the table's with the batch's commit, so that a batch
-//! that fails leaves nothing and the next one begins again.
+//! The new runs carry the attempt's name and become the table's with its commit, so that an attempt that fails leaves
+//! nothing.
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use arrow::array::{Array, AsArray, BooleanArray, RecordBatch};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::{filter_record_batch, is_not_null};
 use arrow::datatypes::{Field, Int64Type, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use futures::stream::{self, Stream};
 use object_store::memory::InMemory;
 use object_store::path::Path;
-use tidegate_change::key::{CanonicalKeys, IndexHash};
+use serde::{Deserialize, Serialize};
+use tidegate_change::key::{CanonicalKeys, KeySpan};
 use tidegate_change::{Error, Result, hidden, history};
 use tidegate_delta::actions::AddFile;
-use tidegate_delta::data::{FileBatch, ReadOptions, read_file};
+use tidegate_delta::data::{FileBatch, ReadOptions, RowSelection, read_file};
 use tidegate_delta::{TableRoot, TableSchema};
-use tidegate_index::{FileRef, KeyRows, Spill};
+use tidegate_index::{FileRef, KeyRows, RunDescriptor, Spill};
+use tidegate_merge::key_rows;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::key_map::selection;
+use crate::events::ranges::key::KeyRange;
 use crate::resources::limits::Limits;
 use crate::resources::spill::SpillDirectory;
 use crate::resources::spill::index_spill::run_spill;
@@ -42,9 +47,47 @@ pub(crate) async fn rebuild(
 ) -> Result<()> {
     let (rows, spill) = (rows_of(table), sorting_place(limits, directory)?);
     let manifest = tidegate_index::rebuild(&table.index, rows, spill, &mut table.run_names).await?;
-    table.index = table.index.with_manifest(manifest);
-    table.has_own_index = true;
+    table.use_index(manifest);
     Ok(())
+}
+
+/// The keys that one task indexes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct IndexTask {
+    /// The data files that may have such keys, each with the positions that may; None for all of them.
+    pub files: Vec<(Arc<AddFile>, Option<Range<u32>>)>,
+    /// All files of tombstones, oldest first.
+    pub states: Vec<StateFile>,
+    /// The keys of a shard; None for a run of all keys.
+    pub shard: Option<KeyRange>,
+}
+
+impl IndexTask {
+    /// All keys of a version, as one run.
+    pub(crate) fn whole(table: &TableView) -> Self {
+        let files = table.snapshot.files.iter();
+        Self {
+            files: files.map(|file| (Arc::clone(file), None)).collect(),
+            states: table.states.files.clone(),
+            shard: None,
+        }
+    }
+
+    /// Writes the run; None if there is no key.
+    ///
+    /// # Errors
+    /// As [`rebuild`].
+    pub(crate) async fn run(
+        &self,
+        table: &TableView,
+        limits: &Limits,
+    ) -> Result<Option<RunDescriptor>> {
+        let directory = SpillDirectory::new(limits, table.attempt);
+        let rows = Rows::new(table, self.clone(), limits.at_once()).into_stream();
+        let (spill, mut names) = (sorting_place(limits, &directory)?, table.run_names.clone());
+        let mut manifest = tidegate_index::rebuild(&table.index, rows, spill, &mut names).await?;
+        Ok(manifest.runs.pop())
+    }
 }
 
 /// Where the keys of a table are sorted.
@@ -63,9 +106,7 @@ pub(crate) fn sorting_place(limits: &Limits, directory: &SpillDirectory) -> Resu
 
 /// The keys of a table, as an index is made from them.
 pub(crate) fn rows_of(table: &TableView) -> impl Stream<Item = Result<KeyRows>> + use<> {
-    stream::try_unfold(Rows::new(table), |mut rows| async move {
-        Ok(rows.next().await?.map(|part| (part, rows)))
-    })
+    Rows::new(table, IndexTask::whole(table), rayon::current_num_threads()).into_stream()
 }
 
 /// The keys of all live rows, from several files at once, then those of all tombstones.
@@ -81,11 +122,16 @@ struct Rows {
 }
 
 impl Rows {
-    fn new(table: &TableView) -> Self {
-        let keys = Arc::new(Keys::new(table));
-        let files: Vec<_> = table.snapshot.files.iter().cloned().collect();
-        let readers_count = rayon::current_num_threads().min(files.len());
-        let files = Arc::new(Mutex::new(files.into_iter()));
+    fn into_stream(self) -> impl Stream<Item = Result<KeyRows>> + use<> {
+        stream::try_unfold(self, |mut rows| async move {
+            Ok(rows.next().await?.map(|part| (part, rows)))
+        })
+    }
+
+    fn new(table: &TableView, task: IndexTask, threads: usize) -> Self {
+        let keys = Arc::new(Keys::new(table, task.shard));
+        let readers_count = threads.min(task.files.len());
+        let files = Arc::new(Mutex::new(task.files.into_iter()));
         let (to, live) = mpsc::channel(readers_count.max(1));
         let mut readers = JoinSet::new();
         for _ in 0..readers_count {
@@ -97,7 +143,7 @@ impl Rows {
             readers,
             state_schema: state_files::state_schema(&table.layout),
             purged_before_ms: table.progress.purged_before_ms,
-            states: table.states.files.clone().into_iter(),
+            states: task.states.into_iter(),
         }
     }
 
@@ -122,21 +168,21 @@ impl Rows {
         let arrived = arrived.as_primitive::<Int64Type>().values().iter();
         let remains = |ms: &i64| self.purged_before_ms.is_none_or(|before| *ms >= before);
         let kept: BooleanArray = arrived.map(|ms| Some(remains(ms))).collect();
-        let rows = (0u32..)
-            .zip(kept.values().iter())
-            .filter_map(|(row, kept)| kept.then_some(row))
-            .collect();
-        let kept = filter_record_batch(&all, &kept).map_err(unfiltered)?;
-        Ok(KeyRows {
-            file: FileRef::state(state.path.as_str()),
-            rows,
-            hashes: self.keys.hashes(&kept)?,
-        })
+        let positions = (0u32..).take(all.num_rows()).collect();
+        let batch = retained(
+            FileBatch {
+                rows: all,
+                positions,
+            },
+            &kept,
+        )?;
+        self.keys
+            .indexed(FileRef::state(state.path.as_str()), batch)
     }
 }
 
 /// Files that nobody reads yet.
-type Waiting = Arc<Mutex<std::vec::IntoIter<Arc<AddFile>>>>;
+type Waiting = Arc<Mutex<std::vec::IntoIter<(Arc<AddFile>, Option<Range<u32>>)>>>;
 
 /// What readers of keys share.
 struct Keys {
@@ -144,10 +190,11 @@ struct Keys {
     schema: TableSchema,
     columns: SchemaRef,
     seed: u64,
+    shard: Option<KeyRange>,
 }
 
 impl Keys {
-    fn new(table: &TableView) -> Self {
+    fn new(table: &TableView, shard: Option<KeyRange>) -> Self {
         let columns = table.layout.key_columns();
         let columns: Vec<Field> = columns
             .map(|key| Field::new(&key.name, key.data_type.clone(), true))
@@ -158,14 +205,15 @@ impl Keys {
             schema: table.schema.clone(),
             columns: Arc::new(Schema::new(columns)),
             seed: table.index.seed(),
+            shard,
         }
     }
 
     /// Reads one file after the other until none waits, a read fails, or nobody listens.
     async fn read(self: Arc<Self>, files: Waiting, to: mpsc::Sender<Result<KeyRows>>) {
         let next = || files.lock().unwrap_or_else(PoisonError::into_inner).next();
-        while let Some(file) = next() {
-            if let Err(error) = self.read_file(&file, &to).await {
+        while let Some((file, rows)) = next() {
+            if let Err(error) = self.read_file(&file, rows, &to).await {
                 // Whoever no longer listens has failed already.
                 let _ = to.send(Err(error)).await;
                 return;
@@ -173,9 +221,15 @@ impl Keys {
         }
     }
 
-    async fn read_file(&self, add: &AddFile, to: &mpsc::Sender<Result<KeyRows>>) -> Result<()> {
+    async fn read_file(
+        &self,
+        add: &AddFile,
+        rows: Option<Range<u32>>,
+        to: &mpsc::Sender<Result<KeyRows>>,
+    ) -> Result<()> {
         let options = ReadOptions {
             batch_rows: BATCH_ROWS,
+            rows: rows.map_or(Ok(RowSelection::All), |rows| selection(add, rows))?,
             ..ReadOptions::live(Arc::clone(&self.columns))
         };
         let file = FileRef::data(add.path.as_str());
@@ -193,37 +247,49 @@ impl Keys {
         // Rows that another engine appended to a table without key have no place in the source.
         let places = batch.rows.column_by_name(hidden::POSITION);
         let Some(places) = places.filter(|places| places.null_count() > 0) else {
-            return Ok(KeyRows {
-                file,
-                hashes: self.hashes(&batch.rows)?,
-                rows: batch.positions,
-            });
+            return self.indexed(file, batch);
         };
         let known = is_not_null(places).map_err(unfiltered)?;
-        let positions = batch.positions.iter().zip(known.values().iter());
-        let rows = filter_record_batch(&batch.rows, &known).map_err(unfiltered)?;
+        self.indexed(file, retained(batch, &known)?)
+    }
+
+    /// The entries of the rows that belong to the run.
+    fn indexed(&self, file: FileRef, mut batch: FileBatch) -> Result<KeyRows> {
+        if let Some(range) = self.shard.as_ref().filter(|range| !range.is_everything()) {
+            let keys = key_rows(&self.keys(&batch.rows)?)?;
+            let inside = keys.iter().map(|key| Some(range.contains(key.data())));
+            batch = retained(batch, &inside.collect())?;
+        }
+        let keys = self.keys(&batch.rows)?;
         Ok(KeyRows {
             file,
-            rows: positions
-                .filter_map(|(at, known)| known.then_some(*at))
-                .collect(),
-            hashes: self.hashes(&rows)?,
+            hashes: history::row_hashes(&CanonicalKeys::encode(&keys)?, &batch.rows, self.seed),
+            rows: batch.positions,
+            keys: match self.shard {
+                Some(_) => KeySpan::of(&keys)?,
+                None => None,
+            },
         })
     }
 
-    fn hashes(&self, rows: &RecordBatch) -> Result<Vec<IndexHash>> {
+    fn keys(&self, rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
         let names = self.columns.fields().iter().map(|key| key.name().as_str());
-        let keys = key_columns(
+        key_columns(
             &self.schema,
             names.filter(|name| *name != hidden::SLOT),
             rows,
-        )?;
-        Ok(history::row_hashes(
-            &CanonicalKeys::encode(&keys)?,
-            rows,
-            self.seed,
-        ))
+        )
     }
+}
+
+fn retained(batch: FileBatch, kept: &BooleanArray) -> Result<FileBatch> {
+    let positions = batch.positions.into_iter().zip(kept.values().iter());
+    Ok(FileBatch {
+        rows: filter_record_batch(&batch.rows, kept).map_err(unfiltered)?,
+        positions: positions
+            .filter_map(|(at, is_kept)| is_kept.then_some(at))
+            .collect(),
+    })
 }
 
 fn unfiltered(error: ArrowError) -> Error {

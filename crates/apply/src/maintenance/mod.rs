@@ -3,5 +3,8 @@
 pub mod compaction;
 pub(crate) mod foreign;
 pub(crate) mod index_rebuild;
+pub(crate) mod key_map;
+pub(crate) mod key_state;
+pub(crate) mod references;
 pub(crate) mod reshape;
 pub(crate) mod verify;

@@ -17,9 +17,9 @@ use tidegate_delta::{TableRoot, TableSnapshot, dv};
 use tidegate_index::{Difference, OpenIndexes, Position};
 
 use crate::maintenance::index_rebuild;
+use crate::maintenance::references::hidden_files;
 use crate::resources::limits::Limits;
 use crate::resources::spill::SpillDirectory;
-use crate::table::progress::hidden_files;
 use crate::table::{Attempt, TableView, state_files};
 
 /// Differences that a report lists.

@@ -72,7 +72,7 @@ impl Table {
             indexes: OpenIndexes::default(),
             observer: None,
         };
-        let manifest = execute(&work).await.unwrap();
+        let manifest = execute(&work, None).await.unwrap();
         let version = self.snapshot.version.next();
         let next = self.snapshot.advance(version, &manifest.actions).unwrap();
         let resolved = manifest.resolved.clone();
@@ -169,6 +169,7 @@ async fn stored_rows_beyond_their_memory_are_merged_in_ranges_with_the_same_resu
     let little = Limits {
         memory_bytes: 1 << 20,
         spill_directory: Some(directory.path().into()),
+        threads: None,
     };
     let (parts, in_ranges) = before.apply(3, &updates, little).await;
 

@@ -9,15 +9,17 @@ use tidegate_change::Result;
 use tokio::task::JoinSet;
 
 use super::merged::Merged;
-use super::{Merging, dispatch, hot_keys};
+use super::{dispatch, hot_keys};
+use crate::events::backlog::{Backlog, Waiting};
+use crate::events::event_part::EventPart;
 use crate::events::partition::{Slice, one_slice};
 use crate::events::ranges::queue::{Next, SliceQueue};
 use crate::merge::history;
 use crate::merge::slice::{SliceMeans, SliceOutput, Sliced};
 use crate::merge::writing::open_files::OpenFiles;
 use crate::merge::writing::slice_output::Output;
-use crate::resources::observer::WHOLE_SHARE;
-use crate::resources::threads::{at_once, died, start};
+use crate::resources::observer::{Progressing, WHOLE_SHARE};
+use crate::resources::threads::{died, start};
 
 /// The slice size for an empty table. Without lookups to share, larger slices would only miss the CPU's cache.
 const LOAD_SLICE_BYTES: usize = 4 << 20;
@@ -26,6 +28,8 @@ const LOCAL_SLICE_BYTES: usize = 16 << 20;
 
 struct Lane {
     means: SliceMeans,
+    /// Events that are one slice as they are.
+    held: Vec<EventPart>,
     queue: SliceQueue,
     /// The rest of a slice whose stored rows did not fit in memory.
     cut: VecDeque<Slice>,
@@ -46,27 +50,44 @@ enum Step {
 }
 
 impl Lane {
+    fn new(means: SliceMeans, queue: SliceQueue, slice_bytes: usize) -> Box<Self> {
+        Box::new(Self {
+            stored_bytes: means.limits.stored_bytes(means.limits.at_once()),
+            means,
+            held: Vec::new(),
+            queue,
+            cut: VecDeque::new(),
+            is_first_slice: true,
+            slice_bytes,
+        })
+    }
+
     async fn step(mut self: Box<Self>) -> Result<Step> {
         let before = self.queue.rows;
-        let Some(done) = self.merge_next().await? else {
+        let Some(output) = self.merge_and_write().await? else {
             let mut output = Output::default();
             output.take_files(self.means.files.finish().await?)?;
             return Ok(Step::Ended(Box::new(output)));
-        };
-        let output = match done {
-            Sliced::Merged(mut own) => {
-                own.output.write_certain_feed(&self.means.table).await?;
-                Some(own)
-            }
-            Sliced::Cut(slices) => {
-                self.cut.extend(slices);
-                None
-            }
         };
         Ok(Step::Merged {
             rows_taken: before - self.queue.rows,
             lane: self,
             output,
+        })
+    }
+
+    /// Takes the next slice, which has no output if it had to be cut; None after the last.
+    async fn merge_and_write(&mut self) -> Result<Option<Option<Box<SliceOutput>>>> {
+        Ok(match self.merge_next().await? {
+            None => None,
+            Some(Sliced::Merged(mut own)) => {
+                own.output.write_certain_feed(&self.means.table).await?;
+                Some(Some(own))
+            }
+            Some(Sliced::Cut(slices)) => {
+                self.cut.extend(slices);
+                Some(None)
+            }
         })
     }
 
@@ -92,7 +113,11 @@ impl Lane {
         }
         let joined_bytes = self.joined_bytes().min(self.slice_bytes);
         self.is_first_slice = false;
-        match self.queue.next(joined_bytes, self.slice_bytes)? {
+        let next = match self.held.is_empty() {
+            true => self.queue.next(joined_bytes, self.slice_bytes)?,
+            false => Some(Next::Slice(std::mem::take(&mut self.held))),
+        };
+        match next {
             None => Ok(None),
             Some(Next::Slice(parts)) => {
                 let slice = one_slice(&parts, &self.means.table.layout)?;
@@ -109,56 +134,75 @@ impl Lane {
     }
 }
 
-impl Merging<'_> {
-    pub(super) async fn run_lanes(&self, queue: SliceQueue, merged: &mut Merged) -> Result<()> {
-        let rows = queue.rows;
-        // The last run of events stays in memory, and has the rest of the share.
-        let slice_bytes = self.limits.slice_bytes(at_once()) / 4 * 3;
-        let queues = queue.into_lanes(at_once(), slice_bytes)?;
-        let (mut tasks, count) = (JoinSet::new(), queues.len());
-        for queue in queues {
-            let lane = Box::new(Lane {
-                means: SliceMeans {
-                    files: Arc::new(OpenFiles::sorted(self.limits, count)),
-                    ..self.means.clone()
-                },
-                queue,
-                cut: VecDeque::new(),
-                is_first_slice: true,
-                slice_bytes,
-                stored_bytes: self.limits.stored_bytes(at_once()),
-            });
-            start(&mut tasks, lane.step());
-        }
-        let result = self.gather_lanes(&mut tasks, rows, merged).await;
-        // No task may outlive a failed attempt, whose files are deleted next.
-        tasks.shutdown().await;
-        result
+/// Merges a queue in as many lanes as there are threads.
+pub(super) async fn run(
+    means: &SliceMeans,
+    queue: SliceQueue,
+    merged: &mut Merged,
+    progressing: &Progressing,
+) -> Result<()> {
+    let (limits, rows) = (&means.limits, queue.rows);
+    // The last run of events stays in memory, and has the rest of the share.
+    let slice_bytes = limits.slice_bytes(limits.at_once()) / 4 * 3;
+    let queues = queue.into_lanes(limits.at_once(), slice_bytes)?;
+    let (mut tasks, count) = (JoinSet::new(), queues.len());
+    for queue in queues {
+        let means = SliceMeans {
+            files: Arc::new(OpenFiles::sorted(limits, count)),
+            ..means.clone()
+        };
+        start(&mut tasks, Lane::new(means, queue, slice_bytes).step());
     }
+    let result = gather(&mut tasks, rows, merged, progressing).await;
+    // No task may outlive a failed attempt, whose files are deleted next.
+    tasks.shutdown().await;
+    result
+}
 
-    async fn gather_lanes(
-        &self,
-        tasks: &mut JoinSet<Result<Step>>,
-        rows: usize,
-        merged: &mut Merged,
-    ) -> Result<()> {
-        while let Some(joined) = tasks.join_next().await {
-            match joined.map_err(died)?? {
-                Step::Merged {
-                    lane,
-                    rows_taken,
-                    output,
-                } => {
-                    start(tasks, lane.step());
-                    if let Some(output) = output {
-                        merged.take(*output).await?;
-                    }
-                    let share = WHOLE_SHARE.saturating_mul(rows_taken as u64) / rows.max(1) as u64;
-                    self.progressing.merged(share);
-                }
-                Step::Ended(output) => merged.output.take(*output).await?,
-            }
+/// Merges one key range as part of a lane whose files stay open. A range that fits in a slice is not partitioned again.
+pub(super) async fn run_range(
+    means: SliceMeans,
+    backlog: Backlog,
+    merged: &mut Merged,
+) -> Result<()> {
+    let slice_bytes = means.limits.slice_bytes(means.limits.at_once());
+    let (reader, layout) = (backlog.reader(), backlog.layout().clone());
+    let (queue, held) = match backlog.finish_within(slice_bytes)? {
+        Waiting::Held(parts) => (SliceQueue::new(Vec::new(), reader, layout), parts),
+        Waiting::Ranges(queue) => (queue, Vec::new()),
+    };
+    let mut lane = Lane::new(means, queue, slice_bytes);
+    lane.held = held;
+    while let Some(output) = lane.merge_and_write().await? {
+        if let Some(output) = output {
+            merged.take(*output).await?;
         }
-        Ok(())
     }
+    Ok(())
+}
+
+async fn gather(
+    tasks: &mut JoinSet<Result<Step>>,
+    rows: usize,
+    merged: &mut Merged,
+    progressing: &Progressing,
+) -> Result<()> {
+    while let Some(joined) = tasks.join_next().await {
+        match joined.map_err(died)?? {
+            Step::Merged {
+                lane,
+                rows_taken,
+                output,
+            } => {
+                start(tasks, lane.step());
+                if let Some(output) = output {
+                    merged.take(*output).await?;
+                }
+                progressing
+                    .merged(WHOLE_SHARE.saturating_mul(rows_taken as u64) / rows.max(1) as u64);
+            }
+            Step::Ended(output) => merged.output.take(*output).await?,
+        }
+    }
+    Ok(())
 }

@@ -28,6 +28,8 @@ pub(crate) struct Merged {
     pub unresolved: u64,
     /// What became of key changes.
     pub key_changes: KeyChanges,
+    /// Rows for the journal.
+    pub departures: KeptBatches,
 }
 
 impl Merged {
@@ -43,6 +45,7 @@ impl Merged {
             tie_example: None,
             unresolved: 0,
             key_changes: KeyChanges::default(),
+            departures: KeptBatches::new(directory, limits.list_bytes()),
         })
     }
 

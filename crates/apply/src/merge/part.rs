@@ -1,8 +1,7 @@
-//! What an owner of buckets did, and its way to the node that composes the commit.
+//! The result of a merge task, and its way to the node that composes the commit.
 //!
 //! What has an entry for each row travels as record batches, the rest as one small manifest.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::array::{
@@ -15,15 +14,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::{Error, IndexHash, Result};
 use tidegate_delta::dv::DeletionVector;
-use tidegate_index::{Change, Changes, FileKind};
+use tidegate_index::{Change, FileKind};
 
 use crate::merge::key_changes::KeyChanges;
 use crate::merge::merged::Merged;
 use crate::merge::plan::BatchTable;
 use crate::merge::writing::attempt_output::OwnerFiles;
 use crate::merge::writing::dead_rows::{Dead, DeadRows};
-use crate::merge::writing::feed_decision::{FeedDecision, FeedOutline};
+use crate::merge::writing::feed_decision::FeedOutline;
 use crate::merge::writing::slice_output::Placed;
+use crate::resources::stage::{RowKind, Stage, require_schema, rows_of};
 use crate::table::progress::{sequence_from_json, sequence_to_json};
 
 /// Bytes of vectors that travel in one record batch, about.
@@ -31,24 +31,18 @@ const VECTORS_BYTES: usize = 4 << 20;
 /// Bytes of an index hash.
 const HASH_BYTES: i32 = 16;
 
-/// What an owner did to its buckets.
+/// What a merge task did.
 #[derive(Debug)]
-pub struct MergePart {
-    pub(crate) table: BatchTable,
-    pub(crate) merged: Merged,
+pub(crate) struct MergePart {
+    pub table: BatchTable,
+    pub merged: Merged,
     /// Whether the rules ask for change rows.
-    pub(crate) wants_feed: bool,
-    /// Files whose dead rows were not given yet; None before the first.
-    dead_paths: Option<BTreeSet<Arc<str>>>,
-    /// The same for seen rows.
-    seen_paths: Option<BTreeSet<Arc<str>>>,
-    /// Index changes that were not given yet; None before the first.
-    changes: Option<Changes>,
+    pub wants_feed: bool,
 }
 
 /// The small rest of a part, for the node that composes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct PartialManifest {
+pub(crate) struct PartialManifest {
     /// What was written.
     pub files: OwnerFiles,
     /// Greatest sequence of the events that were taken, as JSON (R-W1).
@@ -62,132 +56,49 @@ pub struct PartialManifest {
     pub key_changes: KeyChanges,
 }
 
-/// What a record batch of a part holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum PartKind {
-    /// Dead positions by data file.
-    DeadRows,
-    /// Where the state of keys is.
-    Places,
-    /// Quarantined events.
-    Rejects,
-    /// Floors that rose while their rows stay.
-    Floors,
-    /// Positions that a sweep must skip, by file.
-    SeenRows,
-}
-
-/// A record batch of a part.
-#[derive(Clone, Debug, PartialEq)]
-pub struct PartBatch {
-    /// What it holds.
-    pub kind: PartKind,
-    /// The rows.
-    pub rows: RecordBatch,
-}
-
-impl PartKind {
-    /// All kinds, in the order in which parts are sent.
-    pub const ALL: [Self; 5] = [
-        Self::DeadRows,
-        Self::Places,
-        Self::Rejects,
-        Self::Floors,
-        Self::SeenRows,
-    ];
-}
-
 impl MergePart {
-    pub(crate) fn new(table: BatchTable, merged: Merged, wants_feed: bool) -> Self {
-        Self {
-            table,
-            merged,
-            wants_feed,
-            dead_paths: None,
-            seen_paths: None,
-            changes: None,
-        }
-    }
-
     /// What the decision on change files must know of this part.
-    #[must_use]
-    pub fn outline(&self) -> FeedOutline {
+    pub(crate) fn outline(&self) -> FeedOutline {
         self.merged.outline(self.wants_feed)
     }
 
-    /// Writes the change rows, or forgets them.
+    /// Takes out everything but the change rows, for another node.
     ///
     /// # Errors
-    /// Failures of storage.
-    pub async fn finish_feed(&mut self, decision: FeedDecision) -> Result<()> {
-        let view = Arc::clone(&self.table.view);
-        self.merged.output.finish_feed(&view, decision).await
-    }
-
-    /// Number of index changes, which are given as [`PartKind::Places`].
-    #[must_use]
-    pub fn index_changes(&self) -> u64 {
-        self.merged.output.index_changes()
-    }
-
-    /// Writes the index changes as a run of this owner instead: the node that composes the commit would have those of
-    /// all owners to write, and they would wait for it.
-    ///
-    /// # Errors
-    /// Failures of storage.
-    pub async fn write_run(&mut self) -> Result<()> {
-        let view = Arc::clone(&self.table.view);
-        self.merged.output.write_run(&view).await
-    }
-
-    /// The next rows of a kind, of bounded size; None behind the last. Rows are given once.
-    ///
-    /// # Errors
-    /// What the disk says.
-    pub async fn next_batch(&mut self, kind: PartKind) -> Result<Option<RecordBatch>> {
-        match kind {
-            PartKind::DeadRows => Self::positions(&self.merged.output.dead, &mut self.dead_paths),
-            PartKind::SeenRows => Self::positions(&self.merged.output.seen, &mut self.seen_paths),
-            PartKind::Places => {
-                let mut changes = match self.changes.take() {
-                    Some(changes) => changes,
-                    None => self.merged.output.take_run().into_changes().await?,
-                };
-                let next = changes.next().await?;
-                self.changes = Some(changes);
-                match next.is_empty() {
-                    true => Ok(None),
-                    false => places_batch(&next).map(Some),
-                }
-            }
-            PartKind::Rejects => self.merged.rejects.pop(),
-            PartKind::Floors => self.merged.output.raised.pop_batch(),
-        }
-    }
-
-    /// The small rest, once the feed is finished.
-    ///
-    /// # Errors
-    /// `INTERNAL` when a sequence has another type than the table's.
-    pub fn manifest(&mut self) -> Result<PartialManifest> {
+    /// Disk failures.
+    pub(crate) async fn export(&mut self, stage: &mut Stage) -> Result<PartialManifest> {
         let merged = &mut self.merged;
-        let encoder = &self.table.view.encoder;
+        stage_positions(&merged.output.dead, RowKind::DeadRows, stage)?;
+        stage_positions(&merged.output.seen, RowKind::SeenRows, stage)?;
+        let mut changes = merged.output.take_run().into_changes().await?;
+        loop {
+            match changes.next().await?.as_slice() {
+                [] => break,
+                next => stage.push(RowKind::Places, places_batch(next)?)?,
+            }
+        }
+        while let Some(floors) = merged.output.raised.pop_batch()? {
+            stage.push(RowKind::Floors, floors)?;
+        }
+        for rejects in merged.rejects.take_each() {
+            stage.push(RowKind::Rejects, rejects?)?;
+        }
+        for departures in merged.departures.take_each() {
+            stage.push(RowKind::Departures, departures?)?;
+        }
         Ok(PartialManifest {
             files: merged.output.files(),
-            max_sequence: sequence_to_json(encoder, merged.max_sequence.as_ref())?,
+            max_sequence: sequence_to_json(&self.table.view.encoder, merged.max_sequence.as_ref())?,
             tie_example: merged.tie_example.take(),
             unresolved: merged.unresolved,
-            key_changes: merged.key_changes.clone(),
+            key_changes: std::mem::take(&mut merged.key_changes),
         })
     }
+}
 
-    /// Takes the vectors of some files off the list.
-    fn positions(
-        rows: &DeadRows,
-        paths: &mut Option<BTreeSet<Arc<str>>>,
-    ) -> Result<Option<RecordBatch>> {
-        let paths = paths.get_or_insert_with(|| rows.paths());
+fn stage_positions(rows: &DeadRows, kind: RowKind, stage: &mut Stage) -> Result<()> {
+    let mut paths = rows.paths();
+    while !paths.is_empty() {
         let (mut names, mut vectors, mut named, mut bytes) = (vec![], vec![], vec![], 0);
         while bytes < VECTORS_BYTES
             && let Some(path) = paths.pop_first()
@@ -199,17 +110,15 @@ impl MergePart {
             vectors.push(vector);
             named.push(dead.named);
         }
-        if names.is_empty() {
-            return Ok(None);
-        }
         let vectors = vectors.iter().map(|vector| vector.as_ref());
         let columns: Vec<ArrayRef> = vec![
             Arc::new(StringArray::from_iter_values(names)),
             Arc::new(BinaryArray::from_iter_values(vectors)),
             Arc::new(UInt64Array::from(named)),
         ];
-        batch(&dead_schema(), columns).map(Some)
+        stage.push(kind, rows_of(&dead_schema(), columns)?)?;
     }
+    Ok(())
 }
 
 impl Merged {
@@ -241,22 +150,32 @@ impl Merged {
         Ok(())
     }
 
-    /// Takes rows of a part.
+    /// Takes the rows of a task.
     ///
     /// # Errors
-    /// `CORRUPT` when they have another schema; `STORAGE_FULL` or what else the disk says.
-    pub(crate) async fn take_batch(&mut self, own: PartBatch) -> Result<()> {
-        match own.kind {
-            PartKind::DeadRows => Self::take_positions(&mut self.output.dead, &own.rows),
-            PartKind::SeenRows => Self::take_positions(&mut self.output.seen, &own.rows),
-            PartKind::Places => self.output.take_places(placed(&own.rows)?).await,
-            PartKind::Rejects => self.rejects.push(own.rows),
-            PartKind::Floors => self.output.raised.take_batch(&own.rows),
+    /// `CORRUPT` when they have another schema; disk failures.
+    pub(crate) async fn take_stage(&mut self, mut stage: Stage) -> Result<()> {
+        for kind in stage.kinds() {
+            for rows in stage.take(kind) {
+                let rows = rows?;
+                match kind {
+                    RowKind::DeadRows => Self::take_positions(&mut self.output.dead, &rows),
+                    RowKind::SeenRows => Self::take_positions(&mut self.output.seen, &rows),
+                    RowKind::Places => self.output.take_places(placed(&rows)?).await,
+                    RowKind::Rejects => self.rejects.push(rows),
+                    RowKind::Floors => self.output.raised.take_batch(&rows),
+                    RowKind::Departures => self.departures.push(rows),
+                    RowKind::Moves | RowKind::TombstoneMoves => {
+                        Err(Error::internal("a batch has rows of a compaction"))
+                    }
+                }?;
+            }
         }
+        Ok(())
     }
 
     fn take_positions(into: &mut DeadRows, rows: &RecordBatch) -> Result<()> {
-        check(rows, &dead_schema())?;
+        require_schema(rows, &dead_schema())?;
         let (paths, vectors) = (rows.column(0), rows.column(1));
         let (paths, vectors) = (paths.as_string::<i32>(), vectors.as_binary::<i32>());
         let named = rows.column(2).as_primitive::<UInt64Type>();
@@ -320,11 +239,11 @@ fn places_batch(changes: &[Change]) -> Result<RecordBatch> {
         Arc::new(files),
         Arc::new(UInt32Array::from_iter_values(changes.iter().map(row))),
     ];
-    batch(&places_schema(), columns)
+    rows_of(&places_schema(), columns)
 }
 
 fn placed(rows: &RecordBatch) -> Result<Vec<(IndexHash, Placed)>> {
-    check(rows, &places_schema())?;
+    require_schema(rows, &places_schema())?;
     let wrong = || Error::corrupt("a worker sent inconsistent index entries");
     let hashes = rows.column(0).as_fixed_size_binary();
     let states = rows.column(1).as_primitive::<UInt8Type>();
@@ -352,18 +271,4 @@ fn placed(rows: &RecordBatch) -> Result<Vec<(IndexHash, Placed)>> {
             Ok((IndexHash(u128::from_be_bytes(hash)), place))
         })
         .collect()
-}
-
-fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>) -> Result<RecordBatch> {
-    RecordBatch::try_new(Arc::clone(schema), columns)
-        .map_err(|e| Error::internal("a part cannot be sent").with_source(e))
-}
-
-fn check(rows: &RecordBatch, schema: &SchemaRef) -> Result<()> {
-    match rows.schema_ref().fields() == schema.fields() {
-        true => Ok(()),
-        false => Err(Error::corrupt(
-            "a worker sent rows with an unexpected schema",
-        )),
-    }
 }

@@ -9,57 +9,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 use tidegate_change::spec::{FeedMode, TableMode};
-use tidegate_change::{AttemptId, Error, Result};
+use tidegate_change::{Error, Result};
+use tidegate_delta::TableDefinition;
 use tidegate_delta::actions::Action;
-use tidegate_delta::{TableDefinition, TableRoot, TableSnapshot};
-use tidegate_index::{IndexManifest, OpenIndexes};
+use tidegate_index::IndexManifest;
 use tidegate_merge::{MergeContext, MergeMode, MergeRules};
 
-use crate::maintenance::index_rebuild;
 use crate::read::settle::{Settled, known_or_empty};
-use crate::resources::spill::SpillDirectory;
+use crate::table::context::JobTable;
 use crate::table::progress::{sequence_from_json, sequence_to_json};
 use crate::table::timing::SourceTimes;
-use crate::table::{Attempt, TableView, retention};
-use crate::work::{PhaseMeans, Work};
-
-/// Number of the owner that composes, and of the only one of an embedded batch.
-pub const COMPOSER: u32 = 0;
-/// File numbers that one owner of buckets may give.
-const OWNER_FILES_BITS: u32 = 20;
-
-/// One try to apply a batch, as every node that works on it sees it.
-#[derive(Clone, Debug)]
-pub struct BatchContext {
-    /// Where the table lies.
-    pub root: TableRoot,
-    /// The table as the batch must see it.
-    pub snapshot: Arc<TableSnapshot>,
-    /// The attempt whose name every file carries.
-    pub attempt: AttemptId,
-    /// The batch's clock, milliseconds (R-G2).
-    pub now_ms: i64,
-    /// Names of all sources of the batch, by number.
-    pub sources: Vec<Arc<str>>,
-    /// Indexes that this node has open.
-    pub indexes: OpenIndexes,
-}
-
-impl BatchContext {
-    /// The context of a batch that this node coordinates.
-    #[must_use]
-    pub fn of(work: &Work) -> Self {
-        let names = work.sources.iter().map(|source| source.name.as_str());
-        Self {
-            root: work.root.clone(),
-            snapshot: Arc::clone(&work.snapshot),
-            attempt: work.attempt,
-            now_ms: work.now_ms,
-            sources: names.map(Arc::from).collect(),
-            indexes: work.indexes.clone(),
-        }
-    }
-}
+use crate::table::{TableView, retention};
 
 /// What the merge of a batch needs to know, beside events.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -69,86 +29,48 @@ pub struct MergePlan {
     /// The purge horizon, as JSON (R-G4).
     pub horizon: Value,
     /// The manifest of the index where it was made anew for the batch; owners look keys up in it.
-    pub rebuilt_index: Option<String>,
-    /// Whether owners may write index runs of their own.
-    #[serde(default)]
-    pub has_room_for_runs: bool,
+    pub rebuilt_index: Option<IndexManifest>,
 }
 
 /// A table opened for the phases of one node.
 #[derive(Clone, Debug)]
-pub struct BatchTable {
+pub(crate) struct BatchTable {
     pub(crate) view: Arc<TableView>,
     /// What the commit says of schema and spec.
     pub(crate) definition: Vec<Action>,
 }
 
 impl BatchTable {
-    /// Opens the table by the settled spec. `owner` keeps the file names of nodes apart: [`COMPOSER`], or
-    /// any other number for an owner of buckets.
+    /// Opens the table by the settled spec, with a rebuilt index if there is one. `writer` keeps the file names of tasks
+    /// apart.
     ///
     /// # Errors
     /// `INVALID_ALTER` and `INVALID_SPEC` for columns that the table cannot take, `CORRUPT` when a domain of
     /// the table contradicts the spec.
-    pub fn open(context: &BatchContext, settled: &Settled, owner: u32) -> Result<Self> {
+    pub(crate) fn open(
+        context: &JobTable,
+        settled: &Settled,
+        rebuilt: Option<IndexManifest>,
+        writer: u32,
+    ) -> Result<Self> {
         let resolved = &settled.resolved;
         let definition = TableDefinition::evolve(resolved, &context.snapshot)?;
-        let first_file = owner
-            .checked_shl(OWNER_FILES_BITS)
-            .filter(|first| first >> OWNER_FILES_BITS == owner)
-            .ok_or_else(|| Error::internal("an owner's number is too large"))?;
-        let attempt = Attempt {
-            id: context.attempt,
-            now_ms: context.now_ms,
-            sources: context.sources.clone(),
-            first_file,
-            indexes: context.indexes.clone(),
-        };
         let mut layout = known_or_empty(resolved, resolved.layout())?;
         layout.authors_future_columns = settled.authors_future_columns;
-        let view = TableView::open(
+        let mut view = TableView::open(
             &context.root,
             &context.snapshot,
             definition.schema()?,
             (resolved.clone(), layout),
-            attempt,
+            context.attempt_of(writer)?,
         )?;
+        if let Some(manifest) = rebuilt {
+            view.use_index(manifest);
+        }
         Ok(Self {
             view: Arc::new(view),
             definition: definition.changes_from(&context.snapshot),
         })
-    }
-}
-
-impl BatchTable {
-    /// Opens the table for an owner of buckets, by a plan that another node made.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
-    pub fn open_planned(context: &BatchContext, plan: &MergePlan, owner: u32) -> Result<Self> {
-        let mut table = Self::open(context, &plan.settled, owner)?;
-        if let Some(text) = &plan.rebuilt_index {
-            let view = table.view_mut()?;
-            view.index = view.index.with_manifest(IndexManifest::from_json(text)?);
-            view.has_own_index = true;
-        }
-        Ok(table)
-    }
-
-    /// Makes the index anew from the table's files, because a run of it is lost or damaged. The node that
-    /// plans does it before the plan, and commits it.
-    ///
-    /// # Errors
-    /// `CORRUPT` when two live rows have one key or a file is damaged; failures of storage.
-    pub async fn rebuild_index(&mut self, means: &PhaseMeans) -> Result<()> {
-        let view = self.view_mut()?;
-        let directory = SpillDirectory::new(&means.limits, view.attempt);
-        index_rebuild::rebuild(view, &means.limits, &directory).await
-    }
-
-    fn view_mut(&mut self) -> Result<&mut TableView> {
-        Arc::get_mut(&mut self.view)
-            .ok_or_else(|| Error::internal("the index of a table in use is replaced"))
     }
 }
 
@@ -157,16 +79,12 @@ impl MergePlan {
     ///
     /// # Errors
     /// Failures of storage; `CORRUPT` when a state file contradicts the table.
-    pub async fn new(table: &BatchTable, settled: Settled) -> Result<Self> {
+    pub(crate) async fn new(table: &BatchTable, settled: Settled) -> Result<Self> {
         let horizon = retention::horizon(&table.view).await?;
         Ok(Self {
             settled,
             horizon: sequence_to_json(&table.view.encoder, horizon.as_ref())?,
-            rebuilt_index: match table.view.has_own_index {
-                true => Some(table.view.index.manifest().to_json()?),
-                false => None,
-            },
-            has_room_for_runs: table.view.index.manifest().has_room_for_runs(),
+            rebuilt_index: (table.view.has_own_index).then(|| table.view.index.manifest().clone()),
         })
     }
 }

@@ -1,12 +1,19 @@
 //! Cuts sources into chunks, and turns a chunk into classified events. Chunks are independent of each other.
 
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+
 use arrow::array::RecordBatch;
 use arrow::datatypes::DataType;
+use tidegate_change::Error;
 use tidegate_change::Result;
+use tidegate_change::key::CanonicalKeys;
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::source::InvalidEvent;
 use tidegate_change::spec::TableLayout;
-use tidegate_decode::{Chunk, Chunks, DecodePlan, Input, open, open_path};
+use tidegate_decode::{Chunk, Chunks, DecodePlan, Input};
+use tidegate_decode::{NamedInput, open_part};
 
 use super::former_keys::FormerPlan;
 use super::settle::known_or_empty;
@@ -14,12 +21,14 @@ use super::spec::ReadSpec;
 use super::summary::ReadSummary;
 use super::{NumberedSource, snapshot};
 use crate::events::event_part::EventPart;
+use crate::events::event_part::{Places, Sources};
 use crate::events::reject;
+use crate::read::classify::Classified;
 use crate::read::classify::Classifier;
 use crate::read::deliveries::twins;
 use crate::resources::limits::Limits;
 use crate::resources::spill::SpillDirectory;
-use crate::work::{SourceFile, SourceInput};
+use crate::work::SourceInput;
 
 /// What classifying events needs.
 pub(crate) struct Classifying {
@@ -32,11 +41,15 @@ pub(crate) struct Classifying {
 /// A chunk of a source.
 pub(crate) struct SourceChunk {
     pub source: u32,
+    /// The position of its source, or of its part of one, among those of the task.
+    pub position: usize,
     pub chunk: Chunk,
 }
 
 /// What one chunk gave, before it is put in order.
 pub(crate) struct Decoded {
+    /// As in [`SourceChunk`].
+    pub position: usize,
     pub summary: ReadSummary,
     pub parts: Vec<EventPart>,
     pub rejects: Vec<RecordBatch>,
@@ -51,10 +64,7 @@ pub(crate) fn prepare(
     sources: &[NumberedSource<'_>],
     directory: &SpillDirectory,
 ) -> Result<(DecodePlan, Option<Classifying>)> {
-    let plan = snapshot::decode_plan(spec, sources.len(), |plan, at| {
-        open_source(plan, sources[at].source, directory)
-    })?;
-    let plan = plan.with_order(spec.order.rules.clone());
+    let plan = decode_plan(spec, sources, directory)?.with_order(spec.order.rules.clone());
     // The layout does not resolve while columns that it names are still to be inferred.
     let layout = spec.resolved.layout();
     let known = match spec.without_order {
@@ -78,33 +88,63 @@ pub(crate) fn prepare(
     Ok((plan, Some(classifying)))
 }
 
+/// How a round decodes these sources.
+///
+/// # Errors
+/// A spec that no source can be read by.
+pub(crate) fn decode_plan(
+    spec: &ReadSpec,
+    sources: &[NumberedSource<'_>],
+    directory: &SpillDirectory,
+) -> Result<DecodePlan> {
+    snapshot::decode_plan(spec, sources.len(), |plan, at| {
+        open_source(plan, &sources[at], directory)
+    })
+}
+
 /// The chunks of a source, sized for the memory of one thread.
 ///
 /// # Errors
 /// A file that cannot be read or contradicts its format.
 pub(crate) fn of_source(
     plan: &DecodePlan,
-    source: &SourceFile,
+    source: &NumberedSource<'_>,
     directory: &SpillDirectory,
     limits: &Limits,
 ) -> Result<Chunks> {
-    let readers = rayon::current_num_threads();
+    let readers = limits.at_once();
     Ok(open_source(plan, source, directory)?.for_readers(readers, limits.chunk_bytes(readers)))
 }
 
 fn open_source(
     plan: &DecodePlan,
-    source: &SourceFile,
+    source: &NumberedSource<'_>,
     directory: &SpillDirectory,
 ) -> Result<Chunks> {
-    let (format, name, scratch) = (source.format, &source.name, directory.path());
-    match &source.input {
-        SourceInput::Object(object) => open_path(plan, format, name, &object.fetch()?, scratch),
-        SourceInput::Bytes(bytes) => open(plan, format, name, Input::Bytes(bytes.clone()), scratch),
+    open_part(plan, named_input(source)?, source.part, directory.path())
+}
+
+/// Opens a source, which downloads it if it is an object.
+///
+/// # Errors
+/// Failures of the disk or the store.
+pub(crate) fn named_input<'a>(own: &NumberedSource<'a>) -> Result<NamedInput<'a>> {
+    let source = own.source;
+    let open = |path: &Path| File::open(path).map_err(|e| Error::io(&source.name, e));
+    let (input, path) = match &source.input {
+        SourceInput::Object(object) => (Input::File(open(&object.fetch()?)?), None),
+        SourceInput::Bytes(bytes) => (Input::Bytes(bytes.clone()), None),
         SourceInput::Path(path) | SourceInput::Shared(path) => {
-            open_path(plan, format, name, path, scratch)
+            (Input::File(open(path)?), Some(path.as_path()))
         }
-    }
+    };
+    Ok(NamedInput {
+        name: &source.name,
+        format: source.format,
+        path: own.origin.or(path),
+        bytes: source.input.bytes().unwrap_or_default(),
+        input,
+    })
 }
 
 /// Decodes a chunk. Without `classifying` its events are only counted.
@@ -125,6 +165,7 @@ pub(crate) fn decode(
     let classifying =
         classifying.filter(|own| found.is_none_or(|found| found == own.encoder.data_type()));
     let mut own = Decoded {
+        position: chunk.position,
         summary: ReadSummary {
             findings: decoded.findings,
             ..ReadSummary::new(chunk.source)
@@ -162,7 +203,7 @@ pub(crate) fn decode(
         }
         spec.deliveries
             .identify(chunk.source, &mut classified.keys, fingerprint);
-        let part = EventPart::of(chunk.source, &mut classified)?.with_clues(&batch, layout)?;
+        let part = events_of(chunk.source, &mut classified)?.with_clues(&batch, layout)?;
         let twins = layout
             .position
             .as_ref()
@@ -182,4 +223,28 @@ fn rejects_of(events: &[InvalidEvent]) -> Result<Option<RecordBatch>> {
         [] => Ok(None),
         events => reject::reject_rows(events).map(Some),
     }
+}
+
+/// Takes the events out of a classified part of a source.
+///
+/// # Errors
+/// `UNSUPPORTED` for keys that cannot be hashed.
+fn events_of(source: u32, classified: &mut Classified) -> Result<EventPart> {
+    let hashes = match classified.kinds.is_empty() {
+        true => Vec::new(),
+        false => CanonicalKeys::encode(&classified.keys)?.key_hashes(),
+    };
+    Ok(EventPart {
+        keys: std::mem::take(&mut classified.keys),
+        hashes,
+        sequence: Arc::clone(&classified.sequence),
+        kinds: std::mem::take(&mut classified.kinds),
+        payload: std::mem::take(&mut classified.payload),
+        old_keys: classified.old_keys.take(),
+        clues: None,
+        places: Places {
+            sources: Sources::One(source),
+            rows: std::mem::take(&mut classified.rows),
+        },
+    })
 }

@@ -1,71 +1,35 @@
-//! Drops the unchanged rows of a large snapshot while it is read, so that they are neither spilled nor looked up.
+//! Recognizes the unchanged rows of a snapshot by their digests, so that they are neither moved nor looked up.
 //!
-//! Rows of snapshot tables are stored with a digest. As many digests as fit in memory are loaded into a hash table;
-//! all rows that it does not recognize go on to `compare`. Only batches that run in one process use it.
+//! As many stored digests as fit in memory are loaded into a hash table; all rows that it does not recognize go on to
+//! `compare`. A batch with one task loads the whole table's and drops rows while it reads. Otherwise each merge task loads
+//! those of its key range, and fetches the digests of its events before their values.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
-use arrow::datatypes::{DataType, Field, Int64Type, Schema};
+use arrow::array::{ArrayRef, AsArray};
+use arrow::datatypes::{Field, Int64Type, Schema};
 use tidegate_change::row_digest::row_digests;
 use tidegate_change::spec::{TableLayout, TableMode};
-use tidegate_change::{CanonicalKeys, Error, IndexHash, Result, hidden};
+use tidegate_change::{CanonicalKeys, Error, IndexHash, Result};
+use tidegate_delta::data::RowSelection;
 use tidegate_delta::data::{ReadOptions, read_file};
 use tidegate_merge::EventKind;
-use tidegate_merge::snapshot::present;
 
+use super::matches::Matches;
 use crate::events::event_part::EventPart;
-use crate::merge::slice::Matches;
+use crate::resources::limits::Limits;
 use crate::resources::limits::row_bytes;
-use crate::table::{TableView, index_seed, key_columns};
-use crate::work::Work;
+use crate::table::context::JobTable;
+use crate::table::digests::digest_field;
+use crate::table::{index_seed, key_columns};
 
 /// Bytes of hash table per row, at a load of two thirds.
 const ROW_BYTES: u64 = 24;
 /// Bounds of the hash table's share of memory.
 const TABLE_BYTES: (u64, u64) = (1 << 20, 16 << 30);
-
-/// The rows to write to a data file: for a snapshot table, with the digests of those that exist in the source.
-///
-/// # Errors
-/// `INTERNAL` if the rows do not match the layout.
-pub(crate) fn with_digests(table: &TableView, rows: &RecordBatch) -> Result<RecordBatch> {
-    if table.resolved.spec.mode != TableMode::Snapshot {
-        return Ok(rows.clone());
-    }
-    let layout = &table.layout;
-    let names = layout
-        .key_columns()
-        .chain(layout.payload_columns())
-        .map(|own| own.name.as_str());
-    let columns = names.filter_map(|name| Some((name, rows.column_by_name(name)?)));
-    let digests = row_digests(
-        columns,
-        rows.num_rows(),
-        index_seed(&table.snapshot.metadata.id),
-    )?;
-    let digests = digests.into_iter().map(u64::cast_signed).collect();
-    let digests: ArrayRef = Arc::new(Int64Array::new(
-        digests,
-        Some(present(layout, rows)?.into()),
-    ));
-    let fields = [
-        rows.schema_ref().fields().to_vec(),
-        vec![Arc::new(digest_field())],
-    ]
-    .concat();
-    RecordBatch::try_new(
-        Arc::new(Schema::new(fields)),
-        [rows.columns(), &[digests]].concat(),
-    )
-    .map_err(|e| Error::internal("failed to add row digests").with_source(e))
-}
-
-fn digest_field() -> Field {
-    Field::new(hidden::DIGEST, DataType::Int64, true)
-}
 
 /// A row is recognized by 96 bits, as in the key index: its digest and a part of its key's hash.
 #[derive(Clone, Copy, Debug, Default)]
@@ -82,8 +46,8 @@ pub(crate) struct KnownRows {
     seed: u64,
     /// Open addressing with linear probing.
     slots: Vec<Entry>,
-    /// The number of the first position of each file, and how many it has.
-    files: BTreeMap<Arc<str>, (u32, u32)>,
+    /// By file: the number of its first loaded position, and those positions.
+    files: BTreeMap<Arc<str>, (u32, Range<u32>)>,
     matched: Vec<AtomicU64>,
 }
 
@@ -99,28 +63,36 @@ impl KnownRows {
     ///
     /// # Errors
     /// Storage failures.
-    pub(crate) async fn load(work: &Work) -> Result<Option<Self>> {
-        let bytes = || {
-            work.snapshot
-                .files
-                .iter()
-                .map(|file| row_bytes(file.size, 1))
-                .sum::<u64>()
-        };
-        if work.resolved.spec.mode != TableMode::Snapshot
-            || bytes() <= work.limits.memory_bytes / 16
-        {
+    pub(crate) async fn of_table(work: &JobTable, limits: &Limits) -> Result<Option<Self>> {
+        let files = || work.snapshot.files.iter();
+        let bytes = || files().map(|file| row_bytes(file.size, 1)).sum::<u64>();
+        if work.resolved.spec.mode != TableMode::Snapshot || bytes() <= limits.memory_bytes / 16 {
             return Ok(None);
         }
-        let rows_max =
-            (work.limits.memory_bytes / 2).clamp(TABLE_BYTES.0, TABLE_BYTES.1) / ROW_BYTES;
+        let mut whole = Vec::new();
+        for file in files() {
+            let rows = u32::try_from(file.num_records()?).ok();
+            whole.extend(rows.map(|rows| (Arc::from(file.path.as_str()), 0..rows)));
+        }
+        Self::load(work, whole, limits).await.map(Some)
+    }
+
+    /// Loads the digests at some positions of files, as far as they fit.
+    ///
+    /// # Errors
+    /// Storage failures.
+    pub(crate) async fn load(
+        work: &JobTable,
+        wanted: Vec<(Arc<str>, Range<u32>)>,
+        limits: &Limits,
+    ) -> Result<Self> {
+        let rows_max = (limits.memory_bytes / 2).clamp(TABLE_BYTES.0, TABLE_BYTES.1) / ROW_BYTES;
         let (mut files, mut rows) = (BTreeMap::new(), 0u32);
-        for file in work.snapshot.files.iter() {
-            if let Ok(own) = u32::try_from(file.num_records()?)
-                && u64::from(rows) + u64::from(own) <= rows_max
-            {
-                files.insert(Arc::from(file.path.as_str()), (rows + 1, own));
-                rows += own;
+        for (path, positions) in wanted {
+            let count = positions.end - positions.start;
+            if u64::from(rows) + u64::from(count) <= rows_max {
+                files.insert(path, (rows + 1, positions));
+                rows += count;
             }
         }
         let mut known = Self {
@@ -130,10 +102,10 @@ impl KnownRows {
             files,
         };
         known.read_files(work).await?;
-        Ok(Some(known))
+        Ok(known)
     }
 
-    async fn read_files(&mut self, work: &Work) -> Result<()> {
+    async fn read_files(&mut self, work: &JobTable) -> Result<()> {
         let (layout, schema) = (work.resolved.layout()?, work.snapshot.schema());
         let mut fields = vec![digest_field()];
         fields.extend(
@@ -141,21 +113,26 @@ impl KnownRows {
                 .key_columns()
                 .map(|key| Field::new(&key.name, key.data_type.clone(), true)),
         );
-        let options = ReadOptions::live(Arc::new(Schema::new(fields)));
-        for (path, (first, count)) in self.files.clone() {
+        let mut options = ReadOptions::live(Arc::new(Schema::new(fields)));
+        for (path, (first, rows)) in self.files.clone() {
             let mismatch = || Error::corrupt(format!("file {path} does not match its statistics"));
             let file = work.snapshot.files.get(&path).ok_or_else(mismatch)?;
+            options.rows = match rows.len() as u64 == file.num_records()? {
+                true => RowSelection::All,
+                false => RowSelection::Range(rows.clone()),
+            };
             let mut stream = read_file(&work.root, schema, file, &options).await?;
             while let Some(batch) = stream.next_batch().await? {
-                if batch.positions.last() >= Some(&count) {
+                if batch.positions.last() >= Some(&rows.end) {
                     return Err(mismatch());
                 }
                 let names = layout.key_columns().map(|key| key.name.as_str());
-                let keys = self.key_bits(&key_columns(schema, names, &batch.rows)?)?;
+                let keys = key_bits(&key_columns(schema, names, &batch.rows)?, self.seed)?;
                 let digests = batch.rows.column(0).as_primitive::<Int64Type>();
                 for ((digest, key), position) in digests.iter().zip(keys).zip(batch.positions) {
                     if let Some(digest) = digest.map(i64::cast_unsigned) {
-                        let (slot, number) = (self.slot(digest, key), first + position);
+                        let (slot, number) =
+                            (self.slot(digest, key), first + (position - rows.start));
                         self.slots[slot] = Entry {
                             digest,
                             key,
@@ -166,14 +143,6 @@ impl KnownRows {
             }
         }
         Ok(())
-    }
-
-    fn key_bits(&self, keys: &[ArrayRef]) -> Result<Vec<u32>> {
-        let hashes = CanonicalKeys::encode(keys)?.index_hashes(self.seed);
-        Ok(hashes
-            .iter()
-            .map(|IndexHash(bits)| (bits >> 96) as u32)
-            .collect())
     }
 
     /// The slot that has this row, or the free slot where it belongs.
@@ -201,28 +170,32 @@ impl KnownRows {
         layout: &TableLayout,
         part: &EventPart,
     ) -> Result<EventPart> {
-        let payload = layout.payload_columns().zip(&part.payload);
-        let payload = payload.filter_map(|(column, own)| Some((column, own.values.as_ref()?)));
-        let columns = layout.key_columns().zip(&part.keys).chain(payload);
-        let columns = columns.map(|(column, values)| (column.name.as_str(), values));
-        let rows = row_digests(columns, part.len(), self.seed)?
-            .into_iter()
-            .zip(self.key_bits(&part.keys)?);
+        let rows = event_digests(layout, part, self.seed)?;
+        let is_upsert = |event: usize| part.kinds[event] == EventKind::Upsert;
+        part.take(&self.unmatched(rows, is_upsert))
+    }
+
+    /// Marks the stored rows that upserts with these digests and key bits repeat, and returns the other events.
+    pub(crate) fn unmatched(
+        &self,
+        rows: impl Iterator<Item = (u64, u32)>,
+        is_upsert: impl Fn(usize) -> bool,
+    ) -> Vec<u32> {
         // All lookups come first: an atomic operation between them would serialize their cache misses.
         let numbers: Vec<u32> = rows
             .map(|(digest, key)| self.slots[self.slot(digest, key)].number)
             .collect();
         let mut kept = Vec::new();
-        for (event, (number, kind)) in (0u32..).zip(numbers.into_iter().zip(&part.kinds)) {
+        for (event, number) in (0u32..).zip(numbers) {
             let (word, bit) = (&self.matched[number as usize / 64], 1 << (number % 64));
             if number == 0
-                || *kind == EventKind::Delete
+                || !is_upsert(event as usize)
                 || word.fetch_or(bit, Ordering::Relaxed) & bit != 0
             {
                 kept.push(event);
             }
         }
-        part.take(&kept)
+        kept
     }
 
     /// Forgets the matches, because the sources are read again.
@@ -243,4 +216,29 @@ impl KnownRows {
                 .collect(),
         }
     }
+}
+
+/// The digest and the key bits by which each event is recognized.
+///
+/// # Errors
+/// `INTERNAL` if the events do not match the layout.
+pub(crate) fn event_digests(
+    layout: &TableLayout,
+    part: &EventPart,
+    seed: u64,
+) -> Result<impl Iterator<Item = (u64, u32)> + use<>> {
+    let payload = layout.payload_columns().zip(&part.payload);
+    let payload = payload.filter_map(|(column, own)| Some((column, own.values.as_ref()?)));
+    let columns = layout.key_columns().zip(&part.keys).chain(payload);
+    let columns = columns.map(|(column, values)| (column.name.as_str(), values));
+    let digests = row_digests(columns, part.len(), seed)?;
+    Ok(digests.into_iter().zip(key_bits(&part.keys, seed)?))
+}
+
+fn key_bits(keys: &[ArrayRef], seed: u64) -> Result<Vec<u32>> {
+    let hashes = CanonicalKeys::encode(keys)?.index_hashes(seed);
+    Ok(hashes
+        .iter()
+        .map(|IndexHash(bits)| (bits >> 96) as u32)
+        .collect())
 }

@@ -12,6 +12,7 @@ pub(crate) mod deliveries;
 pub(crate) mod expectations;
 mod former_keys;
 pub(crate) mod known_rows;
+pub(crate) mod matches;
 mod mismatch;
 pub(crate) mod order;
 pub(crate) mod scope;
@@ -21,35 +22,50 @@ pub(crate) mod spec;
 pub(crate) mod summary;
 mod text_sequence;
 
+use std::path::Path;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
 use rayon::iter::{IntoParallelIterator, ParallelIterator};
+use serde::{Deserialize, Serialize};
 use tidegate_change::{AttemptId, Result, Warning};
+use tidegate_decode::FilePart;
 use tidegate_decode::{DecodePlan, Findings, evolve};
 
-use crate::events::backlog::{Backlog, Cursor};
-use crate::events::bucket_set::BucketSet;
+use crate::events::backlog::Backlog;
+use crate::events::ranges::splitters::Splitters;
 use crate::read::chunks::{Classifying, Decoded, SourceChunk};
 use crate::read::spec::ReadSpec;
 use crate::read::summary::ReadSummary;
 use crate::resources::observer::Progressing;
 use crate::resources::spill::SpillDirectory;
 use crate::resources::spill::kept_batches::KeptBatches;
-use crate::work::{PhaseMeans, SourceFile, SourceInput};
+use crate::work::{PhaseMeans, SourceFile};
 
 /// A source with its number in the batch.
 #[derive(Clone, Copy, Debug)]
-pub struct NumberedSource<'a> {
+pub(crate) struct NumberedSource<'a> {
     /// Its number among all sources of the batch, from 0.
     pub number: u32,
     /// The source.
     pub source: &'a SourceFile,
+    /// Set if only some of its records are read.
+    pub part: Option<&'a FilePart>,
+    /// The path of a file of which `source` is a temporary copy.
+    pub origin: Option<&'a Path>,
+}
+
+/// How a task partitions events that other tasks fetch.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Partitioning {
+    /// The number of key ranges.
+    pub ranges: usize,
+    /// The bounds that other tasks use; none until the first tasks have sampled the keys.
+    pub splitters: Splitters,
 }
 
 /// What a round of reading gave. Memory holds what `Limits` allow; temporary files go with it.
 #[derive(Debug)]
-pub struct ReadPart {
+pub(crate) struct ReadPart {
     /// What the sources hold beside events, one for each, for the node that settles.
     pub summaries: Vec<ReadSummary>,
     /// None where the columns that events need were not known.
@@ -62,17 +78,24 @@ pub struct ReadPart {
 /// # Errors
 /// `TRUNCATE_REFUSED`, files that cannot be read or contradict their format; `STORAGE_FULL` and
 /// `RESOURCE_EXHAUSTED` where the events exceed memory.
-pub fn read(
+pub(crate) fn read(
     attempt: AttemptId,
     spec: &ReadSpec,
     sources: &[NumberedSource<'_>],
     means: &PhaseMeans,
+    partitioning: Option<&Partitioning>,
 ) -> Result<ReadPart> {
     let directory = SpillDirectory::new(&means.limits, attempt);
     let (plan, classifying) = chunks::prepare(spec, sources, &directory)?;
-    let kept = classifying.as_ref().map(|classifying| Kept {
-        classifying,
-        backlog: Backlog::new(&classifying.layout, &means.limits, &directory),
+    let kept = classifying.as_ref().map(|classifying| {
+        let backlog = Backlog::new(&classifying.layout, &means.limits, &directory);
+        Kept {
+            classifying,
+            backlog: match partitioning {
+                Some(own) => backlog.for_shuffle(own.ranges, own.splitters.clone()),
+                None => backlog,
+            },
+        }
     });
     let progressing = Progressing::new(means.observer.clone(), source_bytes(sources));
     progressing.begin_reading();
@@ -100,68 +123,13 @@ pub fn read(
     })
 }
 
-/// A place among the events of a [`ReadPart`].
-#[derive(Clone, Copy, Debug, Default)]
-pub struct EventCursor(Cursor);
-
-/// Bytes of all sources; None where one does not tell.
-pub(crate) fn source_bytes(sources: &[NumberedSource<'_>]) -> Option<u64> {
-    let sizes = sources.iter().map(|own| match &own.source.input {
-        SourceInput::Bytes(bytes) => Some(bytes.len() as u64),
-        SourceInput::Object(object) => Some(object.version().bytes),
-        SourceInput::Path(path) | SourceInput::Shared(path) => {
-            let metadata = std::fs::metadata(path).ok()?;
-            metadata.is_file().then_some(metadata.len())
-        }
+/// Bytes of all sources; None if one has no size.
+fn source_bytes(sources: &[NumberedSource<'_>]) -> Option<u64> {
+    let sizes = sources.iter().map(|own| match own.part {
+        Some(part) => Some(part.bytes.end - part.bytes.start),
+        None => own.source.input.bytes(),
     });
     sizes.sum()
-}
-
-impl ReadPart {
-    /// Takes the summaries, with a sample of the keys from which the batch is divided among several owners.
-    ///
-    /// # Errors
-    /// `INTERNAL` for keys without an order.
-    pub fn take_sampled_summaries(&mut self) -> Result<Vec<ReadSummary>> {
-        if let Some((summary, backlog)) = self.summaries.first_mut().zip(self.backlog.as_ref()) {
-            summary.keys = backlog.sample()?;
-        }
-        Ok(std::mem::take(&mut self.summaries))
-    }
-
-    /// The next events of some buckets, as a record batch of bounded size; None behind the last.
-    ///
-    /// # Errors
-    /// What the disk says.
-    pub fn next_events(
-        &self,
-        at: &mut EventCursor,
-        wanted: &BucketSet,
-    ) -> Result<Option<RecordBatch>> {
-        match &self.backlog {
-            Some(backlog) => backlog.next_batch(&mut at.0, wanted),
-            None => Ok(None),
-        }
-    }
-
-    /// Events that are held.
-    #[must_use]
-    pub fn events(&self) -> u64 {
-        self.backlog.as_ref().map_or(0, Backlog::events)
-    }
-
-    /// Some of the quarantined events, as a record batch of bounded size; None behind the last.
-    ///
-    /// # Errors
-    /// What the disk says.
-    pub fn reject(&self, number: usize) -> Result<Option<RecordBatch>> {
-        self.rejects.get(number)
-    }
-
-    /// Takes the quarantined events out, as record batches of bounded size.
-    pub fn take_rejects(&mut self) -> impl Iterator<Item = Result<RecordBatch>> + use<> {
-        self.rejects.take_each()
-    }
 }
 
 /// What a round classifies and keeps.
@@ -188,7 +156,7 @@ struct Round<'a> {
 impl<'a> Round<'a> {
     fn read(&mut self, sources: &[NumberedSource<'_>]) -> Result<()> {
         let limits = &self.means.limits;
-        let at_once = limits.chunks_at_once(rayon::current_num_threads());
+        let at_once = limits.chunks_at_once(limits.at_once());
         let mut pending = Vec::with_capacity(at_once);
         let mut bytes_before = 0;
         let (spec, scratch) = (&self.spec.resolved.spec, self.directory.path());
@@ -209,11 +177,12 @@ impl<'a> Round<'a> {
             let explained = |error| {
                 mismatch::explained(error, || mismatch::format_hint(spec, own.source, scratch))
             };
-            let chunks = chunks::of_source(self.plan, own.source, self.directory, limits);
+            let chunks = chunks::of_source(self.plan, own, self.directory, limits);
             let mut chunks = chunks.map_err(explained)?;
             while let Some(chunk) = chunks.next() {
                 pending.push(SourceChunk {
                     source: own.number,
+                    position: self.summaries.len() - 1,
                     chunk: chunk.map_err(explained)?,
                 });
                 if pending.len() >= at_once {
@@ -281,9 +250,7 @@ impl<'a> Round<'a> {
     fn take(&mut self, decoded: Decoded) -> Result<()> {
         self.events += decoded.summary.events;
         self.findings.merge(decoded.summary.findings.clone())?;
-        let number = decoded.summary.source;
-        let mut newest_first = self.summaries.iter_mut().rev();
-        if let Some(summary) = newest_first.find(|own| own.source == number) {
+        if let Some(summary) = self.summaries.get_mut(decoded.position) {
             summary.merge(decoded.summary)?;
         }
         for rejects in decoded.rejects {

@@ -13,8 +13,6 @@ use tidegate_delta::actions::DomainMetadata;
 
 use super::mismatch::explained;
 use super::text_sequence;
-use crate::events::backlog::RANGED_EVENTS_MIN;
-use crate::events::ranges::splitters::Splitters;
 use crate::events::reject::refusal;
 use crate::read::classify::{Classifier, nanoseconds};
 use crate::read::deliveries::{Comparison, Fingerprint};
@@ -26,7 +24,7 @@ const ROUNDS_MAX: u32 = 8;
 
 /// What the summaries of a round say.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Settlement {
+pub(crate) enum Settlement {
     /// All sources are read again; what was held of their events is dropped.
     ReadAgain(Box<ReadSpec>),
     /// The columns are known, the events can be merged.
@@ -54,12 +52,8 @@ pub struct Settled {
     pub domains: Vec<DomainMetadata>,
     /// Which payload columns some source carries, in table order (R-N5).
     pub carried: Vec<bool>,
-    /// Whether the batch or the table's journal has key changes that carry values (R-K6). Their keys lie in
-    /// different buckets, so the batch has one owner for all of them.
-    pub carries: bool,
-    /// Set if the buckets of this batch are key ranges instead of ranges of the key hash.
-    #[serde(default)]
-    pub splitters: Option<Splitters>,
+    /// Whether a key change leaves a column open that its old key may fill (R-K6).
+    pub has_open_changes: bool,
     /// Sequences of truncates, as JSON text.
     pub truncates: BTreeSet<String>,
     /// Counts.
@@ -69,18 +63,22 @@ pub struct Settled {
     pub source: SourceState,
 }
 
-/// Settles a round of reading; the order of the summaries does not matter.
+/// Settles a round of reading. The summaries of the parts of one source must be in order.
 ///
 /// # Errors
 /// The first invalid event under `on_invalid: fail`; `INVALID_RECORD` for sources that are not of one
 /// table; conditions that do not compile against the columns.
-pub fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settlement> {
+pub(crate) fn settle(spec: &ReadSpec, mut summaries: Vec<ReadSummary>) -> Result<Settlement> {
     // Columns are added in the order of the sources that have them.
     summaries.sort_by_key(|summary| summary.source);
-    let files = summaries
-        .iter_mut()
-        .map(|own| (own.source, std::mem::take(&mut own.fingerprint)))
-        .collect();
+    let mut files: Vec<(u32, Fingerprint)> = Vec::new();
+    for own in &mut summaries {
+        let fingerprint = std::mem::take(&mut own.fingerprint);
+        match files.last_mut() {
+            Some((source, whole)) if *source == own.source => whole.merge(fingerprint),
+            Some(_) | None => files.push((own.source, fingerprint)),
+        }
+    }
     let mut findings = Findings::default();
     let mut all = ReadSummary::new(0);
     for mut summary in summaries {
@@ -190,11 +188,7 @@ fn conclude(
             && resolved.spec.json_authors_future_columns(),
         domains,
         carried: all.carried,
-        carries: all.has_open_changes || spec.has_key_changes,
-        splitters: all
-            .keys
-            .splitters()
-            .filter(|_| all.events >= RANGED_EVENTS_MIN),
+        has_open_changes: all.has_open_changes,
         truncates: all.truncates,
         source,
         counts: ReadCounts {

@@ -11,7 +11,6 @@ use tidegate_decode::{Chunks, DecodePlan, FileFormat};
 
 use super::settle::{Settled, known_or_empty};
 use super::spec::ReadSpec;
-use super::{NumberedSource, source_bytes};
 use crate::events::event_part::EventPart;
 use crate::read::known_rows::KnownRows;
 use crate::read::scope::Scope;
@@ -118,7 +117,7 @@ fn require_content(work: &Work) -> Result<()> {
             .format
             .map_or_else(by_name, |format| format == FileFormat::Csv)
             && spec.source.header != Some(false)
-            && source_bytes(&[NumberedSource { number: 0, source }]) == Some(0)
+            && source.input.bytes() == Some(0)
     };
     match work.sources.first() {
         Some(first) if work.sources.iter().all(lacks_header) => {

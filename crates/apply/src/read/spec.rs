@@ -9,7 +9,6 @@ use tidegate_decode::DdlMemory;
 use tidegate_delta::TableSnapshot;
 
 use super::order::ReadOrder;
-use crate::merge::key_changes::journal::Journal;
 use crate::read::deliveries::Deliveries;
 use crate::table::progress;
 use crate::work::Work;
@@ -35,9 +34,6 @@ pub struct ReadSpec {
     /// The spec before this batch; None in the first batch.
     #[serde(default)]
     pub(crate) stored: Option<Box<ResolvedSpec>>,
-    /// Whether the table tracks key changes that the batch may revise (R-K6).
-    #[serde(default)]
-    pub(crate) has_key_changes: bool,
     #[serde(default)]
     pub(crate) deliveries: Deliveries,
     /// Only the node that settles needs it.
@@ -67,7 +63,6 @@ impl ReadSpec {
         Ok(Self {
             deliveries: Deliveries::load(work).await?,
             ddl: work.snapshot.domain(DDL_DOMAIN)?,
-            has_key_changes: Journal::of(&work.snapshot)?.has_changes(),
             ..Self::new(work.resolved.clone(), &work.snapshot).for_batch(work)?
         })
     }
@@ -86,7 +81,6 @@ impl ReadSpec {
                 && !snapshot.domains.contains_key(progress::STATE),
             established: (!first).then_some(resolved.columns.len()),
             stored: (!first).then(|| Box::new(resolved.clone())),
-            has_key_changes: false,
             deliveries: Deliveries::default(),
             ddl: DdlMemory::default(),
             resolved,

@@ -13,13 +13,12 @@ use tidegate_change::{
 use tidegate_decode::Findings;
 
 use crate::events::event_part::EventPart;
-use crate::events::ranges::splitters::KeySample;
 use crate::read::classify::Classified;
 use crate::read::deliveries::Fingerprint;
 
 /// What a source holds, events apart.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct ReadSummary {
+pub(crate) struct ReadSummary {
     /// Number of the source in the batch.
     pub source: u32,
     /// What the spec did not know.
@@ -66,14 +65,11 @@ pub struct ReadSummary {
     /// The format that a source without valid events looks like.
     #[serde(default)]
     pub format_hint: Option<String>,
-    /// The keys of all sources of a reader, in one of its summaries, if the batch runs on several workers.
-    #[serde(default)]
-    pub keys: KeySample,
 }
 
 /// An event that refuses its batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RefusedEvent {
+pub(crate) struct RefusedEvent {
     /// Why, as a printed code.
     pub code: String,
     /// Name of its source.
@@ -205,7 +201,6 @@ impl ReadSummary {
         self.unread += other.unread;
         self.valid += other.valid;
         self.format_hint = self.format_hint.take().or(other.format_hint);
-        self.keys.merge(other.keys);
         self.ignored += other.ignored;
         ExpectationCounts::add_all(&mut self.expectations, &other.expectations);
         self.timing.add(&other.timing);

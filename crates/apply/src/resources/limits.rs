@@ -37,6 +37,8 @@ pub struct Limits {
     /// Where that goes, in a directory for each attempt that goes with it. Without one a batch that exceeds
     /// its memory is refused.
     pub spill_directory: Option<PathBuf>,
+    /// Threads that share the memory; None for all cores.
+    pub threads: Option<usize>,
 }
 
 impl Default for Limits {
@@ -44,11 +46,20 @@ impl Default for Limits {
         Self {
             memory_bytes: MEMORY_BYTES_DEFAULT,
             spill_directory: None,
+            threads: None,
         }
     }
 }
 
 impl Limits {
+    /// Threads that work at once.
+    #[must_use]
+    pub fn at_once(&self) -> usize {
+        self.threads
+            .unwrap_or_else(rayon::current_num_threads)
+            .max(1)
+    }
+
     /// Bytes of events that wait in memory.
     pub(crate) fn held_bytes(&self) -> usize {
         self.share(4).min(EVENT_BYTES_MAX.0)
@@ -113,6 +124,7 @@ mod tests {
         let limits = Limits {
             memory_bytes: 1 << 30,
             spill_directory: None,
+            threads: None,
         };
         assert_eq!(limits.held_bytes(), 256 << 20);
         assert_eq!(limits.slice_bytes(2), (1 << 30) / 12);

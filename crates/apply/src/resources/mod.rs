@@ -4,4 +4,5 @@ pub(crate) mod allocated;
 pub mod limits;
 pub mod observer;
 pub(crate) mod spill;
+pub(crate) mod stage;
 pub(crate) mod threads;

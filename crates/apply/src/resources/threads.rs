@@ -3,11 +3,6 @@
 use tidegate_change::Error;
 use tokio::task::JoinSet;
 
-/// Slices that are merged at once.
-pub(crate) fn at_once() -> usize {
-    rayon::current_num_threads().max(1)
-}
-
 /// Starts work that goes on while its caller does other things without a pause.
 ///
 /// A thread of the runtime keeps for itself what was spawned last: with an empty task behind it, others may take it.

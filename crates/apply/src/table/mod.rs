@@ -1,6 +1,8 @@
 //! The table as one batch sees it: layout, rules' numbers, index and the files that rows are read from.
 
-pub mod progress;
+pub(crate) mod context;
+pub(crate) mod digests;
+pub(crate) mod progress;
 pub(crate) mod reader_features;
 pub(crate) mod retention;
 pub(crate) mod state_files;
@@ -16,7 +18,10 @@ use tidegate_change::spec::{ResolvedSpec, TableLayout};
 use tidegate_change::{AttemptId, Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::{TableRoot, TableSchema, TableSnapshot};
-use tidegate_index::{FileKind, FileRef, Index, IndexManifest, OpenIndexes, Presence, RunNames};
+use tidegate_index::{
+    FileKind, FileRef, Index, IndexHash, IndexManifest, KeyRank, Located, OpenIndexes, Presence,
+    RunNames,
+};
 use tidegate_merge::FileBounds;
 
 use crate::table::progress::{Progress, StateFile, StateManifest, sequence_from_json};
@@ -155,6 +160,38 @@ impl TableView {
     /// [`Self::presence`] as the index takes it.
     pub(crate) fn presence_of(&self) -> impl Fn(&FileRef) -> Presence + Send + Sync + '_ {
         |file| self.presence(file)
+    }
+
+    /// Finds keys, given with their index hashes.
+    ///
+    /// # Errors
+    /// Storage failures; `CORRUPT` for a damaged index.
+    pub(crate) async fn locate(&self, keys: &[ArrayRef], hashes: &[IndexHash]) -> Result<Located> {
+        let (ranks, presence) = (self.ranks(keys)?, self.presence_of());
+        self.index.locate_ranked(hashes, &ranks, &presence).await
+    }
+
+    /// The ranks by which the index picks the shards of these keys; none if it has no shards.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` for a type that cannot be a key.
+    pub(crate) fn ranks(&self, keys: &[ArrayRef]) -> Result<Vec<KeyRank>> {
+        match self.index.has_shards() {
+            true => KeyRank::of(keys),
+            false => Ok(Vec::new()),
+        }
+    }
+
+    /// Replaces the index by one that the attempt built.
+    pub(crate) fn use_index(&mut self, manifest: IndexManifest) {
+        self.index = self.index.with_manifest(manifest);
+        self.has_own_index = true;
+    }
+
+    /// Limits this view to one of so many shares of the floors that an attempt holds in memory.
+    pub(crate) fn share_floors(&self, shares: u32) {
+        let share = LATER_FLOORS_MAX / shares.max(1);
+        self.floors_left.store(share, Ordering::Relaxed);
     }
 
     /// Key columns of stored rows, as events have them.

@@ -13,9 +13,6 @@ use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_index::IndexManifest;
 
-use crate::merge::key_changes::journal::Journal;
-pub use crate::merge::key_changes::{KeyChanges, ended_warning};
-
 /// Domain of [`Progress`].
 pub const PROGRESS: &str = "tidegate.progress";
 /// Domain of the hidden state files.
@@ -219,26 +216,6 @@ pub(crate) fn rejects_actions(
     changed.into_iter().map(action).collect()
 }
 
-/// Files beside the data that a version names, with their bytes where it says so: hidden state, index runs,
-/// rejects.
-///
-/// # Errors
-/// `CORRUPT` when a domain is not what it should be.
-pub fn hidden_files(snapshot: &TableSnapshot) -> Result<Vec<(String, Option<u64>)>> {
-    let states: StateManifest = snapshot.domain(STATE)?;
-    let mut runs = index_of(snapshot).runs;
-    runs.retain(|run| run.inline.is_none());
-    let rejects = rejects_files(snapshot)?;
-    let journal = Journal::of(snapshot)?.files.into_iter();
-    let states = states.files.into_iter();
-    Ok(states
-        .map(|file| (file.path, Some(file.bytes)))
-        .chain(journal.map(|file| (file.path, Some(file.bytes))))
-        .chain(runs.into_iter().map(|run| (run.path, Some(run.bytes))))
-        .chain(rejects.into_iter().map(|file| (file.path, None)))
-        .collect())
-}
-
 /// How large the key index of a version is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IndexSize {
@@ -261,7 +238,7 @@ impl IndexSize {
 }
 
 /// The index of a version; one without runs where it cannot be read, since the next batch makes it anew.
-fn index_of(snapshot: &TableSnapshot) -> IndexManifest {
+pub(crate) fn index_of(snapshot: &TableSnapshot) -> IndexManifest {
     let text = snapshot.domains.get(INDEX);
     text.map_or_else(
         || IndexManifest::with_seed(0),

@@ -94,8 +94,7 @@ async fn still_state(
         .filter_map(|key| rows.column_by_name(&key.name).map(normalize_floats))
         .collect();
     let hashes = CanonicalKeys::encode(&keys)?.index_hashes(table.index.manifest().seed());
-    let presence = table.presence_of();
-    let located = table.index.locate(&hashes, &presence).await?;
+    let located = table.locate(&keys, &hashes).await?;
     let here = |location: &Location, position: u32| match location {
         Location::Tombstone { file, row } => {
             *row == position

@@ -10,9 +10,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tidegate_apply::compaction::{
     self, CompactionBounds, CompactionCommit, CompactionCounts, CompactionPlan, CompactionScope,
-    CompactionWork, Rewritten,
+    Rewritten,
 };
-use tidegate_apply::is_index_damage;
+use tidegate_apply::job::{self, CompactionWork};
+use tidegate_apply::{JobTable, is_index_damage};
 use tidegate_change::{AttemptId, Code, Error, Result, TableVersion};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 use tokio::sync::OwnedMutexGuard;
@@ -23,6 +24,7 @@ use super::restore::Restores;
 use super::submit::resolved_spec;
 use crate::cancellation::Cancellation;
 use crate::metadata::{CommitKind, Refusal, TableId, TableState};
+use crate::workers::{JobKind, JobSize, with_pool};
 
 /// What history shows.
 const OPERATION: &str = "OPTIMIZE";
@@ -56,6 +58,8 @@ struct Turns {
 struct Lane {
     turn: Arc<tokio::sync::Mutex<()>>,
     running: Arc<Mutex<Cancellation>>,
+    /// The change count of the files when planning last found nothing to do.
+    idle_at: Arc<Mutex<Option<u64>>>,
 }
 
 /// The right to run a job, and the files that are its own until this value goes.
@@ -68,6 +72,34 @@ struct Turn {
 }
 
 impl Turns {
+    /// Whether a version has work of a scope. Files are not examined again until enough of them have changed.
+    fn has_work(
+        &self,
+        snapshot: &TableSnapshot,
+        scope: CompactionScope,
+        bounds: CompactionBounds,
+    ) -> Result<bool> {
+        let lane = match scope {
+            CompactionScope::Due => &self.long,
+            CompactionScope::Young => &self.short,
+            // These wait for the jobs that have files.
+            CompactionScope::Asked | CompactionScope::All { .. } => {
+                return Ok(
+                    !compaction::plan(snapshot, scope, bounds, &BTreeSet::new())?.is_empty(),
+                );
+            }
+        };
+        let (files, taken) = (&snapshot.files, locked(&self.taken).clone());
+        let changes = locked(&lane.idle_at).map(|idle_at| files.changes().abs_diff(idle_at));
+        if changes.is_some_and(|changes| !compaction::is_worth_planning(files.len(), changes)) {
+            let may_merge_runs = scope == CompactionScope::Due && taken.is_empty();
+            return Ok(may_merge_runs && compaction::index_job(snapshot, bounds)?.is_some());
+        }
+        let is_idle = compaction::plan(snapshot, scope, bounds, &taken)?.is_empty();
+        *locked(&lane.idle_at) = is_idle.then(|| files.changes());
+        Ok(!is_idle)
+    }
+
     /// The turn of a job; None where nobody asked for it and others do what is due.
     async fn take(&self, scope: CompactionScope) -> Option<Turn> {
         let [long, short] = [&self.long, &self.short].map(|lane| Arc::clone(&lane.turn));
@@ -259,12 +291,7 @@ impl Coordinator {
         let turns = self.background.turns(&id);
         // Most calls find nothing to do: they cost a look at what is known.
         let snapshot = self.snapshot(table).await?;
-        let taken = match scope {
-            CompactionScope::Due | CompactionScope::Young => locked(&turns.taken).clone(),
-            // These wait for the jobs that have files.
-            CompactionScope::Asked | CompactionScope::All { .. } => BTreeSet::new(),
-        };
-        if compaction::plan(&snapshot, scope, bounds, &taken)?.is_empty() {
+        if !turns.has_work(&snapshot, scope, bounds)? {
             return Ok(None);
         }
         let Some(mut turn) = turns.take(scope).await else {
@@ -274,8 +301,13 @@ impl Coordinator {
         let Some((attempt, work)) = opened else {
             return Ok(None);
         };
-        let (root, base) = (work.root.clone(), work.snapshot.version);
-        let rewriting = Box::pin(compaction::rewrite(work));
+        let (root, base) = (work.table.root.clone(), work.table.snapshot.version);
+        let size = JobSize {
+            table: &work.table.snapshot.metadata.id,
+            bytes: work.bytes(),
+            kind: JobKind::Background,
+        };
+        let rewriting = with_pool(&*self.parts.workers, size, |pool| job::compact(&work, pool));
         match turn.cancellation.guard(rewriting).await {
             Ok(rewritten) => Ok(Some(CompactionJob {
                 id,
@@ -318,14 +350,19 @@ impl Coordinator {
         let resolved = resolved_spec(&table.name, &snapshot)?;
         let index = self.open_plain(id, &table, CommitKind::Maintenance).await?;
         let work = CompactionWork {
-            root: log.root().clone(),
-            snapshot,
-            resolved,
-            attempt: self.attempt_id(index),
-            now_ms: self.parts.clock.now_ms(),
+            table: JobTable {
+                root: log.root().clone(),
+                location: table.location.clone(),
+                snapshot,
+                resolved,
+                attempt: self.attempt_id(index),
+                now_ms: self.parts.clock.now_ms(),
+                sources: Vec::new(),
+                indexes: self.indexes.clone(),
+            },
             plan,
             target_bytes: bounds.target_bytes,
-            indexes: self.indexes.clone(),
+            prefers_speed: matches!(scope, CompactionScope::All { .. }),
             limits: self.options.limits.clone(),
         };
         Ok(Some((self.background.open(index), work)))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidegate_apply::{Manifest, Reshape, ReshapeWork};
+use tidegate_apply::{JobTable, Manifest, Reshape, job};
 use tidegate_change::{Result, TableVersion, Warning};
 use tidegate_delta::TableSnapshot;
 
@@ -10,6 +10,7 @@ use super::Coordinator;
 use super::attempt::OpenTry;
 use super::submit::{Submitted, resolved_spec};
 use crate::metadata::{TableId, TableState};
+use crate::workers::{JobKind, JobSize, with_pool};
 
 impl Submitted<'_> {
     /// The warnings of the batch's result.
@@ -63,14 +64,27 @@ impl Coordinator {
     ) -> Result<Option<TableVersion>> {
         let root = self.log(table)?.root().clone();
         let write = move |attempt| async move {
-            let work = ReshapeWork {
+            let work = JobTable {
                 root,
+                location: table.location.clone(),
+                snapshot: Arc::clone(reshape.snapshot()),
+                resolved: resolved_spec(&table.name, snapshot)?,
                 attempt,
                 now_ms: self.parts.clock.now_ms(),
-                limits: self.options.limits.clone(),
+                sources: Vec::new(),
                 indexes: self.indexes.clone(),
             };
-            let (mut actions, own) = Box::pin(reshape.run(&work)).await?;
+            let size = JobSize {
+                table: &snapshot.metadata.id,
+                bytes: snapshot
+                    .files
+                    .iter()
+                    .map(|file| file.size.unsigned_abs())
+                    .sum(),
+                kind: JobKind::Foreground,
+            };
+            let run = |pool| job::reshape(reshape, &work, &self.options.limits, pool);
+            let (mut actions, own) = with_pool(&*self.parts.workers, size, run).await?;
             warnings.extend(own.into_vec());
             let time_ms = self.commit_time(table);
             actions.extend(super::warnings::of_batch(snapshot, warnings, &[], time_ms)?);

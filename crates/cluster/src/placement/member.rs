@@ -38,6 +38,10 @@ impl Placements for Member {
         Ok(self.placement())
     }
 
+    fn known(&self) -> Placement {
+        self.placement()
+    }
+
     async fn newer(&self, epoch: u64) -> Placement {
         self.when(|state| {
             let is_newer = state.placement.epoch > epoch;

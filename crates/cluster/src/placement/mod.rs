@@ -1,10 +1,8 @@
-//! Which worker owns which key buckets: a pure function of the workers, the table and its buckets.
+//! The workers of the cluster, and where pipelines run.
 //!
 //! - [`Placement`]: the workers and their epoch, as the replicated log holds them.
-//! - [`Placement::owners`]: who owns which ranges of buckets of a table. Its buckets are cut into slots, equal
-//!   ranges of the key hash; every slot goes to the worker that ranks highest for it (rendezvous hashing) and
-//!   is not full. So slots of one table are spread evenly, those of all tables nearly so, and a worker that
-//!   comes or goes moves few of them; nothing but the workers has to be remembered.
+//! - [`Placement::seats_for`]: their order for a table (rendezvous hashing). Small jobs of different tables go to
+//!   different workers, and a worker that joins or leaves changes the order of no others.
 //! - [`pipeline_moves`]: which coordinator runs which pipeline.
 //! - `registry`: what the leader hears from workers, and what the placement should be by it.
 //!
@@ -19,23 +17,19 @@ mod registry;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::ops::Range;
-use std::slice;
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
+use tidegate_apply::job::Peer;
 use tidegate_change::{Digest, Result};
 
-use crate::metadata::{NodeId, TableId};
+use crate::metadata::NodeId;
 
 pub use keeper::{LeaderAt, MetadataView, PlacementKeeper};
 pub use pipelines::{Availability, PipelineDemand, pipeline_moves};
 pub use registry::{Beat, Registry};
-
-/// Slots of a table at most.
-pub const SLOTS_MAX: u32 = 64;
 
 /// The workers of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -81,6 +75,9 @@ pub trait Placements: Debug + Send + Sync {
     /// When nobody can tell.
     async fn current(&self) -> Result<Placement>;
 
+    /// The latest placement that this node has seen.
+    fn known(&self) -> Placement;
+
     /// Waits until the placement is newer than that epoch. May be cancelled.
     async fn newer(&self, epoch: u64) -> Placement;
 }
@@ -106,61 +103,33 @@ impl Placement {
         own.is_some_and(|own| own.incarnation == seat.incarnation)
     }
 
-    /// The owners of all buckets of a table with so many.
+    /// The processes that take work, in the order in which the jobs of a table use them.
     #[must_use]
-    pub fn owners(&self, table: &TableId, buckets: u32) -> BTreeMap<NodeId, Vec<Range<u32>>> {
-        let workers = self.seats().into_iter().map(|seat| seat.node).collect();
-        owners(table, buckets, slice::from_ref(&(0..buckets)), &workers)
+    pub fn seats_for(&self, table: &str) -> Vec<Seat> {
+        let mut seats = self.seats();
+        let rank =
+            |seat: &Seat| Digest::of(&[table.as_bytes(), &seat.node.0.to_le_bytes()].concat());
+        seats.sort_by_cached_key(rank);
+        seats
     }
 }
 
-/// Gives some buckets, of a table with so many, to some workers; neighbours of one owner are one range.
-#[must_use]
-pub fn owners(
-    table: &TableId,
-    buckets: u32,
-    wanted: &[Range<u32>],
-    workers: &BTreeSet<NodeId>,
-) -> BTreeMap<NodeId, Vec<Range<u32>>> {
-    let slots = slots_of(buckets);
-    let range = |slot| first_bucket(slot, slots, buckets)..first_bucket(slot + 1, slots, buckets);
-    let is_wanted = |slot: &u32| wanted.iter().any(|own| own.contains(&range(*slot).start));
-    let wanted: Vec<u32> = (0..slots).filter(is_wanted).collect();
-    let mut owned: BTreeMap<NodeId, Vec<Range<u32>>> = BTreeMap::new();
-    let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
-    let full = wanted.len().div_ceil(workers.len().max(1));
-    for slot in wanted {
-        let free = workers
-            .iter()
-            .filter(|worker| counts.get(worker).is_none_or(|count| *count < full));
-        let Some(owner) = free.max_by_key(|worker| rank(table, slot, **worker)) else {
-            continue;
-        };
-        *counts.entry(*owner).or_default() += 1;
-        let ranges = owned.entry(*owner).or_default();
-        match ranges.last_mut() {
-            Some(last) if last.end == range(slot).start => last.end = range(slot).end,
-            _ => ranges.push(range(slot)),
+impl From<&Seat> for Peer {
+    fn from(seat: &Seat) -> Self {
+        Self {
+            node: seat.node.0,
+            incarnation: seat.incarnation,
+            endpoint: seat.endpoint.clone(),
         }
     }
-    owned
 }
 
-/// How well a worker suits a slot: random, and the same on every node and for ever.
-pub(crate) fn rank(table: &TableId, slot: u32, worker: NodeId) -> Digest {
-    let mut text = table.0.clone().into_bytes();
-    text.extend(slot.to_le_bytes());
-    text.extend(worker.0.to_le_bytes());
-    Digest::of(&text)
-}
-
-/// Slots of a table with that many buckets.
-fn slots_of(buckets: u32) -> u32 {
-    buckets.clamp(1, SLOTS_MAX)
-}
-
-/// The first bucket of a slot.
-fn first_bucket(slot: u32, slots: u32, buckets: u32) -> u32 {
-    let first = u64::from(slot) * u64::from(buckets.max(1)) / u64::from(slots.max(1));
-    u32::try_from(first).unwrap_or(u32::MAX)
+impl From<&Peer> for Seat {
+    fn from(peer: &Peer) -> Self {
+        Self {
+            node: NodeId(peer.node),
+            incarnation: peer.incarnation,
+            endpoint: peer.endpoint.clone(),
+        }
+    }
 }

@@ -2,31 +2,6 @@
 
 use super::*;
 
-fn workers(nodes: impl IntoIterator<Item = u64>) -> BTreeSet<NodeId> {
-    nodes.into_iter().map(NodeId).collect()
-}
-
-fn table(number: u32) -> TableId {
-    TableId(format!("table-{number}"))
-}
-
-fn range(first: u32, end: u32) -> Vec<Range<u32>> {
-    std::iter::once(first..end).collect()
-}
-
-/// The owner of each bucket.
-fn by_bucket(owned: &BTreeMap<NodeId, Vec<Range<u32>>>, buckets: u32) -> Vec<NodeId> {
-    let owner = |bucket: u32| {
-        let mut own = owned
-            .iter()
-            .filter(|(_, ranges)| ranges.iter().any(|range| range.contains(&bucket)));
-        let (node, _) = own.next().expect("every bucket has an owner");
-        assert!(own.next().is_none(), "bucket {bucket} has two owners");
-        *node
-    };
-    (0..buckets).map(owner).collect()
-}
-
 fn placed(incarnation: u64) -> PlacedWorker {
     PlacedWorker {
         endpoint: "http://w".into(),
@@ -36,51 +11,23 @@ fn placed(incarnation: u64) -> PlacedWorker {
 }
 
 #[test]
-fn every_bucket_has_one_owner_and_owners_are_even() {
-    for buckets in [1, 2, 4, 16, 64, 256, 4096] {
-        for count in [1, 2, 3, 4, 7] {
-            let owned = owners(&table(0), buckets, &range(0, buckets), &workers(0..count));
-            let by_bucket = by_bucket(&owned, buckets);
-            let slots = buckets.min(SLOTS_MAX) as usize;
-            let full = slots.div_ceil(usize::try_from(count).unwrap()) * (buckets as usize / slots);
-            for node in workers(0..count) {
-                let held = by_bucket.iter().filter(|owner| **owner == node).count();
-                assert!(held <= full, "{held} of {buckets} on one of {count}");
-            }
-        }
+fn tables_prefer_different_workers_and_keep_their_order_when_one_leaves() {
+    let mut placement = Placement::default();
+    placement
+        .workers
+        .extend((0..4).map(|node| (NodeId(node), placed(1))));
+    let mut firsts = [0; 4];
+    for table in 0..400 {
+        firsts[placement.seats_for(&table.to_string())[0].node.0 as usize] += 1;
     }
-    assert!(owners(&table(0), 16, &range(0, 16), &workers([])).is_empty());
-}
-
-#[test]
-fn tables_of_one_bucket_are_spread() {
-    let nodes = workers(0..4);
-    let mut counts: BTreeMap<NodeId, u32> = BTreeMap::new();
-    for number in 0..400 {
-        for owner in owners(&table(number), 1, &range(0, 1), &nodes).into_keys() {
-            *counts.entry(owner).or_default() += 1;
-        }
-    }
-    assert_eq!(counts.values().sum::<u32>(), 400);
     assert!(
-        counts.values().all(|count| (60..140).contains(count)),
-        "{counts:?}"
+        firsts.iter().all(|count| (60..140).contains(count)),
+        "{firsts:?}"
     );
-}
 
-#[test]
-fn few_buckets_move_when_a_worker_goes() {
-    let all = owners(&table(1), 64, &range(0, 64), &workers(0..4));
-    let before = by_bucket(&all, 64);
-    let after = by_bucket(&owners(&table(1), 64, &range(0, 64), &workers(0..3)), 64);
-    let lost = before.iter().filter(|owner| **owner == NodeId(3)).count();
-    let moved = before.iter().zip(&after).filter(|(a, b)| a != b).count();
-    assert!(moved <= lost + 16, "{moved} moved where {lost} were lost");
-    // In the middle of a batch only what was lost gets new owners.
-    let ranges = &all[&NodeId(3)];
-    let again = owners(&table(1), 64, ranges, &workers(0..3));
-    let count = |ranges: &Vec<Range<u32>>| ranges.iter().map(|range| range.len()).sum::<usize>();
-    assert_eq!(again.values().map(count).sum::<usize>(), count(ranges));
+    let mut before = placement.seats_for("orders");
+    placement.workers.remove(&before.remove(1).node);
+    assert_eq!(placement.seats_for("orders"), before);
 }
 
 #[test]
@@ -89,8 +36,11 @@ fn a_worker_that_drains_gets_nothing_and_is_still_there() {
     placement.workers.insert(NodeId(1), placed(1));
     placement.workers.insert(NodeId(2), placed(1));
     placement.workers.get_mut(&NodeId(1)).unwrap().is_draining = true;
-    let owned = placement.owners(&table(0), 16);
-    assert_eq!(owned.keys().collect::<Vec<_>>(), [&NodeId(2)]);
+    let nodes = placement
+        .seats_for("orders")
+        .into_iter()
+        .map(|seat| seat.node);
+    assert_eq!(nodes.collect::<Vec<_>>(), [NodeId(2)]);
     let seat = |incarnation| Seat {
         node: NodeId(1),
         incarnation,

@@ -1,76 +1,69 @@
-//! A batch over several workers: the other implementation of [`Workers`], by the same phases
-//! as the one process of embedded mode.
+//! Gives jobs the workers of the cluster. Their tasks are planned and scheduled by [`tidegate_apply::job`].
 //!
-//! - `attempt`: what one attempt knows: the placement, who was lost, how calls are made and repeated.
-//! - `reading`: sources to readers, until the columns are known; `merging`: buckets to owners;
-//!   `composing`: this node stages what owners hand out and composes the commit.
-//! - `sharing`: which reader reads what, as a pure function; `board`: the progress of all as one.
-//!
-//! A worker that is lost costs what it held: its sources are read again by others, its buckets go to other
-//! owners under other file numbers. Who was taken for dead and is not writes files that no commit names: a
-//! manifest is taken only as the answer to the call that is waited for (commit protocol K17).
+//! A worker that was wrongly presumed dead writes files that no commit names, because a result counts only as the
+//! response to a pending call (commit protocol K17).
 
-mod attempt;
-mod board;
-mod composing;
-mod merging;
-mod reading;
-mod sharing;
+mod pool;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tidegate_apply::{Manifest, Work};
-use tidegate_change::clock::Random;
+use tidegate_apply::job::{Capacity, Pool};
+use tidegate_change::clock::{Clock, Random};
 use tidegate_change::{Code, Error, Result};
 
+use self::pool::JobPool;
+use crate::metadata::NodeId;
 use crate::placement::{Placement, Placements};
 use crate::worker::{Worker, WorkerLinks};
-use crate::workers::Workers;
-pub use attempt::bytes_of;
-use attempt::{Attempt, source_bytes};
-use sharing::owners_count;
+use crate::workers::{JobKind, JobSize, Workers};
 
-/// Bytes of sources for which it pays to have one more owner, where nobody says otherwise.
-pub const OWNER_BYTES_DEFAULT: u64 = 8 << 20;
-
-/// Part of those bytes up to which a batch costs less than the way to a worker, whoever coordinates it.
+/// Bytes of input that are worth one more worker, by default.
+pub const BYTES_PER_WORKER_DEFAULT: u64 = 8 << 20;
+/// The part of those bytes below which a batch costs less than the calls to a worker.
 const TINY_PART: u64 = 16;
-
-/// How long a batch waits for a first worker: those of a cluster that starts are heard of a moment later.
+/// How long a batch waits for a first worker, because those of a starting cluster register a moment later.
 const WORKER_WAIT: Duration = Duration::from_secs(10);
 
-/// What batches over several workers need.
+/// What jobs on several workers need.
 #[derive(Clone, Debug)]
 pub struct RemoteParts {
-    /// Who works.
+    /// The workers.
     pub placements: Arc<dyn Placements>,
-    /// The way to them.
+    /// The connections to them.
     pub links: Arc<dyn WorkerLinks>,
-    /// This node: it reads what no other node reaches, and composes.
+    /// This node, which serves the sources that only it has.
     pub local: Arc<Worker>,
     /// Where others reach this node.
     pub endpoint: String,
-    /// Where secrets of attempts come from.
+    /// Finds slow tasks.
+    pub clock: Arc<dyn Clock>,
+    /// Makes the secrets of jobs.
     pub random: Arc<dyn Random>,
-    /// Bytes of sources for which it pays to have one more owner.
-    pub owner_bytes: u64,
-    /// How often workers are told to keep what they hold for a batch that runs.
+    /// Bytes of input that are worth one more worker.
+    pub bytes_per_worker: u64,
+    /// How often workers are told to keep what they hold for a running job.
     pub keep_every: Duration,
 }
 
-/// Executes batches on the workers of the cluster.
+/// Runs jobs on the workers of the cluster.
 #[derive(Clone, Debug)]
 pub struct RemoteWorkers {
-    parts: RemoteParts,
+    parts: Arc<RemoteParts>,
+    /// What each worker reported with its last result.
+    capacities: Arc<Mutex<BTreeMap<NodeId, Capacity>>>,
 }
 
 impl RemoteWorkers {
     /// Workers that are found by their placement.
     #[must_use]
     pub fn new(parts: RemoteParts) -> Self {
-        Self { parts }
+        Self {
+            parts: Arc::new(parts),
+            capacities: Arc::default(),
+        }
     }
 
     /// The placement, once it holds a worker.
@@ -91,7 +84,7 @@ impl RemoteWorkers {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the pace of signs of life; they decide nothing about the batch"
+    reason = "pacing decides nothing about a job's result"
 )]
 async fn pause(duration: Duration) {
     tokio::time::sleep(duration).await;
@@ -99,7 +92,7 @@ async fn pause(duration: Duration) {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "how long to wait for somebody decides nothing about the batch"
+    reason = "a timeout decides nothing about a job's result"
 )]
 async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout(limit, work).await.ok()
@@ -107,24 +100,26 @@ async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> 
 
 #[async_trait]
 impl Workers for RemoteWorkers {
-    async fn execute(&self, work: Work) -> Result<Manifest> {
-        let placement = self.placement().await?;
-        let seats = placement.seats();
-        let own = self.parts.local.node();
-        let (bytes, owner_bytes) = (source_bytes(&work), self.parts.owner_bytes);
-        let is_small = owners_count(bytes, owner_bytes, seats.len()) == 1;
-        let is_tiny = bytes < owner_bytes / TINY_PART;
-        let works = seats.iter().any(|seat| seat.node == own);
-        if is_tiny || works && (is_small || seats.len() == 1) {
-            // The same phases, without a way between them.
-            return tidegate_apply::execute(&work).await;
-        }
-        let attempt = Attempt::new(&self.parts, &work, placement);
-        let manifest = tokio::select! {
-            manifest = Box::pin(attempt.run()) => manifest,
-            never = attempt.keep() => match never {},
+    async fn pool(&self, job: JobSize<'_>) -> Result<Option<Arc<dyn Pool>>> {
+        let placement = match job.kind {
+            JobKind::Batch => self.placement().await?,
+            JobKind::Foreground | JobKind::Background => self.parts.placements.known(),
         };
-        attempt.end().await;
-        manifest
+        let (seats, worth) = (placement.seats(), self.parts.bytes_per_worker);
+        let is_here = seats
+            .iter()
+            .any(|seat| seat.node == self.parts.local.node());
+        let is_small = match job.kind {
+            JobKind::Batch if !is_here => job.bytes < worth / TINY_PART,
+            _ => job.bytes <= worth,
+        };
+        if is_small || seats.len() == usize::from(is_here) {
+            return Ok(None);
+        }
+        Ok(Some(JobPool::start(self.clone(), job, placement)))
+    }
+
+    fn count(&self) -> usize {
+        self.parts.placements.known().seats().len().max(1)
     }
 }

@@ -3,88 +3,69 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
 use async_trait::async_trait;
-use futures::stream::BoxStream;
-use tidegate_apply::BatchObserver;
-use tidegate_apply::phases::{PartialManifest, ReadSummary};
-use tidegate_change::{Code, Error};
+use serde::{Deserialize, Serialize};
+use tidegate_apply::job::{Called, Capacity, Fetched, Order, Reply, Rows, Watcher};
 
-use super::orders::{Fetch, FinishOrder, MergeOrder, MergeOutcome, ReadOrder, WorkToken};
 use crate::placement::Seat;
 
-/// Why a worker did not do what it was asked.
-#[derive(Debug)]
-pub enum CallError {
-    /// It did not answer, or no longer holds what it was asked for: whatever it did is done again elsewhere.
-    Lost(Error),
-    /// It knows a newer placement than the one that the work was given by.
-    Stale(Error),
-    /// It decided: the batch fails.
-    Failed(Error),
+/// The right to work on a job.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct WorkToken {
+    /// Random bits that identify the job. Only its coordinator and its workers know them.
+    pub secret: u64,
+    /// The epoch of the placement by which the work was given.
+    pub epoch: u64,
 }
 
-impl CallError {
-    /// The error, whatever follows from it.
-    #[must_use]
-    pub fn into_error(self) -> Error {
-        match self {
-            Self::Lost(error) | Self::Stale(error) | Self::Failed(error) => error,
-        }
-    }
-
-    /// That a worker does not hold what it is asked for.
-    #[must_use]
-    pub fn not_held(what: impl std::fmt::Display) -> Self {
-        Self::Lost(Error::new(
-            Code::Unavailable,
-            format!("{what}: no longer available on this worker"),
-        ))
+impl Debug for WorkToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "WorkToken(epoch {})", self.epoch)
     }
 }
 
-impl From<Error> for CallError {
-    fn from(error: Error) -> Self {
-        Self::Failed(error)
+/// The ticket of a Flight `DoGet` between nodes.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fetch {
+    /// The secret of the job.
+    pub secret: u64,
+    /// What is fetched.
+    pub what: Fetched,
+}
+
+impl Debug for Fetch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Fetch").finish_non_exhaustive()
     }
 }
 
-/// The answer of a worker.
-pub type Called<T> = Result<T, CallError>;
-
-/// Record batches from a worker.
-pub type Rows = BoxStream<'static, Called<RecordBatch>>;
-
-/// Who sees how far a call is.
-pub type Watcher = Option<Arc<dyn BatchObserver>>;
-
-/// A worker. A call that is dropped ends what it began.
+/// A worker. Dropping a call cancels it.
 #[async_trait]
 pub trait WorkerLink: Debug + Send + Sync {
-    /// Reads sources and holds their events; returns what they hold beside.
-    async fn read(&self, order: ReadOrder, watcher: Watcher) -> Called<Vec<ReadSummary>>;
-
-    /// Fetches events from their readers, merges them and holds the result.
-    async fn merge(&self, order: MergeOrder, watcher: Watcher) -> Called<MergeOutcome>;
+    /// Runs a task once a slot is free. Background tasks have slots of their own.
+    async fn run(
+        &self,
+        token: WorkToken,
+        order: &Order,
+        is_background: bool,
+        watcher: Watcher,
+    ) -> Called<(Reply, Capacity)>;
 
     /// Rows that the worker holds. They come as fast as they are taken.
     async fn fetch(&self, fetch: Fetch) -> Called<Rows>;
 
-    /// Finishes what was merged and says what was written.
-    async fn finish(&self, order: FinishOrder) -> Called<PartialManifest>;
-
-    /// Keeps what is held for an attempt, of which its coordinator may ask nothing for long.
+    /// Keeps what is held for a job, whose coordinator may make no other call for a long time.
     async fn keep(&self, token: WorkToken) -> Called<()>;
 
-    /// Drops all that is held for an attempt.
-    async fn abandon(&self, token: WorkToken) -> Called<()>;
+    /// Drops all that is held for a job.
+    async fn end(&self, token: WorkToken) -> Called<()>;
 }
 
 /// Reaches workers.
 pub trait WorkerLinks: Debug + Send + Sync {
-    /// A worker by where it sits.
+    /// The worker at a seat.
     ///
     /// # Errors
-    /// [`CallError::Lost`] for an endpoint that cannot be one.
+    /// `CallError::Lost` for an invalid endpoint.
     fn link(&self, seat: &Seat) -> Called<Arc<dyn WorkerLink>>;
 }

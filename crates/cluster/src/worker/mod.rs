@@ -1,70 +1,65 @@
-//! A worker: does the parts of batches that coordinators ask for, and holds them until they are fetched.
+//! A worker: runs the tasks that coordinators send, and holds their results until they are fetched.
 //!
-//! - `orders`: what it is asked, as data; [`WorkToken`]: the right to it.
-//! - `link`: how others reach it; [`Worker`] is one itself, for its own process.
-//! - `session`: what it holds for an attempt; `budget`: the memory that all of them share.
-//! - [`grpc`]: the way over the network.
+//! - `link`: how others reach it; [`Worker`] is a link itself, for its own process. [`grpc`] is one over the network.
+//! - `jobs`: what it holds; `host`: what it provides to their tasks.
 //!
-//! Whatever an owner needs it fetches from the readers, and the composing node from the owners: data flows
-//! at the speed of who takes it. Nothing here decides what is in a table: a worker that nobody listens to
-//! any more writes files that no commit names. It refuses work of an older placement than it knows.
+//! Half of its memory is for the running tasks of batches, a quarter for background tasks, and a quarter for results.
+//! Nothing here decides what is in a table. A worker rejects the tasks of an older placement than it knows.
 
-mod budget;
 pub mod grpc;
+mod host;
+mod jobs;
 mod link;
-mod merge;
-mod orders;
-mod session;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::{StreamExt, TryStreamExt, stream};
-use tidegate_apply::phases::{
-    BatchContext, BucketSet, EventCursor, NumberedSource, PartKind, PartialManifest, PhaseMeans,
-    ReadSummary, read,
+use futures::{StreamExt, TryStreamExt};
+use tidegate_apply::job::{
+    CallError, Called, Capacity, Fetched, HeldBudget, Order, Reply, Rows, Runner, TableAt, Watcher,
 };
-use tidegate_apply::{Limits, OpenIndexes};
+use tidegate_apply::work::PhaseMeans;
+use tidegate_apply::{JobTable, Limits, OpenIndexes, SourceFile};
 use tidegate_change::clock::Clock;
-use tidegate_change::{AttemptId, Code, Error, Result};
+use tidegate_change::{Code, Error, Result};
 use tidegate_delta::DeltaLog;
+use tokio::sync::Semaphore;
 
-use budget::{Budget, Held, Share};
-pub use link::{CallError, Called, Rows, Watcher, WorkerLink, WorkerLinks};
-pub use orders::{
-    Fetch, Fetched, FinishOrder, MergeOrder, MergeOutcome, ReadOrder, ReaderAt, TableAt, WorkToken,
-};
-use session::{HeldMerge, HeldRead, Session};
-
+use self::host::JobHost;
+use self::jobs::Jobs;
 use crate::coordinator::SnapshotCache;
-use crate::metadata::NodeId;
+use crate::metadata::{NodeId, TableId};
+use crate::placement::Seat;
 use crate::shuffle;
 use crate::workers::Stores;
 
-/// Attempts that a worker holds something for at one time.
-const SESSIONS_MAX: usize = 256;
-/// Time without a call after which what is held for an attempt goes: its coordinator is gone, nanoseconds.
-const IDLE_NS_MAX: u64 = 600 * 1_000_000_000;
-/// How often a coordinator has its workers keep what they hold: several calls may be lost.
+pub use host::{Gates, ObjectGate, SourceGate};
+pub use link::{Fetch, WorkToken, WorkerLink, WorkerLinks};
+
+/// How often a coordinator tells its workers to keep what they hold: several calls may be lost.
 pub const KEEP_EVERY: Duration = Duration::from_secs(120);
+/// The least memory for which a worker runs one more task at once.
+const TASK_BYTES_MIN: u64 = 96 << 20;
 
 /// What a worker works with.
 #[derive(Clone, Debug)]
 pub struct WorkerParts {
-    /// Where tables lie.
+    /// Opens tables.
     pub stores: Arc<dyn Stores>,
-    /// The way to other workers.
+    /// Opens sources.
+    pub gates: Gates,
+    /// Reaches other workers.
     pub links: Arc<dyn WorkerLinks>,
     /// The time.
     pub clock: Arc<dyn Clock>,
-    /// Memory and temporary space of all batches together.
+    /// Memory, temporary space and threads of all jobs together.
     pub limits: Limits,
-    /// More index changes than these are written as a run of their own.
+    /// Index entries of a batch from which its tasks write them as runs.
     pub run_entries_min: u64,
     /// Its node.
     pub node: NodeId,
@@ -75,11 +70,17 @@ pub struct WorkerParts {
 /// A worker.
 #[derive(Debug)]
 pub struct Worker {
+    this: Weak<Self>,
     parts: WorkerParts,
-    budget: Budget,
-    /// Newest epoch of the placement that it has heard of.
+    capacity: Capacity,
+    /// The free slots for batches, and for background tasks.
+    slots: [Semaphore; 2],
+    held: HeldBudget,
+    /// The latest epoch of the placement that it has heard of.
     known_epoch: AtomicU64,
-    sessions: Mutex<BTreeMap<AttemptId, Arc<Session>>>,
+    jobs: Jobs,
+    /// The sources of the jobs that this node coordinates, by their secret.
+    served: Mutex<BTreeMap<u64, Arc<Runner>>>,
     snapshots: SnapshotCache,
     indexes: OpenIndexes,
     rows_sent: Arc<AtomicU64>,
@@ -88,16 +89,26 @@ pub struct Worker {
 impl Worker {
     /// A worker that holds nothing.
     #[must_use]
-    pub fn new(parts: WorkerParts) -> Self {
-        Self {
-            budget: Budget::new(parts.limits.clone()),
+    pub fn new(parts: WorkerParts) -> Arc<Self> {
+        let memory = parts.limits.memory_bytes;
+        let fitting = usize::try_from(memory / 2 / TASK_BYTES_MIN).unwrap_or(usize::MAX);
+        let slots = fitting.clamp(1, parts.limits.at_once());
+        Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
             parts,
+            capacity: Capacity {
+                slots,
+                task_bytes: memory / 2 / slots as u64,
+            },
+            slots: [slots; 2].map(Semaphore::new),
+            held: HeldBudget::new(memory / 4),
             known_epoch: AtomicU64::new(0),
-            sessions: Mutex::default(),
+            jobs: Jobs::default(),
+            served: Mutex::default(),
             snapshots: SnapshotCache::default(),
             indexes: OpenIndexes::default(),
             rows_sent: Arc::default(),
-        }
+        })
     }
 
     /// Its node.
@@ -112,18 +123,28 @@ impl Worker {
         self.parts.incarnation
     }
 
-    /// Hears of a placement, again and again: work of an older one is refused from here on. What is held for
-    /// coordinators that are gone goes too.
-    pub fn learn_epoch(&self, epoch: u64) {
-        self.known_epoch.fetch_max(epoch, Ordering::SeqCst);
-        let now_ns = self.parts.clock.monotonic_ns();
-        self.with_sessions(|sessions| drop_idle(sessions, now_ns));
+    /// Whether a seat is that of this process.
+    #[must_use]
+    pub fn is_at(&self, seat: &Seat) -> bool {
+        seat.node == self.parts.node && seat.incarnation == self.parts.incarnation
     }
 
-    /// Attempts that it holds something for.
+    /// How many tasks of batches it runs at once.
     #[must_use]
-    pub fn sessions_count(&self) -> usize {
-        self.with_sessions(|sessions| sessions.len())
+    pub fn capacity(&self) -> Capacity {
+        self.capacity
+    }
+
+    /// Learns of a placement, and rejects the tasks of older ones from here on. Drops the jobs of dead coordinators too.
+    pub fn learn_epoch(&self, epoch: u64) {
+        self.known_epoch.fetch_max(epoch, Ordering::SeqCst);
+        self.jobs.expire(self.parts.clock.monotonic_ns());
+    }
+
+    /// Jobs that it holds something for.
+    #[must_use]
+    pub fn jobs_count(&self) -> usize {
+        self.jobs.count()
     }
 
     /// Events that others have fetched, or are about to take, since the process began.
@@ -132,199 +153,115 @@ impl Worker {
         self.rows_sent.load(Ordering::Relaxed)
     }
 
-    /// What a phase works with, and its share of the memory, to be kept with what it comes to.
-    fn means(&self, watcher: Watcher) -> (PhaseMeans, Share) {
-        let (limits, share) = self.budget.take();
-        let means = PhaseMeans {
-            limits,
-            observer: watcher,
-        };
-        (means, share)
+    /// Lets the workers of a job that this node coordinates fetch its sources.
+    pub(crate) fn serve(&self, secret: u64, sources: &[SourceFile]) {
+        self.served()
+            .insert(secret, Runner::of_coordinator(sources));
     }
 
-    fn with_sessions<T>(&self, act: impl FnOnce(&mut BTreeMap<AttemptId, Arc<Session>>) -> T) -> T {
-        let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
-        act(&mut sessions)
+    pub(crate) fn stop_serving(&self, secret: u64) {
+        self.served().remove(&secret);
     }
 
-    /// Refuses work that was given by an older placement than this worker knows.
-    fn require_epoch(&self, token: &WorkToken) -> Called<()> {
+    fn served(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Runner>>> {
+        self.served.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The runner of a job, unless the token is of an older placement than this worker knows.
+    fn enter(&self, token: WorkToken) -> Called<Arc<Runner>> {
         let known = self.known_epoch.fetch_max(token.epoch, Ordering::SeqCst);
-        if token.epoch >= known {
-            return Ok(());
+        if token.epoch < known {
+            let message = format!(
+                "stale placement epoch {}, the current epoch is {known}",
+                token.epoch
+            );
+            return Err(CallError::Stale(Error::new(Code::Fenced, message)));
         }
-        let message = format!(
-            "attempt {}: stale placement epoch {}, the current epoch is {known}",
-            token.attempt, token.epoch
-        );
-        Err(CallError::Stale(Error::new(Code::Fenced, message)))
+        self.jobs
+            .enter(token.secret, self.parts.clock.monotonic_ns(), || {
+                Runner::of_worker(Arc::new(JobHost {
+                    worker: Weak::clone(&self.this),
+                    secret: token.secret,
+                    gates: self.parts.gates.clone(),
+                    held: self.held.clone(),
+                    run_entries_min: self.parts.run_entries_min,
+                }))
+            })
     }
 
-    /// What is held for the attempt of a token, which must be its own.
-    fn session(&self, token: &WorkToken) -> Called<Arc<Session>> {
-        let held = self.with_sessions(|sessions| sessions.get(&token.attempt).map(Arc::clone));
-        let session = held.filter(|session| session.secret == token.secret);
-        let session =
-            session.ok_or_else(|| CallError::not_held(format!("attempt {}", token.attempt)))?;
-        session.touch(self.parts.clock.monotonic_ns());
-        Ok(session)
-    }
-
-    /// The same, made on first use.
-    fn enter(&self, token: &WorkToken) -> Called<Arc<Session>> {
-        self.require_epoch(token)?;
-        let now_ns = self.parts.clock.monotonic_ns();
-        let session = self.with_sessions(|sessions| {
-            drop_idle(sessions, now_ns);
-            if sessions.len() >= SESSIONS_MAX && !sessions.contains_key(&token.attempt) {
-                return None;
-            }
-            let new = || Arc::new(Session::new(token.secret));
-            let held = sessions.entry(token.attempt).or_insert_with(new);
-            held.touch(now_ns);
-            Some(Arc::clone(held))
-        });
-        let busy = || Error::new(Code::ResourceExhausted, "the worker has too many batches");
-        let session = session.ok_or_else(busy)?;
-        match session.secret == token.secret {
-            true => Ok(session),
-            false => Err(Error::new(
-                Code::PermissionDenied,
-                "the work token belongs to another caller",
-            )
-            .into()),
-        }
-    }
-
-    /// The table of an attempt.
-    async fn context(&self, table: &TableAt, attempt: AttemptId) -> Result<BatchContext> {
+    async fn table(&self, table: &TableAt) -> Result<JobTable> {
         let root = self.parts.stores.open(&table.location)?;
-        let log = DeltaLog::new(root.clone());
-        let at = (table.version, None);
-        Ok(BatchContext {
-            root,
-            snapshot: self.snapshots.at(&table.table, &log, at).await?,
-            attempt,
-            now_ms: table.now_ms,
-            sources: table.sources.clone(),
-            indexes: self.indexes.clone(),
-        })
+        let (id, log) = (TableId(table.id.clone()), DeltaLog::new(root.clone()));
+        let snapshot = self.snapshots.at(&id, &log, (table.version, None)).await?;
+        table.open(root, snapshot, self.indexes.clone())
     }
 
-    /// Rows that are held, as they are asked for.
-    fn rows_of(&self, fetch: &Fetch) -> Called<Rows> {
-        let session = self.session(&fetch.token)?;
-        Ok(match &fetch.what {
-            Fetched::Events {
-                part,
-                buckets,
-                of,
-                splitters,
-            } => {
-                let wanted = BucketSet::new(buckets, *of).with_splitters(splitters.clone());
-                events(session.read(*part)?, wanted)
+    fn rows(&self, Fetch { secret, what }: Fetch) -> Called<Rows> {
+        let runner = match what {
+            Fetched::Source(..) => {
+                let served = self.served().get(&secret).cloned();
+                served.ok_or_else(|| CallError::not_held("the sources of the job"))?
             }
-            Fetched::Rejects { part } => rejects(session.read(*part)?),
-            Fetched::Merged { owner, kind } => merged(session.merged(*owner)?, *kind),
-        })
+            _ => self.jobs.get(secret, self.parts.clock.monotonic_ns())?,
+        };
+        runner.rows(what)
     }
-}
-
-/// Drops what nobody works on and nobody has asked for in a long time.
-fn drop_idle(sessions: &mut BTreeMap<AttemptId, Arc<Session>>, now_ns: u64) {
-    let idle_ns = now_ns.saturating_sub(IDLE_NS_MAX);
-    sessions.retain(|_, held| Arc::strong_count(held) > 1 || !held.is_idle_since(idle_ns));
-}
-
-fn events(part: HeldRead, wanted: BucketSet) -> Rows {
-    let next = |(part, mut at, wanted): (HeldRead, EventCursor, BucketSet)| async move {
-        let rows = part.part.next_events(&mut at, &wanted)?;
-        Ok::<_, CallError>(rows.map(|rows| (rows, (part, at, wanted))))
-    };
-    stream::try_unfold((part, EventCursor::default(), wanted), next).boxed()
-}
-
-fn rejects(part: HeldRead) -> Rows {
-    let next = |(part, at): (HeldRead, usize)| async move {
-        let rows = part.part.reject(at)?;
-        Ok::<_, CallError>(rows.map(|rows| (rows, (part, at + 1))))
-    };
-    stream::try_unfold((part, 0), next).boxed()
-}
-
-fn merged(part: HeldMerge, kind: PartKind) -> Rows {
-    let next = move |part: HeldMerge| async move {
-        let rows = part.lock().await.part.next_batch(kind).await?;
-        Ok::<_, CallError>(rows.map(|rows| (rows, part)))
-    };
-    stream::try_unfold(part, next).boxed()
 }
 
 #[async_trait]
 impl WorkerLink for Worker {
-    async fn read(&self, order: ReadOrder, watcher: Watcher) -> Called<Vec<ReadSummary>> {
-        let session = self.enter(&order.token)?;
-        session.drop_read_before(order.spec.round);
-        let sources: Vec<NumberedSource<'_>> = order
-            .sources
-            .iter()
-            .map(|(number, source)| NumberedSource {
-                number: *number,
-                source,
-            })
-            .collect();
-        let (means, share) = self.means(watcher);
-        let mut part = read(order.token.attempt, &order.spec, &sources, &means)?;
-        let summaries = part.take_sampled_summaries()?;
-        let part = Held::new(part, share.settle());
-        session.hold_read(order.part, order.spec.round, part);
-        Ok(summaries)
-    }
-
-    async fn merge(&self, order: MergeOrder, watcher: Watcher) -> Called<MergeOutcome> {
-        let session = self.enter(&order.token)?;
-        let (means, share) = self.means(watcher);
-        let merged = self.merge_order(&order, &means).await?;
-        let part = match merged {
-            Ok(part) => part,
-            Err(lost) => return Ok(lost),
+    async fn run(
+        &self,
+        token: WorkToken,
+        order: &Order,
+        is_background: bool,
+        watcher: Watcher,
+    ) -> Called<(Reply, Capacity)> {
+        let runner = self.enter(token)?;
+        let slot = self.slots[usize::from(is_background)].acquire().await;
+        let _slot = slot.map_err(|e| Error::internal("a worker has no slots").with_source(e))?;
+        let table = match &order.table {
+            Some(table) => Some(Box::pin(self.table(table)).await?),
+            None => None,
         };
-        let outline = part.outline();
-        session.hold_merged(order.owner, Held::new(part, share));
-        Ok(MergeOutcome::Merged(outline))
+        let limits = Limits {
+            memory_bytes: self.capacity.task_bytes >> u32::from(is_background),
+            spill_directory: self.parts.limits.spill_directory.clone(),
+            threads: match order.task.is_alone() {
+                true => self.parts.limits.threads,
+                false => Some(1),
+            },
+        };
+        let means = PhaseMeans {
+            limits,
+            observer: watcher,
+        };
+        Ok((
+            runner.run(order, table.as_ref(), &means).await?,
+            self.capacity,
+        ))
     }
 
     async fn fetch(&self, fetch: Fetch) -> Called<Rows> {
-        let rows = shuffle::cut(self.rows_of(&fetch)?);
-        if !matches!(fetch.what, Fetched::Events { .. }) {
-            return Ok(rows);
-        }
-        let sent = Arc::clone(&self.rows_sent);
+        let are_events = matches!(fetch.what, Fetched::Events(_));
+        let (rows, sent) = (shuffle::cut(self.rows(fetch)?), Arc::clone(&self.rows_sent));
         let counted = rows.inspect_ok(move |rows| {
-            sent.fetch_add(rows.num_rows() as u64, Ordering::Relaxed);
+            sent.fetch_add(
+                u64::from(are_events) * rows.num_rows() as u64,
+                Ordering::Relaxed,
+            );
         });
         Ok(counted.boxed())
     }
 
-    async fn finish(&self, order: FinishOrder) -> Called<PartialManifest> {
-        self.require_epoch(&order.token)?;
-        let merge = self.session(&order.token)?.take_merged(order.owner)?;
-        let part = &mut merge.lock().await.part;
-        part.finish_feed(order.decision).await?;
-        Ok(part.manifest()?)
-    }
-
     async fn keep(&self, token: WorkToken) -> Called<()> {
-        self.session(&token).map(drop)
+        self.jobs
+            .get(token.secret, self.parts.clock.monotonic_ns())
+            .map(drop)
     }
 
-    async fn abandon(&self, token: WorkToken) -> Called<()> {
-        self.with_sessions(|sessions| {
-            let held = sessions.get(&token.attempt);
-            if held.is_some_and(|session| session.secret == token.secret) {
-                sessions.remove(&token.attempt);
-            }
-        });
+    async fn end(&self, token: WorkToken) -> Called<()> {
+        self.jobs.remove(token.secret);
         Ok(())
     }
 }

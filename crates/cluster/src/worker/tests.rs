@@ -4,20 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidegate_apply::Limits;
+use tidegate_apply::job::{CallError, Called, Order};
 use tidegate_change::clock::Clock;
-use tidegate_change::{AttemptId, Code, Error, Result, WriterId};
+use tidegate_change::{Code, Error, Result};
 use tidegate_delta::TableRoot;
-use tidegate_rpc::internal;
-use tidegate_rpc::internal::work_service_server::WorkService;
-use tidegate_rpc::status::error_of;
-use tokio::runtime::Handle;
-use tonic::Request;
 
-use super::grpc::{SourceGate, WorkEndpoint};
-use super::{
-    CallError, Called, IDLE_NS_MAX, KEEP_EVERY, WorkToken, Worker, WorkerLink, WorkerLinks,
-    WorkerParts,
-};
+use super::jobs::IDLE_NS_MAX;
+use super::{Gates, KEEP_EVERY, WorkToken, Worker, WorkerLink, WorkerLinks, WorkerParts};
 use crate::metadata::NodeId;
 use crate::placement::Seat;
 use crate::workers::Stores;
@@ -37,10 +30,6 @@ impl Clock for HandClock {
 }
 
 const TOKEN: WorkToken = WorkToken {
-    attempt: AttemptId {
-        writer: WriterId(1),
-        index: 1,
-    },
     secret: 7,
     epoch: 1,
 };
@@ -61,8 +50,17 @@ impl WorkerLinks for Nothing {
     }
 }
 
-fn worker(clock: Arc<dyn Clock>) -> Worker {
+fn worker(clock: Arc<dyn Clock>) -> Arc<Worker> {
+    let outside = || Error::new(Code::PermissionDenied, "outside");
     Worker::new(WorkerParts {
+        gates: Gates {
+            files: Arc::new(move |path| {
+                path.starts_with("/in")
+                    .then(|| path.to_owned())
+                    .ok_or_else(outside)
+            }),
+            objects: Arc::new(move |_| Err(outside())),
+        },
         stores: Arc::new(Nothing),
         links: Arc::new(Nothing),
         clock,
@@ -73,59 +71,59 @@ fn worker(clock: Arc<dyn Clock>) -> Worker {
     })
 }
 
+/// A task that hashes a file.
+fn hashing(path: &str) -> Order {
+    let source = serde_json::json!({"number": 0, "name": "a", "bytes": 1, "path": path, "access": {"shared": null}});
+    let segment = serde_json::json!({"source": [0, {"start": 0, "end": 1}]});
+    let task = serde_json::json!({"hash": {"context": "", "offset": 0, "segments": [segment], "sources": [source]}});
+    let attempt = tidegate_change::AttemptId {
+        writer: tidegate_change::WriterId(1),
+        index: 1,
+    };
+    let order = serde_json::json!({"number": 0, "writer": 0, "attempt": attempt, "task": task});
+    serde_json::from_str(&order.to_string()).unwrap()
+}
+
 #[tokio::test]
 async fn only_what_the_node_is_configured_for_is_opened_for_others() {
-    let gate: SourceGate = Arc::new(|path| match path.starts_with("/in") {
-        true => Ok(path.to_owned()),
-        false => Err(Error::new(Code::PermissionDenied, "outside")),
-    });
-    let worker = Arc::new(worker(Arc::new(HandClock::default())));
-    let endpoint = WorkEndpoint::new(
-        worker,
-        Handle::current(),
-        (
-            gate,
-            Arc::new(|_| Err(Error::new(Code::PermissionDenied, "outside"))),
-        ),
-    );
-    let refusal = async |path: &str| {
-        let request = internal::ReadSourcesRequest {
-            seat: Some(internal::Seat {
-                node_id: 1,
-                incarnation: 1,
-                ..internal::Seat::default()
-            }),
-            sources: vec![internal::SharedSource {
-                path: path.into(),
-                ..internal::SharedSource::default()
-            }],
-            ..internal::ReadSourcesRequest::default()
-        };
-        let answer = endpoint.read_sources(Request::new(request)).await;
-        error_of(&answer.err().unwrap()).code()
-    };
-    assert_eq!(refusal("/etc/passwd").await, Code::PermissionDenied);
-    // The request says nothing of how to read.
-    assert_eq!(refusal("/in/a.jsonl").await, Code::InvalidArgument);
+    let worker = worker(Arc::new(HandClock::default()));
+    for (path, code) in [
+        ("/out/a.jsonl", Code::PermissionDenied),
+        ("/in/a.jsonl", Code::NotFound),
+    ] {
+        let failed = worker.run(TOKEN, &hashing(path), false, None).await;
+        assert_eq!(failed.unwrap_err().into_error().code(), code);
+    }
+}
+
+#[tokio::test]
+async fn a_task_of_an_older_placement_is_rejected() {
+    let worker = worker(Arc::new(HandClock::default()));
+    worker.learn_epoch(TOKEN.epoch + 1);
+    let rejected = worker
+        .run(TOKEN, &hashing("/in/a.jsonl"), false, None)
+        .await;
+    assert!(matches!(rejected, Err(CallError::Stale(error)) if error.code() == Code::Fenced));
+    assert_eq!(worker.jobs_count(), 0);
 }
 
 #[test]
 fn what_is_held_for_a_coordinator_that_is_gone_goes_without_further_work() {
     let clock = Arc::new(HandClock::default());
     let worker = worker(Arc::clone(&clock) as Arc<dyn Clock>);
-    drop(worker.enter(&TOKEN).unwrap());
+    drop(worker.enter(TOKEN).unwrap());
     worker.learn_epoch(1);
-    assert_eq!(worker.sessions_count(), 1);
+    assert_eq!(worker.jobs_count(), 1);
     clock.0.store(IDLE_NS_MAX + 1, Ordering::SeqCst);
     worker.learn_epoch(1);
-    assert_eq!(worker.sessions_count(), 0);
+    assert_eq!(worker.jobs_count(), 0);
 }
 
 #[tokio::test]
 async fn what_a_coordinator_still_works_on_stays() {
     let clock = Arc::new(HandClock::default());
     let worker = worker(Arc::clone(&clock) as Arc<dyn Clock>);
-    drop(worker.enter(&TOKEN).unwrap());
+    drop(worker.enter(TOKEN).unwrap());
     for n in 1..=10 {
         let kept_every = u64::try_from(KEEP_EVERY.as_nanos()).unwrap();
         clock.0.store(n * kept_every, Ordering::SeqCst);
@@ -133,5 +131,5 @@ async fn what_a_coordinator_still_works_on_stays() {
         worker.learn_epoch(1);
     }
     assert!(clock.monotonic_ns() > IDLE_NS_MAX);
-    assert_eq!(worker.sessions_count(), 1);
+    assert_eq!(worker.jobs_count(), 1);
 }

@@ -8,8 +8,8 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use tidegate_change::Code;
 use tidegate_index::{
-    DeadPlaces, Entry, FileRef, IndexHash, IndexManifest, KeyRows, Location, OpenIndexes, RUNS_MAX,
-    RunWriter, rebuild, verify,
+    DeadPlaces, Entry, FileRef, IndexHash, IndexJob, IndexManifest, KeyRows, Location, OpenIndexes,
+    RUNS_MAX, RunWriter, rebuild, verify,
 };
 
 use crate::support::{Model, Numbers, SEED, hash, names, present, spill, stream_of};
@@ -87,7 +87,9 @@ async fn large_runs_wait_for_maintenance() {
     }
     // A commit of one row pays for no large run.
     assert_eq!(model.index.manifest().runs.len(), 10);
-    assert!(model.index.manifest().merge_due());
+    let Some(IndexJob::Merge(due)) = model.index.manifest().job_due(None) else {
+        panic!("no merge is due");
+    };
     for merges in [true, false] {
         let asked = [hash(0), hash(5), hash(9), hash(132_007)];
         let found = model.index.locate(&asked, &present).await.unwrap();
@@ -108,12 +110,14 @@ async fn large_runs_wait_for_maintenance() {
             model.attempt = 100;
             let gone = BTreeMap::from([(200_000, None)]);
             model.commit(gone).await.unwrap();
-            let merged = before.merge_runs(&mut names(99), &present).await;
-            let merged = merged.unwrap().unwrap();
+            let merged = before
+                .merge_runs(due[0].clone(), &mut names(99), &present)
+                .await;
+            let merged = merged.unwrap();
             let manifest = model.index.manifest().with_merged(&merged).unwrap();
             assert_eq!(manifest.with_merged(&merged), None);
             model.advance(manifest);
-            assert!(!model.index.manifest().merge_due());
+            assert_eq!(model.index.manifest().job_due(None), None);
         }
     }
 }
@@ -136,7 +140,11 @@ async fn a_prepared_run_is_committed_without_the_rows_that_died() {
         let run = run.unwrap();
         let mut dead = DeadPlaces::default();
         died.iter().for_each(|row| dead.add(&new, *row));
-        let changes = model.index.changes_of(run.clone(), dead).await.unwrap();
+        let changes = model
+            .index
+            .changes_of(vec![run.clone()], dead)
+            .await
+            .unwrap();
         let committed = model.index.commit(changes, &mut names, &present).await;
         let committed = committed.unwrap();
         let is_same = committed.runs.last() == Some(&run);
@@ -168,13 +176,13 @@ async fn a_late_run_tells_nothing_that_newer_ones_contradict() {
             changes.push(hash(*key), entry).unwrap();
         }
         let run = model.index.prepare(changes, &mut names(1_000)).await;
-        let run = run.unwrap().unwrap();
+        let runs = [run.unwrap().unwrap()];
         for _ in 0..numbers.below(40) {
             model.commit_randomly(&mut numbers, 2_000).await.unwrap();
             // Eight small ones on each side of the mark.
             assert!(model.index.manifest().runs.len() <= 16);
         }
-        let manifest = model.index.manifest().with_run_at(&mark, None, &run);
+        let manifest = model.index.manifest().with_runs_at(&mark, &[], &runs);
         drop(mark);
         model.advance(manifest.unwrap());
         for (row, (key, place)) in (0..).zip(&before) {
@@ -191,7 +199,7 @@ async fn a_late_run_tells_nothing_that_newer_ones_contradict() {
         // Where runs of the mark's age were merged with newer ones there is no such place.
         let mark = model.index.mark().unwrap();
         let merged = model.index.compact(&mut names(1_001), &present).await;
-        assert_eq!(merged.unwrap().with_run_at(&mark, None, &run), None);
+        assert_eq!(merged.unwrap().with_runs_at(&mark, &[], &runs), None);
     }
 }
 
@@ -202,6 +210,7 @@ async fn a_key_takes_few_bytes() {
     let kinds: [(u64, &dyn Fn(u32) -> IndexHash); 2] = [(10, &integer), (15, &other)];
     for (most, hash) in kinds {
         let files = (0..50).map(|file| KeyRows {
+            keys: None,
             file: FileRef::data(format!("{file}.parquet")),
             rows: (0..2_000).collect(),
             hashes: (0..2_000).map(|row| hash(file * 2_000 + row)).collect(),
@@ -290,6 +299,7 @@ async fn two_live_rows_of_a_key_are_corrupt() {
     let model = Model::new();
     for entries in [1_024, 100_000] {
         let rows = |name: &str| KeyRows {
+            keys: None,
             file: FileRef::data(name),
             rows: (0..3_000).collect(),
             hashes: (0..3_000).map(hash).collect(),
@@ -315,6 +325,7 @@ async fn two_live_rows_of_a_key_are_corrupt() {
 async fn rows_beat_tombstones_and_later_tombstones_earlier_ones() {
     let mut model = Model::new();
     let one = |file: FileRef, row, key| KeyRows {
+        keys: None,
         file,
         rows: vec![row],
         hashes: vec![hash(key)],

@@ -205,6 +205,7 @@ impl Model {
         let mut files: BTreeMap<&FileRef, KeyRows> = BTreeMap::new();
         for (key, (file, row)) in &self.keys {
             let rows = files.entry(file).or_insert_with(|| KeyRows {
+                keys: None,
                 file: file.clone(),
                 rows: Vec::new(),
                 hashes: Vec::new(),

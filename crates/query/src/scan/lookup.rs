@@ -14,7 +14,7 @@ use tidegate_change::{CanonicalKeys, Error, Result};
 use tidegate_delta::DeltaLog;
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::log::{CommitOrigin, classify};
-use tidegate_index::{FileRef, Index, IndexManifest, Location, Presence, is_damage};
+use tidegate_index::{FileRef, Index, IndexManifest, KeyRank, Location, Presence, is_damage};
 
 use super::{Scan, ScanUnit};
 
@@ -113,7 +113,8 @@ pub(super) async fn locate(scan: &Scan, keys: &[ArrayRef]) -> Result<Option<Vec<
         true => Presence::Present,
         false => Presence::Dropped,
     };
-    let located = match index.locate(&hashes, &presence).await {
+    let ranks = KeyRank::of(&keys)?;
+    let located = match index.locate_ranked(&hashes, &ranks, &presence).await {
         Err(error) if is_damage(&error) => {
             tracing::warn!(%error, "failed to read the key index; scanning the table instead");
             return Ok(None);

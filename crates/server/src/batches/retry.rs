@@ -51,7 +51,11 @@ impl Embedded {
         for (file, name) in renamed.files.iter_mut().zip(committed.sources) {
             file.name = name;
         }
-        Ok(if complete(renamed.digest()?) == committed.digest {
+        let renamed = renamed
+            .digest_with(&*self.options.workers, &submission.table)
+            .boxed()
+            .await?;
+        Ok(if complete(renamed) == committed.digest {
             committed.digest
         } else {
             sent

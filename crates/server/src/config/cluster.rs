@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::remote::OWNER_BYTES_DEFAULT;
+use tidegate_cluster::remote::BYTES_PER_WORKER_DEFAULT;
 
 use super::{Bytes, Config, NodeRole, Span, invalid};
 
@@ -34,7 +34,7 @@ impl Default for Cluster {
             heartbeat: Span::from_ms(100),
             election: Span::from_ms(900),
             gone_after: Span::from_ms(3_000),
-            bytes_per_worker: Bytes(OWNER_BYTES_DEFAULT),
+            bytes_per_worker: Bytes(BYTES_PER_WORKER_DEFAULT),
         }
     }
 }

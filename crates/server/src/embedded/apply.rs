@@ -8,7 +8,7 @@ use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, TableVe
 use tidegate_cluster::coordinator::ViewCounts;
 use tidegate_cluster::metadata::limits::SOURCE_BYTES_MAX;
 use tidegate_cluster::metadata::{BatchKey, OffsetRange, ProducerSequence, TableId};
-use tidegate_cluster::{BatchRequest, Cancellation};
+use tidegate_cluster::{BatchRequest, Cancellation, Workers};
 use tidegate_decode::FileFormat;
 
 use crate::embedded::Embedded;
@@ -69,10 +69,15 @@ pub(crate) struct Submission {
 
 impl Submission {
     /// A batch of files.
-    pub(crate) fn of_files(table: &str, sources: SourceSet, options: ApplyOptions) -> Result<Self> {
+    pub(crate) async fn of_files(
+        table: &str,
+        mut sources: SourceSet,
+        options: ApplyOptions,
+        workers: &dyn Workers,
+    ) -> Result<Self> {
         Ok(Self {
             table: table.to_owned(),
-            input_digest: sources.digest()?,
+            input_digest: Box::pin(sources.digest_with(workers, table)).await?,
             sources,
             offsets: BTreeMap::new(),
             options,
@@ -111,7 +116,8 @@ impl Embedded {
                     .await;
             }
         };
-        let submission = Submission::of_files(table, set, options.clone())?;
+        let submission =
+            Submission::of_files(table, set, options.clone(), &*self.options.workers).await?;
         self.run(&self.identify(submission).await?).await
     }
 

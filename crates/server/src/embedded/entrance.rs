@@ -147,7 +147,7 @@ impl Embedded {
 
 fn demand(requests: &[BatchRequest], origin: Origin<'_>) -> Demand {
     let sources = requests.iter().flat_map(|request| &request.sources);
-    let bytes = |source: &SourceFile| tidegate_cluster::remote::bytes_of(&source.input);
+    let bytes = |source: &SourceFile| source.input.bytes().unwrap_or_default();
     let scans = |request: &BatchRequest| request.editor.is_some() || request.snapshot.is_some();
     Demand {
         input_bytes: sources.map(bytes).sum(),

@@ -203,6 +203,7 @@ impl Embedded {
                 // For jobs that rewrite a table. Each batch brings its own share.
                 memory_bytes: plan.compaction,
                 spill_directory: Some(directory.join(SPILL_DIRECTORY)),
+                threads: None,
             },
             observer: Some(Arc::new(CommitLog)),
             ..CoordinatorOptions::default()

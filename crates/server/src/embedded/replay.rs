@@ -47,7 +47,8 @@ impl Embedded {
             ..ApplyOptions::default()
         };
         let sources = SourceSet::spooled(sources.files, sources.directory);
-        let mut submission = Submission::of_files(table, sources, options)?;
+        let mut submission =
+            Submission::of_files(table, sources, options, &*self.options.workers).await?;
         let range = OffsetRange {
             from: Some(replayable::next_version(&snapshot)),
             to: version_message(snapshot.version.next()),

@@ -3,9 +3,12 @@
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use tidegate_apply::job::{self, HashInput};
 use tidegate_apply::work::{FileStamp, SourceFile, SourceInput};
 use tidegate_change::{Code, Digest, Error, Result};
+use tidegate_cluster::{JobKind, JobSize, Workers, with_pool};
 use tidegate_decode::FileFormat;
 
 use crate::embedded::glob;
@@ -189,7 +192,7 @@ impl SourceSet {
         Ok(())
     }
 
-    /// Brings the objects of an address to this machine.
+    /// Adds the objects of an address.
     pub(crate) async fn fetch(
         &mut self,
         address: &Address,
@@ -197,11 +200,11 @@ impl SourceSet {
         spool: &Spool,
         stores: &RemoteStores,
     ) -> Result<()> {
-        let mut directory = match self.spool.take() {
+        let directory = match self.spool.take() {
             Some(directory) => directory,
             None => spool.open()?,
         };
-        let fetched = stores::fetch(stores, address, &mut directory).await;
+        let fetched = stores::objects_at(stores, address, &directory).await;
         self.spool = Some(directory);
         for (name, object) in fetched? {
             self.files.push(SourceFile {
@@ -224,8 +227,64 @@ impl SourceSet {
         });
     }
 
-    /// Digest of names and bytes of all files: what the submitter sent, and nothing of the table.
-    pub(crate) fn digest(&self) -> Result<Digest> {
+    /// The digest of names and bytes of all files: what the submitter sent, and nothing of the table. Workers compute
+    /// it if the files are large and they reach them all.
+    pub(crate) async fn digest_with(
+        &mut self,
+        workers: &dyn Workers,
+        table: &str,
+    ) -> Result<Digest> {
+        let is_shared = |file: &SourceFile| {
+            matches!(file.input, SourceInput::Shared(_) | SourceInput::Object(_))
+        };
+        let size = |file: &SourceFile| file.input.bytes().filter(|_| is_shared(file));
+        if let Some(sizes) = self.files.iter().map(size).collect::<Option<Vec<u64>>>() {
+            let job = JobSize {
+                table,
+                bytes: sizes.iter().sum(),
+                kind: JobKind::Foreground,
+            };
+            let files = &self.files;
+            let hashed = with_pool(workers, job, async |pool| match pool {
+                Some(pool) => {
+                    job::hash(DIGEST_CONTEXT, &hash_input(files, &sizes), files, pool).await
+                }
+                None => Ok(None),
+            });
+            if let Some(digest) = hashed.await? {
+                return Ok(digest);
+            }
+        }
+        self.download().await?;
+        self.digest()
+    }
+
+    /// Downloads all objects in parallel.
+    async fn download(&mut self) -> Result<()> {
+        let objects = self.files.iter().filter_map(|file| match &file.input {
+            SourceInput::Object(object) => Some(Arc::clone(object)),
+            _ => None,
+        });
+        let objects: Vec<_> = objects.collect();
+        if objects.is_empty() {
+            return Ok(());
+        }
+        if let Some(spool) = &mut self.spool {
+            spool.reserve(objects.iter().map(|object| object.version().bytes).sum())?;
+        }
+        objects.iter().for_each(|object| object.prefetch());
+        let complete = tokio::task::spawn_blocking(move || {
+            objects
+                .iter()
+                .try_for_each(|object| object.fetch().map(drop))
+        });
+        complete
+            .await
+            .map_err(|e| Error::internal("a download was dropped").with_source(e))?
+    }
+
+    /// The digest, computed in this process.
+    fn digest(&self) -> Result<Digest> {
         let mut digest = InputDigest::default();
         let mut buffer = vec![0; READ_BYTES];
         for file in &self.files {
@@ -273,6 +332,23 @@ impl SourceSet {
         io::copy(&mut stream.open()?, &mut file).map_err(|e| Error::io(what, e))?;
         Ok(path)
     }
+}
+
+/// What [`InputDigest`] hashes for files of these sizes.
+fn hash_input(files: &[SourceFile], sizes: &[u64]) -> Vec<HashInput> {
+    let input = |((number, file), bytes): ((u32, &SourceFile), &u64)| {
+        let name = [
+            &(file.name.len() as u64).to_le_bytes(),
+            file.name.as_bytes(),
+        ]
+        .concat();
+        [
+            HashInput::Literal(name),
+            HashInput::Source(number, *bytes),
+            HashInput::Literal(bytes.to_le_bytes().into()),
+        ]
+    };
+    (0..).zip(files).zip(sizes).flat_map(input).collect()
 }
 
 /// Digest of files, as their bytes come.

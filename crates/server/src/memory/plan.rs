@@ -154,7 +154,8 @@ impl MemorySettings {
             compaction: compaction.min(batch),
             queries: choose(query_setting, QUERY_BYTES_DEFAULT, queries),
             transforms: choose(query_setting, QUERY_BYTES_DEFAULT, transforms),
-            worker: choose(self.batch, batch, worker),
+            // A worker runs a task on each core, so its default grows with the machine.
+            worker: choose(self.batch, batch.max(available / 4), worker),
             concurrent_batches: self
                 .concurrent_batches
                 .unwrap_or(CONCURRENT_BATCHES_DEFAULT),

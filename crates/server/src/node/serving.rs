@@ -149,7 +149,7 @@ async fn open_among_others(
     let member = embedded.member();
     let stores = Arc::new(embedded.lake().clone());
     let seat = (member.node(), endpoint);
-    let own = NodeWork::new(config, &options, (stores, channels), seat, threads);
+    let own = NodeWork::new(config, &options, (stores, channels), seat, threads)?;
     late.set(own.workers(member));
     let keeper = keeper_of(member, &options, config);
     Ok((embedded, ServedWork { own, keeper }))

@@ -132,7 +132,7 @@ impl Startup {
             (Arc::new(lake.clone()), channels),
             seat,
             threads,
-        );
+        )?;
         let peers = config
             .cluster
             .peers

@@ -98,7 +98,8 @@ impl BatchApi {
                 dry_run: asked.dry_run,
                 ..ApplyOptions::default()
             };
-            let submission = Submission::of_files(&asked.table, sources, options)?;
+            let workers = &*serving.embedded.options.workers;
+            let submission = Submission::of_files(&asked.table, sources, options, workers).await?;
             Ok(Submission {
                 offsets: ranges(&asked.offsets),
                 ..submission

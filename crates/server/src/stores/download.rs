@@ -2,11 +2,14 @@
 //!
 //! Downloads have their own threads and connections, because decoders block their threads while they wait.
 
-use std::fs::{self, File};
+use std::fs;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path as StorePath;
 use object_store::{GetOptions, ObjectStore};
@@ -125,6 +128,24 @@ impl RemoteObject for Download {
             .map(Path::to_owned)
             .map_err(copy_of)
     }
+
+    fn read(&self, range: Range<u64>) -> BoxFuture<'static, Result<Bytes>> {
+        let transfer = Arc::clone(&self.transfer);
+        let read = self.threads.spawn(async move {
+            let mut bytes =
+                Vec::with_capacity(usize::try_from(range.end - range.start).unwrap_or_default());
+            let take = |_, chunk: &[u8]| {
+                bytes.extend_from_slice(chunk);
+                Ok(())
+            };
+            transfer.read_range(range, take).await?;
+            Ok(bytes.into())
+        });
+        Box::pin(async {
+            read.await
+                .map_err(|e| Error::internal("a download was dropped").with_source(e))?
+        })
+    }
 }
 
 impl Drop for Download {
@@ -142,13 +163,22 @@ impl Transfer {
         let starts = stream::iter((0..self.version.bytes).step_by(RANGE_BYTES)).map(Ok);
         starts
             .try_for_each_concurrent(RANGES_AT_ONCE, |start| {
-                self.copy_range(start, file.as_file())
+                let end = (start + RANGE_BYTES as u64).min(self.version.bytes);
+                self.read_range(start..end, |at, chunk| {
+                    let written = file.as_file().write_all_at(chunk, at);
+                    written.map_err(|e| Error::io(self.directory.display(), e))
+                })
             })
             .await?;
         Ok(file.into_temp_path())
     }
 
-    async fn copy_range(&self, mut at: u64, file: &File) -> Result<()> {
+    /// Passes each piece of a range to `take`, with its offset.
+    async fn read_range(
+        &self,
+        range: Range<u64>,
+        mut take: impl FnMut(u64, &[u8]) -> Result<()>,
+    ) -> Result<()> {
         let ObjectVersion {
             key, bytes, etag, ..
         } = &self.version;
@@ -163,7 +193,7 @@ impl Transfer {
             error => storage(key, error),
         };
         let location = StorePath::parse(key).map_err(|e| failed(e.into()))?;
-        let end = (at + RANGE_BYTES as u64).min(*bytes);
+        let (mut at, end) = (range.start, range.end);
         let options = GetOptions {
             range: Some((at..end).into()),
             if_match: etag.clone(),
@@ -179,8 +209,7 @@ impl Transfer {
         }
         let mut body = response.into_stream();
         while let Some(chunk) = body.try_next().await.map_err(failed)? {
-            file.write_all_at(&chunk, at)
-                .map_err(|e| Error::io(self.directory.display(), e))?;
+            take(at, &chunk)?;
             at += chunk.len() as u64;
         }
         if at != end {

@@ -20,5 +20,5 @@ pub use address::Address;
 pub(crate) use cache::CachedStore;
 pub(crate) use metered::metered;
 pub use objects::ListedObject;
-pub(crate) use objects::fetch;
+pub(crate) use objects::objects_at;
 pub use remote::RemoteStores;

@@ -88,14 +88,14 @@ impl RemoteStores {
     }
 }
 
-/// Downloads the objects of an address in parallel, because a submitted batch is identified by its content.
+/// The objects of an address. One that this node reads is downloaded to the spool.
 ///
 /// # Errors
 /// `NOT_FOUND` if there is no object, or a storage error.
-pub(crate) async fn fetch(
+pub(crate) async fn objects_at(
     stores: &RemoteStores,
     address: &Address,
-    spool: &mut SpoolDirectory,
+    spool: &SpoolDirectory,
 ) -> Result<Vec<(String, Arc<dyn RemoteObject>)>> {
     let listed = stores.list(address).await?;
     if listed.is_empty() {
@@ -104,20 +104,6 @@ pub(crate) async fn fetch(
             format!("source {address}: no objects found"),
         ));
     }
-    spool.reserve(listed.iter().map(|object| object.version.bytes).sum())?;
-    let mut objects = Vec::with_capacity(listed.len());
-    for ListedObject { name, version, .. } in listed {
-        let object = stores.object(version, spool.path())?;
-        object.prefetch();
-        objects.push((name, object));
-    }
-    let complete = tokio::task::spawn_blocking(move || {
-        objects
-            .iter()
-            .try_for_each(|(_, object)| object.fetch().map(drop))?;
-        Ok(objects)
-    });
-    complete
-        .await
-        .map_err(|e| Error::internal("a download was dropped").with_source(e))?
+    let open = |own: ListedObject| Ok((own.name, stores.object(own.version, spool.path())?));
+    listed.into_iter().map(open).collect()
 }

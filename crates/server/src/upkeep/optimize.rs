@@ -7,15 +7,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use serde::Serialize;
 use tidegate_apply::compaction::{CompactionBounds, CompactionCounts, CompactionScope};
 use tidegate_change::spec::MaintenanceMode;
+use tidegate_change::{Code, Error};
 use tidegate_change::{Result, TableVersion};
 use tidegate_cluster::{Compacted, CompactionJob};
+use tokio::sync::watch;
 
 use crate::embedded::Embedded;
 use crate::embedded::description::resolved_spec;
 use crate::threads::WorkThreads;
 
-/// Jobs that one call runs at most: new batches may bring new work for ever.
-const JOBS_MAX: u32 = 1_000;
+/// Jobs that one call runs in addition to two for each file. Only batches that delete rows faster than they are
+/// compacted can need more.
+const EXTRA_JOBS_MAX: usize = 1_000;
+/// Jobs of one call that may be in vain, because other writers replaced their files.
+const WASTED_JOBS_MAX: u32 = 8;
+/// Tables that a node compacts at once, at most: it remembers where each row of each job went.
+const JOBS_AT_ONCE_MAX: usize = 8;
+/// Entries from which a cluster shards an index: about 100 MB.
+const SHARDED_ENTRIES_MIN: u64 = 8 << 20;
 /// Rows that a short job reads at most: some seconds. A batch may have to wait for it.
 const WAITED_ROWS_MAX: u64 = 4 << 20;
 /// Rows that the first jobs of a table read at most: a second or two.
@@ -28,11 +37,33 @@ const FIRST_JOBS_MAX: u32 = 8;
 pub(crate) struct Scheduling {
     /// Set while a node or a continuous pipeline keeps maintenance in the background.
     background: Mutex<Weak<BackgroundUpkeep>>,
-    /// Held by the one job that may use most of the compaction budget.
-    long_job: tokio::sync::Mutex<()>,
+    /// The jobs that may use most of the compaction budget: one for each worker.
+    long_jobs: watch::Sender<usize>,
+}
+
+/// The turn of a long job.
+struct LongJob<'a>(&'a watch::Sender<usize>);
+
+impl Drop for LongJob<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|running| *running -= 1);
+    }
 }
 
 impl Scheduling {
+    /// Waits until fewer than so many long jobs run.
+    async fn long_job(&self, at_once: usize) -> LongJob<'_> {
+        let mut changes = self.long_jobs.subscribe();
+        let take = |running: &mut usize| {
+            let is_free = *running < at_once;
+            *running += usize::from(is_free);
+            is_free
+        };
+        // The sender lives as long as this value, so the wait cannot fail.
+        while !self.long_jobs.send_if_modified(take) && changes.changed().await.is_ok() {}
+        LongJob(&self.long_jobs)
+    }
+
     fn background(&self) -> MutexGuard<'_, Weak<BackgroundUpkeep>> {
         let background = self.background.lock();
         background.unwrap_or_else(PoisonError::into_inner)
@@ -79,30 +110,38 @@ impl Embedded {
     /// Merges small files of a table and drops dead rows; with `full`, rewrites all of it.
     ///
     /// # Errors
-    /// `TABLE_NOT_FOUND`, or what the store says; what was done before stays.
+    /// `TABLE_NOT_FOUND`; storage failures; `COMMIT_CONFLICT` if concurrent writes keep it from finishing. What was
+    /// done before stays.
     pub async fn optimize(&self, table: &str, full: bool) -> Result<Optimized> {
-        let bounds = self.compaction_bounds();
-        let mut scope = match full {
-            true => CompactionScope::All { since: None },
-            false => CompactionScope::Asked,
-        };
-        let mut counts = CompactionCounts::default();
-        let mut version = None;
-        for _ in 0..JOBS_MAX {
-            let _turn = self.scheduling.long_job.lock().await;
-            let Some(done) = self.coordinator.compact(table, scope, bounds).await? else {
-                break;
+        let (mut bounds, mut since) = (self.compaction_bounds(), None);
+        let (mut counts, mut version, mut wasted) = (CompactionCounts::default(), None, 0);
+        let files = self.coordinator.snapshot(table).await?.files.len();
+        for _ in 0..2 * files + EXTRA_JOBS_MAX {
+            let scope = match full {
+                true => CompactionScope::All { since },
+                false => CompactionScope::Asked,
             };
-            if scope == (CompactionScope::All { since: None }) {
-                let since = Some(done.attempt);
-                scope = CompactionScope::All { since };
+            bounds.batches_before = since.filter(|_| !full);
+            let _turn = self.scheduling.long_job(self.jobs_at_once()).await;
+            let Some(job) = self.begin_compaction(table, scope, bounds).await? else {
+                self.publish(table).await;
+                return Ok(Optimized::of(table, version, &counts));
+            };
+            match self.finish_compaction(job).await? {
+                Some(done) => {
+                    since.get_or_insert(done.attempt);
+                    counts.add(&done.counts);
+                    version = Some(done.version);
+                }
+                None if wasted < WASTED_JOBS_MAX => wasted += 1,
+                None => break,
             }
-            counts.add(&done.counts);
-            version = Some(done.version);
-            self.note_heads();
         }
         self.publish(table).await;
-        Ok(Optimized::of(table, version, &counts))
+        let message =
+            format!("table {table}: failed to finish optimizing because of concurrent writes");
+        Err(Error::new(Code::CommitConflict, message)
+            .with_hint("the finished jobs are committed; run it again to continue"))
     }
 
     /// The first half of a job, as [`tidegate_cluster::Coordinator::begin_compaction`].
@@ -129,7 +168,15 @@ impl Embedded {
     }
 
     fn compaction_bounds(&self) -> CompactionBounds {
-        CompactionBounds::of_memory(self.memory().plan().compaction)
+        CompactionBounds {
+            shards_index_from: (self.options.workers.count() > 1).then_some(SHARDED_ENTRIES_MIN),
+            ..CompactionBounds::of_memory(self.memory().plan().compaction)
+        }
+    }
+
+    /// The tables that are compacted at once.
+    fn jobs_at_once(&self) -> usize {
+        self.options.workers.count().min(JOBS_AT_ONCE_MAX)
     }
 
     /// Schedules what is due on a table or, in a process that may end with the batch, runs it.
@@ -150,7 +197,7 @@ impl Embedded {
     ///
     /// The batch is in, whatever becomes of it.
     async fn compact_after_batch(&self, table: &str) {
-        let _turn = self.scheduling.long_job.lock().await;
+        let _turn = self.scheduling.long_job(self.jobs_at_once()).await;
         let mut bounds = self.compaction_bounds();
         bounds.rows_max = bounds.rows_max.min(WAITED_ROWS_MAX);
         let compacted = async || {
@@ -191,8 +238,8 @@ impl Embedded {
     }
 }
 
-/// The upkeep of a node's tables behind its batches. Whatever the number of tables, files are merged in one job at a time,
-/// and in one short one beside it: else the files of the batches that come during a long job would be ever more.
+/// The maintenance of a node's tables, in the background. Each worker allows one long job, and one short one for the
+/// files of the batches that arrive meanwhile.
 #[derive(Clone, Debug)]
 pub(crate) struct BackgroundUpkeep {
     pub(super) embedded: Arc<Embedded>,
@@ -204,7 +251,7 @@ pub(crate) struct BackgroundUpkeep {
     first_jobs: Arc<Mutex<BTreeMap<String, u32>>>,
 }
 
-/// Jobs that follow each other.
+/// Jobs of one scope.
 #[derive(Clone, Debug)]
 struct Lane {
     scope: CompactionScope,
@@ -217,17 +264,20 @@ struct Waiting {
     tables: BTreeSet<String>,
     /// The table that had its turn: those behind it come next.
     last: String,
-    is_running: bool,
+    /// The tables that have a job in this lane.
+    busy: BTreeSet<String>,
+    /// The loops that take tables.
+    runners: usize,
 }
 
-/// Lets the next batch begin the work again after a panic.
-struct Running(Lane);
+/// A table's turn in a lane. A panic ends its loop, and the next batch starts another.
+struct Turn(Lane, String);
 
-impl Drop for Running {
+impl Drop for Turn {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.0.waiting().is_running = false;
-        }
+        let mut waiting = self.0.waiting();
+        waiting.busy.remove(&self.1);
+        waiting.runners -= usize::from(std::thread::panicking());
     }
 }
 
@@ -244,18 +294,25 @@ impl Lane {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next table; without one, the work is over.
-    fn next(&self) -> Option<String> {
+    /// The next table that has no job; without one, the calling loop ends.
+    fn next(&self) -> Option<Turn> {
         let mut waiting = self.waiting();
         let behind = (Bound::Excluded(waiting.last.as_str()), Bound::Unbounded);
-        let next = waiting.tables.range::<str, _>(behind).next();
-        let next = next.or_else(|| waiting.tables.first()).cloned();
-        if let Some(next) = &next {
-            waiting.tables.remove(next);
-            waiting.last.clone_from(next);
-        }
-        waiting.is_running = next.is_some();
-        next
+        let mut in_turn = waiting
+            .tables
+            .range::<str, _>(behind)
+            .chain(&waiting.tables);
+        let Some(next) = in_turn
+            .find(|table| !waiting.busy.contains(*table))
+            .cloned()
+        else {
+            waiting.runners -= 1;
+            return None;
+        };
+        waiting.tables.remove(&next);
+        waiting.busy.insert(next.clone());
+        waiting.last.clone_from(&next);
+        Some(Turn(self.clone(), next))
     }
 }
 
@@ -306,7 +363,8 @@ impl BackgroundUpkeep {
         for lane in &self.lanes {
             let mut waiting = lane.waiting();
             waiting.tables.insert(table.to_owned());
-            if !std::mem::replace(&mut waiting.is_running, true) {
+            if waiting.runners < self.embedded.jobs_at_once() && !waiting.busy.contains(table) {
+                waiting.runners += 1;
                 let (own, lane) = (self.clone(), lane.clone());
                 drop(
                     self.threads
@@ -325,11 +383,16 @@ impl BackgroundUpkeep {
     }
 
     async fn run(self, lane: Lane) {
-        let _running = Running(lane.clone());
-        while let Some(table) = lane.next() {
+        while let Some(turn) = lane.next() {
+            let table = turn.1.clone();
             let _turn = match lane.scope {
                 CompactionScope::Young => None,
-                _ => Some(self.embedded.scheduling.long_job.lock().await),
+                _ => Some(
+                    self.embedded
+                        .scheduling
+                        .long_job(self.embedded.jobs_at_once())
+                        .await,
+                ),
             };
             let compacted = self.compact(&table, &lane).await;
             if self.embedded.note_compaction(&table, compacted) {
@@ -387,6 +450,14 @@ impl BackgroundUpkeep {
         scope: CompactionScope,
         bounds: CompactionBounds,
     ) -> Result<Option<Compacted>> {
+        let all = self.embedded.compaction_bounds();
+        // A row takes four bytes here, a quarter of what the bound allows.
+        let share = all.rows_max.saturating_mul(4) / self.embedded.jobs_at_once() as u64;
+        let bounds = CompactionBounds {
+            rows_max: bounds.rows_max.min(share),
+            shards_index_from: all.shards_index_from,
+            ..bounds
+        };
         let (embedded, name) = (Arc::clone(&self.embedded), table.to_owned());
         let begun = self
             .behind

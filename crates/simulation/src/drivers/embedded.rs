@@ -252,6 +252,7 @@ impl EmbeddedDriver {
         };
         let bounds = CompactionBounds {
             files_due: 2,
+            shards_index_from: (self.workers.count() > 1).then_some(1),
             ..CompactionBounds::of_memory(self.memory_bytes.unwrap_or(1 << 30))
         };
         let begun = self.embedded()?.begin_compaction(TABLE, scope, bounds);

@@ -1,9 +1,13 @@
 //! Partitions a large batch by key, so that it is merged and written in key order.
 //!
+//! - `key`: keys as bytes, and ranges of them;
+//! - `sample`: the distribution of a job's keys, which divides them among tasks;
 //! - `splitters`: range bounds, chosen from a sample of the keys;
 //! - `piece`: the events of one range among some that arrived together;
 //! - `queue`: the pieces of a batch as slices that fit in memory.
 
+pub(crate) mod key;
 pub(crate) mod piece;
 pub(crate) mod queue;
+pub(crate) mod sample;
 pub(crate) mod splitters;

@@ -8,7 +8,8 @@ use tidegate_change::Result;
 use tidegate_change::spec::TableLayout;
 use tidegate_merge::key_rows;
 
-use super::splitters::{Key, Splitters};
+use super::key::Key;
+use super::splitters::Splitters;
 use crate::events::backlog::EventReader;
 use crate::events::event_part::EventPart;
 use crate::events::partition::{Picked, Regrouped};
@@ -21,7 +22,7 @@ const BLOCK_BYTES: usize = 4 << 20;
 type Bounds<'a> = (&'a [u8], &'a [u8]);
 
 /// Events of one key range, in order of arrival.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Piece {
     /// The least key.
     pub first: Key,
@@ -35,7 +36,7 @@ pub(crate) struct Piece {
     events: PieceEvents,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum PieceEvents {
     Held(Arc<EventPart>, Range<usize>),
     Spilled(SpilledBatch),
@@ -50,6 +51,21 @@ impl Piece {
         match &self.events {
             PieceEvents::Held(block, rows) => Ok(block.slice(rows.clone())),
             PieceEvents::Spilled(batch) => reader.load(batch),
+        }
+    }
+
+    /// Extends a piece in memory by the one that follows it in its block; false if the other does not.
+    pub(crate) fn absorb(&mut self, next: &Self) -> bool {
+        match (&mut self.events, &next.events) {
+            (PieceEvents::Held(block, rows), PieceEvents::Held(other, more))
+                if Arc::ptr_eq(block, other) && rows.end == more.start =>
+            {
+                rows.end = more.end;
+                (self.rows, self.bytes) = (self.rows + next.rows, self.bytes + next.bytes);
+                self.last.clone_from(&next.last);
+                true
+            }
+            _ => false,
         }
     }
 

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{Error, Result};
 use tidegate_merge::key_rows;
 
-/// A key in Arrow's row format, so that keys compare as bytes.
-pub(crate) type Key = Box<[u8]>;
+use super::key::Key;
 
 /// Sampled keys per range.
 pub(crate) const SAMPLES_PER_RANGE: usize = 16;
@@ -16,10 +15,6 @@ pub(crate) const SAMPLES_PER_RANGE: usize = 16;
 const OVERFULL: usize = 4;
 /// The number of bounds above which every other one is dropped, which limits the pieces of a run.
 const BOUNDS_MAX: usize = 1024;
-/// Ranges that are divided among the owners of a batch.
-const OWNER_RANGES: usize = 256;
-/// Keys that travel between nodes are truncated. A truncated key is still a valid bound.
-const SENT_KEY_BYTES_MAX: usize = 256;
 
 /// Takes keys at a fixed interval, across parts.
 #[derive(Debug)]
@@ -64,55 +59,20 @@ impl Sampler {
     }
 }
 
-/// The distribution of a reader's keys: each key with the number of events that it represents.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeySample(Vec<(Key, u64)>);
-
-impl KeySample {
-    /// Reduces weighted keys to a bounded number of equal weight.
-    pub(crate) fn of(keys: Vec<(Key, u64)>) -> Self {
-        let total: u64 = keys.iter().map(|(_, weight)| weight).sum();
-        let kept = Self(keys).quantiles(OWNER_RANGES);
-        let weight = total.div_ceil(kept.len().max(1) as u64);
-        let truncated = |key: Key| key.iter().copied().take(SENT_KEY_BYTES_MAX).collect();
-        Self(
-            kept.into_iter()
-                .map(|key| (truncated(key), weight))
-                .collect(),
-        )
-    }
-
-    pub(crate) fn merge(&mut self, other: Self) {
-        self.0.extend(other.0);
-    }
-
-    /// The first key of each of `count` shares of equal weight; none for an empty sample.
-    fn quantiles(mut self, count: usize) -> Vec<Key> {
-        self.0.sort_unstable();
-        let total: u64 = self.0.iter().map(|(_, weight)| weight).sum();
-        let (mut found, mut weight_so_far) = (Vec::with_capacity(count), 0);
-        for (key, weight) in self.0 {
-            weight_so_far += weight;
-            while (found.len() as u64) * total < weight_so_far * count as u64 {
-                found.push(key.clone());
-            }
-        }
-        found
-    }
-
-    /// Ranges of about equal size for the owners of a batch; None if the sample has too few distinct keys.
-    pub(crate) fn splitters(self) -> Option<Splitters> {
-        let mut bounds = self.quantiles(OWNER_RANGES);
-        bounds.dedup();
-        (bounds.len() > OWNER_RANGES / 2).then(|| Splitters(bounds.split_off(1)))
-    }
-}
-
 /// Ascending, distinct keys that each start a range. The first range has no lower bound.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Splitters(Vec<Key>);
 
 impl Splitters {
+    /// Takes ascending, distinct bounds.
+    pub(crate) fn new(bounds: Vec<Key>) -> Self {
+        Self(bounds)
+    }
+
+    pub(crate) fn bounds(&self) -> &[Key] {
+        &self.0
+    }
+
     /// The number of ranges.
     pub(crate) fn ranges(&self) -> usize {
         self.0.len() + 1
@@ -172,7 +132,11 @@ impl Splitters {
         let Some((first, last)) = self.0.first().zip(self.0.last()) else {
             return vec![0; keys.num_rows()];
         };
-        let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+        let common = first
+            .iter()
+            .zip(last.iter())
+            .take_while(|(a, b)| a == b)
+            .count();
         let prefix = &first[..common];
         let words: Vec<u64> = self.0.iter().map(|own| word(&own[common..])).collect();
         let range_of = |key: &[u8]| {
@@ -282,20 +246,5 @@ mod tests {
         let mut splitters = Splitters::default();
         splitters.refine(&sample(&keys, 7));
         assert!(sizes(&splitters, &keys).contains(&5_000));
-    }
-
-    #[test]
-    fn owners_get_equal_shares_of_readers_of_any_size() {
-        let of = |keys: std::ops::Range<i64>| {
-            let sampled = sample(&numbers(keys), 10).into_iter();
-            KeySample::of(sampled.map(|key| (key, 10)).collect())
-        };
-        let mut both = of(0..90_000);
-        both.merge(of(90_000..100_000));
-        let sizes = sizes(&both.splitters().unwrap(), &numbers(0..100_000));
-        let half: usize = sizes[..sizes.len() / 2].iter().sum();
-        assert!((49_000..51_000).contains(&half), "{half}");
-        assert_eq!(of(0..100).splitters(), None);
-        assert_eq!(KeySample::default().splitters(), None);
     }
 }

@@ -4,31 +4,33 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::{Field, Schema};
 use tidegate_change::Result;
 use tidegate_delta::actions::AddFile;
-use tidegate_delta::data::{FileStream, ReadOptions, RowSelection, read_rest};
+use tidegate_delta::data::{FileStream, ReadOptions, read_rest};
 use tidegate_delta::dv::DeletionVector;
 
 use super::plan::HELD_BYTES_MAX;
-use super::sorted::{BATCH_ROWS, SortKeys, too_many};
+use super::sorted::{BATCH_ROWS, too_many};
+use crate::events::ranges::key::KeyRange;
+use crate::maintenance::key_map::{selection, sort_columns, sort_keys};
 use crate::table::TableView;
-use crate::table::state_files::clustering_columns;
 
 /// Runs of a file that are read beside each other at most: each has a batch in memory.
 const RUNS_MAX: usize = 64;
 /// Bytes that this batch may take however many there are.
 const BATCH_BYTES_MIN: usize = 256 << 10;
 
-/// A file that is read, and its dead rows.
+/// The share of a file that a task reads: the live rows of a key range, which are among some positions.
 #[derive(Clone, Debug)]
 pub(super) struct InputFile {
     pub(super) file: Arc<AddFile>,
     pub(super) dead: Arc<DeletionVector>,
+    pub(super) rows: Range<u32>,
+    pub(super) keys: Arc<KeyRange>,
 }
 
 impl InputFile {
-    /// Reads its live rows.
+    /// Reads the live rows at some positions.
     ///
     /// # Errors
     /// Failures of storage.
@@ -36,8 +38,19 @@ impl InputFile {
         &self,
         table: &TableView,
         options: &ReadOptions,
+        rows: Range<u32>,
     ) -> Result<FileStream> {
-        read_rest(&table.root, &table.schema, &self.file, options, &self.dead).await
+        let options = ReadOptions {
+            rows: selection(&self.file, rows)?,
+            ..options.clone()
+        };
+        read_rest(&table.root, &table.schema, &self.file, &options, &self.dead).await
+    }
+
+    /// The number of live rows before a position.
+    pub(super) fn live_row(&self, position: u32) -> Result<u32> {
+        let position = u64::from(position);
+        u32::try_from(position - self.dead.count_between(0, position)).map_err(|_| too_many())
     }
 }
 
@@ -84,8 +97,7 @@ impl FileRun {
         let start = self.rest.start;
         let end = start.saturating_add(self.at_once).min(self.rest.end);
         self.rest.start = end;
-        self.options.rows = RowSelection::Range(start..end);
-        self.stream = Some(self.file.read(table, &self.options).await?);
+        self.stream = Some(self.file.read(table, &self.options, start..end).await?);
         Ok(())
     }
 }
@@ -99,41 +111,37 @@ pub(super) async fn find(
     file: &InputFile,
     options: &ReadOptions,
 ) -> Result<Option<Vec<FileRun>>> {
-    let Some(starts) = starts(table, file).await? else {
+    let Some(ranges) = ranges(table, file).await? else {
         return Ok(None);
     };
+    let count = ranges.len().max(1);
     let mut options = options.clone();
     // Each run has a batch in memory.
-    let batch_bytes = options.batch_bytes.map(|bytes| bytes / starts.len());
+    let batch_bytes = options.batch_bytes.map(|bytes| bytes / count);
     options.batch_bytes = batch_bytes.map(|bytes| bytes.max(BATCH_BYTES_MIN));
-    let run = |rest, at_once, next| FileRun {
-        file: file.clone(),
-        options: options.clone(),
-        stream: None,
-        rest,
-        at_once,
-        next,
-    };
-    if starts.len() < 2 {
-        let mut run = run(0..0, 0, 0);
-        run.stream = Some(file.read(table, &options).await?);
-        return Ok(Some(vec![run]));
-    }
-    let rows = file.file.num_records()?;
-    let held = HELD_BYTES_MAX / (starts.len() as u64);
+    let held = HELD_BYTES_MAX / (count as u64);
     let bytes = u64::try_from(file.file.size).unwrap_or_default().max(1);
-    let at_once = u32::try_from(held.saturating_mul(rows) / bytes).unwrap_or(u32::MAX);
+    let at_once = match count {
+        1 => u32::MAX,
+        _ => {
+            u32::try_from(held.saturating_mul(file.file.num_records()?) / bytes).unwrap_or(u32::MAX)
+        }
+    };
     if (at_once as usize) < BATCH_ROWS {
         return Ok(None);
     }
-    let behind = u32::try_from(rows).map_err(|_| too_many())?;
-    let ends = starts.iter().skip(1).map(|(start, _)| *start);
-    let ends = ends.chain([behind]);
-    let runs = starts.iter().zip(ends);
-    let mut runs: Vec<FileRun> = runs
-        .map(|((start, next), end)| run(*start..end, at_once, *next))
-        .collect();
-    if let Some(first) = runs.first_mut() {
+    let run = |rest: Range<u32>| {
+        Ok(FileRun {
+            next: file.live_row(rest.start)?,
+            file: file.clone(),
+            options: options.clone(),
+            stream: None,
+            rest,
+            at_once,
+        })
+    };
+    let mut runs = ranges.into_iter().map(run).collect::<Result<Vec<_>>>()?;
+    if let Some(first) = runs.first_mut().filter(|_| count > 1) {
         first.open_next(table).await?;
         if !first.stream.as_ref().is_some_and(FileStream::has_pages) {
             return Ok(None);
@@ -142,40 +150,35 @@ pub(super) async fn find(
     Ok(Some(runs))
 }
 
-/// Where runs begin: positions, and the numbers of these rows among the live ones. None where they are too many. Reads the
+/// The positions of each run: consecutive live rows of the key range, in order. None if they are too many. Reads the
 /// keys alone.
-async fn starts(table: &TableView, file: &InputFile) -> Result<Option<Vec<(u32, u32)>>> {
-    let clustering = clustering_columns(&table.resolved.spec, &table.schema);
-    let columns = table.layout.columns.iter();
-    let keys: Vec<Field> = columns
-        .filter(|column| clustering.contains(&column.name))
-        .chain(table.layout.key_columns())
-        .map(|key| Field::new(&key.name, key.data_type.clone(), true))
-        .collect();
-    let mut options = ReadOptions::live(Arc::new(Schema::new(keys)));
+async fn ranges(table: &TableView, file: &InputFile) -> Result<Option<Vec<Range<u32>>>> {
+    let mut options = ReadOptions::live(sort_columns(table));
     options.batch_rows = BATCH_ROWS;
-    let mut stream = file.read(table, &options).await?;
-    let (mut starts, mut live) = (vec![(0, 0)], 0);
-    let mut before: Option<SortKeys> = None;
+    let mut stream = file.read(table, &options, file.rows.clone()).await?;
+    let (mut runs, mut last_key) = (Vec::<Range<u32>>::new(), Vec::new());
+    // Whether the last run has the live row before this one. Dead rows count to a run, so that it can be the whole file.
+    let (mut is_open, mut start) = (false, file.rows.start);
     while let Some(batch) = stream.next_batch().await? {
-        let own = SortKeys::of(table, &batch.rows)?;
-        let is_break = before.as_ref().is_some_and(|before| {
-            let last = before.len().saturating_sub(1);
-            before.compare(last, &own, 0).is_gt()
-        });
-        for row in is_break.then_some(0).into_iter().chain(own.breaks()) {
-            let number = u32::try_from(row)
-                .ok()
-                .and_then(|row| row.checked_add(live));
-            let position = batch.positions.get(row).copied();
-            starts.push(position.zip(number).ok_or_else(too_many)?);
-            if starts.len() > RUNS_MAX {
-                return Ok(None);
+        let keys = sort_keys(table, &batch.rows, table.keys_of(&batch.rows)?)?;
+        let mut before = last_key.as_slice();
+        for (key, position) in keys.iter().zip(&batch.positions) {
+            let (key, end) = (key.data(), position.checked_add(1).ok_or_else(too_many)?);
+            let is_inside = file.keys.contains(key);
+            match runs.last_mut() {
+                Some(run) if is_inside && is_open && before <= key => run.end = end,
+                _ if is_inside => runs.push(start..end),
+                _ => {}
             }
+            (is_open, start, before) = (is_inside, end, key);
         }
-        let rows = u32::try_from(own.len()).map_err(|_| too_many())?;
-        live = live.checked_add(rows).ok_or_else(too_many)?;
-        before = Some(own);
+        if runs.len() > RUNS_MAX {
+            return Ok(None);
+        }
+        last_key = before.to_vec();
     }
-    Ok(Some(starts))
+    if let Some(run) = runs.last_mut().filter(|_| is_open) {
+        run.end = file.rows.end;
+    }
+    Ok(Some(runs))
 }

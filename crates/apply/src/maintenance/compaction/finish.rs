@@ -11,9 +11,10 @@ use tidegate_delta::actions::{Action, AddFile, DomainMetadata};
 use tidegate_delta::data::{later_floors, write_floors};
 use tidegate_delta::dv::{self, DeletionVector};
 use tidegate_delta::{TableSnapshot, names};
-use tidegate_index::{DeadPlaces, FileRef, IndexManifest, MergedRuns, Presence};
+use tidegate_index::{DeadPlaces, FileRef, IndexManifest, Presence};
 
-use super::rewrite::{Rewritten, Written};
+use super::rewrite::Written;
+use super::rewritten::Rewritten;
 use crate::merge::writing::attempt_output::{AttemptOutput, OwnerFiles};
 use crate::merge::writing::raised_floors::floors_of;
 use crate::resources::spill::SpillDirectory;
@@ -132,9 +133,8 @@ impl Rewritten {
 
     /// Index runs that the job wrote without a commit in view.
     fn runs(&self) -> impl Iterator<Item = String> {
-        let merged = self.merged_runs.as_ref().and_then(MergedRuns::path);
-        let own = self.run.as_ref().map(|run| run.path.as_str());
-        own.into_iter().chain(merged).map(str::to_owned)
+        let merged = self.merged_runs.iter().flat_map(|merged| &merged.runs);
+        self.runs.iter().chain(merged).map(|run| run.path.clone())
     }
 
     fn view(
@@ -153,9 +153,10 @@ impl Rewritten {
         let spec = (resolved.clone(), resolved.layout()?);
         let schema = snapshot.schema().clone();
         let mut table = TableView::open(&self.root, snapshot, schema, spec, attempt)?;
-        let merged = self.merged_runs.as_ref();
-        if let Some(manifest) = merged.and_then(|runs| table.index.manifest().with_merged(runs)) {
-            self.put_in_index(&mut table, manifest);
+        for merged in &self.merged_runs {
+            if let Some(manifest) = table.index.manifest().with_merged(merged) {
+                self.put_in_index(&mut table, manifest);
+            }
         }
         table.run_names = self.run_names.clone();
         // A commit writes one run; another try writes another.
@@ -169,7 +170,7 @@ impl Rewritten {
     /// Not where a file that was read is gone, since its rows may have no newer entry (a truncate, a job on another
     /// node), nor where runs of both ages were merged.
     fn put_in_run(&self, table: &mut TableView) -> bool {
-        let (Some(run), Some(mark)) = (&self.run, &self.mark) else {
+        let Some(mark) = self.mark.as_ref().filter(|_| !self.runs.is_empty()) else {
             return false;
         };
         let files = self.inputs.iter().map(|input| &*input.file.path);
@@ -178,8 +179,10 @@ impl Rewritten {
             .map(FileRef::data)
             .chain(states.map(|file| FileRef::state(file.path.as_str())))
             .all(|file| table.presence(&file) == Presence::Present);
-        let merged = self.merged_runs.as_ref();
-        let manifest = table.index.manifest().with_run_at(mark, merged, run);
+        let manifest = table
+            .index
+            .manifest()
+            .with_runs_at(mark, &self.merged_runs, &self.runs);
         let Some(manifest) = manifest.filter(|_| is_whole) else {
             return false;
         };
@@ -211,10 +214,10 @@ impl Rewritten {
             adds: files,
             ..OwnerFiles::default()
         });
-        if let (Some(run), Some(dead)) = (&self.run, new.dead.take())
+        if let Some(dead) = new.dead.take()
             && new.standing_count > 0
         {
-            output.put_run(table.index.changes_of(run.clone(), dead).await?);
+            output.put_run(table.index.changes_of(self.runs.clone(), dead).await?);
         }
         let mut actions = output.file_actions(table, false).await?;
         let index = output.write_index(table).await?;

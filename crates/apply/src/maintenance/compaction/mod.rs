@@ -2,7 +2,7 @@
 //! document, "Compaction").
 //!
 //! 1. [`plan`] chooses files of a version, a pure function; `clustering` adds those whose key ranges overlap.
-//! 2. [`rewrite`] merges their live rows as of that version, with bounded memory and without the table's lock:
+//! 2. Tasks (`rewrite`) merge their live rows as of that version, with bounded memory and without the table's lock:
 //!    `file_runs` and `sorted` read a file in order, `merged_rows` merges files, `tombstones` does the same for hidden state,
 //!    `moves` remembers what each row became, and the index run of the new files is written.
 //! 3. [`Rewritten::finish`] says what a commit on a later version must hold: rows that died meanwhile are dead
@@ -17,10 +17,14 @@ mod finish;
 mod merged_rows;
 mod moves;
 mod plan;
-mod rewrite;
+pub(crate) mod rewrite;
+mod rewritten;
 mod sorted;
 mod tombstones;
 
 pub use finish::{CompactionCommit, CompactionCounts};
-pub use plan::{CompactionBounds, CompactionPlan, CompactionScope, FileGroup, plan};
-pub use rewrite::{CompactionWork, Rewritten, rewrite};
+pub use plan::{
+    CompactionBounds, CompactionPlan, CompactionScope, FileGroup, index_job, is_worth_planning,
+    plan,
+};
+pub use rewritten::Rewritten;

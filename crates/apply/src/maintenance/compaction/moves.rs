@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use tidegate_change::{Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::dv::DeletionVector;
@@ -37,8 +38,10 @@ impl Input {
                 self.file.path
             ))
         })?;
-        *slot = written;
-        Ok(())
+        match std::mem::replace(slot, written) {
+            u32::MAX => Ok(()),
+            _ => Err(Error::internal("two tasks of a compaction wrote one row")),
+        }
     }
 
     /// Whether every live row was read.
@@ -80,6 +83,14 @@ impl Input {
     pub(super) fn all(&self) -> &[u32] {
         &self.moved
     }
+}
+
+/// The rows of [`RowKind::Moves`](crate::resources::stage::RowKind::Moves): the input of a task, and its live row.
+pub(super) fn moves_schema() -> SchemaRef {
+    Arc::new(Schema::new(vec![
+        Field::new("input", DataType::UInt32, false),
+        Field::new("live_row", DataType::UInt32, false),
+    ]))
 }
 
 #[cfg(test)]

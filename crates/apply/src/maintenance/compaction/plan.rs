@@ -14,7 +14,7 @@ use tidegate_delta::actions::{AddFile, SPEC_DOMAIN};
 use tidegate_delta::data::ROW_GROUP_ROWS;
 use tidegate_delta::names::{self, FileLevel};
 use tidegate_delta::{TableSnapshot, path};
-use tidegate_index::IndexManifest;
+use tidegate_index::{IndexJob, IndexManifest};
 
 use super::clustering::{self, Goal, Span};
 use crate::resources::limits;
@@ -49,6 +49,11 @@ const OPEN_BYTES: u64 = 2 << 20;
 /// Rows that are decoded at once however large they are.
 const OPEN_ROWS: u64 = 64;
 
+/// Files up to which a table is examined after every commit.
+const ALWAYS_PLANNED_FILES: usize = 1_000;
+/// Files beyond those that are examined for each file that commits add or remove.
+const FILES_PER_CHANGE: usize = 32;
+
 /// What makes a file one to rewrite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompactionScope {
@@ -76,6 +81,10 @@ pub struct CompactionBounds {
     pub held_bytes_max: u64,
     /// Files of one size class from which merging them is due.
     pub files_due: usize,
+    /// Entries from which the index is sharded, so that each of several workers needs only a part of it.
+    pub shards_index_from: Option<u64>,
+    /// The files of batches from this attempt on are left alone, so that a series of jobs ends.
+    pub batches_before: Option<AttemptId>,
 }
 
 impl CompactionBounds {
@@ -87,6 +96,8 @@ impl CompactionBounds {
             rows_max: (memory_bytes / 16).max(1 << 20),
             held_bytes_max: (memory_bytes / 2).max(HELD_BYTES_MAX),
             files_due: FILES_DUE,
+            shards_index_from: None,
+            batches_before: None,
         }
     }
 }
@@ -98,8 +109,8 @@ pub struct CompactionPlan {
     pub groups: Vec<FileGroup>,
     /// Files of tombstones that are merged into one.
     pub states: Vec<StateFile>,
-    /// Whether runs of the key index are merged.
-    pub merges_runs: bool,
+    /// What is done to the key index.
+    pub index: Option<IndexJob>,
 }
 
 /// Data files of one partition, and what they become.
@@ -121,7 +132,7 @@ impl CompactionPlan {
     /// Whether there is nothing to do.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.groups.is_empty() && self.states.is_empty() && !self.merges_runs
+        self.groups.is_empty() && self.states.is_empty() && self.index.is_none()
     }
 }
 
@@ -136,18 +147,27 @@ pub fn plan(
     taken: &BTreeSet<String>,
 ) -> Result<CompactionPlan> {
     // Beside another job, whose own run takes its place among them, runs of the index stay as they are.
-    let merges_runs = scope != CompactionScope::Young && taken.is_empty() && has_runs_due(snapshot);
-    if merges_runs && scope == CompactionScope::Due {
+    let index = match scope != CompactionScope::Young && taken.is_empty() {
+        true => index_job(snapshot, bounds)?,
+        false => None,
+    };
+    if index.is_some() && scope == CompactionScope::Due {
         // By themselves: else they would wait for files, and be in vain when the node dies meanwhile.
         return Ok(CompactionPlan {
-            merges_runs,
+            index,
             ..CompactionPlan::default()
         });
     }
     let mut partitions: BTreeMap<&BTreeMap<String, Option<String>>, Vec<&Arc<AddFile>>> =
         BTreeMap::new();
     // What other engines appended to a table without keys has no hidden columns to be sorted by.
-    let is_free = |file: &&Arc<AddFile>| file.is_own() && !taken.contains(&file.path);
+    let is_later = |path: &str| {
+        bounds.batches_before.is_some() && is_written_since(path, bounds.batches_before)
+    };
+    let is_free = |file: &&Arc<AddFile>| {
+        let is_fresh = || FileLevel::of(&file.path) == Some(FileLevel::Fresh);
+        file.is_own() && !taken.contains(&file.path) && !(is_later(&file.path) && is_fresh())
+    };
     for file in snapshot.files.iter().filter(is_free) {
         partitions
             .entry(&file.partition_values)
@@ -195,11 +215,12 @@ pub fn plan(
             groups.push(job);
         }
     }
-    let states: StateManifest = snapshot.domain(progress::STATE)?;
+    let mut states: StateManifest = snapshot.domain(progress::STATE)?;
+    states.files.retain(|file| !is_later(&file.path));
     Ok(CompactionPlan {
         groups,
         states: crowded_states(&states, scope, bounds.files_due),
-        merges_runs,
+        index,
     })
 }
 
@@ -260,11 +281,24 @@ fn has_order(snapshot: &TableSnapshot) -> Result<bool> {
     }))
 }
 
-fn has_runs_due(snapshot: &TableSnapshot) -> bool {
+/// What the index of a version needs.
+///
+/// # Errors
+/// `CORRUPT` when the version's spec cannot be read.
+pub fn index_job(snapshot: &TableSnapshot, bounds: CompactionBounds) -> Result<Option<IndexJob>> {
     let index = snapshot.domains.get(progress::INDEX);
-    // One that cannot be read is made anew by the next batch.
-    let index = index.and_then(|text| IndexManifest::from_json(text).ok());
-    index.is_some_and(|index| index.merge_due())
+    // One that cannot be read is rebuilt by the next batch.
+    let Some(index) = index.and_then(|text| IndexManifest::from_json(text).ok()) else {
+        return Ok(None);
+    };
+    let job = index.job_due(bounds.shards_index_from);
+    if job != Some(IndexJob::Shard) {
+        return Ok(job);
+    }
+    // The files of a table without keys are not in the order of its index.
+    let resolved: Option<ResolvedSpec> = snapshot.domain(SPEC_DOMAIN)?;
+    let has_keys = resolved.is_some_and(|own| !own.spec.keys.is_empty());
+    Ok(index.job_due(bounds.shards_index_from.filter(|_| has_keys)))
 }
 
 /// Whether a look at the files' rows could find something, so that most batches cost no such look.
@@ -575,6 +609,14 @@ fn share(part: u64, whole: u64) -> f64 {
 )]
 fn count(of: u64) -> f64 {
     of as f64
+}
+
+/// Whether so many files have changed that it is worth looking at all files again, after a look that found no work.
+///
+/// A look costs time for every file. This spreads it over the commits, so that their cost does not grow with the table.
+#[must_use]
+pub fn is_worth_planning(files: usize, changes: u64) -> bool {
+    changes >= (files.saturating_sub(ALWAYS_PLANNED_FILES) / FILES_PER_CHANGE) as u64
 }
 
 #[cfg(test)]

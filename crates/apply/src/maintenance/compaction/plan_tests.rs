@@ -62,7 +62,7 @@ fn planned(files: Vec<AddFile>, scope: CompactionScope) -> Vec<Vec<i64>> {
         target_bytes: 512 * MIB,
         rows_max: 50_000_000,
         held_bytes_max: 1 << 30,
-        files_due: FILES_DUE,
+        ..CompactionBounds::of_memory(0)
     };
     let plan = plan(&snapshot(files), scope, bounds, &BTreeSet::new()).unwrap();
     let sizes = |group: &FileGroup| group.files.iter().map(|file| file.size).collect();
@@ -162,7 +162,7 @@ fn a_job_takes_what_fits_and_partitions_stay_apart() {
         target_bytes: 512 * MIB,
         rows_max,
         held_bytes_max: 1 << 30,
-        files_due: FILES_DUE,
+        ..CompactionBounds::of_memory(0)
     };
     let sizes = |rows_max| -> Vec<usize> {
         let plan = plan(
@@ -204,6 +204,7 @@ fn files_of_tombstones_are_merged_once_they_are_many() {
 fn runs_of_the_index_are_merged_in_a_job_of_their_own() {
     let entries = 2 * LARGE_ENTRIES;
     let run = |n: u64| RunDescriptor {
+        keys: None,
         path: n.to_string(),
         bytes: entries * 10,
         entries,
@@ -221,7 +222,7 @@ fn runs_of_the_index_are_merged_in_a_job_of_their_own() {
         let bounds = CompactionBounds::of_memory(1 << 30);
         let taken = taken.iter().map(|path| (*path).to_owned()).collect();
         let plan = plan(&snapshot, scope, bounds, &taken).unwrap();
-        (plan.merges_runs, plan.inputs().count())
+        (plan.index.is_some(), plan.inputs().count())
     };
     assert_eq!(planned(CompactionScope::Due, &[]), (true, 0));
     assert_eq!(
@@ -251,4 +252,11 @@ fn a_short_job_merges_the_smallest_files_that_no_other_job_rewrites() {
         16
     );
     assert!(plan(CompactionScope::Young, &taken(25)).is_empty());
+}
+
+#[test]
+fn a_large_table_is_examined_after_a_share_of_its_files_has_changed() {
+    assert!(is_worth_planning(1_000, 0));
+    assert!(!is_worth_planning(101_000, 3_124));
+    assert!(is_worth_planning(101_000, 3_125));
 }

@@ -1,180 +1,119 @@
-//! The files of a plan, merged as of one version.
+//! One task of a compaction: merges the live rows of some files, or of one key range of them, as of one version.
 
 use std::sync::Arc;
 
+use arrow::array::{ArrayRef, UInt32Array};
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{AttemptId, Error, Result};
+use serde::{Deserialize, Serialize};
+use tidegate_change::{Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{DataFileWriter, SPARSE_COLUMNS, WriterOptions};
 use tidegate_delta::names::{self, FileLevel};
-use tidegate_delta::{PartitionValues, TableRoot, TableSnapshot, dv};
-use tidegate_index::{Mark, MergedRuns, OpenIndexes, OpenRun, RunDescriptor, RunNames};
+use tidegate_delta::{PartitionValues, dv};
+use tidegate_index::{KeySpan, RunDescriptor};
 
 use super::file_runs::InputFile;
 use super::merged_rows::{MergedRows, RowMerger};
-use super::moves::Input;
-use super::plan::{CompactionPlan, FileGroup};
-use super::sorted;
-use super::tombstones::{self, MergedTombstones};
+use super::moves::moves_schema;
+use super::{sorted, tombstones};
+use crate::events::ranges::key::KeyRange;
+use crate::maintenance::key_map::FileRows;
 use crate::merge::writing::attempt_output::AttemptOutput;
 use crate::merge::writing::slice_output::{Output, PlacedRows};
 use crate::resources::limits::{FILE_ROWS, Limits};
 use crate::resources::spill::SpillDirectory;
-use crate::table::{Attempt, TableView, state_files};
+use crate::resources::stage::{RowKind, Stage, rows_of};
+use crate::table::progress::StateFile;
+use crate::table::{TableView, state_files};
 
-/// A plan, the version that it is of, and the attempt that carries it out.
-#[derive(Clone, Debug)]
-pub struct CompactionWork {
-    /// Where the table lies.
-    pub root: TableRoot,
-    /// The version.
-    pub snapshot: Arc<TableSnapshot>,
-    /// The spec.
-    pub resolved: ResolvedSpec,
-    /// The attempt whose name every file carries.
-    pub attempt: AttemptId,
-    /// The time of the new files, ms since the epoch.
-    pub now_ms: i64,
-    /// What is rewritten.
-    pub plan: CompactionPlan,
+/// What one task rewrites.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct RewriteTask {
+    /// Inputs that are merged with each other, by partition.
+    pub groups: Vec<RewriteGroup>,
+    /// Files of tombstones that are merged into one.
+    pub states: Vec<StateFile>,
+    /// Only rows of these keys are taken.
+    pub keys: KeyRange,
     /// Bytes of a new file, about.
     pub target_bytes: u64,
-    /// Indexes that the node has open.
-    pub indexes: OpenIndexes,
-    /// Memory and temporary space.
-    pub limits: Limits,
+    /// Whether the index run is a shard.
+    pub is_shard: bool,
+}
+
+/// Inputs of one partition, and the level of the files that replace them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RewriteGroup {
+    pub inputs: Vec<FileRows>,
+    pub level: FileLevel,
+}
+
+/// What a task wrote. Its rows tell where each row and tombstone came from.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RewriteOutcome {
+    /// The data files, in the order of their rows.
+    pub files: Vec<Written>,
+    /// The file of tombstones.
+    pub states: Option<StateFile>,
+    /// The places of all rows and tombstones that were written.
+    pub run: Option<RunDescriptor>,
 }
 
 /// A file that was written.
-#[derive(Clone, Debug)]
-pub(super) struct Written {
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Written {
     pub(super) file: AddFile,
-    /// Which row of all that the job wrote its first is.
+    /// Which row of all that were written its first is.
     pub(super) first: u32,
     pub(super) rows: u32,
 }
 
-/// Files that no version names yet, and what is needed to make one do so.
-#[derive(Debug)]
-pub struct Rewritten {
-    pub(super) root: TableRoot,
-    pub(super) attempt: AttemptId,
-    pub(super) limits: Limits,
-    pub(super) indexes: OpenIndexes,
-    pub(super) inputs: Vec<Input>,
-    pub(super) written: Vec<Written>,
-    pub(super) tombstones: Option<MergedTombstones>,
-    /// The places of all rows and tombstones that were written.
-    pub(super) run: Option<RunDescriptor>,
-    /// Older runs of the index.
-    pub(super) merged_runs: Option<MergedRuns>,
-    /// These runs, open.
-    pub(super) open_runs: Vec<OpenRun>,
-    /// What the index knew when the files were read; None where it knew nothing.
-    pub(super) mark: Option<Mark>,
-    pub(super) run_names: RunNames,
-    pub(super) next_file: u32,
-    /// Files that finishes wrote so far: the next one writes others in their place.
-    pub(super) superseded: Vec<String>,
-}
-
-/// Rewrites the files of a plan.
+/// Runs a task.
 ///
 /// # Errors
-/// Failures of storage; `CORRUPT` when a file contradicts the version. What was written carries the
-/// attempt's name.
-pub async fn rewrite(work: CompactionWork) -> Result<Rewritten> {
-    let layout = work.resolved.layout()?;
-    let directory = SpillDirectory::new(&work.limits, work.attempt);
-    let table = TableView::open(
-        &work.root,
-        &work.snapshot,
-        work.snapshot.schema().clone(),
-        (work.resolved.clone(), layout),
-        Attempt {
-            id: work.attempt,
-            now_ms: work.now_ms,
-            sources: Vec::new(),
-            first_file: 0,
-            indexes: work.indexes.clone(),
-        },
-    )?;
-    let mark = table.index.mark();
-    // First, since damage in the index ends the job.
-    let mut run_names = table.run_names.clone();
-    let merged_runs = match work.plan.merges_runs {
-        true => {
-            let presence = table.presence_of();
-            table.index.merge_runs(&mut run_names, &presence).await?
-        }
-        false => None,
-    };
+/// Failures of storage; `CORRUPT` when a file contradicts the version.
+pub(crate) async fn rewrite(
+    table: &TableView,
+    task: &RewriteTask,
+    limits: &Limits,
+    stage: &mut Stage,
+) -> Result<RewriteOutcome> {
+    let directory = SpillDirectory::new(limits, table.attempt);
     let mut rewriting = Rewriting {
-        output: AttemptOutput::new(&work.limits, &directory)?.on_own_thread(),
-        table: &table,
-        work: &work,
+        output: AttemptOutput::new(limits, &directory)?.on_own_thread(),
+        table,
+        task,
+        limits,
         directory: &directory,
-        inputs: Vec::new(),
+        stage,
+        inputs: 0,
         written: Vec::new(),
         rows: 0,
     };
-    for group in &work.plan.groups {
+    for group in &task.groups {
         rewriting.merge(group).await?;
     }
-    let Rewriting {
-        mut output,
-        inputs,
-        written,
-        ..
-    } = rewriting;
-    let tombstones = match work.plan.states.as_slice() {
-        [] => None,
-        states => Some(tombstones::merge(&table, states, &mut output).await?),
-    };
-    let run = table
-        .index
-        .prepare(output.take_run(), &mut run_names)
-        .await?;
-    Ok(Rewritten {
-        open_runs: open(&table, run.as_ref(), merged_runs.as_ref()).await?,
-        next_file: table.next_file(),
-        root: work.root,
-        attempt: work.attempt,
-        limits: work.limits,
-        indexes: work.indexes,
-        inputs,
-        written,
-        tombstones,
-        run,
-        merged_runs,
-        mark,
-        run_names,
-        superseded: Vec::new(),
-    })
-}
-
-/// Opens the runs that a job wrote, so that no batch has to.
-async fn open(
-    table: &TableView,
-    run: Option<&RunDescriptor>,
-    merged: Option<&MergedRuns>,
-) -> Result<Vec<OpenRun>> {
-    let mut open = Vec::new();
-    for run in run.into_iter().chain(merged.and_then(MergedRuns::run)) {
-        open.push(table.index.open_run(run).await?);
+    let (mut output, files, mut states) = (rewriting.output, rewriting.written, None);
+    if !task.states.is_empty() {
+        let merged = tombstones::merge(table, &task.states, &mut output).await?;
+        stage.push(RowKind::TombstoneMoves, merged.moves()?)?;
+        states = merged.written;
     }
-    Ok(open)
+    let mut names = table.run_names.clone();
+    let run = table.index.prepare(output.take_run(), &mut names).await?;
+    Ok(RewriteOutcome { files, states, run })
 }
 
-/// One job.
 struct Rewriting<'a> {
     table: &'a TableView,
-    work: &'a CompactionWork,
+    task: &'a RewriteTask,
+    limits: &'a Limits,
     directory: &'a Arc<SpillDirectory>,
     /// Gathers the new places of keys.
     output: AttemptOutput,
-    inputs: Vec<Input>,
+    stage: &'a mut Stage,
+    /// Inputs opened so far.
+    inputs: usize,
     written: Vec<Written>,
     /// Rows written so far.
     rows: u32,
@@ -188,21 +127,21 @@ struct OpenFile {
 }
 
 impl Rewriting<'_> {
-    async fn merge(&mut self, group: &FileGroup) -> Result<()> {
-        let is_sparse = group.files.iter().any(|file| file.is_sparse());
+    async fn merge(&mut self, group: &RewriteGroup) -> Result<()> {
+        let is_sparse = group.inputs.iter().any(|input| input.file.is_sparse());
         let columns = projection(&self.table.file_schema, is_sparse);
-        let limits = &self.work.limits;
-        let options = sorted::read_options(columns, limits, group.files.len());
-        let mut cursors = Vec::with_capacity(group.files.len());
-        for file in &group.files {
+        let options = sorted::read_options(columns, self.limits, group.inputs.len());
+        let (mut cursors, keys) = (Vec::new(), Arc::new(self.task.keys.clone()));
+        for FileRows { file, rows } in &group.inputs {
             let file = InputFile {
                 dead: Arc::new(dv::of_file(&self.table.root, file).await?),
                 file: Arc::clone(file),
+                rows: rows.clone(),
+                keys: Arc::clone(&keys),
             };
-            let means = (limits, self.directory);
-            let input = (self.inputs.len(), &file);
-            cursors.extend(sorted::open(self.table, input, &options, means).await?);
-            self.inputs.push(Input::new(file.file, file.dead)?);
+            let means = (self.limits, self.directory);
+            cursors.extend(sorted::open(self.table, (self.inputs, &file), &options, means).await?);
+            self.inputs += 1;
         }
         let mut rows = RowMerger::new(cursors);
         let mut open: Option<OpenFile> = None;
@@ -211,25 +150,19 @@ impl Rewriting<'_> {
                 Some(file) => file,
                 slot => slot.insert(self.open(group.level, is_sparse, &merged)?),
             };
-            let stored = crate::read::known_rows::with_digests(self.table, &merged.rows)?;
+            let stored = crate::table::digests::with_digests(self.table, &merged.rows)?;
             file.writer.write(&stored).await?;
             let place = (Arc::clone(&file.path), file.first);
-            let is_full = file.writer.bytes() as u64 >= self.work.target_bytes
+            let is_full = file.writer.bytes() as u64 >= self.task.target_bytes
                 || file.writer.rows() >= FILE_ROWS;
             self.note(merged, place).await?;
             if is_full && let Some(file) = open.take() {
                 self.close(file).await?;
             }
         }
-        if let Some(file) = open {
-            self.close(file).await?;
-        }
-        match self.inputs.iter().find(|input| !input.is_complete()) {
+        match open {
+            Some(file) => self.close(file).await,
             None => Ok(()),
-            Some(input) => Err(Error::corrupt(format!(
-                "file {}: fewer live rows than its statistics record",
-                input.file.path
-            ))),
         }
     }
 
@@ -242,7 +175,7 @@ impl Rewriting<'_> {
             is_sparse,
             is_sorted: true,
             has_dictionaries: true,
-            ..state_files::writer_options(table, self.work.now_ms)
+            ..state_files::writer_options(table, table.now_ms)
         };
         let writer = DataFileWriter::new(&table.root, &table.schema, &partition, &name, options)?;
         Ok(OpenFile {
@@ -255,11 +188,24 @@ impl Rewriting<'_> {
     /// Remembers what rows became, and their places for the index.
     async fn note(&mut self, merged: MergedRows, (path, first): (Arc<str>, u32)) -> Result<()> {
         let at = self.rows - first;
-        for (input, live_row) in &merged.origins {
-            let input = self.inputs.get_mut(*input);
-            let input = input.ok_or_else(|| Error::internal("a merged row is of no input"))?;
-            input.move_to(*live_row, self.rows)?;
-            self.rows = self.rows.checked_add(1).ok_or_else(too_many)?;
+        let count = u32::try_from(merged.origins.len()).ok();
+        self.rows = count
+            .and_then(|count| self.rows.checked_add(count))
+            .ok_or_else(too_many)?;
+        let origins = merged.origins.iter();
+        let columns: Vec<ArrayRef> = vec![
+            Arc::new(UInt32Array::from_iter_values(
+                origins.clone().map(|(input, _)| *input as u32),
+            )),
+            Arc::new(UInt32Array::from_iter_values(
+                origins.map(|(_, live_row)| *live_row),
+            )),
+        ];
+        self.stage
+            .push(RowKind::Moves, rows_of(&moves_schema(), columns)?)?;
+        if self.task.is_shard {
+            self.output
+                .cover(KeySpan::of(&self.table.keys_of(&merged.rows)?)?);
         }
         let rows = PlacedRows {
             path,
@@ -305,6 +251,6 @@ fn projection(file_schema: &SchemaRef, is_sparse: bool) -> SchemaRef {
     Arc::new(Schema::new(fields))
 }
 
-fn too_many() -> Error {
+pub(super) fn too_many() -> Error {
     Error::internal("a job writes more than 2^32 rows")
 }

@@ -9,17 +9,18 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt32Array};
 use arrow::compute::take_record_batch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt32Type};
-use arrow::row::{RowConverter, Rows, SortField};
+use arrow::row::Rows;
 use tidegate_change::key::{CanonicalKeys, IndexHash};
 use tidegate_change::{Error, Result};
-use tidegate_delta::data::{FileStream, ReadOptions};
+use tidegate_delta::data::ReadOptions;
 
 use super::file_runs::{self, FileRun, InputFile};
+use crate::events::ranges::key::KeyRange;
+use crate::maintenance::key_map::sort_keys;
 use crate::resources::limits::Limits;
 use crate::resources::spill::SpillDirectory;
 use crate::resources::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
-use crate::table::state_files::clustering_columns;
 
 /// Rows that are decoded at once, at most.
 pub(super) const BATCH_ROWS: usize = 8192;
@@ -47,17 +48,7 @@ impl SortKeys {
         let keys = table.keys_of(rows)?;
         let canonical = CanonicalKeys::encode(&keys)?;
         let hashes = tidegate_change::history::row_hashes(&canonical, rows, table.index.seed());
-        let failed = |e| Error::internal("key columns of a type without order").with_source(e);
-        let clustering = clustering_columns(&table.resolved.spec, &table.schema);
-        let clustering = clustering
-            .iter()
-            .filter_map(|name| rows.column_by_name(name));
-        let keys: Vec<ArrayRef> = clustering.cloned().chain(keys).collect();
-        let fields = keys
-            .iter()
-            .map(|key| SortField::new(key.data_type().clone()));
-        let converter = RowConverter::new(fields.collect()).map_err(failed)?;
-        let rows = converter.convert_columns(&keys).map_err(failed)?;
+        let rows = sort_keys(table, rows, keys)?;
         let prefixes = rows.iter().map(|row| {
             let mut bytes = [0; PREFIX_BYTES];
             for (to, from) in bytes.iter_mut().zip(row.data()) {
@@ -84,6 +75,10 @@ impl SortKeys {
         self.hashes.get(row).copied()
     }
 
+    pub(super) fn key(&self, row: usize) -> &[u8] {
+        self.rows.row(row).data()
+    }
+
     pub(super) fn into_hashes(self) -> Vec<IndexHash> {
         self.hashes
     }
@@ -98,11 +93,6 @@ impl SortKeys {
                     .data()
                     .cmp(other.rows.row(other_row).data())
             })
-    }
-
-    /// Rows whose key is less than that of the row before.
-    pub(super) fn breaks(&self) -> impl Iterator<Item = usize> + '_ {
-        (1..self.len()).filter(|row| self.compare(row - 1, self, *row).is_gt())
     }
 }
 
@@ -209,8 +199,7 @@ pub(super) async fn open(
         let cursor = |run| Cursor::new(input, Source::Run(Box::new(run)));
         return Ok(runs.into_iter().map(cursor).collect());
     }
-    let stream = file.read(table, options).await?;
-    let pieces = sorted_pieces(table, stream, options, means).await?;
+    let pieces = sorted_pieces(table, file, options, means).await?;
     let cursor = |piece| Cursor::new(input, Source::Piece(piece, 0));
     Ok(pieces.into_iter().map(cursor).collect())
 }
@@ -218,12 +207,14 @@ pub(super) async fn open(
 /// Sorts a file in pieces that fit into memory, which lie in temporary files then.
 async fn sorted_pieces(
     table: &TableView,
-    mut stream: FileStream,
+    file: &InputFile,
     options: &ReadOptions,
     (limits, directory): (&Limits, &Arc<SpillDirectory>),
 ) -> Result<Vec<KeptBatches>> {
+    let mut stream = file.read(table, options, file.rows.clone()).await?;
     let piece_bytes = limits.stored_bytes(1);
-    let (mut pieces, mut held, mut bytes, mut next) = (Vec::new(), Vec::new(), 0, 0);
+    let (mut pieces, mut held, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut next = file.live_row(file.rows.start)?;
     loop {
         let batch = stream.next_batch().await?;
         let is_last = batch.is_none();
@@ -232,7 +223,7 @@ async fn sorted_pieces(
             held.push(batch.rows);
         }
         if bytes >= piece_bytes || (is_last && !held.is_empty()) {
-            let rows = sorted_piece(table, &std::mem::take(&mut held), &mut next)?;
+            let rows = sorted_piece(table, &std::mem::take(&mut held), &file.keys, &mut next)?;
             bytes = 0;
             let mut piece = KeptBatches::new(directory, limits.list_bytes());
             let row_bytes = rows.get_array_memory_size() / rows.num_rows().max(1);
@@ -248,8 +239,13 @@ async fn sorted_pieces(
     }
 }
 
-/// The rows of some batches in order, with the numbers that follow `next` as a last column.
-fn sorted_piece(table: &TableView, held: &[RecordBatch], next: &mut u32) -> Result<RecordBatch> {
+/// The rows of some batches that are in a key range, in order, with the numbers that follow `next` as a last column.
+fn sorted_piece(
+    table: &TableView,
+    held: &[RecordBatch],
+    range: &KeyRange,
+    next: &mut u32,
+) -> Result<RecordBatch> {
     let failed = |e| Error::internal("rows cannot be sorted").with_source(e);
     let Some(first) = held.first() else {
         return Err(Error::internal("a piece without rows"));
@@ -258,6 +254,7 @@ fn sorted_piece(table: &TableView, held: &[RecordBatch], next: &mut u32) -> Resu
     let count = u32::try_from(rows.num_rows()).map_err(|_| too_many())?;
     let keys = SortKeys::of(table, &rows)?;
     let mut order: Vec<u32> = (0..count).collect();
+    order.retain(|row| range.contains(keys.key(*row as usize)));
     order.sort_unstable_by(|a, b| keys.compare(*a as usize, &keys, *b as usize));
     let numbers: ArrayRef = Arc::new(UInt32Array::from_iter_values(*next..*next + count));
     *next += count;

@@ -1,16 +1,18 @@
 //! Files of tombstones, merged into one that holds those that still are the state of their key.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::array::{AsArray, BooleanArray, RecordBatch, UInt32Array};
+use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch, UInt32Array, UInt64Array};
 use arrow::compute::{concat_batches, filter_record_batch, take_record_batch};
-use arrow::datatypes::Int64Type;
+use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef, UInt32Type, UInt64Type};
 use tidegate_change::{Error, Result};
 use tidegate_index::{DeadPlaces, FileRef, IndexHash, Located, Location};
 
 use super::sorted::SortKeys;
 use crate::merge::writing::attempt_output::AttemptOutput;
 use crate::merge::writing::slice_output::Output;
+use crate::resources::stage::{require_schema, rows_of};
 use crate::table::progress::StateFile;
 use crate::table::state_files::arrivals;
 use crate::table::{TableView, state_files};
@@ -44,7 +46,7 @@ pub(super) async fn merge(
     for input in inputs {
         let all = state_files::read_state(&table.root, &input.path, &schema, None).await?;
         let hashes = hashes(table, &all)?;
-        let located = table.index.locate(&hashes, &table.presence_of()).await?;
+        let located = table.locate(&table.keys_of(&all)?, &hashes).await?;
         let arrived = arrivals(&all)?;
         let arrived = arrived.as_primitive::<Int64Type>().values();
         // Only what earlier batches purged: what the next one purges tells it its horizon (R-G4).
@@ -77,7 +79,73 @@ pub(super) async fn merge(
     })
 }
 
+fn moves_schema() -> SchemaRef {
+    Arc::new(Schema::new(vec![
+        Field::new("hash_high", DataType::UInt64, false),
+        Field::new("hash_low", DataType::UInt64, false),
+        Field::new("file", DataType::UInt32, false),
+        Field::new("row", DataType::UInt32, false),
+    ]))
+}
+
 impl MergedTombstones {
+    /// Where each tombstone came from, as the rows of a task's result.
+    pub(super) fn moves(&self) -> Result<RecordBatch> {
+        let files: HashMap<&str, u32> = self
+            .inputs
+            .iter()
+            .map(|file| file.path.as_str())
+            .zip(0..)
+            .collect();
+        let hashes = || self.origins.iter().map(|(hash, _)| hash.0);
+        let places = || self.origins.iter().map(|(_, place)| place);
+        let columns: Vec<ArrayRef> = vec![
+            Arc::new(UInt64Array::from_iter_values(
+                hashes().map(|hash| (hash >> 64) as u64),
+            )),
+            Arc::new(UInt64Array::from_iter_values(
+                hashes().map(|hash| hash as u64),
+            )),
+            Arc::new(
+                places()
+                    .map(|(path, _)| files.get(&**path).copied())
+                    .collect::<UInt32Array>(),
+            ),
+            Arc::new(UInt32Array::from_iter_values(places().map(|(_, row)| *row))),
+        ];
+        rows_of(&moves_schema(), columns)
+    }
+
+    /// The merge that a task reported.
+    pub(super) fn from_moves(
+        inputs: Vec<StateFile>,
+        written: Option<StateFile>,
+        moves: impl Iterator<Item = Result<RecordBatch>>,
+    ) -> Result<Self> {
+        let paths: Vec<Arc<str>> = inputs
+            .iter()
+            .map(|file| file.path.as_str().into())
+            .collect();
+        let mut origins = Vec::new();
+        for rows in moves {
+            let rows = rows?;
+            require_schema(&rows, &moves_schema())?;
+            let [high, low] = [0, 1].map(|at| rows.column(at).as_primitive::<UInt64Type>());
+            let [file, row] = [2, 3].map(|at| rows.column(at).as_primitive::<UInt32Type>());
+            for at in 0..rows.num_rows() {
+                let hash = IndexHash(u128::from(high.value(at)) << 64 | u128::from(low.value(at)));
+                let path = paths.get(file.value(at) as usize);
+                let path = path.ok_or_else(|| Error::internal("a tombstone has no origin"))?;
+                origins.push((hash, (Arc::clone(path), row.value(at))));
+            }
+        }
+        Ok(Self {
+            inputs,
+            written,
+            origins,
+        })
+    }
+
     /// Whether another job has merged one of the inputs since they were read.
     pub(super) fn is_overtaken(&self, table: &TableView) -> bool {
         let purged_before = table.progress.purged_before_ms.unwrap_or(i64::MIN);
@@ -105,7 +173,14 @@ impl MergedTombstones {
         };
         let file = FileRef::state(written.path.as_str());
         let hashes: Vec<IndexHash> = self.origins.iter().map(|(hash, _)| *hash).collect();
-        let located = table.index.locate(&hashes, &table.presence_of()).await?;
+        let schema = state_files::state_schema(&table.layout);
+        let keys = match table.index.has_shards() {
+            true => table.keys_of(
+                &state_files::read_state(&table.root, &written.path, &schema, None).await?,
+            )?,
+            false => Vec::new(),
+        };
+        let located = table.locate(&keys, &hashes).await?;
         let mut standing = 0;
         for (row, (location, (_, (path, old)))) in
             (0u32..).zip(located.locations.iter().zip(&self.origins))

@@ -91,7 +91,7 @@ impl Pass<'_> {
             return Ok(());
         }
         let hashes = self.hashes(&rows)?;
-        let stored = self.predecessors(&hashes).await?;
+        let stored = self.predecessors(&rows, &hashes).await?;
         let foreign = ForeignRows {
             rows: &rows,
             stored: &stored.rows,
@@ -126,9 +126,13 @@ impl Pass<'_> {
     }
 
     /// Finds what the table knew of the keys; only rows that are gone may be taken the place of.
-    async fn predecessors(&mut self, hashes: &[IndexHash]) -> Result<Predecessors> {
+    async fn predecessors(
+        &mut self,
+        rows: &RecordBatch,
+        hashes: &[IndexHash],
+    ) -> Result<Predecessors> {
         let table = self.table;
-        let located = table.index.locate(hashes, &table.presence_of()).await?;
+        let located = table.locate(&table.keys_of(rows)?, hashes).await?;
         let mut wanted: BTreeMap<Arc<str>, Vec<(u32, usize)>> = BTreeMap::new();
         for (key, location) in located.locations.iter().enumerate() {
             match location {

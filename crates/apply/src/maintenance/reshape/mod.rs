@@ -11,26 +11,25 @@ mod versions;
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{AttemptId, Code, Error, Result, Warning, Warnings};
+use tidegate_change::{Code, Error, Result, Warning, Warnings};
 use tidegate_delta::actions::{Action, AddFile, DomainMetadata};
 use tidegate_delta::data::{DataFileWriter, ReadOptions, WriterOptions, read_file};
 use tidegate_delta::names::{self, FileLevel};
-use tidegate_delta::{PartitionValues, TableDefinition, TableRoot, TableSnapshot};
-use tidegate_index::OpenIndexes;
+use tidegate_delta::{PartitionValues, TableDefinition, TableSnapshot};
 
 use self::columns::ColumnPlan;
 use self::versions::EqualVersions;
-use crate::maintenance::index_rebuild;
 use crate::merge::writing::slice_output::Output;
 use crate::read::deliveries::identity::keep_record_identity;
-use crate::read::known_rows::with_digests;
 use crate::read::settle::Settled;
 use crate::resources::limits::Limits;
-use crate::resources::spill::SpillDirectory;
+use crate::table::context::JobTable;
+use crate::table::digests::with_digests;
 use crate::table::progress::{self, StateFile, StateManifest};
 use crate::table::reader_features::report_reader_features;
-use crate::table::{Attempt, TableView, state_files};
+use crate::table::{TableView, state_files};
 use crate::work::{Manifest, Work};
 
 /// The warnings that compare a batch's columns with the table's. Only the run before the rewrite can do that.
@@ -46,24 +45,31 @@ const POSSIBLE_DROP: &str = "POSSIBLE_DROP";
 #[derive(Debug)]
 pub struct Reshape {
     snapshot: Arc<TableSnapshot>,
+    before: Arc<ResolvedSpec>,
     plan: ColumnPlan,
     /// What identifies the records of an append table afterwards.
     identity: Option<Action>,
 }
 
-/// Where and as what a [`Reshape`] writes.
-#[derive(Clone, Debug)]
-pub struct ReshapeWork {
-    /// The table's location.
-    pub root: TableRoot,
-    /// The attempt whose name every file carries.
-    pub attempt: AttemptId,
-    /// The time of the new files, ms since the epoch.
-    pub now_ms: i64,
-    /// Memory and temporary space.
-    pub limits: Limits,
-    /// Indexes that the node has open.
-    pub indexes: OpenIndexes,
+/// The files that one task of a [`Reshape`] rewrites.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReshapeTask {
+    /// The spec before the change.
+    pub before: Arc<ResolvedSpec>,
+    /// The spec after it.
+    pub after: Arc<ResolvedSpec>,
+    pub files: Vec<Arc<AddFile>>,
+    pub states: Vec<StateFile>,
+}
+
+/// What a task wrote.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ReshapeOutcome {
+    pub files: Vec<AddFile>,
+    /// In the order of the files that they replace.
+    pub states: Vec<StateFile>,
+    /// Whether consecutive SCD 2 versions among its rows have become equal.
+    pub has_equal_versions: bool,
 }
 
 impl Manifest {
@@ -72,7 +78,7 @@ impl Manifest {
     ///
     /// # Errors
     /// As [`Reshape::between`].
-    pub fn of_reshape(work: &Work, settled: &Settled) -> Result<Option<Self>> {
+    pub(crate) fn of_reshape(work: &Work, settled: &Settled) -> Result<Option<Self>> {
         let reshape = Reshape::between(&work.snapshot, &work.resolved, &settled.resolved)?;
         Ok(reshape.map(|_| {
             let mut manifest = Self {
@@ -122,63 +128,136 @@ impl Reshape {
         }
         Ok(Some(Self {
             snapshot: Arc::clone(snapshot),
+            before: Arc::new(before.clone()),
             plan,
             identity: keep_record_identity(snapshot, before, after)?,
         }))
     }
 
-    /// Writes the new files and their index. Returns the actions of the commit, and its warnings.
+    /// The version that is rewritten.
+    #[must_use]
+    pub fn snapshot(&self) -> &Arc<TableSnapshot> {
+        &self.snapshot
+    }
+
+    /// The actions that define the new columns, and their warnings.
     ///
     /// # Errors
-    /// Failures of storage; `INVALID_ALTER` for values that a merged column cannot hold.
-    pub async fn run(&self, work: &ReshapeWork) -> Result<(Vec<Action>, Warnings)> {
+    /// `INVALID_ALTER` for columns that the table cannot take.
+    pub(crate) fn definition(&self) -> Result<(Vec<Action>, Warnings)> {
         let definition = TableDefinition::evolve(&self.plan.resolved, &self.snapshot)?;
-        let mut actions = definition.changes_from(&self.snapshot);
-        let mut warnings = Warnings::default();
+        let (actions, mut warnings) =
+            (definition.changes_from(&self.snapshot), Warnings::default());
         report_reader_features(&self.snapshot, &actions, &mut warnings);
-        let table = self.view(work, &actions)?;
-        let data_change = self.plan.changes_values();
-        let mut versions = EqualVersions::default();
-        for file in self.snapshot.files.iter() {
-            actions.push(Action::Remove(file.to_remove(work.now_ms, data_change)));
-            let written = self.rewrite_file(&table, file, &work.limits, &mut versions);
-            actions.extend(Box::pin(written).await?.map(Action::Add));
-        }
-        versions
-            .warning()
-            .into_iter()
-            .for_each(|own| warnings.push(own));
-        actions.extend(self.identity.clone());
-        if self.plan.changes_states() {
-            let mut files = Vec::new();
-            for state in &table.states.files {
-                files.extend(self.rewrite_state(&table, state).await?);
-            }
-            let states = DomainMetadata::of(progress::STATE, &StateManifest { files })?;
-            actions.push(Action::Domain(states));
-        }
-        let mut table = self.view(work, &actions)?;
-        let directory = SpillDirectory::new(&work.limits, work.attempt);
-        index_rebuild::rebuild(&mut table, &work.limits, &directory).await?;
-        let index = table.index.manifest().to_json()?;
-        actions.push(Action::Domain(DomainMetadata::set(progress::INDEX, index)));
         Ok((actions, warnings))
     }
 
-    /// The table as it would be after these actions.
-    fn view(&self, work: &ReshapeWork, actions: &[Action]) -> Result<TableView> {
-        let version = self.snapshot.version.next();
-        let snapshot = Arc::new(self.snapshot.advance(version, actions)?);
-        let attempt = Attempt {
-            id: work.attempt,
-            now_ms: work.now_ms,
-            sources: Vec::new(),
-            first_file: 0,
-            indexes: work.indexes.clone(),
+    /// All files that must be rewritten, as one task.
+    ///
+    /// # Errors
+    /// `CORRUPT` for an invalid list of state files.
+    pub(crate) fn whole(&self) -> Result<ReshapeTask> {
+        let states: StateManifest = self.snapshot.domain(progress::STATE)?;
+        Ok(ReshapeTask {
+            before: Arc::clone(&self.before),
+            after: Arc::new(self.plan.resolved.clone()),
+            files: self.snapshot.files.iter().cloned().collect(),
+            states: match self.plan.changes_states() {
+                true => states.files,
+                false => Vec::new(),
+            },
+        })
+    }
+
+    /// Whether one task must see all rows to find equal versions. In a larger table they are assumed.
+    pub(crate) fn compares_versions(&self) -> bool {
+        let live = |file: &Arc<AddFile>| {
+            let rows = file.num_records().unwrap_or_default();
+            rows.saturating_sub(file.deleted_count())
         };
-        let spec = (self.plan.resolved.clone(), self.plan.resolved.layout()?);
-        let schema = snapshot.schema().clone();
-        TableView::open(&work.root, &snapshot, schema, spec, attempt)
+        self.may_equal_versions()
+            && self.snapshot.files.iter().map(live).sum::<u64>() <= versions::ROWS_MAX
+    }
+
+    fn may_equal_versions(&self) -> bool {
+        self.plan.removes_columns() && self.plan.before.history.is_some()
+    }
+
+    /// The actions that replace the files by those that the tasks wrote, and their warning.
+    ///
+    /// # Errors
+    /// `INTERNAL` if a domain cannot be written.
+    pub(crate) fn actions(
+        &self,
+        written: ReshapeOutcome,
+        now_ms: i64,
+    ) -> Result<(Vec<Action>, Option<Warning>)> {
+        let data_change = self.plan.changes_values();
+        let removes = self
+            .snapshot
+            .files
+            .iter()
+            .map(|file| file.to_remove(now_ms, data_change));
+        let mut actions: Vec<Action> = removes.map(Action::Remove).collect();
+        actions.extend(written.files.into_iter().map(Action::Add));
+        actions.extend(self.identity.clone());
+        if self.plan.changes_states() {
+            let states = StateManifest {
+                files: written.states,
+            };
+            actions.push(Action::Domain(DomainMetadata::of(
+                progress::STATE,
+                &states,
+            )?));
+        }
+        let are_assumed = self.may_equal_versions() && !self.compares_versions();
+        Ok((
+            actions,
+            (written.has_equal_versions || are_assumed).then(versions::warning),
+        ))
+    }
+
+    /// The table as it will be after these actions.
+    ///
+    /// # Errors
+    /// `CORRUPT` if they contradict the version.
+    pub(crate) fn table_after(&self, table: &JobTable, actions: &[Action]) -> Result<JobTable> {
+        let version = self.snapshot.version.next();
+        Ok(JobTable {
+            snapshot: Arc::new(self.snapshot.advance(version, actions)?),
+            resolved: self.plan.resolved.clone(),
+            ..table.clone()
+        })
+    }
+
+    /// Runs a task on the version before the change.
+    ///
+    /// # Errors
+    /// Failures of storage; `INVALID_ALTER` for values that a merged column cannot hold.
+    pub(crate) async fn run(
+        table: &JobTable,
+        writer: u32,
+        task: &ReshapeTask,
+        limits: &Limits,
+    ) -> Result<ReshapeOutcome> {
+        let reshape = Self::between(&table.snapshot, &task.before, &task.after)?;
+        let reshape = reshape.ok_or_else(|| Error::internal("a rewrite changes no column"))?;
+        let table = reshape
+            .table_after(table, &reshape.definition()?.0)?
+            .view(writer)?;
+        let mut versions = reshape.compares_versions().then(EqualVersions::default);
+        let mut outcome = ReshapeOutcome::default();
+        for file in &task.files {
+            let written = reshape.rewrite_file(&table, file, limits, &mut versions);
+            outcome.files.extend(Box::pin(written).await?);
+        }
+        for state in &task.states {
+            outcome
+                .states
+                .extend(reshape.rewrite_state(&table, state).await?);
+        }
+        outcome.has_equal_versions = versions.is_some_and(|own| own.are_found);
+        Ok(outcome)
     }
 
     /// Copies the live rows of a file in their order.
@@ -187,7 +266,7 @@ impl Reshape {
         table: &TableView,
         file: &AddFile,
         limits: &Limits,
-        versions: &mut EqualVersions,
+        versions: &mut Option<EqualVersions>,
     ) -> Result<Option<AddFile>> {
         let options = ReadOptions {
             batch_bytes: Some(limits.stored_bytes(1)),
@@ -197,7 +276,7 @@ impl Reshape {
         let mut open: Option<DataFileWriter> = None;
         while let Some(batch) = stream.next_batch().await? {
             let rows = rows::convert(&self.plan, &batch.rows, &table.file_schema, &table.encoder)?;
-            if self.plan.removes_columns() {
+            if let Some(versions) = versions {
                 versions.add(table, &rows)?;
             }
             let writer = match &mut open {

@@ -11,14 +11,14 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::rows::column;
 use crate::table::TableView;
 
-/// Beyond this many bounds, equal versions are assumed.
-const BOUNDS_MAX: usize = 4_000_000;
+/// Beyond this many rows, equal versions are assumed.
+pub(super) const ROWS_MAX: u64 = 2_000_000;
 
 /// Digests of each version's key and tracked values, with its start and with its end.
 #[derive(Debug, Default)]
 pub(super) struct EqualVersions {
     bounds: HashSet<u64>,
-    are_found: bool,
+    pub(super) are_found: bool,
 }
 
 impl EqualVersions {
@@ -47,14 +47,12 @@ impl EqualVersions {
                 self.are_found |= !self.bounds.insert(xxh3_64_with_seed(&text, digest));
             }
         }
-        self.are_found |= self.bounds.len() > BOUNDS_MAX;
         Ok(())
     }
+}
 
-    pub(super) fn warning(&self) -> Option<Warning> {
-        let message = "consecutive versions that differed only in a dropped or merged column remain separate, with \
-                       equal values; queries as of any time are right, but counts of versions include them";
-        self.are_found
-            .then(|| Warning::new("COLUMN_CHANGED", message))
-    }
+pub(super) fn warning() -> Warning {
+    let message = "consecutive versions that differed only in a dropped or merged column remain separate, with \
+                   equal values; queries as of any time are right, but counts of versions include them";
+    Warning::new("COLUMN_CHANGED", message)
 }

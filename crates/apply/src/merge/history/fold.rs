@@ -8,6 +8,7 @@ use tidegate_change::history::slot_hash;
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::{CanonicalKeys, Result};
 use tidegate_index::IndexHash;
+use tidegate_index::KeyRank;
 use tidegate_merge::history::{
     Changes, HistoryRules, Identity, Reach, Record, RecordPlace, Sink, Step, Timeline, select,
 };
@@ -19,7 +20,6 @@ use crate::merge::slice::SliceMeans;
 use crate::merge::writing::slice_output::Output;
 use crate::resources::spill::SpillDirectory;
 use crate::resources::spill::kept_batches::KeptBatches;
-use crate::resources::threads::at_once;
 
 /// Approximate bytes that planning holds for each key and each outline.
 const PLANNED_BYTES: usize = 512;
@@ -44,6 +44,7 @@ pub(super) struct Fold<'a> {
     rules: &'a HistoryRules,
     keys: &'a [ArrayRef],
     hashes: Vec<IndexHash>,
+    ranks: Vec<KeyRank>,
     /// The keys that are not planned yet, with the places of their heads.
     unplanned: VecDeque<(u32, Option<RecordPlace>)>,
     heads: RecordQueue,
@@ -65,8 +66,9 @@ impl<'a> Fold<'a> {
     ) -> Result<Self> {
         let (table, limits) = (&means.table, &means.limits);
         let hashes = CanonicalKeys::encode(keys)?.index_hashes(table.index.seed());
-        let places = locate(table, &hashes).await?;
-        let bytes_max = limits.stored_bytes(at_once());
+        let ranks = table.ranks(keys)?;
+        let places = locate(table, &hashes, &ranks).await?;
+        let bytes_max = limits.stored_bytes(limits.at_once());
         let mut heads = RecordQueue::new(table, keys, bytes_max / 2)?;
         let found = places.iter().zip(0..);
         heads
@@ -87,6 +89,7 @@ impl<'a> Fold<'a> {
             rules,
             keys,
             hashes,
+            ranks,
             unplanned: (0..).zip(places).collect(),
             heads,
             older: RecordQueue::new(table, keys, bytes_max / 2)?,
@@ -124,6 +127,7 @@ impl<'a> Fold<'a> {
                     bytes += PLANNED_BYTES * unread.unsigned_abs() as usize;
                     let (hash, outlines) = (self.hashes[key as usize], vec![head.outline(place)]);
                     searches.push(Search {
+                        rank: self.ranks.get(key as usize).copied(),
                         hash,
                         reach,
                         unread,

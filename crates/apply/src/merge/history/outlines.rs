@@ -2,7 +2,7 @@
 
 use tidegate_change::history::slot_hash;
 use tidegate_change::{Error, Result};
-use tidegate_index::IndexHash;
+use tidegate_index::{IndexHash, KeyRank};
 use tidegate_merge::history::{HistoryRules, Outline, Reach, RecordPlace};
 
 use super::records::{locate, read_places};
@@ -16,6 +16,8 @@ const WINDOW_MAX: i32 = 16 << 10;
 /// The search for one key.
 pub(super) struct Search {
     pub(super) hash: IndexHash,
+    /// Set if the index has shards.
+    pub(super) rank: Option<KeyRank>,
     pub(super) reach: Reach,
     /// The slots from 1 to this one may still be needed.
     pub(super) unread: i32,
@@ -31,7 +33,7 @@ pub(super) async fn complete(
     let columns = Outline::projection(rules);
     let mut window = FIRST_WINDOW;
     loop {
-        let (mut hashes, mut owners) = (Vec::new(), Vec::new());
+        let (mut hashes, mut owners) = (Vec::new(), Vec::<usize>::new());
         for (at, search) in searches.iter_mut().enumerate() {
             let rest = (search.unread - window).max(0);
             hashes.extend((rest + 1..=search.unread).map(|slot| slot_hash(search.hash, slot)));
@@ -41,7 +43,9 @@ pub(super) async fn complete(
         if hashes.is_empty() {
             return Ok(());
         }
-        let places: Option<Vec<RecordPlace>> = locate(table, &hashes).await?.into_iter().collect();
+        let ranks: Vec<_> = owners.iter().filter_map(|at| searches[*at].rank).collect();
+        let places = locate(table, &hashes, &ranks).await?;
+        let places: Option<Vec<RecordPlace>> = places.into_iter().collect();
         let places = places.ok_or_else(|| {
             Error::corrupt(format!(
                 "table {}: a history record is missing",

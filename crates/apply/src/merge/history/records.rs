@@ -9,7 +9,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_change::history::slot_hash;
 use tidegate_change::{CanonicalKeys, Error, Result};
 use tidegate_delta::data::{ReadOptions, read_file};
-use tidegate_index::{IndexHash, Location};
+use tidegate_index::{IndexHash, KeyRank, Location};
 use tidegate_merge::history::{HistoryRules, Record, RecordPlace};
 
 use crate::merge::lookup::known_keys::KnownKeys;
@@ -22,12 +22,14 @@ const FIRST_RECORD_BYTES: usize = 32 << 10;
 /// Most records that are read to learn their size, if not all fit. Later reads fetch the same pages of the files again.
 const SAMPLE_RECORDS: usize = 64;
 
-/// Where the index has these records.
+/// Where the index has these records. `ranks` are those of their keys, see [`TableView::ranks`].
 pub(crate) async fn locate(
     table: &TableView,
     hashes: &[IndexHash],
+    ranks: &[KeyRank],
 ) -> Result<Vec<Option<RecordPlace>>> {
-    let located = table.index.locate(hashes, &table.presence_of()).await?;
+    let presence = table.presence_of();
+    let located = table.index.locate_ranked(hashes, ranks, &presence).await?;
     let place = |location: &Location| {
         let (Location::Live { file, row } | Location::Tombstone { file, row }) = *location else {
             return None;
@@ -50,6 +52,7 @@ pub(crate) async fn visit_records(
     mut visit: impl FnMut(usize, &Record) -> Result<()>,
 ) -> Result<usize> {
     let hashes = CanonicalKeys::encode(keys)?.index_hashes(table.index.seed());
+    let ranks = table.ranks(keys)?;
     let mut queue = RecordQueue::new(table, keys, page_bytes)?;
     let mut slots: Vec<(usize, i32)> = (0..hashes.len()).map(|key| (key, 0)).collect();
     // The heads, then the older records that they count.
@@ -58,7 +61,8 @@ pub(crate) async fn visit_records(
             .iter()
             .map(|(key, slot)| slot_hash(hashes[*key], *slot))
             .collect();
-        let places = locate(table, &wanted).await?;
+        let ranks = slots.iter().filter_map(|(key, _)| ranks.get(*key).copied());
+        let places = locate(table, &wanted, &ranks.collect::<Vec<_>>()).await?;
         let found = places.iter().zip(&slots);
         queue
             .waiting

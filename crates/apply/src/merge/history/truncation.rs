@@ -30,12 +30,12 @@ pub(crate) async fn sweep(
     let schema = state_files::state_schema(&table.layout);
     for file in &table.states.files {
         let rows = state_files::read_state(&table.root, &file.path, &schema, None).await?;
-        let hashes =
-            CanonicalKeys::encode(&table.keys_of(&rows)?)?.index_hashes(table.index.seed());
+        let keys = table.keys_of(&rows)?;
+        let hashes = CanonicalKeys::encode(&keys)?.index_hashes(table.index.seed());
         let seen = output.seen.of(&file.path)?.positions;
         // Superseded records stay in state files, so only the index knows which ones are heads.
         let heads = (0u32..)
-            .zip(locate(table, &hashes).await?)
+            .zip(locate(table, &hashes, &table.ranks(&keys)?).await?)
             .map(|(row, head)| {
                 let is_head = head.is_some_and(|head| head.row == row && *head.path == file.path);
                 Some(is_head && !seen.contains(u64::from(row)))

@@ -21,6 +21,7 @@ use tidegate_merge::{Departure, DepartureOutlines, MergeRules};
 
 use super::occupancy::watched::{Unsettled, WatchChanges, WatchedKey};
 use crate::merge::writing::attempt_output::AttemptOutput;
+use crate::resources::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
 use crate::table::progress::{sequence_from_json, sequence_to_json};
 
@@ -34,7 +35,7 @@ const FILES_MAX: usize = 256;
 const BYTES_MAX: u64 = 1 << 30;
 const ROWS_MAX: u64 = 1_000_000;
 /// Decoded bytes at which a file is complete.
-pub(super) const FILE_BYTES: u64 = 16 << 20;
+const FILE_BYTES: u64 = 16 << 20;
 /// Files up to this many decoded bytes count as equal in size.
 const SMALL_BYTES: u64 = 64 << 10;
 /// Fewest files that are worth merging.
@@ -71,7 +72,6 @@ pub(crate) struct JournalFile {
 /// What the owners of buckets changed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct JournalChanges {
-    pub(super) added: Vec<JournalFile>,
     /// By path: the number of waiting rows that were replaced.
     pub(super) replaced: BTreeMap<String, u64>,
     #[serde(default)]
@@ -87,26 +87,38 @@ pub(crate) struct Abandoned {
 
 impl JournalChanges {
     pub(super) fn add(&mut self, other: Self) {
-        self.added.extend(other.added);
         self.watched.add(other.watched);
         for (path, count) in other.replaced {
             *self.replaced.entry(path).or_default() += count;
         }
     }
-
-    /// Counts the added files among those that an attempt wrote.
-    pub(crate) fn note_written(&self, output: &mut AttemptOutput) {
-        self.added.iter().for_each(|file| file.note_written(output));
-    }
 }
 
 impl JournalFile {
-    /// Writes batches of [`Departure::schema`].
-    pub(super) async fn write(
+    /// Writes the departures of a batch as full files, however many tasks found them.
+    async fn write_all(
         table: &TableView,
         rules: &MergeRules,
-        batches: &[RecordBatch],
-    ) -> Result<Self> {
+        departures: &mut KeptBatches,
+        output: &mut AttemptOutput,
+    ) -> Result<Vec<Self>> {
+        let (mut files, mut batches, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut departures = departures.take_each().peekable();
+        while let Some(rows) = departures.next().transpose()? {
+            bytes += decoded_bytes(&rows);
+            batches.push(rows);
+            if bytes >= FILE_BYTES || departures.peek().is_none() {
+                let file = Self::write(table, rules, &std::mem::take(&mut batches)).await?;
+                file.note_written(output);
+                files.push(file);
+                bytes = 0;
+            }
+        }
+        Ok(files)
+    }
+
+    /// Writes batches of [`Departure::schema`].
+    async fn write(table: &TableView, rules: &MergeRules, batches: &[RecordBatch]) -> Result<Self> {
         let (mut max_sequence, mut max_change, mut waiting) = (None, None, 0);
         for rows in batches {
             let outlines = DepartureOutlines::decode(rules, rows)?;
@@ -195,11 +207,12 @@ impl Journal {
     pub(crate) async fn advance(
         table: &TableView,
         rules: &MergeRules,
-        changes: &JournalChanges,
+        (changes, departures): (&JournalChanges, &mut KeptBatches),
         output: &mut AttemptOutput,
     ) -> Result<(Option<Action>, Abandoned)> {
         let before = Self::of(&table.snapshot)?;
         let mut next = before.clone();
+        let added = JournalFile::write_all(table, rules, departures, output).await?;
         for file in &mut next.files {
             let replaced = changes.replaced.get(&file.path).copied();
             file.waiting = file.waiting.saturating_sub(replaced.unwrap_or(0));
@@ -207,7 +220,7 @@ impl Journal {
         let retention = table.resolved.spec.tombstone_retention.ms();
         let retention = retention.map_or(RETENTION_MS, |own| own.min(RETENTION_MS));
         let begin_ms = table.now_ms.saturating_sub(retention);
-        let expired = next.expired(&changes.added, begin_ms);
+        let expired = next.expired(&added, begin_ms);
         let mut horizon: Option<SequenceBytes> = sequence_from_json(&table.encoder, &next.horizon)?;
         let mut abandoned = Abandoned {
             changes: 0,
@@ -218,9 +231,9 @@ impl Journal {
             abandoned.changes += file.waiting;
         }
         next.horizon = sequence_to_json(&table.encoder, horizon.as_ref())?;
-        if !changes.added.is_empty() {
+        if !added.is_empty() {
             next.merge_last_files(table, rules, output).await?;
-            next.files.extend(changes.added.iter().cloned());
+            next.files.extend(added);
         }
         let domain = (next != before).then(|| DomainMetadata::of(DOMAIN, &next));
         Ok((domain.transpose()?.map(Action::Domain), abandoned))

@@ -17,7 +17,7 @@ use crate::table::TableView;
 use crate::table::progress::sequence_from_json;
 
 /// Most deletes of one batch whose rows are kept. The latest ones are those whose other half may still come.
-const DELETES_MAX: usize = 250_000;
+pub(super) const DELETES_MAX: usize = 250_000;
 
 /// A departure without its values.
 #[derive(Debug)]
@@ -74,12 +74,12 @@ impl Links {
         means: &SliceMeans,
         journal: &Journal,
         backlog: &Backlog,
-        keeps_deletes: bool,
+        deletes_max: usize,
     ) -> Result<Self> {
         let table = &*means.table;
         let mut survey = Survey {
             horizon: sequence_from_json(&table.encoder, &journal.horizon)?,
-            keeps_deletes,
+            deletes_max,
             ..Survey::default()
         };
         backlog.visit(|part| survey.take(table, part))?;
@@ -108,7 +108,7 @@ impl Links {
 #[derive(Default)]
 struct Survey {
     horizon: Option<SequenceBytes>,
-    keeps_deletes: bool,
+    deletes_max: usize,
     lowest: Option<SequenceBytes>,
     changes: Vec<Link>,
     deletes: BinaryHeap<Reverse<(SequenceBytes, u128)>>,
@@ -131,7 +131,7 @@ impl Survey {
         let deletes = (0u32..)
             .zip(&part.kinds)
             .filter(|(_, kind)| **kind == EventKind::Delete);
-        let mut deletes = deletes.filter(|_| self.keeps_deletes).peekable();
+        let mut deletes = deletes.filter(|_| self.deletes_max > 0).peekable();
         if lacking.is_empty() && deletes.peek().is_none() {
             return Ok(());
         }
@@ -139,7 +139,7 @@ impl Survey {
         for (event, _) in deletes {
             self.deletes
                 .push(Reverse((sequence(event), keys[event as usize].0)));
-            if self.deletes.len() > DELETES_MAX {
+            if self.deletes.len() > self.deletes_max {
                 self.deletes.pop();
             }
         }

@@ -2,12 +2,14 @@
 //!
 //! - `journal`: the files in which the table keeps recent key changes and deleted rows for later batches;
 //! - `occupancy`: whether keys have the rows that their events expect;
+//! - `linked`: the keys that one task must merge together;
 //! - `links`: which of those the batch affects, and which it adds;
 //! - `chains`: their events, in groups that fit in memory;
 //! - `windows`: the values, computed for as many rows at a time as fit in memory.
 
 mod chains;
 pub(crate) mod journal;
+pub(crate) mod linked;
 mod links;
 mod occupancy;
 mod windows;
@@ -26,6 +28,7 @@ use tidegate_merge::Revisions;
 use crate::events::backlog::Backlog;
 use crate::events::partition::{Picked, Regrouped};
 use crate::merge::slice::SliceMeans;
+use crate::resources::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
 use chains::Chains;
 use journal::{Abandoned, Journal, JournalChanges};
@@ -135,7 +138,8 @@ pub(crate) struct Outcome {
     pub revisions: Revisions,
 }
 
-/// Fills in the key changes of a batch, and adds revisions for those of earlier batches.
+/// Fills in the key changes of a batch, and adds revisions for those of earlier batches. The backlog is one of so many
+/// `shares` of the batch.
 ///
 /// # Errors
 /// Storage failures.
@@ -143,6 +147,8 @@ pub(crate) async fn carry(
     means: &SliceMeans,
     backlog: &mut Backlog,
     bytes_max: usize,
+    shares: usize,
+    departures: &mut KeptBatches,
 ) -> Result<Outcome> {
     let table = &*means.table;
     if means.snapshot.is_some() || table.layout.position.is_some() {
@@ -158,8 +164,16 @@ pub(crate) async fn carry(
             ..Outcome::default()
         });
     }
-    let links = Links::find(means, &journal, backlog, keeps_deletes).await?;
-    let mut windows = Windows::new(means, &journal, &links, backlog.carried(), bytes_max);
+    let deletes_max = usize::from(keeps_deletes) * links::DELETES_MAX.div_ceil(shares.max(1));
+    let links = Links::find(means, &journal, backlog, deletes_max).await?;
+    let mut windows = Windows::new(
+        means,
+        &journal,
+        &links,
+        backlog.carried(),
+        bytes_max,
+        departures,
+    );
     if !links.affected.is_empty() {
         let groups = Chains::of(&links.affected).extract(backlog, &links.affected, bytes_max)?;
         backlog.drop_lacking()?;
@@ -175,7 +189,7 @@ pub(crate) async fn carry(
             Box::pin(windows.run(&events, &group.links, backlog)).await?;
         }
     }
-    let mut outcome = windows.finish().await?;
+    let mut outcome = windows.finish();
     outcome.report.add(report);
     Ok(outcome)
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::ArrayRef;
 use tidegate_change::key::CanonicalKeys;
 use tidegate_change::sequence::{SequenceBytes, normalize_floats};
 use tidegate_change::{Error, IndexHash, Result};
@@ -14,7 +14,7 @@ use tidegate_merge::{
     StoredRef, filled_payload,
 };
 
-use super::journal::{FILE_BYTES, Journal, JournalFile, decoded_bytes};
+use super::journal::{Journal, decoded_bytes};
 use super::links::{Link, Links};
 use super::{Outcome, hashes, known_hashes};
 use crate::events::backlog::Backlog;
@@ -23,6 +23,7 @@ use crate::merge::lookup::need::Need;
 use crate::merge::slice::SliceMeans;
 use crate::merge::{history, lookup};
 use crate::resources::allocated::allocated_bytes;
+use crate::resources::spill::kept_batches::KeptBatches;
 
 /// Assumed bytes of a row until one has been read.
 const FIRST_ROW_BYTES: usize = 256 << 10;
@@ -70,7 +71,8 @@ pub(super) struct Windows<'a> {
     size: usize,
     /// By new key: the lowest sequence of a waiting key change.
     waiting: HashMap<IndexHash, SequenceBytes>,
-    unsaved: Vec<RecordBatch>,
+    /// The rows for the journal, which the node that composes the commit writes.
+    departures: &'a mut KeptBatches,
     outcome: Outcome,
 }
 
@@ -81,6 +83,7 @@ impl<'a> Windows<'a> {
         links: &Links,
         columns: &[bool],
         bytes_max: usize,
+        departures: &'a mut KeptBatches,
     ) -> Self {
         let mut outcome = Outcome::default();
         outcome.report.too_late = links.too_late;
@@ -92,7 +95,7 @@ impl<'a> Windows<'a> {
             bytes_max,
             size: bytes_max / FIRST_ROW_BYTES,
             waiting: links.waiting.clone(),
-            unsaved: Vec::new(),
+            departures,
             outcome,
         }
     }
@@ -121,7 +124,7 @@ impl<'a> Windows<'a> {
             if let Some(revisions) = self.revisions(&rows)? {
                 backlog.take(revisions)?;
             }
-            bytes = bytes.max(self.save(&rows).await?);
+            bytes = bytes.max(self.save(&rows)?);
             let row_bytes = bytes / window.len() + CELL_BYTES * (1 + self.columns.len());
             self.size =
                 (self.bytes_max / row_bytes).min(self.size.max(1).saturating_mul(WINDOW_GROWTH));
@@ -129,9 +132,8 @@ impl<'a> Windows<'a> {
         Ok(())
     }
 
-    pub(super) async fn finish(mut self) -> Result<Outcome> {
-        self.write().await?;
-        Ok(self.outcome)
+    pub(super) fn finish(self) -> Outcome {
+        self.outcome
     }
 
     /// The departures as the journal has them, and the bytes that were read.
@@ -318,7 +320,7 @@ impl<'a> Windows<'a> {
     }
 
     /// Adds the departures that changed to the journal. Returns their bytes.
-    async fn save(&mut self, rows: &[Row<'_>]) -> Result<usize> {
+    fn save(&mut self, rows: &[Row<'_>]) -> Result<usize> {
         let rules = &*self.means.rules;
         let mut changed = Vec::new();
         for row in rows.iter().filter(|row| row.departure.needs_saving(rules)) {
@@ -339,20 +341,8 @@ impl<'a> Windows<'a> {
         }
         let encoded = Departure::encode(rules, &changed)?;
         let bytes = decoded_bytes(&encoded);
-        self.unsaved.push(encoded);
-        if self.unsaved.iter().map(decoded_bytes).sum::<u64>() >= FILE_BYTES {
-            self.write().await?;
-        }
+        self.departures.push(encoded)?;
         Ok(usize::try_from(bytes).unwrap_or(usize::MAX))
-    }
-
-    async fn write(&mut self) -> Result<()> {
-        let batches = std::mem::take(&mut self.unsaved);
-        if !batches.is_empty() {
-            let file = JournalFile::write(&self.means.table, &self.means.rules, &batches).await?;
-            self.outcome.report.journal.added.push(file);
-        }
-        Ok(())
     }
 }
 

@@ -2,7 +2,6 @@
 
 pub(crate) mod heads;
 pub(crate) mod holder;
-pub(crate) mod key_state;
 pub(crate) mod known_keys;
 pub(crate) mod need;
 pub(crate) mod stored_rows;
@@ -196,8 +195,7 @@ pub(crate) async fn find(table: &TableView, keys: &[ArrayRef], need: Need<'_>) -
 /// As [`find`].
 pub(crate) async fn seek(table: &TableView, keys: &[ArrayRef], need: Need<'_>) -> Result<Sought> {
     let hashes = CanonicalKeys::encode(keys)?.index_hashes(table.index.manifest().seed());
-    let presence = table.presence_of();
-    let located = table.index.locate(&hashes, &presence).await?;
+    let located = table.locate(keys, &hashes).await?;
     let (mut live, mut tombstones) = (vec![Vec::new(); located.files.len()], Positions::new());
     for (key, location) in located.locations.iter().enumerate() {
         match location {

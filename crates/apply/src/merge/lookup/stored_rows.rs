@@ -12,7 +12,6 @@ use tidegate_delta::data::{ReadOptions, read_file};
 use tidegate_delta::{TableRoot, TableSchema};
 use tokio::task::JoinSet;
 
-use crate::resources::threads::at_once;
 use crate::table::TableView;
 
 /// Reads at the same time: each holds pages of its file.
@@ -35,7 +34,10 @@ pub(crate) async fn read_together(
     for (number, (path, positions, columns)) in files.iter_mut().enumerate() {
         positions.sort_unstable();
         let file = table.file(path)?;
-        let rows = positions.len().div_ceil(at_once()).max(PIECE_ROWS_MIN);
+        let rows = positions
+            .len()
+            .div_ceil(rayon::current_num_threads())
+            .max(PIECE_ROWS_MIN);
         for (piece, some) in positions.chunks(rows).enumerate() {
             pieces.push(((number, piece), file, &*columns, some));
         }

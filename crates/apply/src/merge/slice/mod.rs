@@ -1,6 +1,5 @@
 //! What all table modes share when they merge one slice of a batch.
 //!
-//! - `matches`: the unchanged rows of a snapshot;
 //! - `merge`: groups, finds and resolves the events of a table without history;
 //! - `output`: writes the result;
 //! - `report`: the rejects, the watermark and an example of a tie;
@@ -8,7 +7,6 @@
 //!
 //! `history` and `snapshot` build on this module, and `merging::dispatch` chooses among the three.
 
-mod matches;
 mod merge;
 mod output;
 mod report;
@@ -22,7 +20,6 @@ use tidegate_change::source::InvalidEvent;
 use tidegate_merge::history::HistoryRules;
 use tidegate_merge::{MergeRules, Merged, Revisions};
 
-pub(crate) use self::matches::Matches;
 pub(crate) use self::merge::{merge_slice, merge_whole, places_of};
 pub(crate) use self::output::{write, write_together};
 pub(crate) use self::report::{accepted_max, rejects_of, tie_example};
@@ -31,6 +28,7 @@ use crate::merge::lookup::Found;
 use crate::merge::plan::Numbers;
 use crate::merge::writing::open_files::OpenFiles;
 use crate::merge::writing::slice_output::Output;
+use crate::read::matches::Matches;
 use crate::resources::limits::Limits;
 use crate::table::TableView;
 

@@ -14,7 +14,6 @@ use crate::events::event_part::Places;
 use crate::merge::lookup::stored_rows::check_count;
 use crate::merge::slice::SliceMeans;
 use crate::merge::slice::unseen::projection;
-use crate::resources::threads::at_once;
 
 /// The events that are new or changed, ascending. Stored rows are streamed, not held.
 pub(super) async fn changed(
@@ -25,7 +24,7 @@ pub(super) async fn changed(
 ) -> Result<(Vec<u32>, Seen)> {
     let (table, events) = (&means.table, grouped.events());
     let hashes = CanonicalKeys::encode(grouped.key_columns())?.index_hashes(table.index.seed());
-    let located = table.index.locate(&hashes, &table.presence_of()).await?;
+    let located = table.locate(grouped.key_columns(), &hashes).await?;
     let (mut changed, mut by_file) = (Vec::new(), vec![Vec::new(); located.files.len()]);
     for (key, location) in located.locations.iter().enumerate() {
         let own = grouped.event_rows(key);
@@ -59,7 +58,7 @@ pub(super) async fn changed(
             .or_default()
             .extend(&positions);
         let mut options = ReadOptions::at(Arc::clone(&columns), positions);
-        options.batch_bytes = Some(means.limits.stored_bytes(at_once()));
+        options.batch_bytes = Some(means.limits.stored_bytes(means.limits.at_once()));
         let mut stored = read_file(
             &table.root,
             &table.schema,

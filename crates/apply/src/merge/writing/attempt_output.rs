@@ -7,6 +7,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use tidegate_change::key::KeySpan;
 use tidegate_change::{Counters, Error, Result};
 use tidegate_delta::actions::{Action, AddFile, CdcFile};
 use tidegate_delta::dv::{self, DeletionVector, Remains};
@@ -29,7 +30,7 @@ const VECTORS_BYTES: usize = 64 << 20;
 
 /// What an owner of buckets wrote, as data.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct OwnerFiles {
+pub(crate) struct OwnerFiles {
     /// New data files.
     pub adds: Vec<AddFile>,
     /// New change data files.
@@ -220,6 +221,11 @@ impl AttemptOutput {
         Ok(())
     }
 
+    /// Makes the index run a shard that spans these keys too.
+    pub(crate) fn cover(&mut self, keys: Option<KeySpan>) {
+        self.run.cover(keys);
+    }
+
     /// Takes index changes of another node.
     ///
     /// # Errors
@@ -269,12 +275,6 @@ impl AttemptOutput {
     /// Whether there are change rows.
     pub(crate) fn has_feed(&self) -> bool {
         self.feed.rows() > 0 || !self.changes.is_empty()
-    }
-
-    /// Whether nothing was written and no row dies.
-    pub(crate) fn is_empty(&self) -> bool {
-        let has_rows = self.has_dead() || self.has_feed() || !self.raised.is_empty();
-        self.written.is_empty() && !has_rows && self.run.is_empty() && self.seen.is_empty()
     }
 
     /// Writes the collected change rows, files by partition, or forgets them.

@@ -151,6 +151,7 @@ mod tests {
         let limits = Limits {
             memory_bytes: 0,
             spill_directory: Some(root.path().to_owned()),
+            threads: None,
         };
         let attempt = AttemptId {
             writer: WriterId(1),

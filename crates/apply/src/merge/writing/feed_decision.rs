@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// What becomes of the change rows of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum FeedDecision {
+pub(crate) enum FeedDecision {
     /// They are written.
     Write,
     /// Readers infer them.
@@ -16,7 +16,7 @@ pub enum FeedDecision {
 
 /// What decides whether the commit of a batch needs change files (R-C8).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FeedOutline {
+pub(crate) struct FeedOutline {
     /// Whether the table's mode asks for them.
     pub is_wanted: bool,
     /// Whether stored rows die.
@@ -29,7 +29,7 @@ pub struct FeedOutline {
 
 /// Decides for all parts of a batch.
 #[must_use]
-pub fn decide_feed(outlines: &[FeedOutline]) -> FeedDecision {
+pub(crate) fn decide_feed(outlines: &[FeedOutline]) -> FeedDecision {
     let any = |of: fn(&FeedOutline) -> bool| outlines.iter().any(of);
     if !any(|outline| outline.is_wanted) || !any(|outline| outline.has_dead) {
         // Inserts alone are inferred right by every reader.

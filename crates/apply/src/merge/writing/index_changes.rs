@@ -53,8 +53,8 @@ impl IndexChanges {
                 table.index.commit(run, &mut names, &presence).await?
             }
         };
-        // In an order that does not depend on who was first.
-        runs.sort_by(|a, b| a.path.cmp(&b.path));
+        // Shards in key order form a layer.
+        runs.sort_by_key(|run| run.keys.map(|keys| (keys.first, keys.last)));
         manifest.runs.append(&mut runs);
         let is_new = |path: &str| before.is_none_or(|known| !known.contains(path));
         let new = manifest

@@ -33,10 +33,6 @@ pub(crate) struct FloorsFile {
 }
 
 impl RaisedFloors {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// Adds floors of a file's rows, each row once.
     pub(crate) fn add(&mut self, path: Arc<str>, mut floors: Vec<(u32, SequenceBytes)>) {
         self.0.entry(path).or_default().append(&mut floors);
@@ -175,7 +171,10 @@ mod tests {
         while let Some(batch) = sent.pop_batch().unwrap() {
             taken.take_batch(&batch).unwrap();
         }
-        assert!(sent.is_empty());
+        assert_eq!(
+            format!("{sent:?}"),
+            format!("{:?}", RaisedFloors::default())
+        );
         assert_eq!(format!("{taken:?}"), expected);
         let other = RecordBatch::new_empty(Arc::new(Schema::empty()));
         assert!(taken.take_batch(&other).is_err());

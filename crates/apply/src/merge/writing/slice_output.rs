@@ -13,10 +13,10 @@ use tidegate_delta::{PartitionValues, cdc, names, path, split_by_partition};
 use tidegate_index::IndexHash;
 
 use crate::merge::writing::open_files::OpenFiles;
-use crate::read::known_rows::with_digests;
 use crate::resources::allocated::allocated_bytes;
 use crate::resources::spill::kept_batches::KeptBatches;
 use crate::table::TableView;
+use crate::table::digests::with_digests;
 use crate::table::progress::StateFile;
 use crate::table::state_files::{arrivals, write_file};
 

@@ -37,6 +37,11 @@ impl KeptBatches {
         self.rows
     }
 
+    /// Bytes of the batches in memory.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Adds a batch.
     ///
     /// # Errors
@@ -58,28 +63,20 @@ impl KeptBatches {
         if self.bytes <= self.bytes_max {
             return Ok(());
         }
+        self.spill()
+    }
+
+    /// Moves the batches in memory to a file.
+    ///
+    /// # Errors
+    /// As [`Self::push`].
+    pub(crate) fn spill(&mut self) -> Result<()> {
         self.bytes = 0;
         let file = Arc::new(self.directory.file()?);
         for batch in std::mem::take(&mut self.held) {
             self.spilled.push(SpilledBatch::write(&file, &batch)?);
         }
         Ok(())
-    }
-
-    /// Takes one of the batches.
-    ///
-    /// # Errors
-    /// What the disk says.
-    pub(crate) fn pop(&mut self) -> Result<Option<RecordBatch>> {
-        let next = match (self.held.pop(), self.spilled.is_empty()) {
-            (Some(batch), _) => Some(batch),
-            (None, false) => self.spilled.pop().map(|batch| batch.load()).transpose()?,
-            (None, true) => None,
-        };
-        if let Some(batch) = &next {
-            self.rows = self.rows.saturating_sub(batch.num_rows() as u64);
-        }
-        Ok(next)
     }
 
     /// All batches, one by one, in order.

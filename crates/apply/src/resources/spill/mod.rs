@@ -154,6 +154,26 @@ impl SpillFile {
         }
     }
 
+    /// The file's path, for readers that open it themselves.
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Makes it a sparse file of this size, to be filled by [`Self::write_at`].
+    ///
+    /// # Errors
+    /// Disk failures.
+    pub(crate) fn set_len(&self, bytes: u64) -> Result<()> {
+        self.file.set_len(bytes).map_err(|e| failed(&self.path, e))
+    }
+
+    /// # Errors
+    /// `STORAGE_FULL` and other disk failures.
+    pub(crate) fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<()> {
+        let written = self.file.write_all_at(bytes, offset);
+        written.map_err(|e| failed(&self.path, e))
+    }
+
     /// The bytes at a place.
     ///
     /// # Errors
@@ -218,6 +238,7 @@ mod tests {
         let limits = Limits {
             memory_bytes: 0,
             spill_directory: Some(root.path().join("spill")),
+            threads: None,
         };
         let directory = SpillDirectory::new(&limits, attempt(7));
         assert!(

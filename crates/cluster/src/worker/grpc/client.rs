@@ -6,24 +6,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arrow_flight::Ticket;
 use arrow_flight::flight_service_client::FlightServiceClient;
 use async_trait::async_trait;
-use tidegate_apply::phases::{PartialManifest, ReadSummary};
+use tidegate_apply::job::{CallError, Called, Capacity, Order, Reply, Rows, Watcher};
 use tidegate_change::{Code, Error};
 use tidegate_rpc::internal;
-use tidegate_rpc::internal::merge_buckets_response::Answer as Merged;
-use tidegate_rpc::internal::read_sources_response::Answer as Read;
+use tidegate_rpc::internal::run_task_response::Answer;
 use tidegate_rpc::internal::work_service_client::WorkServiceClient;
 use tonic::Status;
 use tonic::transport::Channel;
 
 use super::lost_or_decided;
-use super::messages::{finish_to, from_json, merge_to, progress_from, read_to, token_to};
+use super::messages::{from_json, progress_from, seat_to, to_json, token_to};
 use crate::metadata::replicated::transport::grpc::GrpcOptions;
 use crate::placement::Seat;
 use crate::shuffle::{self, MESSAGE_BYTES_MAX};
-use crate::worker::{
-    CallError, Called, Fetch, FinishOrder, MergeOrder, MergeOutcome, ReadOrder, Rows, Watcher,
-    WorkToken, WorkerLink, WorkerLinks,
-};
+use crate::worker::{Fetch, WorkToken, WorkerLink, WorkerLinks};
 
 /// Reaches workers over gRPC and Flight.
 #[derive(Debug)]
@@ -99,28 +95,29 @@ fn watch(watcher: &Watcher, progress: internal::WorkProgress) {
 
 #[async_trait]
 impl WorkerLink for GrpcLink {
-    async fn read(&self, order: ReadOrder, watcher: Watcher) -> Called<Vec<ReadSummary>> {
-        let request = read_to(&order, &self.seat)?;
-        let answers = self.client().read_sources(request).await;
-        let mut answers = answers.map_err(told)?.into_inner();
+    async fn run(
+        &self,
+        token: WorkToken,
+        order: &Order,
+        is_background: bool,
+        watcher: Watcher,
+    ) -> Called<(Reply, Capacity)> {
+        let request = internal::RunTaskRequest {
+            token: Some(token_to(token)),
+            seat: Some(seat_to(&self.seat)),
+            order: to_json("a task", order)?,
+            is_background,
+        };
+        let mut answers = self
+            .client()
+            .run_task(request)
+            .await
+            .map_err(told)?
+            .into_inner();
         while let Some(answer) = answers.message().await.map_err(told)? {
             match answer.answer {
-                Some(Read::Progress(progress)) => watch(&watcher, progress),
-                Some(Read::Summaries(json)) => return Ok(from_json("summaries", &json)?),
-                None => {}
-            }
-        }
-        Err(cut_short())
-    }
-
-    async fn merge(&self, order: MergeOrder, watcher: Watcher) -> Called<MergeOutcome> {
-        let request = merge_to(&order, &self.seat)?;
-        let answers = self.client().merge_buckets(request).await;
-        let mut answers = answers.map_err(told)?.into_inner();
-        while let Some(answer) = answers.message().await.map_err(told)? {
-            match answer.answer {
-                Some(Merged::Progress(progress)) => watch(&watcher, progress),
-                Some(Merged::Outcome(json)) => return Ok(from_json("an outcome", &json)?),
+                Some(Answer::Progress(progress)) => watch(&watcher, progress),
+                Some(Answer::Reply(json)) => return Ok(from_json("the result of a task", &json)?),
                 None => {}
             }
         }
@@ -135,25 +132,19 @@ impl WorkerLink for GrpcLink {
         Ok(shuffle::decode(messages))
     }
 
-    async fn finish(&self, order: FinishOrder) -> Called<PartialManifest> {
-        let answer = self.client().finish_merge(finish_to(&order)?).await;
-        let manifest = answer.map_err(told)?.into_inner().manifest;
-        Ok(from_json("the output manifest", &manifest)?)
-    }
-
     async fn keep(&self, token: WorkToken) -> Called<()> {
-        let request = internal::KeepAttemptRequest {
+        let request = internal::KeepJobRequest {
             token: Some(token_to(token)),
         };
-        let answer = self.client().keep_attempt(request).await;
+        let answer = self.client().keep_job(request).await;
         answer.map(|_| ()).map_err(told)
     }
 
-    async fn abandon(&self, token: WorkToken) -> Called<()> {
-        let request = internal::AbandonAttemptRequest {
+    async fn end(&self, token: WorkToken) -> Called<()> {
+        let request = internal::EndJobRequest {
             token: Some(token_to(token)),
         };
-        let answer = self.client().abandon_attempt(request).await;
+        let answer = self.client().end_job(request).await;
         answer.map(|_| ()).map_err(told)
     }
 }

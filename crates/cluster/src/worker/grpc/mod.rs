@@ -6,16 +6,15 @@ mod flight;
 mod messages;
 mod service;
 
+use tidegate_apply::job::CallError;
 use tidegate_change::{Code, Error};
 use tidegate_rpc::status::{error_of, is_decided};
 use tonic::Status;
 
-use super::CallError;
-
 pub use beats::{BeatClient, PlacementEndpoint, placement_service};
 pub use client::GrpcLinks;
 pub use flight::{Redirect, WorkFlight, work_flight};
-pub use service::{ObjectGate, SourceGate, WorkEndpoint, fetched, work_service};
+pub use service::{WorkEndpoint, fetched, work_service};
 
 /// What a status of a worker means: what it decided, or that it is lost.
 #[must_use]

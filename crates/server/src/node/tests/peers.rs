@@ -5,7 +5,7 @@ use tidegate_rpc::internal::placement_service_client::PlacementServiceClient;
 use tidegate_rpc::internal::raft_service_client::RaftServiceClient;
 use tidegate_rpc::internal::work_service_client::WorkServiceClient;
 use tidegate_rpc::internal::{
-    AbandonAttemptRequest, HeartbeatRequest, IdentifyRequest, JoinRequest, ProposeRequest, Seat,
+    EndJobRequest, HeartbeatRequest, IdentifyRequest, JoinRequest, ProposeRequest, Seat,
 };
 use tonic::Status;
 
@@ -55,7 +55,7 @@ async fn refusals(channel: &Channel) -> [Option<Code>; 4] {
         ),
         refusal(
             WorkServiceClient::new(channel.clone())
-                .abandon_attempt(AbandonAttemptRequest::default())
+                .end_job(EndJobRequest::default())
                 .await,
         ),
         refusal(
@@ -100,12 +100,12 @@ async fn a_client_gets_no_work_out_of_a_worker() {
         "https://127.0.0.1:2".to_owned(),
     ];
     let node = encrypted(dir.path(), &[NodeRole::Worker], &peers).await;
-    let abandon = async |name| {
+    let end = async |name| {
         let mut work = WorkServiceClient::new(connect(&node, name));
-        refusal(work.abandon_attempt(AbandonAttemptRequest::default()).await)
+        refusal(work.end_job(EndJobRequest::default()).await)
     };
-    assert_eq!(abandon("client").await, Some(Code::PermissionDenied));
-    assert_ne!(abandon("peer").await, Some(Code::PermissionDenied));
+    assert_eq!(end("client").await, Some(Code::PermissionDenied));
+    assert_ne!(end("peer").await, Some(Code::PermissionDenied));
 }
 
 #[tokio::test]

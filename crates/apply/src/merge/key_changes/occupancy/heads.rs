@@ -19,7 +19,7 @@ pub(super) async fn locate(
     keys: &[ArrayRef],
 ) -> Result<Vec<Option<RecordPlace>>> {
     let hashes = CanonicalKeys::encode(keys)?.index_hashes(table.index.seed());
-    history::locate(table, &hashes).await
+    history::locate(table, &hashes, &table.ranks(keys)?).await
 }
 
 /// The head at each place.

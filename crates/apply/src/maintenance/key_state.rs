@@ -7,8 +7,8 @@ use tidegate_change::spec::TableLayout;
 use tidegate_change::{Code, Error, HIDDEN_PREFIX, Result, hidden, json};
 use tidegate_merge::StoredRef;
 
-use super::need::Need;
 use crate::maintenance::verify::{VerifyWork, view};
+use crate::merge::lookup::need::Need;
 
 /// What one version of a table stores for a key.
 #[derive(Clone, Debug, Serialize)]
@@ -63,7 +63,8 @@ pub async fn key_state(work: &VerifyWork, key: &Value) -> Result<KeyState> {
         return Ok(absent);
     }
     let table = view(work)?;
-    let found = super::find(&table, &key_columns(&table.layout, key)?, Need::All).await?;
+    let found =
+        crate::merge::lookup::find(&table, &key_columns(&table.layout, key)?, Need::All).await?;
     Ok(match found.refs.first() {
         Some(StoredRef::Row(row)) => {
             let mut values = values_of(&found.rows, *row)?;

@@ -1,0 +1,96 @@
+//! A batch as a job: reads its sources until the columns are known, merges the events, and composes the commit.
+//!
+//! - `splitting` cuts large sources into parts, and `reading` runs and repeats the read tasks;
+//! - `ranges` divides the keys among merge tasks, and `merging` runs those.
+
+mod merging;
+mod ranges;
+mod reading;
+mod splitting;
+
+use std::sync::Arc;
+
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::{Code, Result, TableSpec};
+use tidegate_decode::DecodePlan;
+
+use self::merging::Merging;
+use self::reading::Reads;
+use super::index;
+use super::pool::Pool;
+use super::scheduler::{Job, log_phase};
+use crate::compose::Composer;
+use crate::merge::plan::{BatchTable, MergePlan};
+use crate::read::known_rows::KnownRows;
+use crate::read::spec::ReadSpec;
+use crate::table::context::COORDINATOR;
+use crate::work::{Manifest, PhaseMeans, Work};
+
+/// Applies one batch, on the workers of a pool or in this process, and returns what its commit must say. Nothing is
+/// visible before that commit.
+///
+/// Cancel safe: files of a dropped call carry the attempt's name and are collected with it; what its tasks still write
+/// then goes with the next vacuum.
+///
+/// # Errors
+/// What the batch breaks (`NULL_KEY`, `INVALID_VALUE`, …), failures of storage; `STORAGE_FULL` or
+/// `RESOURCE_EXHAUSTED` when it exceeds its limits; `UNAVAILABLE` if all workers are lost.
+pub async fn execute(work: &Work, pool: Option<Arc<dyn Pool>>) -> Result<Manifest> {
+    Box::pin(run(work, pool)).await
+}
+
+async fn run(work: &Work, pool: Option<Arc<dyn Pool>>) -> Result<Manifest> {
+    let (context, is_local) = (work.table(), pool.is_none());
+    let means = PhaseMeans {
+        limits: work.limits.clone(),
+        observer: work.observer.clone(),
+    };
+    let job = Job::new(
+        pool,
+        (work.attempt, means),
+        &work.sources,
+        work.source_bytes(),
+    )
+    .on(&context);
+    let mut spec = ReadSpec::of(work).await?;
+    let mut known = None;
+    if let Some(snapshot) = spec.snapshot.as_mut().filter(|_| is_local) {
+        known = Box::pin(KnownRows::of_table(&context, &work.limits))
+            .await?
+            .map(Arc::new);
+        snapshot.known.clone_from(&known);
+    }
+    let (mut reads, settled, rejects) = Box::pin(Reads::settle(&job, work, spec)).await?;
+    if let Some(manifest) = Manifest::of_reshape(work, &settled)? {
+        return Ok(manifest);
+    }
+    let matches = Arc::new(known.map(|known| known.matches()).unwrap_or_default());
+    reads.forget_known_rows();
+    let rebuilt = match work.rebuild_index {
+        true => Some(Box::pin(index::build(&job, &context, false)).await?),
+        false => None,
+    };
+    let table = BatchTable::open(&context, &settled, rebuilt, COORDINATOR)?;
+    let plan = Arc::new(MergePlan::new(&table, settled).await?);
+    let mut composer = Composer::new(&table, &plan, &job.means)?;
+    composer.take_stage(rejects).await?;
+    let mut merging = Merging::new(&job, (&context, &table), plan, reads);
+    Box::pin(merging.run(&mut composer, is_local.then_some(matches))).await?;
+    log_phase("compose", 1);
+    composer.sweep().await?;
+    let decision = Box::pin(merging.finish_feed(&mut composer)).await?;
+    composer.compose(decision).await
+}
+
+/// Refuses, before a table is made or altered, a spec that no batch could be applied to.
+///
+/// # Errors
+/// `UNSUPPORTED` for a mode or a source format that this build does not have.
+pub fn check_supported(spec: &TableSpec) -> Result<()> {
+    tidegate_decode::check_options(&ResolvedSpec::declared(spec.clone()))?;
+    match DecodePlan::new(&ResolvedSpec::declared(spec.clone())) {
+        Err(e) if e.code() == Code::Unsupported => Err(e),
+        // What else a plan may lack comes with the columns of the first batch.
+        Ok(_) | Err(_) => Ok(()),
+    }
+}

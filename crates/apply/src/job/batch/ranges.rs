@@ -1,0 +1,99 @@
+//! How many key ranges and merge tasks a batch has. Pure.
+//!
+//! A range is fetched and merged at once, so its size follows a task's memory. A task writes its consecutive ranges to
+//! the same files, so their number follows the workers.
+
+use std::ops::Range;
+
+use super::splitting::TASKS_PER_SLOT;
+use crate::events::backlog::RUN_RANGES;
+use crate::job::scheduler::Width;
+use crate::resources::limits::Limits;
+
+/// Ranges of a batch at most, because every run of every read task has a piece for each. A range that then exceeds a
+/// task's memory is partitioned once more.
+const RANGES_MAX: usize = 960;
+/// Bytes of a range at which merging it is fastest.
+const RANGE_BYTES: u64 = 16 << 20;
+/// How much larger events are in memory than in a source, as a guess before any is read.
+const DECODED_FACTOR: u64 = 4;
+/// Tasks of a batch at most: each writes files, and a shard of the index.
+const TASKS_MAX: usize = 256;
+/// Bytes of events for which a large batch has one more task, until each slot has so many.
+const LARGE_TASK: (u64, usize) = (256 << 20, 2 * TASKS_PER_SLOT);
+/// Bytes of events that no task should exceed, because losing it costs them all.
+const TASK_BYTES_MAX: u64 = 4 << 30;
+
+fn count(bytes: u64, each: u64) -> usize {
+    usize::try_from(bytes.div_ceil(each.max(1))).unwrap_or(usize::MAX)
+}
+
+/// Ranges for events of this size. Most of them fit in a slice, although a sample is not exact.
+fn ranges_for(bytes: u64, width: Width) -> usize {
+    let limits = Limits {
+        memory_bytes: width.task_bytes,
+        ..Limits::default()
+    };
+    let slice_bytes = limits.slice_bytes(1) as u64 / 4 * 3;
+    let fastest = count(bytes, RANGE_BYTES).min(RUN_RANGES);
+    count(bytes, slice_bytes).max(fastest).min(RANGES_MAX)
+}
+
+/// The ranges into which read tasks partition sources of this size.
+pub(super) fn read_ranges(source_bytes: u64, width: Width) -> usize {
+    ranges_for(source_bytes.saturating_mul(DECODED_FACTOR), width).max(RUN_RANGES)
+}
+
+/// The merge tasks and the ranges for events of this size in memory.
+pub(super) fn merge_counts(bytes: u64, width: Width) -> (usize, usize) {
+    let (large_bytes, large_per_slot) = LARGE_TASK;
+    let tasks = count(bytes, width.bytes_per_worker)
+        .min(width.slots * TASKS_PER_SLOT)
+        .max(count(bytes, large_bytes).min(width.slots * large_per_slot))
+        .max(count(bytes, TASK_BYTES_MAX))
+        .clamp(1, TASKS_MAX);
+    let ranges = ranges_for(bytes, width).max(1).next_multiple_of(tasks);
+    (
+        tasks,
+        if ranges > RANGES_MAX {
+            ranges - tasks
+        } else {
+            ranges
+        },
+    )
+}
+
+/// Divides so many ranges among at most so many tasks.
+pub(super) fn shares(ranges: usize, tasks: usize) -> impl Iterator<Item = Range<usize>> {
+    let tasks = tasks.min(ranges);
+    (0..tasks).map(move |task| task * ranges / tasks..(task + 1) * ranges / tasks)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tasks_follow_the_workers_and_ranges_the_input() {
+        let counts = |bytes, workers: usize| {
+            let width = Width {
+                slots: 2 * workers,
+                task_bytes: 256 << 20,
+                bytes_per_worker: 8 << 20,
+            };
+            merge_counts(bytes, width)
+        };
+        assert_eq!(counts(0, 8), (1, 1));
+        assert_eq!(counts(24 << 20, 8), (3, 3));
+        assert_eq!(counts(400 << 20, 8), (32, 32));
+        assert_eq!(counts(400 << 20, 1), (4, 28));
+        assert_eq!(counts(20 << 30, 8), (64, 704));
+        assert_eq!(counts(2 << 40, 100), (256, 768));
+    }
+
+    #[test]
+    fn every_range_has_one_task() {
+        assert_eq!(Vec::from_iter(shares(7, 3)), [0..2, 2..4, 4..7]);
+        assert_eq!(Vec::from_iter(shares(2, 3)), [0..1, 1..2]);
+    }
+}

@@ -1,0 +1,29 @@
+//! Runs a job as phases of small tasks, in this process or on the workers of a [`Pool`].
+//!
+//! - `task`: what is asked and answered, as data; `pool`: how workers are reached;
+//! - `queue` decides which worker runs which task, and `scheduler` makes the calls;
+//! - `runner` executes tasks and holds their results, on a worker or in this process;
+//! - `batch`, `compact`, `reshape`, `index` and `hash` plan the tasks of each kind of job and combine their results.
+//!
+//! A task may run more than once, because its worker was lost or slow. Every try writes files with numbers of its own,
+//! and only the first complete result counts. Without a pool a phase has one task, which uses all threads.
+
+pub(crate) mod batch;
+mod board;
+mod compact;
+mod hash;
+mod index;
+mod pool;
+mod queue;
+mod reshape;
+mod runner;
+mod scheduler;
+mod task;
+
+pub use compact::{CompactionWork, compact};
+pub use hash::{HashInput, hash};
+pub use pool::{CallError, Called, Capacity, Peer, Pool, Rows, Watcher};
+pub use queue::Queue;
+pub use reshape::reshape;
+pub use runner::{HeldBudget, Host, Runner};
+pub use task::{Fetched, Order, Reply, TableAt, Task};

@@ -1,0 +1,204 @@
+//! Which worker runs which task of a phase. Pure.
+//!
+//! Each worker has a consecutive share of the tasks, so that it meets the same keys in every batch. An idle worker takes
+//! the last task of the longest share. When none is left, it repeats a task that has taken much longer than the others.
+
+use std::collections::{BTreeMap, VecDeque};
+
+/// A task is slow once it has taken this many times as long as expected.
+const SLOW_FACTOR: u64 = 2;
+/// A task that has taken less is never slow.
+const SLOW_MS_MIN: u64 = 500;
+
+/// The tasks of a phase, by number, and the workers `W` that run them.
+#[derive(Debug)]
+pub struct Queue<W> {
+    weights: Vec<u64>,
+    /// Tasks that wait, by the worker that should run them.
+    shares: BTreeMap<W, VecDeque<usize>>,
+    /// By task and worker: when the try started.
+    running: BTreeMap<(usize, W), u64>,
+    /// The duration and the weight of each finished task, fastest first for its weight.
+    finished: Vec<(u64, u64)>,
+}
+
+impl<W: Clone + Ord> Queue<W> {
+    /// Tasks of these weights, divided among some workers.
+    #[must_use]
+    pub fn new(weights: Vec<u64>, workers: &[W]) -> Self {
+        let mut shares = BTreeMap::<W, VecDeque<usize>>::new();
+        for task in 0..weights.len() {
+            if let Some(worker) = workers.get(task * workers.len() / weights.len()) {
+                shares.entry(worker.clone()).or_default().push_back(task);
+            }
+        }
+        Self {
+            weights,
+            shares,
+            running: BTreeMap::new(),
+            finished: Vec::new(),
+        }
+    }
+
+    /// Starts tasks on the free slots of these workers, and returns them.
+    pub fn assign(&mut self, workers: &[(W, usize)], now_ms: u64) -> Vec<(usize, W)> {
+        let mut busy = BTreeMap::<W, usize>::new();
+        for (_, worker) in self.running.keys() {
+            *busy.entry(worker.clone()).or_default() += 1;
+        }
+        let mut started = Vec::new();
+        let slots_max = workers
+            .iter()
+            .map(|(_, slots)| *slots)
+            .max()
+            .unwrap_or_default();
+        for is_own in [true, false] {
+            // Every worker gets one task before any gets another.
+            for level in 1..=slots_max {
+                for (worker, slots) in workers {
+                    let busy = busy.entry(worker.clone()).or_default();
+                    if *busy >= level.min(*slots) {
+                        continue;
+                    }
+                    let task = match is_own {
+                        true => self.shares.get_mut(worker).and_then(VecDeque::pop_front),
+                        false => self.steal().or_else(|| self.slowest(worker, now_ms)),
+                    };
+                    if let Some(task) = task {
+                        *busy += 1;
+                        self.running.insert((task, worker.clone()), now_ms);
+                        started.push((task, worker.clone()));
+                    }
+                }
+            }
+        }
+        started
+    }
+
+    /// Ends a try with a result. Returns the other workers that run the task, or None if the result does not count.
+    pub fn finish(&mut self, task: usize, worker: &W, now_ms: u64) -> Option<Vec<W>> {
+        let started = self.running.remove(&(task, worker.clone()))?;
+        let own = (now_ms.saturating_sub(started), self.weight(task));
+        let is_faster = |(ms, weight): &(u64, u64)| {
+            u128::from(*ms) * u128::from(own.1) <= u128::from(own.0) * u128::from(*weight)
+        };
+        self.finished
+            .insert(self.finished.partition_point(is_faster), own);
+        let others: Vec<W> = self.workers_of(task).cloned().collect();
+        self.running.retain(|(own, _), _| *own != task);
+        Some(others)
+    }
+
+    /// Ends a try without a result. The task waits again, unless another worker runs it or has finished it.
+    pub fn fail(&mut self, task: usize, worker: &W) {
+        let was_running = self.running.remove(&(task, worker.clone())).is_some();
+        if was_running && self.workers_of(task).next().is_none() {
+            self.shares
+                .entry(worker.clone())
+                .or_default()
+                .push_back(task);
+        }
+    }
+
+    /// Removes the tasks that wait, and returns them in order.
+    pub fn take_waiting(&mut self) -> Vec<usize> {
+        let mut tasks: Vec<usize> = std::mem::take(&mut self.shares)
+            .into_values()
+            .flatten()
+            .collect();
+        tasks.sort_unstable();
+        tasks
+    }
+
+    /// Whether no task waits or runs.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.running.is_empty() && self.shares.values().all(VecDeque::is_empty)
+    }
+
+    fn weight(&self, task: usize) -> u64 {
+        self.weights.get(task).map_or(1, |weight| (*weight).max(1))
+    }
+
+    fn workers_of(&self, task: usize) -> impl Iterator<Item = &W> {
+        let tries = self.running.keys();
+        tries
+            .filter(move |(own, _)| *own == task)
+            .map(|(_, worker)| worker)
+    }
+
+    fn steal(&mut self) -> Option<usize> {
+        self.shares
+            .values_mut()
+            .max_by_key(|share| share.len())?
+            .pop_back()
+    }
+
+    /// The slow task that has run longest, among those that only one other worker runs.
+    fn slowest(&self, idle: &W, now_ms: u64) -> Option<usize> {
+        let (median_ms, median_weight) = *self.finished.get(self.finished.len() / 2)?;
+        let is_slow = |task: usize, started: u64| {
+            // A light task still has the fixed costs of the others.
+            let weight = self.weight(task).max(median_weight);
+            let limit = u128::from(SLOW_FACTOR * median_ms) * u128::from(weight)
+                / u128::from(median_weight);
+            u128::from(now_ms.saturating_sub(started)) > limit.max(SLOW_MS_MIN.into())
+        };
+        let slow = self.running.iter().filter(|((task, worker), started)| {
+            worker != idle && is_slow(*task, **started) && self.workers_of(*task).count() == 1
+        });
+        slow.min_by_key(|(_, started)| **started)
+            .map(|((task, _), _)| *task)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WORKERS: [(char, usize); 2] = [('a', 1), ('b', 1)];
+
+    #[test]
+    fn workers_run_their_shares_in_order_and_then_take_the_end_of_another() {
+        let mut queue = Queue::new(vec![1; 6], &['a', 'b']);
+        assert_eq!(queue.assign(&WORKERS, 0), [(0, 'a'), (3, 'b')]);
+        let mut taken = vec![0];
+        while let Some(done) = queue.finish(taken[taken.len() - 1], &'a', 0) {
+            assert!(done.is_empty());
+            taken.extend(queue.assign(&WORKERS, 0).into_iter().map(|(task, _)| task));
+        }
+        assert_eq!(taken, [0, 1, 2, 5, 4]);
+    }
+
+    #[test]
+    fn a_slow_task_is_repeated_once_and_only_its_first_result_counts() {
+        let mut queue = Queue::new(vec![1, 1], &['a', 'b']);
+        queue.assign(&WORKERS, 0);
+        queue.finish(0, &'a', 400);
+        let three = [('a', 1), ('b', 2), ('c', 1)];
+        assert_eq!(queue.assign(&three, 800), []);
+        assert_eq!(queue.assign(&three, 801), [(1, 'a')]);
+        assert_eq!(queue.assign(&three, 9_000), []);
+        assert_eq!(queue.finish(1, &'a', 9_000), Some(vec!['b']));
+        assert_eq!(queue.finish(1, &'b', 9_001), None);
+        queue.fail(1, &'b');
+        assert!(queue.is_empty());
+    }
+
+    #[test]
+    fn a_heavy_task_is_not_slow_for_its_weight() {
+        let mut queue = Queue::new(vec![1, 10], &['a', 'b']);
+        queue.assign(&WORKERS, 0);
+        queue.finish(0, &'a', 1_000);
+        assert_eq!(queue.assign(&WORKERS, 20_000), []);
+        assert_eq!(queue.assign(&WORKERS, 20_001), [(1, 'a')]);
+    }
+
+    #[test]
+    fn the_tasks_of_a_lost_worker_go_to_the_others() {
+        let mut queue = Queue::new(vec![1; 4], &['a', 'b']);
+        queue.assign(&WORKERS, 0);
+        queue.fail(2, &'b');
+        assert_eq!(queue.assign(&[('a', 4)], 0), [(1, 'a'), (2, 'a'), (3, 'a')]);
+    }
+}

@@ -1,0 +1,429 @@
+//! Runs the tasks of a job's phases, and yields exactly one result for each.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use futures::TryStreamExt;
+use tidegate_change::{AttemptId, Code, Error, Result};
+use tidegate_delta::actions::{Action, to_bytes};
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::board::Board;
+use super::pool::{CallError, Called, Peer, Pool, Watcher};
+use super::queue::Queue;
+use super::runner::Runner;
+use super::task::{Access, Fetched, Order, Outcome, TableAt, Task, TaskSource};
+use crate::resources::observer::BatchProgress;
+use crate::resources::spill::SpillDirectory;
+use crate::resources::stage::Stage;
+use crate::resources::threads::died;
+use crate::table::context::{COORDINATOR, JobTable};
+use crate::work::{PhaseMeans, SourceFile};
+
+/// One job, on the node that coordinates it.
+#[derive(Debug)]
+pub(super) struct Job {
+    pool: Option<Arc<dyn Pool>>,
+    /// Workers that the job's input is worth.
+    workers_max: usize,
+    /// This node, if workers may fetch sources from it.
+    here: Option<Peer>,
+    pub(super) local: Arc<Runner>,
+    pub(super) means: PhaseMeans,
+    attempt: AttemptId,
+    table: Option<JobTable>,
+    table_at: Option<Arc<TableAt>>,
+    next_number: AtomicU32,
+    next_writer: AtomicU32,
+}
+
+/// The result of a task that counts.
+#[derive(Debug)]
+pub(super) struct Done {
+    /// Its position in the phase.
+    pub task: usize,
+    /// None for this process.
+    pub worker: Option<Peer>,
+    /// The number of the try.
+    pub number: u32,
+    pub outcome: Outcome,
+    pub rows: Stage,
+}
+
+/// What the workers of a job take together.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Width {
+    /// Concurrent tasks.
+    pub slots: usize,
+    /// The least memory of a task.
+    pub task_bytes: u64,
+    /// Bytes of input that are worth a worker.
+    pub bytes_per_worker: u64,
+}
+
+impl Job {
+    /// A job on so many bytes of input, which reads these sources and no table.
+    pub(super) fn new(
+        pool: Option<Arc<dyn Pool>>,
+        (attempt, means): (AttemptId, PhaseMeans),
+        sources: &[SourceFile],
+        bytes: u64,
+    ) -> Self {
+        let worth = pool
+            .as_ref()
+            .map(|pool| bytes.div_ceil(pool.bytes_per_worker().max(1)));
+        Self {
+            workers_max: usize::try_from(worth.unwrap_or(1).max(1)).unwrap_or(usize::MAX),
+            here: pool.as_ref().map(|pool| pool.serve(sources)),
+            local: Runner::of_coordinator(sources),
+            pool,
+            means,
+            attempt,
+            table: None,
+            table_at: None,
+            next_number: AtomicU32::new(0),
+            next_writer: AtomicU32::new(COORDINATOR + 1),
+        }
+    }
+
+    /// The same job on a committed version of a table.
+    pub(super) fn on(mut self, table: &JobTable) -> Self {
+        self.table_at = self.pool.as_ref().map(|_| Arc::new(TableAt::of(table)));
+        self.table = Some(table.clone());
+        self
+    }
+
+    /// Lets later tasks see the next version. Workers get its `definition`; tasks name their files themselves.
+    ///
+    /// # Errors
+    /// `INTERNAL` if the actions cannot be serialized.
+    pub(super) fn advance(&mut self, next: &JobTable, definition: &[Action]) -> Result<()> {
+        if let Some(table) = &mut self.table_at {
+            let table = Arc::make_mut(table);
+            table.pending = Some(String::from_utf8_lossy(&to_bytes(definition)?).into_owned());
+            table.resolved = next.resolved.clone();
+        }
+        self.table = Some(next.clone());
+        Ok(())
+    }
+
+    /// What its workers take; None if its tasks run in this process.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if all workers are lost.
+    pub(super) fn width(&self) -> Result<Option<Width>> {
+        let Some(pool) = &self.pool else {
+            return Ok(None);
+        };
+        let mut workers = pool.workers()?;
+        workers.truncate(self.workers_max);
+        let capacities = || workers.iter().map(|(_, capacity)| capacity);
+        Ok(Some(Width {
+            slots: capacities().map(|own| own.slots).sum::<usize>().max(1),
+            task_bytes: capacities()
+                .map(|own| own.task_bytes)
+                .min()
+                .unwrap_or_default(),
+            bytes_per_worker: pool.bytes_per_worker().max(1),
+        }))
+    }
+
+    /// A source, as its tasks reach it.
+    pub(super) fn source(&self, number: u32, source: &SourceFile) -> TaskSource {
+        TaskSource::new(number, source, self.here.as_ref())
+    }
+
+    /// Gives no more tasks to a worker.
+    ///
+    /// # Errors
+    /// `error`, if the job must not continue without it.
+    pub(super) fn lose(&self, worker: &Peer, error: Error) -> Result<()> {
+        match &self.pool {
+            Some(pool) => pool.lose(worker, error),
+            None => Err(error),
+        }
+    }
+
+    pub(super) fn is_lost(&self, worker: &Peer) -> bool {
+        self.pool.as_ref().is_some_and(|pool| pool.is_lost(worker))
+    }
+
+    /// Starts a phase. If `progress` is given, the job's observer sees the tasks advance from there.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if all workers are lost.
+    pub(super) fn start(
+        &self,
+        tasks: Vec<Task>,
+        progress: Option<BatchProgress>,
+    ) -> Result<Phase<'_>> {
+        if let Some(first) = tasks.first() {
+            log_phase(first.name(), tasks.len());
+        }
+        let workers: Vec<Peer> = self
+            .slots()?
+            .into_iter()
+            .map(|(worker, _)| worker)
+            .collect();
+        let observed = self.means.observer.clone().zip(progress);
+        Ok(Phase {
+            job: self,
+            queue: Queue::new(tasks.iter().map(Task::weight).collect(), &workers),
+            board: observed.map(|(observer, whole)| Board::new(observer, whole, tasks.len())),
+            local: (0..tasks.len()).filter(|_| self.pool.is_none()).collect(),
+            tasks,
+            tries: JoinSet::new(),
+            handles: BTreeMap::new(),
+            is_halted: false,
+        })
+    }
+
+    /// Runs tasks without rows, and returns their outcomes in order.
+    ///
+    /// # Errors
+    /// The first failure of a task.
+    pub(super) async fn run_all(&self, tasks: Vec<Task>) -> Result<Vec<Outcome>> {
+        let (mut phase, mut outcomes) = (self.start(tasks, None)?, BTreeMap::new());
+        while let Some(done) = phase.next().await? {
+            outcomes.insert(done.task, done.outcome);
+        }
+        Ok(outcomes.into_values().collect())
+    }
+
+    /// Runs a task on the worker that holds its input.
+    pub(super) async fn run_at(
+        &self,
+        worker: &Peer,
+        task: &Task,
+        watcher: Watcher,
+    ) -> Called<Done> {
+        let pool = self
+            .pool
+            .as_ref()
+            .ok_or_else(|| Error::internal("a job has no workers"))?;
+        try_at(
+            &**pool,
+            worker,
+            (0, self.order(task)),
+            watcher,
+            self.stage(),
+        )
+        .await
+    }
+
+    /// An empty stage for rows that this node gathers.
+    pub(super) fn stage(&self) -> Stage {
+        let limits = &self.means.limits;
+        Stage::new(limits, &SpillDirectory::new(limits, self.attempt))
+    }
+
+    /// Runs a task in this process.
+    ///
+    /// # Errors
+    /// Its failure.
+    pub(super) async fn run_here(
+        &self,
+        position: usize,
+        task: &Task,
+        watcher: Watcher,
+    ) -> Result<Done> {
+        let order = self.order(task);
+        let means = PhaseMeans {
+            limits: self.means.limits.clone(),
+            observer: watcher,
+        };
+        let ran = self
+            .local
+            .execute(&order, self.table.as_ref(), &means)
+            .await;
+        let (outcome, rows) = ran.map_err(CallError::into_error)?;
+        Ok(Done {
+            task: position,
+            worker: None,
+            number: order.number,
+            outcome,
+            rows,
+        })
+    }
+
+    fn order(&self, task: &Task) -> Order {
+        let needs_table = task.needs_table();
+        Order {
+            number: self.next_number.fetch_add(1, Ordering::Relaxed),
+            writer: self
+                .next_writer
+                .fetch_add(needs_table.into(), Ordering::Relaxed),
+            attempt: self.attempt,
+            table: self.table_at.clone().filter(|_| needs_table),
+            task: task.clone(),
+        }
+    }
+
+    fn slots(&self) -> Result<Vec<(Peer, usize)>> {
+        let workers = self.pool.as_ref().map(|pool| pool.workers()).transpose()?;
+        let workers = workers.into_iter().flatten().take(self.workers_max);
+        Ok(workers
+            .map(|(worker, capacity)| (worker, capacity.slots.max(1)))
+            .collect())
+    }
+}
+
+/// Logs the start of a phase, by which a benchmark tells work in sequence from work in parallel.
+pub(super) fn log_phase(phase: &str, tasks: usize) {
+    tracing::debug!(target: "tidegate_apply::job", phase, tasks, "phase started");
+}
+
+/// The error for an outcome of another kind of task.
+pub(super) fn unexpected() -> Error {
+    Error::internal("a worker returned the result of another task")
+}
+
+/// A try that has ended: its task, its worker and its result.
+type Ended = (usize, Peer, Called<Done>);
+
+/// Tasks that are independent of each other. Dropping it cancels those that run.
+#[derive(Debug)]
+pub(super) struct Phase<'a> {
+    job: &'a Job,
+    /// A change applies to the tries that have not started.
+    pub tasks: Vec<Task>,
+    queue: Queue<Peer>,
+    /// The tasks that wait for this process, in a job without workers.
+    local: VecDeque<usize>,
+    board: Option<Arc<Board>>,
+    tries: JoinSet<Ended>,
+    handles: BTreeMap<(usize, Peer), AbortHandle>,
+    is_halted: bool,
+}
+
+impl Phase<'_> {
+    /// The next result; None after the last.
+    ///
+    /// # Errors
+    /// The failure of a task; `UNAVAILABLE` if all workers are lost.
+    pub(super) async fn next(&mut self) -> Result<Option<Done>> {
+        if let Some(task) = self.local.pop_front() {
+            let running = self
+                .job
+                .run_here(task, &self.tasks[task], self.watcher(task));
+            return running.await.map(Some);
+        }
+        let Some(pool) = &self.job.pool else {
+            return Ok(None);
+        };
+        loop {
+            self.dispatch(pool)?;
+            let ended = tokio::select! {
+                ended = self.tries.join_next() => ended,
+                () = pool.tick() => continue,
+            };
+            let (task, worker, result) = match ended {
+                None => return Ok(None),
+                Some(Err(error)) if error.is_cancelled() => continue,
+                Some(ended) => ended.map_err(died)?,
+            };
+            // Without a handle, another try has finished first.
+            if self.handles.remove(&(task, worker.clone())).is_none() {
+                continue;
+            }
+            match result {
+                Ok(done) => {
+                    for other in self
+                        .queue
+                        .finish(task, &worker, pool.now_ms())
+                        .unwrap_or_default()
+                    {
+                        self.handles
+                            .remove(&(task, other))
+                            .inspect(AbortHandle::abort);
+                    }
+                    return Ok(Some(done));
+                }
+                Err(CallError::Lost(error) | CallError::Stale(error)) => {
+                    pool.lose(&worker, error)?
+                }
+                Err(CallError::Failed(error)) => self.serve_sources(task, error)?,
+            }
+            self.queue.fail(task, &worker);
+        }
+    }
+
+    /// Starts no more tasks, but lets those that run finish.
+    pub(super) fn halt(&mut self) {
+        self.is_halted = true;
+    }
+
+    /// The tasks that a halted phase has not run.
+    pub(super) fn unfinished(&mut self) -> Vec<usize> {
+        self.queue.take_waiting()
+    }
+
+    fn watcher(&self, task: usize) -> Watcher {
+        self.board.as_ref().map(|board| board.line(task))
+    }
+
+    fn dispatch(&mut self, pool: &Arc<dyn Pool>) -> Result<()> {
+        if self.is_halted || self.queue.is_empty() {
+            return Ok(());
+        }
+        for (task, worker) in self.queue.assign(&self.job.slots()?, pool.now_ms()) {
+            let (order, watcher) = (self.job.order(&self.tasks[task]), self.watcher(task));
+            let rows = self.job.stage();
+            let (pool, at) = (Arc::clone(pool), worker.clone());
+            let handle = self.tries.spawn(async move {
+                let done = try_at(&*pool, &at, (task, order), watcher, rows).await;
+                (task, at, done)
+            });
+            self.handles.insert((task, worker), handle);
+        }
+        Ok(())
+    }
+
+    /// Lets a task fetch its sources from this node, if its worker does not reach them or finds other files there.
+    fn serve_sources(&mut self, task: usize, error: Error) -> Result<()> {
+        let is_unreachable = matches!(
+            error.code(),
+            Code::NotFound | Code::PermissionDenied | Code::BatchContentMismatch
+        );
+        let sources = self.tasks[task].sources_mut();
+        if !is_unreachable
+            || sources
+                .iter()
+                .all(|own| matches!(own.access, Access::Served(_)))
+        {
+            return Err(error);
+        }
+        tracing::info!(%error, "a worker cannot open sources; sending them from the coordinator");
+        for source in sources {
+            source.access = Access::Served(self.job.here.clone());
+        }
+        Ok(())
+    }
+}
+
+/// Runs a task on a worker, and fetches all its rows.
+async fn try_at(
+    pool: &dyn Pool,
+    worker: &Peer,
+    (task, order): (usize, Order),
+    watcher: Watcher,
+    mut rows: Stage,
+) -> Called<Done> {
+    let reply = pool.run(worker, &order, watcher).await?;
+    for kind in reply.kinds {
+        let mut fetched = pool
+            .fetch(worker, Fetched::Output(order.number, kind))
+            .await?;
+        while let Some(batch) = fetched.try_next().await? {
+            rows.push(kind, batch)?;
+        }
+    }
+    Ok(Done {
+        task,
+        worker: Some(worker.clone()),
+        number: order.number,
+        outcome: reply.outcome,
+        rows,
+    })
+}

@@ -1,0 +1,435 @@
+//! What a coordinator asks of a worker and what it gets back, as data.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::{AttemptId, Result, TableVersion};
+use tidegate_decode::{FileFormat, FileOutline, FilePart, TextCount, TextRange};
+use tidegate_delta::actions::{AddFile, parse_commit};
+use tidegate_delta::{TableRoot, TableSnapshot};
+use tidegate_index::{MergedRuns, OpenIndexes, RunDescriptor};
+
+use super::pool::Peer;
+use crate::events::held::HeldOutline;
+use crate::events::ranges::key::{Key, KeyRange};
+use crate::maintenance::compaction::rewrite::{RewriteOutcome, RewriteTask};
+use crate::maintenance::index_rebuild::IndexTask;
+use crate::maintenance::key_map::{FileRows, FileSample};
+use crate::maintenance::reshape::{ReshapeOutcome, ReshapeTask};
+use crate::merge::part::PartialManifest;
+use crate::merge::plan::{BatchTable, MergePlan};
+use crate::merge::writing::attempt_output::OwnerFiles;
+use crate::merge::writing::feed_decision::FeedOutline;
+use crate::read::Partitioning;
+use crate::read::matches::Matches;
+use crate::read::spec::ReadSpec;
+use crate::read::summary::ReadSummary;
+use crate::remote_object::ObjectVersion;
+use crate::resources::stage::RowKind;
+use crate::table::context::JobTable;
+use crate::work::{FileStamp, SourceFile, SourceInput};
+
+/// One try of a task.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Order {
+    /// Identifies the try in its job, and what the worker holds for it.
+    pub number: u32,
+    /// Keeps the names of its files apart from those of other tries.
+    pub writer: u32,
+    /// Names its temporary files.
+    pub attempt: AttemptId,
+    /// Set if the task reads or writes the table.
+    pub table: Option<Arc<TableAt>>,
+    /// What to do.
+    pub task: Task,
+}
+
+/// A [`JobTable`] for another node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TableAt {
+    /// The table's id.
+    pub id: String,
+    /// Its location.
+    pub location: String,
+    /// The committed version that the job builds on.
+    pub version: TableVersion,
+    /// Actions that the job has yet to commit and its tasks must see, as the text of a commit.
+    pub(crate) pending: Option<String>,
+    pub(crate) resolved: ResolvedSpec,
+    pub(crate) attempt: AttemptId,
+    pub(crate) now_ms: i64,
+    pub(crate) sources: Vec<Arc<str>>,
+}
+
+impl TableAt {
+    pub(crate) fn of(table: &JobTable) -> Self {
+        Self {
+            id: table.snapshot.metadata.id.clone(),
+            location: table.location.clone(),
+            version: table.snapshot.version,
+            pending: None,
+            resolved: table.resolved.clone(),
+            attempt: table.attempt,
+            now_ms: table.now_ms,
+            sources: table.sources.clone(),
+        }
+    }
+
+    /// The table on this node, given its version.
+    ///
+    /// # Errors
+    /// `CORRUPT` if the pending actions contradict the version.
+    pub fn open(
+        &self,
+        root: TableRoot,
+        mut snapshot: Arc<TableSnapshot>,
+        indexes: OpenIndexes,
+    ) -> Result<JobTable> {
+        if let Some(pending) = &self.pending {
+            let actions = parse_commit("pending actions", pending.as_bytes())?;
+            snapshot = Arc::new(snapshot.advance(self.version.next(), &actions)?);
+        }
+        Ok(JobTable {
+            root,
+            location: self.location.clone(),
+            snapshot,
+            resolved: self.resolved.clone(),
+            attempt: self.attempt,
+            now_ms: self.now_ms,
+            sources: self.sources.clone(),
+            indexes,
+        })
+    }
+}
+
+/// A unit of work. Each has the [`Outcome`] of the same name.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Task {
+    /// Hashes a span of a batch's content.
+    Hash(HashTask),
+    /// Finds how a large source can be split.
+    Outline(SplitTask<u64>),
+    /// Counts the records in a range of a text file.
+    Count(SplitTask<TextRange>),
+    /// Decodes sources, and holds their events.
+    Read(ReadTask),
+    /// Finds the keys that key changes link.
+    Link(LinkTask),
+    /// Merges events with the table.
+    Merge(MergeTask),
+    /// Writes the change rows that the merge with this number has held back.
+    WriteFeed(u32),
+    /// Samples the keys of data files.
+    Sample(SampleTask),
+    /// Compacts files.
+    Rewrite(Arc<RewriteTask>),
+    /// Rewrites files with other columns.
+    Reshape(Arc<ReshapeTask>),
+    /// Builds an index run from the table's rows.
+    Index(Arc<IndexTask>),
+    /// Merges these runs of the index.
+    MergeRuns(Range<usize>),
+}
+
+/// The result of a [`Task`], apart from its rows.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Outcome {
+    /// The chaining value of the span.
+    Hash(Key),
+    Outline(FileOutline),
+    Count(TextCount),
+    /// A summary for each source, and what is held.
+    Read(Vec<ReadSummary>, HeldOutline),
+    /// None if there are too many keys.
+    Link(Option<BTreeSet<Key>>),
+    Merge(Box<MergeOutcome>),
+    WriteFeed(Box<OwnerFiles>),
+    Sample(Vec<FileSample>),
+    Rewrite(Box<RewriteOutcome>),
+    Reshape(ReshapeOutcome),
+    Index(Option<Box<RunDescriptor>>),
+    MergeRuns(MergedRuns),
+    /// The task did nothing, because the events on this worker could not be fetched.
+    InputLost(Peer),
+}
+
+/// A worker's response to an [`Order`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Reply {
+    pub(crate) outcome: Outcome,
+    /// The rows that it holds for [`Fetched::Output`].
+    pub(crate) kinds: Vec<RowKind>,
+}
+
+impl Task {
+    /// The name of its phase.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Hash(_) => "hash",
+            Self::Outline(_) | Self::Count(_) => "split",
+            Self::Read(_) => "read",
+            Self::Link(_) => "link",
+            Self::Merge(_) => "merge",
+            Self::WriteFeed(_) => "feed",
+            Self::Sample(_) => "sample",
+            Self::Rewrite(_) | Self::Reshape(_) => "rewrite",
+            Self::Index(_) | Self::MergeRuns(_) => "index",
+        }
+    }
+
+    /// Whether it is the only task of its phase, and may use all threads of its worker.
+    #[must_use]
+    pub fn is_alone(&self) -> bool {
+        match self {
+            Self::Read(task) => task.partitioning.is_none(),
+            Self::Merge(task) => matches!(task.input, MergeInput::Own(_)),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn needs_table(&self) -> bool {
+        !matches!(
+            self,
+            Self::Hash(_) | Self::Outline(_) | Self::Count(_) | Self::Read(_) | Self::WriteFeed(_)
+        )
+    }
+
+    /// Its expected cost, relative to the other tasks of its phase.
+    pub(crate) fn weight(&self) -> u64 {
+        let rows = |rows: &Range<u32>| rows.len() as u64;
+        match self {
+            Self::Read(task) => task.sources.iter().map(TaskSource::read_bytes).sum(),
+            Self::Rewrite(task) => {
+                let inputs = task.groups.iter().flat_map(|group| &group.inputs);
+                inputs.map(|input| rows(&input.rows)).sum()
+            }
+            Self::Reshape(task) => task.files.iter().map(|file| file.size.unsigned_abs()).sum(),
+            _ => 1,
+        }
+    }
+
+    /// The sources that it opens.
+    pub(crate) fn sources_mut(&mut self) -> &mut [TaskSource] {
+        match self {
+            Self::Hash(task) => &mut task.sources,
+            Self::Outline(task) => std::slice::from_mut(&mut task.source),
+            Self::Count(task) => std::slice::from_mut(&mut task.source),
+            Self::Read(task) => &mut task.sources,
+            _ => &mut [],
+        }
+    }
+}
+
+/// A source, or a part of one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TaskSource {
+    /// Its number among all sources of the batch.
+    pub number: u32,
+    pub name: String,
+    pub format: Option<FileFormat>,
+    /// The size of the whole source.
+    pub bytes: u64,
+    /// The path of a file, whose directories may fill partition columns.
+    pub path: Option<PathBuf>,
+    pub access: Access,
+    pub part: Option<FilePart>,
+}
+
+/// How a task gets the bytes of a source.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Access {
+    /// Every node has the file at its path.
+    Shared(Option<FileStamp>),
+    Object(ObjectVersion),
+    /// From the job's coordinator, which is None if the task runs there.
+    Served(Option<Peer>),
+}
+
+impl TaskSource {
+    /// A whole source.
+    pub(crate) fn new(number: u32, source: &SourceFile, coordinator: Option<&Peer>) -> Self {
+        let (path, access) = match &source.input {
+            SourceInput::Shared(path) if path.to_str().is_some() => {
+                (Some(path.clone()), Access::Shared(source.stamp))
+            }
+            SourceInput::Shared(path) | SourceInput::Path(path) => {
+                let path = path.to_string_lossy().into_owned();
+                (Some(path.into()), Access::Served(coordinator.cloned()))
+            }
+            SourceInput::Bytes(_) => (None, Access::Served(coordinator.cloned())),
+            SourceInput::Object(object) => (None, Access::Object(object.version().clone())),
+        };
+        Self {
+            number,
+            name: source.name.clone(),
+            format: source.format,
+            bytes: source.input.bytes().unwrap_or_default(),
+            path,
+            access,
+            part: None,
+        }
+    }
+
+    /// The bytes that hold its records.
+    pub(crate) fn read_bytes(&self) -> u64 {
+        let part = self.part.as_ref();
+        part.map_or(self.bytes, |part| part.bytes.end - part.bytes.start)
+    }
+}
+
+/// A span of a BLAKE3 tree.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct HashTask {
+    /// The context of the key derivation.
+    pub context: String,
+    /// The offset of the span in the whole input.
+    pub offset: u64,
+    pub segments: Vec<Segment>,
+    pub sources: Vec<TaskSource>,
+}
+
+/// Consecutive bytes of a hashed input.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Segment {
+    Literal(Key),
+    /// Of the task's source at this position.
+    Source(usize, Range<u64>),
+}
+
+/// A question about where the records of a source end.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SplitTask<T> {
+    pub spec: Arc<ReadSpec>,
+    pub source: TaskSource,
+    /// The size of a part, or the range to count.
+    pub asked: T,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReadTask {
+    pub spec: Arc<ReadSpec>,
+    pub sources: Vec<TaskSource>,
+    /// None if one task on the same worker merges all events.
+    pub partitioning: Option<Arc<Partitioning>>,
+}
+
+/// The read tasks whose events one worker holds.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Holder {
+    pub worker: Peer,
+    pub reads: Vec<u32>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LinkTask {
+    pub plan: Arc<MergePlan>,
+    pub holders: Arc<Vec<Holder>>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct MergeTask {
+    pub plan: Arc<MergePlan>,
+    pub input: MergeInput,
+    /// The merge tasks of the batch, and the key ranges of them all.
+    pub tasks: u32,
+    pub ranges: usize,
+    /// Whether it may write its index entries as a run.
+    pub may_write_run: bool,
+    /// Set if it repeats an accepted task only for the change rows, which were lost with their worker.
+    pub is_for_feed: bool,
+    /// Set if the task runs on the job's coordinator, which has the table open and may have matched a snapshot's rows.
+    #[serde(skip)]
+    pub(crate) local: Option<(BatchTable, Arc<Matches>)>,
+}
+
+/// The events of a merge task.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MergeInput {
+    /// All events of the batch, which the read task with this number left on the same worker.
+    Own(u32),
+    /// Consecutive key ranges, which are fetched and merged one by one.
+    Ranges {
+        holders: Arc<Vec<Holder>>,
+        steps: Vec<Step>,
+        linked: Linked,
+    },
+}
+
+/// A key range that is merged at once.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Step {
+    pub keys: KeyRange,
+    /// For a snapshot: the stored rows whose digests are compared before any values are fetched.
+    pub stored: Vec<FileRows>,
+}
+
+/// The keys that key changes link, which have a task of their own.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Linked {
+    Except(Arc<BTreeSet<Key>>),
+    Only(Arc<BTreeSet<Key>>),
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct MergeOutcome {
+    /// Set if it stopped after so many steps, because the events on this worker could not be fetched.
+    pub stopped: Option<(usize, Peer)>,
+    pub outline: FeedOutline,
+    pub manifest: PartialManifest,
+    /// Whether it holds change rows until all tasks together have decided whether they are needed (R-C8).
+    pub holds_feed: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SampleTask {
+    pub files: Vec<Arc<AddFile>>,
+    /// Rows from one sample to the next.
+    pub interval: usize,
+}
+
+/// What is fetched from a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fetched {
+    /// Events that read tasks hold.
+    Events(Selection),
+    /// For each selected event, the digest that recognizes an unchanged row of a snapshot, given the table's seed.
+    Digests(Selection, u64),
+    /// Rows of the result of the try with this number. They can be fetched once.
+    Output(u32, RowKind),
+    /// Bytes of the source with this number, from the job's coordinator.
+    Source(u32, Range<u64>),
+}
+
+/// Some events of some read tasks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Selection {
+    pub reads: Vec<u32>,
+    pub keys: KeyRange,
+    pub filter: Filter,
+}
+
+/// Which events of a key range are selected.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Filter {
+    All,
+    Keys(Arc<BTreeSet<Key>>),
+    /// Key changes that lack values.
+    Lacking,
+    /// Deletes with one of these sequences.
+    DeletesAt(Arc<BTreeSet<Key>>),
+    /// A bit for each event that `All` selects, least significant first.
+    Bits(Key),
+}

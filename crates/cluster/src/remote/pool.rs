@@ -1,0 +1,313 @@
+//! The workers of one job: which are lost, and how calls follow the placement.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use tidegate_apply::SourceFile;
+use tidegate_apply::job::{
+    CallError, Called, Capacity, Fetched, Order, Peer, Pool, Reply, Rows, Watcher,
+};
+use tidegate_change::{Code, Error, Result};
+use tokio::runtime::Handle;
+
+use super::{RemoteWorkers, pause, within};
+use crate::placement::{Placement, Placements, Seat};
+use crate::worker::{Fetch, WorkToken, WorkerLink};
+use crate::workers::{JobKind, JobSize};
+
+/// Workers that a job may lose before it fails.
+const LOSSES_MAX: usize = 64;
+/// How often running tasks are checked for slow ones.
+const TICK: Duration = Duration::from_millis(100);
+/// How long the end of a job waits for a worker. One that misses it drops the job's data when that expires.
+const END_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The [`Pool`] of one job.
+#[derive(Debug)]
+pub(super) struct JobPool {
+    cluster: RemoteWorkers,
+    table: String,
+    is_background: bool,
+    secret: u64,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// The latest placement that the job has seen, and its workers in the table's order.
+    epoch: u64,
+    seats: Vec<Seat>,
+    /// None of these is called again.
+    lost: BTreeSet<Seat>,
+    /// Workers that may hold something.
+    asked: BTreeSet<Seat>,
+}
+
+impl JobPool {
+    pub(super) fn start(
+        cluster: RemoteWorkers,
+        job: JobSize<'_>,
+        placement: Placement,
+    ) -> Arc<dyn Pool> {
+        let capacities = cluster.capacities.lock();
+        let mut capacities = capacities.unwrap_or_else(PoisonError::into_inner);
+        capacities.retain(|node, _| placement.workers.contains_key(node));
+        drop(capacities);
+        let state = State {
+            epoch: placement.epoch,
+            seats: placement.seats_for(job.table),
+            lost: BTreeSet::new(),
+            asked: BTreeSet::new(),
+        };
+        let pool = Arc::new(Self {
+            table: job.table.to_owned(),
+            is_background: job.kind == JobKind::Background,
+            secret: cluster.parts.random.next_u64(),
+            state: Mutex::new(state),
+            cluster,
+        });
+        tokio::spawn(Self::keep(
+            Arc::downgrade(&pool),
+            pool.cluster.parts.keep_every,
+        ));
+        pool
+    }
+
+    /// Tells the workers to keep what they hold while the job lives, because one may get no call for a long time.
+    async fn keep(pool: Weak<Self>, every: Duration) {
+        loop {
+            pause(every).await;
+            let Some((links, token)) = pool.upgrade().map(|pool| (pool.asked(false), pool.token()))
+            else {
+                return;
+            };
+            // A worker that does not respond is found lost by the calls that need it.
+            within(every, join_all(links.iter().map(|link| link.keep(token)))).await;
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn token(&self) -> WorkToken {
+        WorkToken {
+            secret: self.secret,
+            epoch: self.state().epoch,
+        }
+    }
+
+    /// The workers that may hold something and are not lost. With `forgets`, they are returned only once.
+    fn asked(&self, forgets: bool) -> Vec<Arc<dyn WorkerLink>> {
+        let mut state = self.state();
+        let seats = state.asked.difference(&state.lost);
+        let links = seats.filter_map(|seat| self.link(seat).ok()).collect();
+        if forgets {
+            state.asked.clear();
+        }
+        links
+    }
+
+    /// Ends the job on its workers.
+    fn ending(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (links, token) = (self.asked(true), self.token());
+        self.cluster.parts.local.stop_serving(self.secret);
+        async move {
+            // What a worker keeps by mistake expires.
+            within(
+                END_TIMEOUT,
+                join_all(links.iter().map(|link| link.end(token))),
+            )
+            .await;
+        }
+    }
+
+    fn is_here(&self, seat: &Seat) -> bool {
+        self.cluster.parts.local.is_at(seat)
+    }
+
+    fn link(&self, seat: &Seat) -> Called<Arc<dyn WorkerLink>> {
+        let parts = &self.cluster.parts;
+        match self.is_here(seat) {
+            true => Ok(Arc::clone(&parts.local) as Arc<dyn WorkerLink>),
+            false => parts.links.link(seat),
+        }
+    }
+
+    /// Completes when a worker has left the placement.
+    fn left(&self, seat: &Seat) -> impl Future<Output = CallError> + Send + use<> {
+        let placements = Arc::clone(&self.cluster.parts.placements);
+        let (seat, is_here, epoch) = (seat.clone(), self.is_here(seat), self.state().epoch);
+        async move {
+            if is_here {
+                return std::future::pending().await;
+            }
+            // It may have left with the latest placement already, after it was chosen by an older one.
+            wait_until_gone(&*placements, &seat, epoch.saturating_sub(1)).await;
+            let message = format!("worker {} has left the placement", seat.node);
+            CallError::Lost(Error::new(Code::Unavailable, message))
+        }
+    }
+
+    /// Adopts a placement.
+    fn learn(&self, placement: &Placement) {
+        let mut state = self.state();
+        if placement.epoch > state.epoch {
+            (state.epoch, state.seats) = (placement.epoch, placement.seats_for(&self.table));
+        }
+    }
+
+    /// Adopts a placement that is later than `known`, and returns whether it has the worker.
+    async fn refresh(&self, seat: &Seat, known: u64) -> Result<bool> {
+        let placements = &self.cluster.parts.placements;
+        let mut latest = placements.current().await?;
+        if latest.epoch <= known {
+            // The worker has heard of one that this node has yet to see.
+            latest = placements.newer(known).await;
+        }
+        self.learn(&latest);
+        Ok(latest.holds(seat) || self.is_here(seat))
+    }
+}
+
+async fn wait_until_gone(placements: &dyn Placements, seat: &Seat, mut epoch: u64) {
+    loop {
+        let placement = placements.newer(epoch).await;
+        if !placement.holds(seat) {
+            return;
+        }
+        epoch = placement.epoch;
+    }
+}
+
+#[async_trait]
+impl Pool for JobPool {
+    fn workers(&self) -> Result<Vec<(Peer, Capacity)>> {
+        self.learn(&self.cluster.parts.placements.known());
+        let capacities = self.cluster.capacities.lock();
+        let capacities = capacities.unwrap_or_else(PoisonError::into_inner);
+        // A worker that has not reported yet is assumed to be like the others, or like this node.
+        let assumed = capacities.values().next().copied();
+        let assumed = assumed.unwrap_or_else(|| self.cluster.parts.local.capacity());
+        let worker = |seat: &Seat| {
+            (
+                seat.into(),
+                capacities.get(&seat.node).copied().unwrap_or(assumed),
+            )
+        };
+        let state = self.state();
+        let seats = state.seats.iter().filter(|seat| !state.lost.contains(seat));
+        let workers: Vec<_> = seats.map(worker).collect();
+        if workers.is_empty() {
+            return Err(Error::new(Code::Unavailable, "all workers are unreachable")
+                .with_hint("retry when workers are available"));
+        }
+        Ok(workers)
+    }
+
+    fn bytes_per_worker(&self) -> u64 {
+        self.cluster.parts.bytes_per_worker
+    }
+
+    fn serve(&self, sources: &[SourceFile]) -> Peer {
+        let parts = &self.cluster.parts;
+        parts.local.serve(self.secret, sources);
+        let placed = parts.placements.known().workers.remove(&parts.local.node());
+        Peer {
+            node: parts.local.node().0,
+            incarnation: parts.local.incarnation(),
+            endpoint: placed.map_or_else(|| parts.endpoint.clone(), |own| own.endpoint),
+        }
+    }
+
+    /// A task that is rejected for its epoch is sent again with the latest.
+    async fn run(&self, worker: &Peer, order: &Order, watcher: Watcher) -> Called<Reply> {
+        let seat = Seat::from(worker);
+        self.state().asked.insert(seat.clone());
+        loop {
+            let (token, link) = (self.token(), self.link(&seat)?);
+            let response = tokio::select! {
+                response = link.run(token, order, self.is_background, watcher.clone()) => response,
+                left = self.left(&seat) => Err(left),
+            };
+            match response {
+                Ok((reply, capacity)) => {
+                    let capacities = self.cluster.capacities.lock();
+                    capacities
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .insert(seat.node, capacity);
+                    return Ok(reply);
+                }
+                Err(CallError::Stale(error)) if !self.refresh(&seat, token.epoch).await? => {
+                    return Err(CallError::Lost(error));
+                }
+                Err(CallError::Stale(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn fetch(&self, worker: &Peer, what: Fetched) -> Called<Rows> {
+        let seat = Seat::from(worker);
+        let (link, secret, mut left) = (self.link(&seat)?, self.secret, Box::pin(self.left(&seat)));
+        let rows = tokio::select! {
+            rows = link.fetch(Fetch { secret, what }) => rows?,
+            left = &mut left => return Err(left),
+        };
+        let next = async |(mut rows, mut left): (Rows, std::pin::Pin<Box<_>>)| {
+            let next = tokio::select! {
+                next = rows.next() => next.transpose()?,
+                left = &mut left => return Err(left),
+            };
+            Ok(next.map(|batch| (batch, (rows, left))))
+        };
+        Ok(stream::try_unfold((rows, left), next).boxed())
+    }
+
+    fn lose(&self, worker: &Peer, error: Error) -> Result<()> {
+        let seat = Seat::from(worker);
+        if self.is_here(&seat) {
+            return Err(error);
+        }
+        let mut state = self.state();
+        if state.lost.insert(seat.clone()) {
+            tracing::warn!(table = self.table, node = %seat.node, %error, "lost a worker during a job");
+        }
+        match state.lost.len() > LOSSES_MAX {
+            true => Err(error.context("too many workers of the job were lost")),
+            false => Ok(()),
+        }
+    }
+
+    fn is_lost(&self, worker: &Peer) -> bool {
+        let seat = Seat::from(worker);
+        let has_left = !self.is_here(&seat) && !self.cluster.parts.placements.known().holds(&seat);
+        has_left || self.state().lost.contains(&seat)
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.cluster.parts.clock.monotonic_ns() / 1_000_000
+    }
+
+    async fn tick(&self) {
+        pause(TICK).await;
+    }
+
+    async fn end(&self) {
+        self.ending().await;
+    }
+}
+
+impl Drop for JobPool {
+    /// A cancelled job tells its workers too.
+    fn drop(&mut self) {
+        let ending = self.ending();
+        if let Ok(threads) = Handle::try_current() {
+            threads.spawn(ending);
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! What a worker provides to the tasks of one job.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use tidegate_apply::job::{CallError, Called, Fetched, HeldBudget, Host, Peer, Rows};
+use tidegate_apply::{ObjectVersion, RemoteObject};
+use tidegate_change::Result;
+
+use super::{Fetch, Worker};
+use crate::placement::Seat;
+
+/// Resolves a file that another node names, or rejects it: a worker opens only what its node is configured for.
+pub type SourceGate = Arc<dyn Fn(&Path) -> Result<PathBuf> + Send + Sync>;
+
+/// Opens an object that another node names, if this node may read it.
+pub type ObjectGate = Arc<dyn Fn(ObjectVersion) -> Result<Arc<dyn RemoteObject>> + Send + Sync>;
+
+/// The sources that a worker may read.
+#[derive(Clone)]
+pub struct Gates {
+    /// For files.
+    pub files: SourceGate,
+    /// For objects.
+    pub objects: ObjectGate,
+}
+
+impl fmt::Debug for Gates {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Gates").finish_non_exhaustive()
+    }
+}
+
+pub(super) struct JobHost {
+    /// Weak, because the worker holds the job.
+    pub worker: Weak<Worker>,
+    pub secret: u64,
+    pub gates: Gates,
+    pub held: HeldBudget,
+    pub run_entries_min: u64,
+}
+
+impl fmt::Debug for JobHost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JobHost").finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl Host for JobHost {
+    fn shared_file(&self, path: &Path) -> Result<PathBuf> {
+        (self.gates.files)(path)
+    }
+
+    fn object(&self, version: ObjectVersion) -> Result<Arc<dyn RemoteObject>> {
+        (self.gates.objects)(version)
+    }
+
+    async fn fetch(&self, from: &Peer, what: Fetched) -> Called<Rows> {
+        let worker = self
+            .worker
+            .upgrade()
+            .ok_or_else(|| CallError::not_held("the job"))?;
+        let (seat, secret) = (Seat::from(from), self.secret);
+        match worker.is_at(&seat) {
+            true => worker.rows(Fetch { secret, what }),
+            false => {
+                worker
+                    .parts
+                    .links
+                    .link(&seat)?
+                    .fetch(Fetch { secret, what })
+                    .await
+            }
+        }
+    }
+
+    fn held_budget(&self) -> &HeldBudget {
+        &self.held
+    }
+
+    fn run_entries_min(&self) -> u64 {
+        self.run_entries_min
+    }
+}

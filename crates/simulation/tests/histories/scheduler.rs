@@ -1,0 +1,64 @@
+//! Random histories on workers whose tasks are lost, slow and repeated. `TIDEGATE_SCHEDULER_SEEDS=N` runs more.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tidegate_apply::job::{self, HashInput};
+use tidegate_cluster::{JobKind, JobSize, Workers};
+use tidegate_simulation::drivers::check;
+use tidegate_simulation::drivers::embedded::{EmbeddedDriver, runtime, scratch};
+use tidegate_simulation::histories::{Family, random_history};
+use tidegate_simulation::workers::{FaultCounts, SimulatedWorkers};
+use tidegate_simulation::{Dice, tier};
+
+const FAMILIES: [Family; 5] = [
+    Family::Current,
+    Family::History,
+    Family::Snapshots,
+    Family::NewColumn,
+    Family::Purges,
+];
+
+#[test]
+fn exactly_one_result_of_each_task_counts() {
+    let seeds = std::env::var("TIDEGATE_SCHEDULER_SEEDS");
+    let seeds = seeds.map_or(tier::by_tier(20, 300), |count| count.parse().unwrap());
+    let (counts, mut failures) = (Arc::new(FaultCounts::default()), Vec::new());
+    for (seed, family) in (0..seeds).zip(FAMILIES.iter().cycle()) {
+        let history = random_history(family.seeds(0).start + seed);
+        let memory = seed.is_multiple_of(3).then_some(200_000);
+        let driver = EmbeddedDriver::with_workers(&history, seed, memory, |data| {
+            let bytes = memory.unwrap_or(256 << 20);
+            Ok(SimulatedWorkers::start(data, seed, bytes, Arc::clone(&counts)).unwrap())
+        });
+        if let Err(failure) = check(&history, &mut driver.unwrap()) {
+            failures.push(format!("seed {seed}: {failure}"));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    for count in [&counts.lost, &counts.slow, &counts.discarded] {
+        assert!(count.load(Ordering::Relaxed) >= seeds / 2, "{counts:?}");
+    }
+}
+
+#[test]
+fn workers_hash_like_one_process() {
+    let directory = scratch().unwrap();
+    for (seed, length) in (0..).zip([1_025, 2_048, 2_049, 7_000, 65_536, 300_001]) {
+        let dice = Dice::new(seed);
+        let bytes: Vec<u8> = (0..length).map(|_| dice.roll().to_le_bytes()[0]).collect();
+        let (first, rest) = bytes.split_at(dice.below(length));
+        let input = [first, rest].map(|own| HashInput::Literal(own.to_vec()));
+        let workers = SimulatedWorkers::start(directory.path(), seed, 1 << 20, Arc::default());
+        let size = JobSize {
+            table: "t",
+            bytes: length as u64,
+            kind: JobKind::Foreground,
+        };
+        let digest = runtime().block_on(async {
+            let pool = workers.unwrap().pool(size).await.unwrap().unwrap();
+            job::hash("context", &input, &[], pool).await.unwrap()
+        });
+        assert_eq!(digest.unwrap().0, blake3::derive_key("context", &bytes));
+    }
+}
