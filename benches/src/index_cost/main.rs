@@ -102,6 +102,7 @@ fn rows(count: u64) -> impl Iterator<Item = KeyRows> {
         let end = (first + PART_ROWS as u64).min(count);
         let keys: Vec<i64> = (first..end).map(u64::cast_signed).collect();
         KeyRows {
+            keys: None,
             file: FileRef::data(format!("{:016}.parquet", first / FILE_ROWS)),
             rows: (first..end).map(|key| (key % FILE_ROWS) as u32).collect(),
             hashes: hashes(&keys),
