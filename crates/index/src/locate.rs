@@ -224,12 +224,24 @@ impl Index {
         if ranks.len() != probes.len() {
             return routed;
         }
+        let mut bounds = None;
         for layer in layers(runs) {
             let (shards, routed) = (&runs[layer.clone()], &mut routed[layer]);
             if shards.iter().any(|run| run.keys.is_none()) {
                 continue;
             }
             routed.fill(Some(Vec::new()));
+            let bounds = bounds.get_or_insert_with(|| ranks.iter().min().zip(ranks.iter().max()));
+            let Some((least, greatest)) = *bounds else {
+                continue;
+            };
+            // The keys of a task are usually within one shard.
+            let near = shards_of(shards, least).start..shards_of(shards, greatest).end;
+            let (shards, routed) = (&shards[near.clone()], &mut routed[near]);
+            if let [only] = routed {
+                *only = None;
+                continue;
+            }
             for probe in probes {
                 let spanning = shards_of(shards, &ranks[format::size(probe.place)]);
                 for own in routed[spanning].iter_mut().flatten() {

@@ -47,7 +47,7 @@ pub(crate) struct Backlog {
     carried: Vec<bool>,
     events: u64,
     has_key_changes: bool,
-    has_deletes: bool,
+    deletes: u64,
     has_incomplete: bool,
     /// Whether key changes that lack values were filled in elsewhere and those in files no longer count.
     are_lacking_void: bool,
@@ -147,7 +147,7 @@ impl Backlog {
             carried: vec![false; layout.payload_columns().count()],
             events: 0,
             has_key_changes: false,
-            has_deletes: false,
+            deletes: 0,
             has_incomplete: false,
             are_lacking_void: false,
         }
@@ -185,7 +185,11 @@ impl Backlog {
         }
         let old_keys = part.old_keys.as_ref();
         self.has_key_changes |= old_keys.is_some_and(|old| old.null_count() < old.len());
-        self.has_deletes |= part.kinds.contains(&EventKind::Delete);
+        self.deletes += part
+            .kinds
+            .iter()
+            .filter(|kind| **kind == EventKind::Delete)
+            .count() as u64;
         self.has_incomplete = self.has_incomplete
             || (part.clues.is_some() && (0..part.len()).any(|event| part.is_incomplete(event)));
         self.parts.push(part);
@@ -294,9 +298,9 @@ impl Backlog {
         self.has_key_changes
     }
 
-    /// Whether some event is a delete.
-    pub(crate) fn has_deletes(&self) -> bool {
-        self.has_deletes
+    /// The number of deletes among its events.
+    pub(crate) fn deletes(&self) -> u64 {
+        self.deletes
     }
 
     /// Whether some upsert has an unavailable value.

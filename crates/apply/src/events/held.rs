@@ -25,6 +25,7 @@ pub(crate) struct HeldEvents {
     pieces: Vec<Piece>,
     reader: Arc<EventReader>,
     layout: TableLayout,
+    deletes: u64,
 }
 
 /// How many events a read task holds, and how their keys are distributed.
@@ -32,6 +33,8 @@ pub(crate) struct HeldEvents {
 pub(crate) struct HeldOutline {
     /// Their size in memory.
     pub bytes: u64,
+    /// The deletes among them.
+    pub deletes: u64,
     /// Their keys.
     pub keys: KeySample,
 }
@@ -43,12 +46,14 @@ impl HeldEvents {
     /// Disk failures.
     pub(crate) fn new(backlog: Backlog, keeps: impl FnOnce(usize) -> bool) -> Result<Self> {
         let (reader, layout) = (backlog.reader(), backlog.layout().clone());
+        let deletes = backlog.deletes();
         let mut pieces = backlog.into_pieces(keeps)?;
         pieces.sort_by_key(|piece| piece.arrival);
         Ok(Self {
             pieces,
             reader,
             layout,
+            deletes,
         })
     }
 
@@ -78,6 +83,7 @@ impl HeldEvents {
         }
         Ok(HeldOutline {
             bytes: self.pieces.iter().map(|piece| piece.bytes as u64).sum(),
+            deletes: self.deletes,
             keys: KeySample::of(keys, count),
         })
     }

@@ -75,6 +75,14 @@ impl<W: Clone + Ord> Queue<W> {
         started
     }
 
+    /// The worker that started a task before this one did, and still runs it.
+    #[must_use]
+    pub fn earlier_than(&self, task: usize, worker: &W) -> Option<&W> {
+        let started = |own: &W| self.running.get(&(task, own.clone()));
+        self.workers_of(task)
+            .find(|other| started(other) < started(worker))
+    }
+
     /// Ends a try with a result. Returns the other workers that run the task, or None if the result does not count.
     pub fn finish(&mut self, task: usize, worker: &W, now_ms: u64) -> Option<Vec<W>> {
         let started = self.running.remove(&(task, worker.clone()))?;
@@ -179,6 +187,8 @@ mod tests {
         assert_eq!(queue.assign(&three, 800), []);
         assert_eq!(queue.assign(&three, 801), [(1, 'a')]);
         assert_eq!(queue.assign(&three, 9_000), []);
+        assert_eq!(queue.earlier_than(1, &'a'), Some(&'b'));
+        assert_eq!(queue.earlier_than(1, &'b'), None);
         assert_eq!(queue.finish(1, &'a', 9_000), Some(vec!['b']));
         assert_eq!(queue.finish(1, &'b', 9_001), None);
         queue.fail(1, &'b');

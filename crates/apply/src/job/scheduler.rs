@@ -1,8 +1,8 @@
 //! Runs the tasks of a job's phases, and yields exactly one result for each.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::TryStreamExt;
 use tidegate_change::{AttemptId, Code, Error, Result};
@@ -21,6 +21,9 @@ use crate::resources::threads::died;
 use crate::table::context::{COORDINATOR, JobTable};
 use crate::work::{PhaseMeans, SourceFile};
 
+/// At most one worker in this many is left out of a job because it is slow.
+const WORKERS_PER_SLOW: usize = 4;
+
 /// One job, on the node that coordinates it.
 #[derive(Debug)]
 pub(super) struct Job {
@@ -34,6 +37,8 @@ pub(super) struct Job {
     attempt: AttemptId,
     table: Option<JobTable>,
     table_at: Option<Arc<TableAt>>,
+    /// Workers whose task finished first on a worker that started it later.
+    overtaken: Mutex<BTreeSet<Peer>>,
     next_number: AtomicU32,
     next_writer: AtomicU32,
 }
@@ -82,6 +87,7 @@ impl Job {
             attempt,
             table: None,
             table_at: None,
+            overtaken: Mutex::default(),
             next_number: AtomicU32::new(0),
             next_writer: AtomicU32::new(COORDINATOR + 1),
         }
@@ -166,12 +172,20 @@ impl Job {
             .into_iter()
             .map(|(worker, _)| worker)
             .collect();
+        let is_local = self.pool.is_none() || tasks.iter().any(Task::is_oversized);
         let observed = self.means.observer.clone().zip(progress);
         Ok(Phase {
             job: self,
-            queue: Queue::new(tasks.iter().map(Task::weight).collect(), &workers),
+            queue: Queue::new(
+                tasks
+                    .iter()
+                    .filter(|_| !is_local)
+                    .map(Task::weight)
+                    .collect(),
+                &workers,
+            ),
             board: observed.map(|(observer, whole)| Board::new(observer, whole, tasks.len())),
-            local: (0..tasks.len()).filter(|_| self.pool.is_none()).collect(),
+            local: (0..tasks.len()).filter(|_| is_local).collect(),
             tasks,
             tries: JoinSet::new(),
             handles: BTreeMap::new(),
@@ -260,9 +274,21 @@ impl Job {
         }
     }
 
+    fn overtaken(&self) -> MutexGuard<'_, BTreeSet<Peer>> {
+        self.overtaken
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The workers that get tasks, with their slots. Slow ones get none, as long as they are the exception.
     fn slots(&self) -> Result<Vec<(Peer, usize)>> {
         let workers = self.pool.as_ref().map(|pool| pool.workers()).transpose()?;
-        let workers = workers.into_iter().flatten().take(self.workers_max);
+        let mut workers = workers.unwrap_or_default();
+        let overtaken = self.overtaken();
+        if overtaken.len() * WORKERS_PER_SLOW <= workers.len() {
+            workers.retain(|(worker, _)| !overtaken.contains(worker));
+        }
+        let workers = workers.into_iter().take(self.workers_max);
         Ok(workers
             .map(|(worker, capacity)| (worker, capacity.slots.max(1)))
             .collect())
@@ -293,7 +319,8 @@ pub(super) struct Phase<'a> {
     local: VecDeque<usize>,
     board: Option<Arc<Board>>,
     tries: JoinSet<Ended>,
-    handles: BTreeMap<(usize, Peer), AbortHandle>,
+    /// The running tries, each with whether this node serves all its sources.
+    handles: BTreeMap<(usize, Peer), (AbortHandle, bool)>,
     is_halted: bool,
 }
 
@@ -324,11 +351,14 @@ impl Phase<'_> {
                 Some(ended) => ended.map_err(died)?,
             };
             // Without a handle, another try has finished first.
-            if self.handles.remove(&(task, worker.clone())).is_none() {
+            let Some((_, was_served)) = self.handles.remove(&(task, worker.clone())) else {
                 continue;
-            }
+            };
             match result {
                 Ok(done) => {
+                    self.job
+                        .overtaken()
+                        .extend(self.queue.earlier_than(task, &worker).cloned());
                     for other in self
                         .queue
                         .finish(task, &worker, pool.now_ms())
@@ -336,13 +366,14 @@ impl Phase<'_> {
                     {
                         self.handles
                             .remove(&(task, other))
-                            .inspect(AbortHandle::abort);
+                            .inspect(|(handle, _)| handle.abort());
                     }
                     return Ok(Some(done));
                 }
                 Err(CallError::Lost(error) | CallError::Stale(error)) => {
-                    pool.lose(&worker, error)?
+                    pool.lose(&worker, error)?;
                 }
+                Err(CallError::Failed(error)) if was_served => return Err(error),
                 Err(CallError::Failed(error)) => self.serve_sources(task, error)?,
             }
             self.queue.fail(task, &worker);
@@ -375,7 +406,8 @@ impl Phase<'_> {
                 let done = try_at(&*pool, &at, (task, order), watcher, rows).await;
                 (task, at, done)
             });
-            self.handles.insert((task, worker), handle);
+            let is_served = self.tasks[task].is_served();
+            self.handles.insert((task, worker), (handle, is_served));
         }
         Ok(())
     }
@@ -386,16 +418,11 @@ impl Phase<'_> {
             error.code(),
             Code::NotFound | Code::PermissionDenied | Code::BatchContentMismatch
         );
-        let sources = self.tasks[task].sources_mut();
-        if !is_unreachable
-            || sources
-                .iter()
-                .all(|own| matches!(own.access, Access::Served(_)))
-        {
+        if !is_unreachable {
             return Err(error);
         }
         tracing::info!(%error, "a worker cannot open sources; sending them from the coordinator");
-        for source in sources {
+        for source in self.tasks[task].sources_mut() {
             source.access = Access::Served(self.job.here.clone());
         }
         Ok(())

@@ -18,7 +18,7 @@ use crate::events::held::HeldOutline;
 use crate::events::ranges::key::{Key, KeyRange};
 use crate::maintenance::compaction::rewrite::{RewriteOutcome, RewriteTask};
 use crate::maintenance::index_rebuild::IndexTask;
-use crate::maintenance::key_map::{FileRows, FileSample};
+use crate::maintenance::key_map::FileSample;
 use crate::maintenance::reshape::{ReshapeOutcome, ReshapeTask};
 use crate::merge::part::PartialManifest;
 use crate::merge::plan::{BatchTable, MergePlan};
@@ -32,6 +32,9 @@ use crate::remote_object::ObjectVersion;
 use crate::resources::stage::RowKind;
 use crate::table::context::JobTable;
 use crate::work::{FileStamp, SourceFile, SourceInput};
+
+/// Data files that one task names at most, with up to a few kilobytes of statistics each.
+const MESSAGE_FILES_MAX: usize = 20_000;
 
 /// One try of a task.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -215,6 +218,21 @@ impl Task {
         }
     }
 
+    /// Whether it names too many files for one message. It then runs on the job's coordinator.
+    pub(crate) fn is_oversized(&self) -> bool {
+        match self {
+            Self::Index(task) => task.files.len() > MESSAGE_FILES_MAX,
+            Self::Reshape(task) => task.files.len() > MESSAGE_FILES_MAX,
+            _ => false,
+        }
+    }
+
+    /// Whether the job's coordinator sends it all its sources.
+    pub(crate) fn is_served(&mut self) -> bool {
+        let mut sources = self.sources_mut().iter();
+        sources.all(|own| matches!(own.access, Access::Served(_)))
+    }
+
     /// The sources that it opens.
     pub(crate) fn sources_mut(&mut self) -> &mut [TaskSource] {
         match self {
@@ -339,9 +357,10 @@ pub struct LinkTask {
 pub struct MergeTask {
     pub plan: Arc<MergePlan>,
     pub input: MergeInput,
-    /// The merge tasks of the batch, and the key ranges of them all.
+    /// The merge tasks of the batch.
     pub tasks: u32,
-    pub ranges: usize,
+    /// The deletes of the batch, of which each key range may keep its share for key changes.
+    pub deletes: u64,
     /// Whether it may write its index entries as a run.
     pub may_write_run: bool,
     /// Set if it repeats an accepted task only for the change rows, which were lost with their worker.
@@ -370,7 +389,7 @@ pub enum MergeInput {
 pub struct Step {
     pub keys: KeyRange,
     /// For a snapshot: the stored rows whose digests are compared before any values are fetched.
-    pub stored: Vec<FileRows>,
+    pub stored: Vec<(Arc<str>, Range<u32>)>,
 }
 
 /// The keys that key changes link, which have a task of their own.

@@ -83,7 +83,7 @@ impl Merger {
     ) -> Result<()> {
         backlog.settle(&self.carried)?;
         let count = backlog.events();
-        let means = self.prepare(&mut backlog, matches, 1).await?;
+        let means = self.prepare(&mut backlog, matches, 0).await?;
         let with = |files| SliceMeans {
             files: Arc::new(files),
             ..means.clone()
@@ -97,17 +97,17 @@ impl Merger {
         merging.run(backlog, count, &mut self.merged).await
     }
 
-    /// Merges the next of so many key ranges of the batch. With `is_shard`, the task's index run will span its keys.
+    /// Merges the next key range of a batch with so many deletes. With `is_shard`, the task's index run will span its keys.
     ///
     /// # Errors
     /// As [`Self::merge_all`].
     pub(crate) async fn merge_range(
         &mut self,
         (mut backlog, matches): (Backlog, Arc<Matches>),
-        ranges: usize,
+        batch_deletes: u64,
         is_shard: bool,
     ) -> Result<()> {
-        let mut means = self.prepare(&mut backlog, matches, ranges).await?;
+        let mut means = self.prepare(&mut backlog, matches, batch_deletes).await?;
         means.files = Arc::clone(&self.files);
         if is_shard {
             let output = &mut self.merged.output;
@@ -141,7 +141,7 @@ impl Merger {
         &mut self,
         backlog: &mut Backlog,
         matches: Arc<Matches>,
-        ranges: usize,
+        batch_deletes: u64,
     ) -> Result<SliceMeans> {
         let merged = &mut self.merged;
         for (path, rows) in matches.by_file() {
@@ -153,7 +153,13 @@ impl Merger {
             ..self.means.clone()
         };
         let bytes_max = means.limits.slice_bytes(means.limits.at_once());
-        let carry = key_changes::carry(&means, backlog, bytes_max, ranges, &mut merged.departures);
+        let carry = key_changes::carry(
+            &means,
+            backlog,
+            bytes_max,
+            batch_deletes,
+            &mut merged.departures,
+        );
         let carried = Box::pin(carry).await?;
         merged.key_changes.add(carried.report);
         merged.unresolved += carried.unresolved;

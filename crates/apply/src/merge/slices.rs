@@ -43,7 +43,7 @@ impl Merging<'_> {
                 }
             }
             Waiting::Ranges(queue) => {
-                lanes::run(&self.means, queue, merged, self.progressing).await?
+                lanes::run(&self.means, queue, merged, self.progressing).await?;
             }
         }
         let mut rest = Output::default();

@@ -140,12 +140,15 @@ impl Coordinator {
 
     /// Quarantines a table whose newest commit is not the one that was acknowledged.
     ///
-    /// A head that this process has read since needs no look; one that only a checkpoint holds has none.
+    /// A head that this process has read needs no look, unlike one that it wrote. One that only a checkpoint holds has
+    /// none.
     async fn check_head(&self, id: &TableId, table: &TableState, log: &DeltaLog) -> Result<()> {
         let (Some(head), Some(known)) = (table.head, table.head_digest) else {
             return Ok(());
         };
-        if self.snapshots.cached(id, head, known).is_some() {
+        if self.snapshots.cached(id, head, known).is_some()
+            && self.published_head(id, table).is_none()
+        {
             return Ok(());
         }
         match log.read_slot(head).await? {

@@ -125,7 +125,7 @@ impl SnapshotCache {
         }
     }
 
-    /// Notes that a draft is in its slot, so that nobody here reads it back.
+    /// Notes that a draft is in its slot. Only the next batch reads it back, concurrently with its other checks.
     pub(super) fn confirm(&self, id: &TableId, version: TableVersion, draft: &CommitDraft) {
         let mut kept = self.kept();
         if kept.snapshots.contains_key(id) {

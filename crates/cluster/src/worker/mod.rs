@@ -189,10 +189,11 @@ impl Worker {
             })
     }
 
-    async fn table(&self, table: &TableAt) -> Result<JobTable> {
+    async fn table(&self, runner: &Runner, table: &TableAt) -> Result<JobTable> {
         let root = self.parts.stores.open(&table.location)?;
         let (id, log) = (TableId(table.id.clone()), DeltaLog::new(root.clone()));
-        let snapshot = self.snapshots.at(&id, &log, (table.version, None)).await?;
+        let load = self.snapshots.at(&id, &log, (table.version, None));
+        let snapshot = runner.snapshot(load).await?;
         table.open(root, snapshot, self.indexes.clone())
     }
 
@@ -221,7 +222,7 @@ impl WorkerLink for Worker {
         let slot = self.slots[usize::from(is_background)].acquire().await;
         let _slot = slot.map_err(|e| Error::internal("a worker has no slots").with_source(e))?;
         let table = match &order.table {
-            Some(table) => Some(Box::pin(self.table(table)).await?),
+            Some(table) => Some(Box::pin(self.table(&runner, table)).await?),
             None => None,
         };
         let limits = Limits {

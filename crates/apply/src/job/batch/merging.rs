@@ -26,6 +26,9 @@ use crate::read::matches::Matches;
 use crate::resources::observer::{BatchPhase, BatchProgress};
 use crate::table::context::JobTable;
 
+/// Files whose digests a step loads at most. The rows of the others are compared by value.
+const STEP_FILES_MAX: usize = 1_000;
+
 /// The merge phase of a batch.
 #[derive(Debug)]
 pub(super) struct Merging<'a> {
@@ -70,7 +73,7 @@ impl<'a> Merging<'a> {
             plan: Arc::clone(&self.plan),
             input: MergeInput::Own(0),
             tasks: 1,
-            ranges: 1,
+            deletes: self.reads.deletes,
             may_write_run: self.table.view.index.manifest().has_room_for_runs(),
             is_for_feed: false,
             local: matches.map(|matches| (self.table.clone(), matches)),
@@ -141,7 +144,6 @@ impl<'a> Merging<'a> {
                 linked,
             },
             tasks: u32::try_from(tasks.min(bounds.len() + 1)).unwrap_or(u32::MAX),
-            ranges: bounds.len() + 1,
             ..whole.clone()
         };
         let mut all = Vec::new();
@@ -160,7 +162,7 @@ impl<'a> Merging<'a> {
             // Its keys are in every range, so its index entries cannot be a shard.
             all.push(MergeTask {
                 may_write_run: false,
-                ranges: 1,
+                deletes: 0,
                 ..task(&[Step::default()], Linked::Only(Arc::new(linked)))
             });
         }
@@ -213,10 +215,12 @@ impl<'a> Merging<'a> {
             .map(|own| Arc::clone(&own.file))
             .collect();
         let map = index::key_map(self.job, &files, ranges.len()).await?;
-        Ok(ranges
-            .into_iter()
-            .map(|keys| step(keys.clone(), map.rows_in(&keys)))
-            .collect())
+        let known = |keys: KeyRange| {
+            let stored = map.rows_in(&keys).into_iter().take(STEP_FILES_MAX);
+            let stored = stored.map(|own| (Arc::from(own.file.path.as_str()), own.rows));
+            step(keys, stored.collect())
+        };
+        Ok(ranges.into_iter().map(known).collect())
     }
 
     async fn run_tasks(
@@ -302,7 +306,7 @@ impl<'a> Merging<'a> {
                 Ok(done) => break done,
                 Err(CallError::Failed(error)) => return Err(error),
                 Err(CallError::Lost(error) | CallError::Stale(error)) => {
-                    self.job.lose(worker, error)?
+                    self.job.lose(worker, error)?;
                 }
             }
         };

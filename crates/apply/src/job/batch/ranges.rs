@@ -13,8 +13,8 @@ use crate::resources::limits::Limits;
 /// Ranges of a batch at most, because every run of every read task has a piece for each. A range that then exceeds a
 /// task's memory is partitioned once more.
 const RANGES_MAX: usize = 960;
-/// Bytes of a range at which merging it is fastest.
-const RANGE_BYTES: u64 = 16 << 20;
+/// Bytes of a range at which merging it is fastest: larger ones touch more new memory, and smaller ones need more calls.
+const RANGE_BYTES: u64 = 4 << 20;
 /// How much larger events are in memory than in a source, as a guess before any is read.
 const DECODED_FACTOR: u64 = 4;
 /// Tasks of a batch at most: each writes files, and a shard of the index.
@@ -84,9 +84,9 @@ mod tests {
             merge_counts(bytes, width)
         };
         assert_eq!(counts(0, 8), (1, 1));
-        assert_eq!(counts(24 << 20, 8), (3, 3));
-        assert_eq!(counts(400 << 20, 8), (32, 32));
-        assert_eq!(counts(400 << 20, 1), (4, 28));
+        assert_eq!(counts(24 << 20, 8), (3, 6));
+        assert_eq!(counts(400 << 20, 8), (32, 128));
+        assert_eq!(counts(400 << 20, 1), (4, 100));
         assert_eq!(counts(20 << 30, 8), (64, 704));
         assert_eq!(counts(2 << 40, 100), (256, 768));
     }

@@ -33,6 +33,7 @@ pub(super) struct Reads {
     suspected: BTreeSet<Peer>,
     /// The size of all events in memory.
     pub bytes: u64,
+    pub deletes: u64,
     pub keys: KeySample,
     /// The bounds by which most tasks have partitioned their events.
     pub splitters: Splitters,
@@ -111,6 +112,7 @@ impl Reads {
             }
             self.held[done.task] = Some((done.worker, done.number));
             self.bytes += outline.bytes;
+            self.deletes += outline.deletes;
             self.keys.merge(outline.keys);
             if summaries.len() == sampled_tasks {
                 self.share_bounds(&mut phase.tasks);

@@ -103,7 +103,7 @@ fn packed(units: impl Iterator<Item = TaskSource>, task_bytes: u64) -> Vec<Vec<T
         let own = unit.read_bytes();
         match tasks.last_mut() {
             Some(task) if bytes + own / 2 <= task_bytes && task.len() < TASK_SOURCES_MAX => {
-                task.push(unit)
+                task.push(unit);
             }
             Some(_) | None => {
                 bytes = 0;
@@ -250,7 +250,7 @@ impl TextSplit {
         for count in &certain {
             parts.push(FilePart {
                 bytes: count.start..count.end?,
-                shared: Vec::from([0..HEAD_BYTES.min(file_bytes)]),
+                shared: std::iter::once(0..HEAD_BYTES.min(file_bytes)).collect(),
                 first_row,
                 first_line,
                 row_groups: None,

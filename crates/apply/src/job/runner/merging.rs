@@ -166,10 +166,7 @@ impl Fetcher {
         (table, limits): (JobTable, Limits),
         mut backlog: Backlog,
     ) -> Result<(Backlog, Arc<Matches>), FetchError> {
-        let stored = step.stored.into_iter();
-        let stored: Vec<_> = stored
-            .map(|own| (Arc::from(own.file.path.as_str()), own.rows))
-            .collect();
+        let stored = step.stored;
         let known = match stored.is_empty() {
             true => None,
             false => Some(KnownRows::load(&table, stored, &limits).await?),
@@ -344,7 +341,7 @@ impl Runner {
                 Err(FetchError::Failed(error)) => return Err(error),
             };
             fetch_next(&mut fetching, merger)?;
-            Box::pin(merger.merge_range(events, task.ranges, is_shard)).await?;
+            Box::pin(merger.merge_range(events, task.deletes, is_shard)).await?;
             done += 1;
             merger.report(WHOLE_SHARE.div_ceil(steps.len() as u64));
         }

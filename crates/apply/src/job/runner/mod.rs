@@ -16,6 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use tidegate_change::{Error, Result};
+use tidegate_delta::TableSnapshot;
+use tokio::sync::OnceCell;
 
 use super::pool::{CallError, Called, Peer, Rows};
 use super::task::{Fetched, Order, Outcome, Reply, Task};
@@ -115,6 +117,7 @@ pub struct Runner {
     /// Empty on a worker.
     sources: Vec<SourceFile>,
     state: Mutex<State>,
+    snapshot: OnceCell<Arc<TableSnapshot>>,
 }
 
 impl Runner {
@@ -125,6 +128,7 @@ impl Runner {
             host: Some(host),
             sources: Vec::new(),
             state: Mutex::default(),
+            snapshot: OnceCell::new(),
         })
     }
 
@@ -135,7 +139,19 @@ impl Runner {
             host: None,
             sources: sources.to_vec(),
             state: Mutex::default(),
+            snapshot: OnceCell::new(),
         })
+    }
+
+    /// The version that the job builds on, which is loaded once. Later commits may replace it in the node's cache.
+    ///
+    /// # Errors
+    /// The failure of `load`.
+    pub async fn snapshot(
+        &self,
+        load: impl Future<Output = Result<Arc<TableSnapshot>>>,
+    ) -> Result<Arc<TableSnapshot>> {
+        self.snapshot.get_or_try_init(|| load).await.cloned()
     }
 
     /// Runs a try, and holds its rows for the coordinator. `table` is the one that the order names.

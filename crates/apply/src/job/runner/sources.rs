@@ -54,7 +54,7 @@ impl Staged {
             origin: self
                 .copy
                 .as_ref()
-                .map(|_| self.source.path.as_deref().unwrap_or("".as_ref())),
+                .map(|_| self.source.path.as_deref().unwrap_or_else(|| "".as_ref())),
         }
     }
 }
@@ -145,6 +145,7 @@ impl Runner {
             }
         }
         let own = staged.numbered();
+        own.source.require_unchanged()?;
         let file = chunks::named_input(&own)?;
         let found = chunks::decode_plan(&task.spec, &[own], directory)
             .and_then(|plan| outline(&plan, &file, task.asked));
@@ -285,7 +286,7 @@ impl Runner {
             None => {
                 let (copy, whole) = (directory.file()?, 0..source.bytes);
                 copy.set_len(source.bytes)?;
-                for range in ranges.unwrap_or(std::slice::from_ref(&whole)) {
+                for range in ranges.unwrap_or_else(|| std::slice::from_ref(&whole)) {
                     match ranges.is_some() && *range == (0..HEAD_BYTES) {
                         true => self.copy_head(source, &copy).await?,
                         false => self.copy_range(source, range.clone(), &copy).await?,

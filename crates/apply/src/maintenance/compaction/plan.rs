@@ -100,6 +100,10 @@ impl CompactionBounds {
             batches_before: None,
         }
     }
+
+    fn leaves_alone(&self, path: &str) -> bool {
+        self.batches_before.is_some() && is_written_since(path, self.batches_before)
+    }
 }
 
 /// What one job rewrites.
@@ -158,22 +162,7 @@ pub fn plan(
             ..CompactionPlan::default()
         });
     }
-    let mut partitions: BTreeMap<&BTreeMap<String, Option<String>>, Vec<&Arc<AddFile>>> =
-        BTreeMap::new();
-    // What other engines appended to a table without keys has no hidden columns to be sorted by.
-    let is_later = |path: &str| {
-        bounds.batches_before.is_some() && is_written_since(path, bounds.batches_before)
-    };
-    let is_free = |file: &&Arc<AddFile>| {
-        let is_fresh = || FileLevel::of(&file.path) == Some(FileLevel::Fresh);
-        file.is_own() && !taken.contains(&file.path) && !(is_later(&file.path) && is_fresh())
-    };
-    for file in snapshot.files.iter().filter(is_free) {
-        partitions
-            .entry(&file.partition_values)
-            .or_default()
-            .push(file);
-    }
+    let partitions = free_files(snapshot, bounds, taken);
     let candidates = partitions
         .values()
         .filter(|files| may_be_due(files, scope, bounds.files_due));
@@ -216,12 +205,34 @@ pub fn plan(
         }
     }
     let mut states: StateManifest = snapshot.domain(progress::STATE)?;
-    states.files.retain(|file| !is_later(&file.path));
+    states.files.retain(|file| !bounds.leaves_alone(&file.path));
     Ok(CompactionPlan {
         groups,
         states: crowded_states(&states, scope, bounds.files_due),
         index,
     })
+}
+
+/// The files that a job may take, by partition.
+fn free_files<'a>(
+    snapshot: &'a TableSnapshot,
+    bounds: CompactionBounds,
+    taken: &BTreeSet<String>,
+) -> BTreeMap<&'a BTreeMap<String, Option<String>>, Vec<&'a Arc<AddFile>>> {
+    // What other engines appended to a table without keys has no hidden columns to be sorted by.
+    let is_free = |file: &&Arc<AddFile>| {
+        let is_later =
+            bounds.leaves_alone(&file.path) && FileLevel::of(&file.path) == Some(FileLevel::Fresh);
+        file.is_own() && !taken.contains(&file.path) && !is_later
+    };
+    let mut partitions = BTreeMap::<_, Vec<_>>::new();
+    for file in snapshot.files.iter().filter(is_free) {
+        partitions
+            .entry(&file.partition_values)
+            .or_default()
+            .push(file);
+    }
+    partitions
 }
 
 /// Files of a partition that are rewritten because their key ranges overlap.

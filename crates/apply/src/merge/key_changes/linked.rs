@@ -19,7 +19,7 @@ use crate::events::ranges::key::Key;
 use crate::merge::slice::SliceMeans;
 
 /// Bytes of keys from which the whole batch is merged by one task instead, because they travel with the tasks.
-const BYTES_MAX: usize = 8 << 20;
+const BYTES_MAX: usize = 4 << 20;
 
 /// The keys that were found so far.
 #[derive(Debug, Default)]

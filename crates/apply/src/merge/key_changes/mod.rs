@@ -138,8 +138,8 @@ pub(crate) struct Outcome {
     pub revisions: Revisions,
 }
 
-/// Fills in the key changes of a batch, and adds revisions for those of earlier batches. The backlog is one of so many
-/// `shares` of the batch.
+/// Fills in the key changes of a batch, and adds revisions for those of earlier batches. The backlog may be a
+/// part of a batch with `batch_deletes`.
 ///
 /// # Errors
 /// Storage failures.
@@ -147,7 +147,7 @@ pub(crate) async fn carry(
     means: &SliceMeans,
     backlog: &mut Backlog,
     bytes_max: usize,
-    shares: usize,
+    batch_deletes: u64,
     departures: &mut KeptBatches,
 ) -> Result<Outcome> {
     let table = &*means.table;
@@ -156,7 +156,7 @@ pub(crate) async fn carry(
     }
     let journal = Journal::of(&table.snapshot)?;
     let report = Box::pin(occupancy::check(means, &journal.watched, backlog)).await?;
-    let keeps_deletes = backlog.has_deletes() && keeps_deletes(table, &journal);
+    let keeps_deletes = backlog.deletes() > 0 && keeps_deletes(table, &journal);
     let is_empty = journal.files.is_empty() && journal.horizon.is_null();
     if !backlog.has_key_changes() && !keeps_deletes && is_empty {
         return Ok(Outcome {
@@ -164,7 +164,7 @@ pub(crate) async fn carry(
             ..Outcome::default()
         });
     }
-    let deletes_max = usize::from(keeps_deletes) * links::DELETES_MAX.div_ceil(shares.max(1));
+    let deletes_max = usize::from(keeps_deletes) * deletes_kept(backlog.deletes(), batch_deletes);
     let links = Links::find(means, &journal, backlog, deletes_max).await?;
     let mut windows = Windows::new(
         means,
@@ -192,6 +192,15 @@ pub(crate) async fn carry(
     let mut outcome = windows.finish();
     outcome.report.add(report);
     Ok(outcome)
+}
+
+/// How many of its deletes a part of a batch keeps in the journal: all, or its share of the limit.
+fn deletes_kept(own: u64, batch: u64) -> usize {
+    let limit = links::DELETES_MAX as u64;
+    let share = own
+        .saturating_mul(limit)
+        .div_ceil(batch.max(own).max(limit));
+    usize::try_from(share).unwrap_or(links::DELETES_MAX)
 }
 
 /// Whether a delete may be the first half of a key change whose second half lacks values and comes in a later batch.
@@ -230,4 +239,16 @@ fn known_hashes(keys: &[ArrayRef]) -> Result<Vec<Option<IndexHash>>> {
         all[*row as usize] = Some(hash);
     }
     Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_range_keeps_its_share_of_the_deletes_of_a_batch() {
+        assert_eq!(deletes_kept(50_000, 60_000), 50_000);
+        assert_eq!(deletes_kept(400_000, 0), 250_000);
+        assert_eq!(deletes_kept(400_000, 500_000), 200_000);
+    }
 }

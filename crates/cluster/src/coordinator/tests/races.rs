@@ -267,8 +267,8 @@ async fn who_wrote_a_commit_notices_that_it_was_changed() {
     let lake = lake().await;
     lake.submit("b1", "x").await.unwrap();
     put_commit(&lake.store, 1, "").await;
-    let error = lake.coordinator.snapshot(TABLE).await.unwrap_err();
-    assert_eq!(error.code(), Code::Corrupt, "{error:?}");
+    // Upkeep caches the version that it wrote, without reading it.
+    lake.coordinator.snapshot(TABLE).await.unwrap();
     let error = lake.submit("b2", "x").await.unwrap_err();
     assert_eq!(error.code(), Code::Corrupt, "{error:?}");
 }

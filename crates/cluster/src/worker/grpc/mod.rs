@@ -19,6 +19,11 @@ pub use service::{WorkEndpoint, fetched, work_service};
 /// What a status of a worker means: what it decided, or that it is lost.
 #[must_use]
 pub fn lost_or_decided(status: &Status) -> CallError {
+    // An oversized message would fail on every worker.
+    if !is_decided(status) && status.code() == tonic::Code::OutOfRange {
+        let message = format!("a task is too large: {}", status.message());
+        return CallError::Failed(Error::new(Code::ResourceExhausted, message));
+    }
     if !is_decided(status) {
         let message = format!("a worker is not responding: {}", status.message());
         return CallError::Lost(Error::new(Code::Unavailable, message));
