@@ -26,6 +26,8 @@ use tidegate_merge::FileBounds;
 
 use crate::table::progress::{Progress, StateFile, StateManifest, sequence_from_json};
 
+pub(crate) use progress::index_seed;
+
 /// Floors that one attempt puts beside data files at most, and that a file has beside it when it gets more. Rows with
 /// others are written again.
 const LATER_FLOORS_MAX: u32 = 1 << 17;
@@ -103,11 +105,7 @@ impl TableView {
             .clone()
             .unwrap_or(arrow::datatypes::DataType::Int64);
         let progress: Progress = snapshot.domain(progress::PROGRESS)?;
-        let seed = index_seed(&snapshot.metadata.id);
-        let manifest = match snapshot.domains.get(progress::INDEX) {
-            Some(text) => IndexManifest::stored(text, seed),
-            None => IndexManifest::with_seed(seed),
-        };
+        let manifest = progress::index_of(snapshot);
         let (store, place) = (Arc::clone(root.store()), root.path().clone());
         let retention = resolved.spec.tombstone_retention.ms();
         // Deletes that a clock which was set back dates before the last purge would be purged unseen: the
@@ -282,12 +280,4 @@ pub(crate) fn key_columns<'a>(
         Ok(normalize_floats(column))
     };
     names.map(column).collect()
-}
-
-/// The seed of a table's index hashes: nobody who chooses keys knows the random table id in advance.
-pub(crate) fn index_seed(table_id: &str) -> u64 {
-    let digest = tidegate_change::Digest::of(table_id.as_bytes());
-    let mut seed = [0; 8];
-    seed.copy_from_slice(digest.0.get(..8).unwrap_or(&[0; 8]));
-    u64::from_le_bytes(seed)
 }

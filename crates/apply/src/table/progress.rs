@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
-use tidegate_change::{Error, Result, TableVersion, json};
+use tidegate_change::{Digest, Error, Result, TableVersion, json};
 use tidegate_decode::SourceState;
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
@@ -237,13 +237,13 @@ impl IndexSize {
     }
 }
 
-/// The index of a version; one without runs where it cannot be read, since the next batch makes it anew.
+/// The index of a version. One that is missing or unreadable has the table's seed, with which it is rebuilt.
 pub(crate) fn index_of(snapshot: &TableSnapshot) -> IndexManifest {
-    let text = snapshot.domains.get(INDEX);
-    text.map_or_else(
-        || IndexManifest::with_seed(0),
-        |text| IndexManifest::stored(text, 0),
-    )
+    let seed = index_seed(&snapshot.metadata.id);
+    match snapshot.domains.get(INDEX) {
+        Some(text) => IndexManifest::stored(text, seed),
+        None => IndexManifest::with_seed(seed),
+    }
 }
 
 /// Comparable bytes of a stored sequence; None for null.
@@ -273,6 +273,14 @@ pub fn sequence_to_json(encoder: &SequenceEncoder, bytes: Option<&SequenceBytes>
         None => Ok(Value::Null),
         Some(bytes) => json::value_at(&encoder.decode_bytes([Some(bytes)])?, 0),
     }
+}
+
+/// The seed of a table's index hashes: nobody who chooses keys knows the random table id in advance.
+pub(crate) fn index_seed(table_id: &str) -> u64 {
+    let digest = Digest::of(table_id.as_bytes());
+    let mut seed = [0; 8];
+    seed.copy_from_slice(digest.0.get(..8).unwrap_or(&[0; 8]));
+    u64::from_le_bytes(seed)
 }
 
 #[cfg(test)]
