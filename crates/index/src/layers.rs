@@ -194,7 +194,7 @@ mod tests {
         let mut layers = vec![layer(100, 1 << 20)];
         layers.extend((0..8).map(|_| layer(2, 600_000)));
         let manifest = index(&layers);
-        let all_later = IndexJob::Merge(Vec::from([100..116]));
+        let all_later = IndexJob::Merge(std::iter::once(100..116).collect());
         assert_eq!(manifest.job_due(Some(8 << 20)), Some(all_later));
         assert_eq!(manifest.first_run_to_merge(10, 0), None);
     }

@@ -109,7 +109,8 @@ def test_several_workers_write_disjoint_files(cli, serve, free_port, eventually)
     node.create(SPEC)
     first = export(cli, "first.parquet", events(KEYS["random"]))
     assert node.apply("t", "first.parquet")["inserted"] == len(latest(first))
-    assert len(deltalake.DeltaTable(node.location("t")).file_uris()) == 3
+    # Each of the three workers has one slot, and a slot has two tasks.
+    assert len(deltalake.DeltaTable(node.location("t")).file_uris()) == 6
     assert_files_sorted_and_disjoint(node)
     second = export(cli, "second.parquet", events(KEYS["random"], EVENTS))
     node.apply("t", "second.parquet")

@@ -22,7 +22,7 @@ const FAMILIES: [Family; 5] = [
 #[test]
 fn exactly_one_result_of_each_task_counts() {
     let seeds = std::env::var("TIDEGATE_SCHEDULER_SEEDS");
-    let seeds = seeds.map_or(tier::by_tier(20, 300), |count| count.parse().unwrap());
+    let seeds = seeds.map_or_else(|_| tier::by_tier(20, 300), |count| count.parse().unwrap());
     let (counts, mut failures) = (Arc::new(FaultCounts::default()), Vec::new());
     for (seed, family) in (0..seeds).zip(FAMILIES.iter().cycle()) {
         let history = random_history(family.seeds(0).start + seed);
