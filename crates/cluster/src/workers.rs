@@ -23,7 +23,7 @@ pub enum JobKind {
 /// What decides the workers of a job.
 #[derive(Clone, Copy, Debug)]
 pub struct JobSize<'a> {
-    /// Identifies its table.
+    /// The name of its table, which orders the workers and appears in logs.
     pub table: &'a str,
     /// Bytes of its input.
     pub bytes: u64,
@@ -71,7 +71,7 @@ pub trait Workers: Debug + Send + Sync {
     /// When the batch is refused or storage fails; what was written is collected by the caller.
     async fn execute(&self, work: Work) -> Result<Manifest> {
         let size = JobSize {
-            table: &work.snapshot.metadata.id,
+            table: &work.resolved.spec.name,
             bytes: work.source_bytes(),
             kind: JobKind::Batch,
         };

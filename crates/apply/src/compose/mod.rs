@@ -96,7 +96,7 @@ impl Composer {
         self.merged.take_manifest(&self.table, manifest)
     }
 
-    /// Meets the rows that only a truncate reaches or that a snapshot lacks, once the dead rows of all owners are here.
+    /// Meets the rows that only a truncate reaches or that a snapshot lacks, once the dead rows of all tasks are here.
     ///
     /// # Errors
     /// Failures of storage.

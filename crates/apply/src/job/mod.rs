@@ -23,7 +23,6 @@ mod task;
 pub use compact::{CompactionWork, compact};
 pub use hash::{HashInput, hash};
 pub use pool::{CallError, Called, Capacity, Peer, Pool, Rows, Watcher};
-pub use queue::Queue;
 pub use reshape::reshape;
 pub use runner::{HeldBudget, Host, Runner};
 pub use task::{Fetched, Order, Reply, TableAt, Task};

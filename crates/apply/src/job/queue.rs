@@ -12,7 +12,7 @@ const SLOW_MS_MIN: u64 = 500;
 
 /// The tasks of a phase, by number, and the workers `W` that run them.
 #[derive(Debug)]
-pub struct Queue<W> {
+pub(super) struct Queue<W> {
     weights: Vec<u64>,
     /// Tasks that wait, by the worker that should run them.
     shares: BTreeMap<W, VecDeque<usize>>,
@@ -25,7 +25,7 @@ pub struct Queue<W> {
 impl<W: Clone + Ord> Queue<W> {
     /// Tasks of these weights, divided among some workers.
     #[must_use]
-    pub fn new(weights: Vec<u64>, workers: &[W]) -> Self {
+    pub(super) fn new(weights: Vec<u64>, workers: &[W]) -> Self {
         let mut shares = BTreeMap::<W, VecDeque<usize>>::new();
         for task in 0..weights.len() {
             if let Some(worker) = workers.get(task * workers.len() / weights.len()) {
@@ -41,7 +41,7 @@ impl<W: Clone + Ord> Queue<W> {
     }
 
     /// Starts tasks on the free slots of these workers, and returns them.
-    pub fn assign(&mut self, workers: &[(W, usize)], now_ms: u64) -> Vec<(usize, W)> {
+    pub(super) fn assign(&mut self, workers: &[(W, usize)], now_ms: u64) -> Vec<(usize, W)> {
         let mut busy = BTreeMap::<W, usize>::new();
         for (_, worker) in self.running.keys() {
             *busy.entry(worker.clone()).or_default() += 1;
@@ -77,14 +77,14 @@ impl<W: Clone + Ord> Queue<W> {
 
     /// The worker that started a task before this one did, and still runs it.
     #[must_use]
-    pub fn earlier_than(&self, task: usize, worker: &W) -> Option<&W> {
+    pub(super) fn earlier_than(&self, task: usize, worker: &W) -> Option<&W> {
         let started = |own: &W| self.running.get(&(task, own.clone()));
         self.workers_of(task)
             .find(|other| started(other) < started(worker))
     }
 
     /// Ends a try with a result. Returns the other workers that run the task, or None if the result does not count.
-    pub fn finish(&mut self, task: usize, worker: &W, now_ms: u64) -> Option<Vec<W>> {
+    pub(super) fn finish(&mut self, task: usize, worker: &W, now_ms: u64) -> Option<Vec<W>> {
         let started = self.running.remove(&(task, worker.clone()))?;
         let own = (now_ms.saturating_sub(started), self.weight(task));
         let is_faster = |(ms, weight): &(u64, u64)| {
@@ -98,7 +98,7 @@ impl<W: Clone + Ord> Queue<W> {
     }
 
     /// Ends a try without a result. The task waits again, unless another worker runs it or has finished it.
-    pub fn fail(&mut self, task: usize, worker: &W) {
+    pub(super) fn fail(&mut self, task: usize, worker: &W) {
         let was_running = self.running.remove(&(task, worker.clone())).is_some();
         if was_running && self.workers_of(task).next().is_none() {
             self.shares
@@ -109,7 +109,7 @@ impl<W: Clone + Ord> Queue<W> {
     }
 
     /// Removes the tasks that wait, and returns them in order.
-    pub fn take_waiting(&mut self) -> Vec<usize> {
+    pub(super) fn take_waiting(&mut self) -> Vec<usize> {
         let mut tasks: Vec<usize> = std::mem::take(&mut self.shares)
             .into_values()
             .flatten()
@@ -120,7 +120,7 @@ impl<W: Clone + Ord> Queue<W> {
 
     /// Whether no task waits or runs.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.running.is_empty() && self.shares.values().all(VecDeque::is_empty)
     }
 

@@ -1,4 +1,4 @@
-//! The accumulated result of the slices that one owner has merged.
+//! The accumulated result of the slices that one task has merged.
 
 use std::sync::Arc;
 

@@ -303,7 +303,7 @@ impl Coordinator {
         };
         let (root, base) = (work.table.root.clone(), work.table.snapshot.version);
         let size = JobSize {
-            table: &work.table.snapshot.metadata.id,
+            table,
             bytes: work.bytes(),
             kind: JobKind::Background,
         };

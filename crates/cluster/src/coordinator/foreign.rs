@@ -140,8 +140,8 @@ impl Coordinator {
 
     /// Quarantines a table whose newest commit is not the one that was acknowledged.
     ///
-    /// A head that this process has read needs no look, unlike one that it wrote. One that only a checkpoint holds has
-    /// none.
+    /// A head that this process has already read is not checked again, but one that it wrote is. A head that only a
+    /// checkpoint holds cannot be checked.
     async fn check_head(&self, id: &TableId, table: &TableState, log: &DeltaLog) -> Result<()> {
         let (Some(head), Some(known)) = (table.head, table.head_digest) else {
             return Ok(());

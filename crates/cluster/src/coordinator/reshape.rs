@@ -75,7 +75,7 @@ impl Coordinator {
                 indexes: self.indexes.clone(),
             };
             let size = JobSize {
-                table: &snapshot.metadata.id,
+                table: &table.name,
                 bytes: snapshot
                     .files
                     .iter()

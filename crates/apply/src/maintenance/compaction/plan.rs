@@ -622,9 +622,9 @@ fn count(of: u64) -> f64 {
     of as f64
 }
 
-/// Whether so many files have changed that it is worth looking at all files again, after a look that found no work.
+/// Whether enough files have changed to plan again, after planning found no work.
 ///
-/// A look costs time for every file. This spreads it over the commits, so that their cost does not grow with the table.
+/// Planning scans every file. This amortizes the scan over commits, so that their cost does not grow with the table.
 #[must_use]
 pub fn is_worth_planning(files: usize, changes: u64) -> bool {
     changes >= (files.saturating_sub(ALWAYS_PLANNED_FILES) / FILES_PER_CHANGE) as u64

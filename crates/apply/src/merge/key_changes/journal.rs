@@ -69,7 +69,7 @@ pub(crate) struct JournalFile {
     last_arrival_ms: i64,
 }
 
-/// What the owners of buckets changed.
+/// What the merge tasks changed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct JournalChanges {
     /// By path: the number of waiting rows that were replaced.

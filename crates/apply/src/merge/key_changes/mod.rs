@@ -38,7 +38,7 @@ use windows::Windows;
 /// Seed of the hashes that keys are matched by. Nothing stored depends on it.
 const SEED: u64 = 0x6361_7272;
 
-/// What an owner of buckets did about key changes.
+/// What a merge task did about key changes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct KeyChanges {
     /// What it changed in the journal.

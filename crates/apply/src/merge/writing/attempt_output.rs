@@ -28,7 +28,7 @@ use crate::table::progress::StateFile;
 /// Bytes of deletion vectors that are written into one file, about.
 const VECTORS_BYTES: usize = 64 << 20;
 
-/// What an owner of buckets wrote, as data.
+/// What a merge task wrote, as data.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct OwnerFiles {
     /// New data files.
@@ -43,7 +43,7 @@ pub(crate) struct OwnerFiles {
     pub written: Vec<String>,
     /// Paths of new data and state files, as the index names them.
     pub new_files: BTreeSet<String>,
-    /// Index runs of keys that no other owner has.
+    /// Index runs of keys that no other task has.
     #[serde(default)]
     pub runs: Vec<RunDescriptor>,
 }
@@ -71,7 +71,7 @@ pub(crate) struct AttemptOutput {
     /// Paths of all files written.
     pub written: Vec<String>,
     new_files: HashSet<String>,
-    /// Index runs that owners wrote.
+    /// Index runs that tasks wrote.
     runs: Vec<RunDescriptor>,
 }
 
@@ -186,7 +186,7 @@ impl AttemptOutput {
         Ok(())
     }
 
-    /// Takes what an owner wrote and noted, its rows apart.
+    /// Takes what a task wrote and noted, its rows apart.
     pub(crate) fn take_files(&mut self, files: OwnerFiles) {
         self.adds.extend(files.adds);
         self.changes.extend(files.changes);
@@ -197,7 +197,7 @@ impl AttemptOutput {
         self.runs.extend(files.runs);
     }
 
-    /// What this owner wrote and noted, its rows apart.
+    /// What this task wrote and noted, its rows apart.
     pub(crate) fn files(&mut self) -> OwnerFiles {
         OwnerFiles {
             adds: std::mem::take(&mut self.adds),
@@ -210,7 +210,7 @@ impl AttemptOutput {
         }
     }
 
-    /// Writes the index changes of an owner as a run, which the commit only names.
+    /// Writes the index changes of a task as a run, which the commit only names.
     ///
     /// # Errors
     /// Failures of storage.
