@@ -21,6 +21,8 @@ const MINIMAL_PURGE_SIZE: c_int = 44;
 const HUGE_PAGE_KIB: c_long = 2048;
 /// The heap from which huge pages save more page faults than they cost.
 const LARGE_HEAP_BYTES: u64 = 128 << 20;
+/// The same for a node, whose many threads each begin huge pages of their own.
+const LARGE_NODE_HEAP_BYTES: u64 = 384 << 20;
 const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 /// Below the budget, one check in this many purges, so that an idle node shrinks.
 const CHECKS_PER_PURGE: usize = 30;
@@ -32,7 +34,7 @@ unsafe extern "C" {
 }
 
 /// Call this before starting any thread.
-pub(crate) fn fit(plan: &MemoryPlan) {
+pub(crate) fn fit(plan: &MemoryPlan, is_node: bool) {
     let had_huge_pages = are_huge_pages_allowed();
     allow_huge_pages(false);
     if plan.batch > SMALL_BATCH_BYTES {
@@ -41,7 +43,12 @@ pub(crate) fn fit(plan: &MemoryPlan) {
         // Returning a part of a huge page splits it, and its small pages then fault one by one.
         set_option(MINIMAL_PURGE_SIZE, HUGE_PAGE_KIB);
         if had_huge_pages {
-            start_thread("tidegate-pages", allow_huge_pages_when_large);
+            let large = if is_node {
+                LARGE_NODE_HEAP_BYTES
+            } else {
+                LARGE_HEAP_BYTES
+            };
+            start_thread("tidegate-pages", move || allow_huge_pages_from(large));
         }
         return purge_above(plan.batch, Duration::from_secs(1));
     }
@@ -49,8 +56,8 @@ pub(crate) fn fit(plan: &MemoryPlan) {
     purge_above(0, SHORT_INTERVAL);
 }
 
-fn allow_huge_pages_when_large() {
-    while heap_bytes().is_some_and(|bytes| bytes < LARGE_HEAP_BYTES) {
+fn allow_huge_pages_from(large_bytes: u64) {
+    while heap_bytes().is_some_and(|bytes| bytes < large_bytes) {
         std::thread::sleep(SHORT_INTERVAL);
     }
     allow_huge_pages(true);

@@ -47,10 +47,11 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn dispatch(context: &Context, command: Command) -> Result<Served> {
-    logging::start(matches!(command, Command::Serve(_)))?;
+    let is_node = matches!(command, Command::Serve(_));
+    logging::start(is_node)?;
     allow_many_files();
     let memory = context.memory.plan();
-    allocator::fit(&memory);
+    allocator::fit(&memory, is_node);
     cache_budget::set(memory.caches);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()

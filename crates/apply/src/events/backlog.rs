@@ -194,10 +194,15 @@ impl Backlog {
             || (part.clues.is_some() && (0..part.len()).any(|event| part.is_incomplete(event)));
         self.parts.push(part);
         if self.bytes > self.held_bytes_max {
-            let (run, reader) = (self.cut_held()?, self.reader());
-            let pieces = spill_run(run, &self.layout, &reader, self.piece_bytes_max)?;
-            self.pieces.extend(pieces);
+            self.spill()?;
         }
+        Ok(())
+    }
+
+    fn spill(&mut self) -> Result<()> {
+        let (run, reader) = (self.cut_held()?, self.reader());
+        let pieces = spill_run(run, &self.layout, &reader, self.piece_bytes_max)?;
+        self.pieces.extend(pieces);
         Ok(())
     }
 
@@ -323,19 +328,18 @@ impl Backlog {
         })
     }
 
-    /// All events as pieces. The last run stays in memory if `keeps` accepts its size.
+    /// The pieces in files, and the last run, which stays in memory if `keeps` accepts its size.
     ///
     /// # Errors
     /// As [`Self::take`].
-    pub(crate) fn into_pieces(mut self, keeps: impl FnOnce(usize) -> bool) -> Result<Vec<Piece>> {
-        let is_kept = self.parts.is_empty() || keeps(self.bytes);
-        let run = self.cut_held()?;
-        let last = match is_kept {
-            true => run.into_iter().flatten().collect(),
-            false => spill_run(run, &self.layout, &self.reader(), self.piece_bytes_max)?,
-        };
-        self.pieces.extend(last);
-        Ok(self.pieces)
+    pub(crate) fn into_runs(
+        mut self,
+        keeps: impl FnOnce(usize) -> bool,
+    ) -> Result<(Vec<Piece>, Vec<EventPart>)> {
+        if !self.parts.is_empty() && !keeps(self.bytes) {
+            self.spill()?;
+        }
+        Ok((self.pieces, self.parts))
     }
 
     /// All events, which stay as they are if they fit in one slice of so many bytes.
@@ -364,9 +368,13 @@ impl Backlog {
         }
     }
 
-    fn into_queue(self) -> Result<Waiting> {
-        let (reader, layout) = (self.reader(), self.layout.clone());
-        let pieces = self.into_pieces(|_| true)?;
-        Ok(Waiting::Ranges(SliceQueue::new(pieces, reader, layout)))
+    fn into_queue(mut self) -> Result<Waiting> {
+        let (reader, last) = (self.reader(), self.cut_held()?);
+        self.pieces.extend(last.into_iter().flatten());
+        Ok(Waiting::Ranges(SliceQueue::new(
+            self.pieces,
+            reader,
+            self.layout,
+        )))
     }
 }

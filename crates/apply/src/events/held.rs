@@ -3,6 +3,7 @@
 //! They never change, so a fetch can be repeated, and it returns its events in the same order every time.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -13,19 +14,45 @@ use tidegate_change::spec::TableLayout;
 use super::backlog::{Backlog, EventReader};
 use super::event_part::EventPart;
 use super::partition::{Picked, Regrouped};
+use super::ranges::block::SortedBlock;
 use super::ranges::key::{Key, KeyRange};
 use super::ranges::piece::Piece;
 use super::ranges::sample::KeySample;
-use super::ranges::splitters::Sampler;
+use super::ranges::splitters::{Sampler, successor};
+
+/// Keys that are searched one by one in a block, for each of its events. With more, all its keys are compared.
+const EVENTS_PER_SEARCHED_KEY: usize = 64;
 
 /// The events of one read task.
 #[derive(Debug)]
 pub(crate) struct HeldEvents {
-    /// The pieces of a block follow each other.
+    /// In files, in order of arrival.
     pieces: Vec<Piece>,
+    /// In memory. They arrived last.
+    blocks: Vec<Arc<SortedBlock>>,
     reader: Arc<EventReader>,
     layout: TableLayout,
     deletes: u64,
+}
+
+/// Some events of a read task.
+#[derive(Debug)]
+pub(crate) enum Portion {
+    /// It may have keys outside the range that it was selected for.
+    Spilled(Piece),
+    /// Positions of a block.
+    Sorted(Arc<SortedBlock>, Range<usize>),
+}
+
+impl Portion {
+    /// The size of so many of its events, about.
+    pub(crate) fn bytes_of(&self, events: usize) -> usize {
+        let (bytes, all) = match self {
+            Self::Spilled(piece) => (piece.bytes, piece.rows),
+            Self::Sorted(block, _) => (block.bytes, block.len()),
+        };
+        bytes * events / all.max(1)
+    }
 }
 
 /// How many events a read task holds, and how their keys are distributed.
@@ -44,13 +71,20 @@ impl HeldEvents {
     ///
     /// # Errors
     /// Disk failures.
-    pub(crate) fn new(backlog: Backlog, keeps: impl FnOnce(usize) -> bool) -> Result<Self> {
+    pub(crate) fn new(
+        backlog: Backlog,
+        is_snapshot: bool,
+        keeps: impl FnOnce(usize) -> bool,
+    ) -> Result<Self> {
         let (reader, layout) = (backlog.reader(), backlog.layout().clone());
         let deletes = backlog.deletes();
-        let mut pieces = backlog.into_pieces(keeps)?;
+        let (mut pieces, parts) = backlog.into_runs(keeps)?;
         pieces.sort_by_key(|piece| piece.arrival);
+        // Most rows of a snapshot are unchanged, and only their digests are fetched.
+        let blocks = SortedBlock::of_parts(parts, &layout, !is_snapshot)?;
         Ok(Self {
             pieces,
+            blocks: blocks.into_iter().map(Arc::new).collect(),
             reader,
             layout,
             deletes,
@@ -62,7 +96,11 @@ impl HeldEvents {
     /// # Errors
     /// Disk failures.
     pub(crate) fn outline(&self, count: usize) -> Result<HeldOutline> {
-        let mut keys = Vec::with_capacity(self.pieces.len());
+        let mut keys: Vec<_> = self
+            .blocks
+            .iter()
+            .flat_map(|block| block.sample())
+            .collect();
         if self.pieces.len() * 4 > count {
             let first = |piece: &Piece| (piece.first.clone(), piece.rows as u64);
             keys.extend(self.pieces.iter().map(first));
@@ -81,8 +119,12 @@ impl HeldEvents {
                     .map(|key| (key, interval as u64)),
             );
         }
+        let spilled = self.pieces.iter().map(|piece| piece.bytes);
+        let bytes: usize = spilled
+            .chain(self.blocks.iter().map(|block| block.bytes))
+            .sum();
         Ok(HeldOutline {
-            bytes: self.pieces.iter().map(|piece| piece.bytes as u64).sum(),
+            bytes: bytes as u64,
             deletes: self.deletes,
             keys: KeySample::of(keys, count),
         })
@@ -92,36 +134,51 @@ impl HeldEvents {
         &self.layout
     }
 
-    /// The pieces that may have events of a range and, if given, of these keys. Neighbours inside the range are joined.
-    pub(crate) fn pieces_of(&self, range: &KeyRange, keys: Option<&BTreeSet<Key>>) -> Vec<Piece> {
-        let is_inside = |piece: &Piece| range.contains(&piece.first) && range.contains(&piece.last);
-        let has_key = |piece: &Piece| {
-            keys.is_none_or(|keys| {
-                keys.range::<Key, _>(&piece.first..=&piece.last)
-                    .next()
-                    .is_some()
-            })
+    /// The portions that may have events of a range and, if given, of these keys.
+    ///
+    /// # Errors
+    /// `INTERNAL` for keys without an order.
+    pub(crate) fn portions(
+        &self,
+        range: &KeyRange,
+        keys: Option<&BTreeSet<Key>>,
+    ) -> Result<Vec<Portion>> {
+        let is_wanted = |piece: &&Piece| {
+            let own = || &piece.first..=&piece.last;
+            range.overlaps(&piece.first, &piece.last)
+                && keys.is_none_or(|keys| keys.range::<Key, _>(own()).next().is_some())
         };
-        let mut found: Vec<Piece> = Vec::new();
-        for piece in &self.pieces {
-            if !range.overlaps(&piece.first, &piece.last) || !has_key(piece) {
-                continue;
-            }
-            let last = found
-                .last_mut()
-                .filter(|last| is_inside(last) && is_inside(piece));
-            if !last.is_some_and(|last| last.absorb(piece)) {
-                found.push(piece.clone());
+        let spilled = self.pieces.iter().filter(is_wanted).cloned();
+        let mut found: Vec<Portion> = spilled.map(Portion::Spilled).collect();
+        for block in &self.blocks {
+            let ranges =
+                match keys.filter(|keys| keys.len() * EVENTS_PER_SEARCHED_KEY < block.len()) {
+                    Some(keys) => keys
+                        .iter()
+                        .filter(|key| range.contains(key))
+                        .map(only)
+                        .collect(),
+                    None => vec![range.clone()],
+                };
+            for range in ranges {
+                let positions = block.positions(&range)?;
+                if !positions.is_empty() {
+                    found.push(Portion::Sorted(Arc::clone(block), positions));
+                }
             }
         }
-        found
+        Ok(found)
     }
 
-    /// The events of a piece that are in a range.
+    /// The events of a portion that are in the range that it was selected for.
     ///
     /// # Errors
     /// Disk failures.
-    pub(crate) fn load(&self, piece: &Piece, range: &KeyRange) -> Result<EventPart> {
+    pub(crate) fn load(&self, portion: &Portion, range: &KeyRange) -> Result<EventPart> {
+        let piece = match portion {
+            Portion::Sorted(block, positions) => return block.load(positions.clone()),
+            Portion::Spilled(piece) => piece,
+        };
         let part = piece.load(&self.reader)?;
         match range.contains(&piece.first) && range.contains(&piece.last) {
             true => Ok(part),
@@ -141,5 +198,13 @@ impl HeldEvents {
                 .reader
                 .encode(&Regrouped { parts, layout }.gather(&Picked::All)?),
         }
+    }
+}
+
+/// The range of one key.
+fn only(key: &Key) -> KeyRange {
+    KeyRange {
+        start: key.clone(),
+        end: Some(successor(key)),
     }
 }

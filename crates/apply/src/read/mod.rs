@@ -54,7 +54,7 @@ pub(crate) struct NumberedSource<'a> {
     pub origin: Option<&'a Path>,
 }
 
-/// How a task partitions events that other tasks fetch.
+/// How a task partitions the events that it spills for other tasks.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Partitioning {
     /// The number of key ranges.

@@ -54,21 +54,6 @@ impl Piece {
         }
     }
 
-    /// Extends a piece in memory by the one that follows it in its block; false if the other does not.
-    pub(crate) fn absorb(&mut self, next: &Self) -> bool {
-        match (&mut self.events, &next.events) {
-            (PieceEvents::Held(block, rows), PieceEvents::Held(other, more))
-                if Arc::ptr_eq(block, other) && rows.end == more.start =>
-            {
-                rows.end = more.end;
-                (self.rows, self.bytes) = (self.rows + next.rows, self.bytes + next.bytes);
-                self.last.clone_from(&next.last);
-                true
-            }
-            _ => false,
-        }
-    }
-
     /// Where the events are, unless they are in memory.
     pub(crate) fn spilled(&self) -> Option<&SpilledBatch> {
         match &self.events {
@@ -88,13 +73,10 @@ pub(crate) fn cut_run(
     splitters: &Splitters,
     arrival: usize,
 ) -> Result<Vec<Vec<Piece>>> {
-    let parts = parts.into_iter().flat_map(within_blocks).collect();
-    let blocks = batched(parts, |(_, bytes)| *bytes, BLOCK_BYTES);
-    let blocks: Vec<_> = (arrival..).zip(blocks).collect();
+    let blocks: Vec<_> = (arrival..).zip(into_blocks(parts)).collect();
     // Each block is freed as soon as it is reordered.
-    let cut = |(arrival, block): (usize, Vec<(EventPart, usize)>)| {
-        let (parts, sizes): (Vec<_>, Vec<_>) = block.into_iter().unzip();
-        cut((&parts, sizes.iter().sum()), layout, splitters, arrival)
+    let cut = |(arrival, (parts, bytes)): (usize, (Vec<EventPart>, usize))| {
+        cut((&parts, bytes), layout, splitters, arrival)
     };
     let blocks: Vec<_> = blocks.into_par_iter().map(cut).collect::<Result<_>>()?;
     let mut ranges: Vec<Vec<Piece>> = (0..splitters.ranges()).map(|_| Vec::new()).collect();
@@ -102,6 +84,19 @@ pub(crate) fn cut_run(
         ranges[range].push(piece);
     }
     Ok(ranges)
+}
+
+/// Groups parts into blocks, each with its size.
+pub(super) fn into_blocks(parts: Vec<EventPart>) -> Vec<(Vec<EventPart>, usize)> {
+    let parts = parts.into_iter().flat_map(within_blocks).collect();
+    let sized = |block: Vec<(EventPart, usize)>| {
+        let bytes = block.iter().map(|(_, bytes)| bytes).sum();
+        (block.into_iter().map(|(part, _)| part).collect(), bytes)
+    };
+    batched(parts, |(_, bytes)| *bytes, BLOCK_BYTES)
+        .into_iter()
+        .map(sized)
+        .collect()
 }
 
 /// Slices a part so that each slice fits in a block, and estimates their sizes.

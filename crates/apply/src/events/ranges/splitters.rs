@@ -155,12 +155,12 @@ impl Splitters {
 }
 
 /// The least byte string above a key.
-fn successor(key: &[u8]) -> Key {
+pub(crate) fn successor(key: &[u8]) -> Key {
     key.iter().copied().chain([0]).collect()
 }
 
 /// The first eight bytes, padded with zeros.
-fn word(bytes: &[u8]) -> u64 {
+pub(super) fn word(bytes: &[u8]) -> u64 {
     if let Some(first) = bytes.first_chunk() {
         return u64::from_be_bytes(*first);
     }

@@ -122,7 +122,7 @@ impl Reads {
         Ok(summaries.into_values().flatten().collect())
     }
 
-    /// Gives all later tasks the same bounds, so that a merge task fetches whole pieces.
+    /// Gives all later tasks the same bounds, so that a merge task fetches whole pieces of their files.
     fn share_bounds(&mut self, tasks: &mut [Task]) {
         let mut shared: Option<Arc<Partitioning>> = None;
         for task in tasks {

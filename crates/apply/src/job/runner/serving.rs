@@ -14,8 +14,7 @@ use tidegate_merge::EventKind;
 use super::sources::bytes_of;
 use super::{Held, Runner};
 use crate::events::event_part::EventPart;
-use crate::events::held::HeldEvents;
-use crate::events::ranges::piece::Piece;
+use crate::events::held::{HeldEvents, Portion};
 use crate::job::pool::{CallError, Called, Rows};
 use crate::job::task::{Fetched, Filter, Selection};
 use crate::read::known_rows::event_digests;
@@ -36,7 +35,7 @@ pub(super) fn digests_schema() -> SchemaRef {
 /// The events of a selection that are not sent yet.
 struct Selected {
     selection: Selection,
-    pieces: std::vec::IntoIter<(Arc<HeldEvents>, Piece)>,
+    portions: std::vec::IntoIter<(Arc<HeldEvents>, Portion)>,
     /// Events of the key range so far.
     passed: usize,
 }
@@ -48,12 +47,10 @@ impl Runner {
     /// [`CallError::Lost`] if they are not held.
     pub fn rows(&self, what: Fetched) -> Called<Rows> {
         Ok(match what {
-            Fetched::Events(selection) => self
-                .select(selection)?
-                .into_rows(|events, parts| events.encode(parts)),
+            Fetched::Events(selection) => self.select(selection)?.into_rows(Selected::next_events),
             Fetched::Digests(selection, seed) => self
                 .select(selection)?
-                .into_rows(move |events, parts| digests(events, parts, seed)),
+                .into_rows(move |selected| selected.next_digests(seed)),
             Fetched::Output(number, kind) => {
                 let mut state = self.state();
                 let stage = state
@@ -88,14 +85,14 @@ impl Runner {
             Filter::Keys(keys) => Some(&**keys),
             _ => None,
         };
-        let mut pieces = Vec::new();
+        let mut portions = Vec::new();
         for events in reads.into_iter().flatten() {
-            let own = events.pieces_of(&selection.keys, keys).into_iter();
-            pieces.extend(own.map(|piece| (Arc::clone(&events), piece)));
+            let own = events.portions(&selection.keys, keys)?.into_iter();
+            portions.extend(own.map(|portion| (Arc::clone(&events), portion)));
         }
         Ok(Selected {
             selection,
-            pieces: pieces.into_iter(),
+            portions: portions.into_iter(),
             passed: 0,
         })
     }
@@ -104,70 +101,102 @@ impl Runner {
 impl Selected {
     fn into_rows(
         mut self,
-        encode: impl Fn(&HeldEvents, &[EventPart]) -> Result<RecordBatch> + Send + 'static,
+        next: impl Fn(&mut Self) -> Result<Option<RecordBatch>> + Send + 'static,
     ) -> Rows {
-        let next = move || {
-            let next = self.next().transpose()?;
-            Some(next.and_then(|(events, parts)| encode(&events, &parts)))
-        };
-        stream::iter(std::iter::from_fn(next)).err_into().boxed()
+        let messages = std::iter::from_fn(move || next(&mut self).transpose());
+        stream::iter(messages).err_into().boxed()
     }
 
-    /// The events of the next message, with one of the reads that they are from.
-    fn next(&mut self) -> Result<Option<(Arc<HeldEvents>, Vec<EventPart>)>> {
+    fn next_events(&mut self) -> Result<Option<RecordBatch>> {
         let (mut parts, mut bytes, mut read) = (Vec::new(), 0, None);
         while bytes < MESSAGE_BYTES
-            && let Some((events, piece)) = self.pieces.next()
+            && let Some((events, portion)) = self.portions.next()
         {
-            let part = self.filtered(events.load(&piece, &self.selection.keys)?)?;
-            if part.len() > 0 {
-                bytes += piece.bytes * part.len() / piece.rows.max(1);
+            if let Some(part) = self.load(&events, &portion)?.filter(|part| part.len() > 0) {
+                bytes += portion.bytes_of(part.len());
                 parts.push(part);
                 read = Some(events);
             }
         }
-        Ok(read.map(|events| (events, parts)))
+        read.map(|events| events.encode(&parts)).transpose()
     }
 
-    fn filtered(&mut self, part: EventPart) -> Result<EventPart> {
+    /// The events of a portion that pass the filter.
+    fn load(&mut self, events: &HeldEvents, portion: &Portion) -> Result<Option<EventPart>> {
         let first = self.passed;
+        if let (Portion::Sorted(block, positions), Filter::Bits(bits)) =
+            (portion, &self.selection.filter)
+        {
+            self.passed += positions.len();
+            let wanted = (first..)
+                .zip(positions.clone())
+                .filter(|(at, _)| is_set(bits, *at));
+            let wanted: Vec<u32> = wanted
+                .map(|(_, position)| block.event_at(position))
+                .collect();
+            return (!wanted.is_empty())
+                .then(|| block.events().take(&wanted))
+                .transpose();
+        }
+        let part = events.load(portion, &self.selection.keys)?;
         self.passed += part.len();
-        match &self.selection.filter {
-            Filter::All => Ok(part),
-            Filter::Keys(keys) => part.retain_keys(|key| keys.contains(key)),
-            Filter::Lacking => part.take(&part.lacking_events()),
+        Ok(Some(match &self.selection.filter {
+            Filter::All => part,
+            Filter::Keys(keys) => part.retain_keys(|key| keys.contains(key))?,
+            Filter::Lacking => part.take(&part.lacking_events())?,
             Filter::DeletesAt(wanted) => {
                 let sequences =
                     SequenceEncoder::new(part.sequence.data_type())?.encode(&part.sequence)?;
                 let kinds = part.kinds.clone();
                 part.retain(|at| {
                     kinds[at] == EventKind::Delete && wanted.contains(sequences.row(at).data())
-                })
+                })?
             }
-            Filter::Bits(bits) => part.retain(|event| {
-                let at = first + event;
-                bits.get(at / 8)
-                    .is_some_and(|byte| byte & (1 << (at % 8)) != 0)
-            }),
+            Filter::Bits(bits) => part.retain(|event| is_set(bits, first + event))?,
+        }))
+    }
+
+    /// The digests of the key range. The filter does not apply, because they decide it.
+    fn next_digests(&mut self, seed: u64) -> Result<Option<RecordBatch>> {
+        let mut rows: Vec<((u64, u32), EventKind)> = Vec::new();
+        while size_of_val(rows.as_slice()) < MESSAGE_BYTES
+            && let Some((events, portion)) = self.portions.next()
+        {
+            let Portion::Sorted(block, positions) = &portion else {
+                let part = events.load(&portion, &self.selection.keys)?;
+                rows.extend(event_digests(events.layout(), &part, seed)?.zip(part.kinds));
+                continue;
+            };
+            let digests = match block.digests.get() {
+                Some(known) => known,
+                None => {
+                    let all = event_digests(events.layout(), block.events(), seed)?;
+                    block.digests.get_or_init(|| all.collect())
+                }
+            };
+            let own = positions.clone().map(|at| block.event_at(at) as usize);
+            rows.extend(own.map(|event| (digests[event], block.events().kinds[event])));
         }
+        if rows.is_empty() {
+            return Ok(None);
+        }
+        let upserts = rows.iter().map(|(_, kind)| *kind == EventKind::Upsert);
+        let columns: Vec<ArrayRef> = vec![
+            Arc::new(UInt64Array::from_iter_values(
+                rows.iter().map(|((digest, _), _)| *digest),
+            )),
+            Arc::new(UInt32Array::from_iter_values(
+                rows.iter().map(|((_, key), _)| *key),
+            )),
+            Arc::new(BooleanArray::new(upserts.collect(), None)),
+        ];
+        rows_of(&digests_schema(), columns).map(Some)
     }
 }
 
-fn digests(events: &HeldEvents, parts: &[EventPart], seed: u64) -> Result<RecordBatch> {
-    let mut all = (Vec::new(), Vec::new());
-    for part in parts {
-        all.extend(event_digests(events.layout(), part, seed)?);
-    }
-    let kinds = parts.iter().flat_map(|part| &part.kinds);
-    let columns: Vec<ArrayRef> = vec![
-        Arc::new(UInt64Array::from(all.0)),
-        Arc::new(UInt32Array::from(all.1)),
-        Arc::new(BooleanArray::new(
-            kinds.map(|kind| *kind == EventKind::Upsert).collect(),
-            None,
-        )),
-    ];
-    rows_of(&digests_schema(), columns)
+fn is_set(bits: &[u8], at: usize) -> bool {
+    bits.get(at / 8)
+        .is_some_and(|byte| byte & (1 << (at % 8)) != 0)
 }
 
 /// Bytes as one row.

@@ -10,6 +10,7 @@ use blake3::hazmat::HasherExt;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use tidegate_change::spec::TableMode;
 use tidegate_change::{Error, Result};
 use tidegate_decode::{
     FileFormat, FileOutline, HEAD_BYTES, TextRange, count_text, footer_of, outline,
@@ -204,7 +205,8 @@ impl Runner {
                 (Some(_), None) => Held::Events(None),
                 (Some(partitioning), Some(backlog)) => {
                     let budget = runner.host()?.held_budget();
-                    let events = HeldEvents::new(backlog, |bytes| {
+                    let is_snapshot = task.spec.resolved.spec.mode == TableMode::Snapshot;
+                    let events = HeldEvents::new(backlog, is_snapshot, |bytes| {
                         reserved = budget.reserve(bytes);
                         reserved.is_some()
                     })?;

@@ -27,6 +27,8 @@ use crate::metadata::replicated::types::Peer;
 
 /// Bytes of an answer that another node may send ahead.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// Bytes of an HTTP/2 frame of a response. The default of 16 KiB costs a system call each.
+const FRAME_BYTES: u32 = 128 << 10;
 /// Bytes of all answers of a connection that another node may send ahead.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
@@ -149,6 +151,7 @@ impl GrpcOptions {
             .connect_timeout(self.connect_timeout)
             .tcp_nodelay(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .max_frame_size(FRAME_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_keep_alive_interval(self.keep_alive)
             .keep_alive_timeout(self.keep_alive_timeout)
