@@ -62,6 +62,11 @@ impl Lake {
         }
     }
 
+    /// Whether it is on a file system.
+    pub(crate) fn is_local(&self) -> bool {
+        matches!(self.place, Place::Local { .. })
+    }
+
     /// The local lake of a directory, which need not exist yet.
     ///
     /// # Errors

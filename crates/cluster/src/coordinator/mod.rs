@@ -110,6 +110,8 @@ pub struct CoordinatorOptions {
     pub inline_bytes_max: usize,
     /// Memory and temporary space of a batch, for workers in this process.
     pub limits: Limits,
+    /// Whether a vacuum pauses while its table takes commits, because both use one file system.
+    pub paces_vacuum: bool,
     /// Sees each commit.
     pub observer: Option<Arc<dyn CommitObserver>>,
 }
@@ -119,6 +121,7 @@ impl Default for CoordinatorOptions {
         Self {
             inline_bytes_max: INLINE_COMMIT_BYTES_MAX,
             limits: Limits::default(),
+            paces_vacuum: false,
             observer: None,
         }
     }

@@ -205,6 +205,7 @@ impl Embedded {
                 spill_directory: Some(directory.join(SPILL_DIRECTORY)),
                 threads: None,
             },
+            paces_vacuum: lake.is_local(),
             observer: Some(Arc::new(CommitLog)),
             ..CoordinatorOptions::default()
         };

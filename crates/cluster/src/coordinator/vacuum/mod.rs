@@ -14,6 +14,7 @@
 //!
 //! Whatever is left by a crash is found by the next vacuum.
 
+mod pace;
 mod rules;
 
 use std::sync::Arc;
@@ -34,13 +35,14 @@ use super::restore::Restores;
 use super::submit::resolved_spec;
 use crate::metadata::{Entry, Expire, GcFloor, TableId, TableState};
 
+use pace::Pace;
 use rules::Rules;
 
 /// Files that a dry run lists at most.
 const FILES_MAX: usize = 100_000;
 
-/// Files of the log that are deleted between two looks at whose place it is.
-const LOG_FILES_AT_ONCE: usize = 100;
+/// Files of one step, after which a vacuum may pause, and checks that the location is still the table's.
+const STEP_FILES: usize = 100;
 
 /// What a vacuum deleted, or would delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -100,7 +102,8 @@ impl Coordinator {
             report.bytes += sizes.iter().sum::<u64>();
         }
         rules.iceberg = iceberg;
-        Box::pin(sweep(&log, rules, hold, &mut report)).await?;
+        let mut pace = Pace::default();
+        Box::pin(self.sweep((&id, &log), rules, (hold, &mut pace), &mut report)).await?;
         if report.has_more {
             return Ok(report);
         }
@@ -111,7 +114,8 @@ impl Coordinator {
             report.paths.extend(cleanup.into_paths().take(FILES_MAX));
             return Ok(report);
         }
-        self.clean_log(&id, name, &log, cleanup).await?;
+        self.clean_log((&id, &log), name, cleanup, &mut pace)
+            .await?;
         self.parts
             .stores
             .remove_empty_directories(&table.location)?;
@@ -125,24 +129,77 @@ impl Coordinator {
         Ok(report)
     }
 
+    /// Lists the table and deletes the files that go, or without a hold reports their paths.
+    async fn sweep(
+        &self,
+        (id, log): (&TableId, &DeltaLog),
+        mut rules: Rules,
+        (mut hold, pace): (Option<Hold<'_>>, &mut Pace),
+        report: &mut VacuumReport,
+    ) -> Result<()> {
+        let root = log.root();
+        let failed =
+            |e| Error::new(Code::Io, format!("failed to list {}", root.path())).with_source(e);
+        let mut objects = root.store().list(Some(root.path()));
+        let (mut chosen, mut listed) = (Vec::new(), 0_usize);
+        let at_once = match self.options.paces_vacuum {
+            true => STEP_FILES,
+            false => FILES_AT_ONCE_MAX,
+        };
+        while let Some(object) = objects.try_next().await.map_err(failed)? {
+            listed += 1;
+            if listed.is_multiple_of(STEP_FILES) {
+                pace.pause(self, id).await?;
+            }
+            let Some(path) = below(root.path(), &object.location) else {
+                continue;
+            };
+            if !rules.go(log, path).await? {
+                continue;
+            }
+            match &mut hold {
+                None if report.paths.len() == FILES_MAX => {
+                    report.has_more = true;
+                    break;
+                }
+                None => report.paths.push(path.to_owned()),
+                Some(hold) => {
+                    chosen.push(object.location);
+                    if chosen.len() == at_once {
+                        hold.check().await?;
+                        delete_all(log, std::mem::take(&mut chosen)).await?;
+                    }
+                }
+            }
+            report.files += 1;
+            report.bytes += object.size;
+        }
+        if let Some(hold) = &mut hold {
+            hold.check().await?;
+            delete_all(log, chosen).await?;
+        }
+        Ok(())
+    }
+
     async fn clean_log(
         &self,
-        id: &TableId,
+        (id, log): (&TableId, &DeltaLog),
         name: &str,
-        log: &DeltaLog,
         cleanup: LogCleanup,
+        pace: &mut Pace,
     ) -> Result<()> {
         // Another table may come to the place, and its commits have the same names.
         let mut hold = Hold::new(self, id, None);
         let mut paths = cleanup.into_paths();
         loop {
             let mut some = Vec::new();
-            for path in paths.by_ref().take(LOG_FILES_AT_ONCE) {
+            for path in paths.by_ref().take(STEP_FILES) {
                 some.push(log.root().location(&path)?);
             }
             if some.is_empty() {
                 return Ok(());
             }
+            pace.pause(self, id).await?;
             // Taken for each chunk, because checkpoints wait for it too.
             let _place = self.keep_place(name).await?;
             hold.check().await?;
@@ -320,46 +377,4 @@ async fn version_kept(
     let begin_ms = now_ms.saturating_sub(retention_ms);
     let version = log.last_version_until(begin_ms).await?;
     Ok(version.map_or(oldest, |version| version.max(oldest)))
-}
-
-/// Lists the table and deletes the files that go, or without a hold reports their paths.
-async fn sweep(
-    log: &DeltaLog,
-    mut rules: Rules,
-    mut hold: Option<Hold<'_>>,
-    report: &mut VacuumReport,
-) -> Result<()> {
-    let root = log.root();
-    let failed = |e| Error::new(Code::Io, format!("failed to list {}", root.path())).with_source(e);
-    let mut objects = root.store().list(Some(root.path()));
-    let mut chosen = Vec::new();
-    while let Some(object) = objects.try_next().await.map_err(failed)? {
-        let Some(path) = below(root.path(), &object.location) else {
-            continue;
-        };
-        if !rules.go(log, path).await? {
-            continue;
-        }
-        match &mut hold {
-            None if report.paths.len() == FILES_MAX => {
-                report.has_more = true;
-                break;
-            }
-            None => report.paths.push(path.to_owned()),
-            Some(hold) => {
-                chosen.push(object.location);
-                if chosen.len() == FILES_AT_ONCE_MAX {
-                    hold.check().await?;
-                    delete_all(log, std::mem::take(&mut chosen)).await?;
-                }
-            }
-        }
-        report.files += 1;
-        report.bytes += object.size;
-    }
-    if let Some(hold) = &mut hold {
-        hold.check().await?;
-        delete_all(log, chosen).await?;
-    }
-    Ok(())
 }
