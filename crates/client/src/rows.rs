@@ -12,7 +12,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use tidegate_change::{Error, Result, TableVersion};
 use tidegate_rpc::batch::version_from;
-use tidegate_rpc::flight::{StreamEnd, Ticket, from_json, to_json};
+use tidegate_rpc::flight::{ExportRequest, ExportTicket, StreamEnd, Ticket, from_json, to_json};
 
 use crate::client::{ANSWER_BYTES_MAX, Client};
 use crate::repeat::Repeat;
@@ -44,6 +44,18 @@ impl Client {
     pub async fn rows(&self, ticket: &Ticket) -> Result<RowStream> {
         self.fetch(&to_json("a ticket", ticket)?, Repeat::Always)
             .await
+    }
+
+    /// A version of a table as plain Parquet files; see [`ExportTicket`].
+    ///
+    /// # Errors
+    /// What the node refuses; failures of reading come with the rows.
+    pub async fn export(&self, export: ExportRequest) -> Result<RowStream> {
+        self.fetch(
+            &to_json("a ticket", &ExportTicket { export })?,
+            Repeat::Always,
+        )
+        .await
     }
 
     pub(crate) async fn fetch(&self, ticket: &[u8], repeat: Repeat) -> Result<RowStream> {

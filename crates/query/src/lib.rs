@@ -31,7 +31,7 @@ pub use batches::{LoggedBatch, batches};
 pub use changes::{ChangesStart, StreamedChanges, changes, stream_changes};
 pub use expiry::require_unexpired;
 pub use memory::QueryMemory;
-pub use read::{ReadOptions, read};
+pub use read::{ReadOptions, RowFilter, Share, read, read_share};
 pub use rejects::{rejects, rejects_at};
 pub use rows::Rows;
 pub use scan::{Scan, ScanPlan, ScanUnit};

@@ -1,8 +1,9 @@
 //! A version of a table as rows.
 
+use std::fmt;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -12,7 +13,7 @@ use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_expression::Compiled;
 
 use crate::rows::read_ahead;
-use crate::{QueryMemory, Rows, Scan, columns, order};
+use crate::{QueryMemory, Rows, Scan, ScanUnit, columns, order};
 
 /// What is read of a version.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +35,38 @@ pub struct ReadOptions {
 /// # Errors
 /// `UNKNOWN_COLUMN` and `INVALID_EXPRESSION` for the options; failures of reading come with the rows.
 pub fn read(root: &TableRoot, snapshot: &TableSnapshot, options: &ReadOptions) -> Result<Rows> {
+    read_share(root, snapshot, options, None)
+}
+
+/// Decides which rows of a batch are kept. The batch has the shown columns and those to order by.
+pub type RowFilter = Arc<dyn Fn(&RecordBatch) -> Result<BooleanArray> + Send + Sync>;
+
+/// Some rows of a version, for one of several readers.
+pub struct Share {
+    /// The rows to scan.
+    pub units: Vec<ScanUnit>,
+    /// Those of them that belong to the share.
+    pub keeps: RowFilter,
+}
+
+impl fmt::Debug for Share {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Share")
+            .field("units", &self.units)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Like [`read`], for a share of the rows if one is given.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_share(
+    root: &TableRoot,
+    snapshot: &TableSnapshot,
+    options: &ReadOptions,
+    share: Option<Share>,
+) -> Result<Rows> {
     let table = snapshot.schema().arrow();
     let shown = match &options.columns {
         Some(names) => columns::positions(table, names)?,
@@ -84,7 +117,7 @@ pub fn read(root: &TableRoot, snapshot: &TableSnapshot, options: &ReadOptions) -
         root: root.clone(),
         snapshot: Arc::new(snapshot.clone()),
     };
-    let mut rows = scanned(scan, &projection, filter, at_once);
+    let mut rows = scanned(scan, &projection, (filter, share), at_once);
     rows = match &options.order_by {
         Some(_) => {
             let keys: Vec<usize> = order_by
@@ -106,16 +139,32 @@ fn with_position(table: &SchemaRef) -> Schema {
     Schema::new(fields)
 }
 
-/// The live rows that pass the filter, in the order of the files. Up to `at_once` units are read ahead.
-fn scanned(scan: Scan, projection: &SchemaRef, filter: Option<Compiled>, at_once: usize) -> Rows {
+/// The live rows of the share that pass the filter, in the order of the files. Up to `at_once` units are read ahead.
+fn scanned(
+    scan: Scan,
+    projection: &SchemaRef,
+    (filter, share): (Option<Compiled>, Option<Share>),
+    at_once: usize,
+) -> Rows {
     let columns = Arc::clone(projection);
     let planned = async move {
-        let plan = scan.plan(filter.as_ref().map(Compiled::physical)).await?;
-        let units = stream::iter(plan.units).map(move |unit| {
-            let filter = filter.clone();
+        let (units, mut filters) = match share {
+            Some(share) => (share.units, vec![share.keeps]),
+            None => (
+                scan.plan(filter.as_ref().map(Compiled::physical))
+                    .await?
+                    .units,
+                Vec::new(),
+            ),
+        };
+        if let Some(filter) = filter {
+            filters.push(Arc::new(move |rows| filter.predicate(rows)));
+        }
+        let units = stream::iter(units).map(move |unit| {
+            let filters = filters.clone();
             let rows = scan
                 .read(&unit, &columns)
-                .map(move |batch| filtered(batch?.rows, filter.as_ref()));
+                .map(move |batch| filters.iter().try_fold(batch?.rows, filtered));
             std::future::ready(read_ahead(rows.boxed()))
         });
         Ok::<_, Error>(units.buffered(at_once).flatten().boxed())
@@ -123,11 +172,8 @@ fn scanned(scan: Scan, projection: &SchemaRef, filter: Option<Compiled>, at_once
     Rows::new(Arc::clone(projection), stream::once(planned).try_flatten())
 }
 
-fn filtered(rows: RecordBatch, filter: Option<&Compiled>) -> Result<RecordBatch> {
-    let Some(filter) = filter else {
-        return Ok(rows);
-    };
-    filter_record_batch(&rows, &filter.predicate(&rows)?)
+fn filtered(rows: RecordBatch, keeps: &RowFilter) -> Result<RecordBatch> {
+    filter_record_batch(&rows, &keeps(&rows)?)
         .map_err(|e| Error::internal("failed to filter rows").with_source(e))
 }
 

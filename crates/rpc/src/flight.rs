@@ -30,6 +30,27 @@ pub enum Ticket {
     Rejects(RejectsTicket),
 }
 
+/// The ticket of `tidegate export`. Its rows are plain Parquet files in key order: `bytes` has a piece of a file, and
+/// `rows` is set on the last piece of each.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExportTicket {
+    /// What is exported.
+    pub export: ExportRequest,
+}
+
+/// A version of a table to export.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExportRequest {
+    /// Name of the table.
+    pub table: String,
+    /// The version.
+    pub version: u64,
+    /// The memory of the caller, which bounds the size of a file.
+    pub memory_bytes: u64,
+}
+
 /// Which rows of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -51,7 +51,7 @@ pub use lake::Lake;
 pub use node::{Node, NodeEnd};
 pub use reads::{Opened, open as open_ticket};
 pub use stores::RemoteStores;
-pub use tidegate_apply::{BatchObserver, BatchPhase, BatchProgress, TableCheck};
+pub use tidegate_apply::{BatchObserver, BatchPhase, BatchProgress, Limits, TableCheck};
 pub use tidegate_change::{Error, Result};
 pub use tidegate_cluster::metadata::ProducerSequence;
 pub use tidegate_cluster::{ConflictCounts, Restored, VacuumReport};

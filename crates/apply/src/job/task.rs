@@ -17,6 +17,7 @@ use super::pool::Peer;
 use crate::events::held::HeldOutline;
 use crate::events::ranges::key::{Key, KeyRange};
 use crate::maintenance::compaction::rewrite::{RewriteOutcome, RewriteTask};
+use crate::maintenance::export::ExportTask;
 use crate::maintenance::index_rebuild::IndexTask;
 use crate::maintenance::key_map::FileSample;
 use crate::maintenance::reshape::{ReshapeOutcome, ReshapeTask};
@@ -137,6 +138,8 @@ pub enum Task {
     Index(Arc<IndexTask>),
     /// Merges these runs of the index.
     MergeRuns(Range<usize>),
+    /// Encodes rows as plain Parquet files.
+    Export(Arc<ExportTask>),
 }
 
 /// The result of a [`Task`], apart from its rows.
@@ -158,6 +161,8 @@ pub(crate) enum Outcome {
     Reshape(ReshapeOutcome),
     Index(Option<Box<RunDescriptor>>),
     MergeRuns(MergedRuns),
+    /// The rows of its files.
+    Export(u64),
     /// The task did nothing, because the events on this worker could not be fetched.
     InputLost(Peer),
 }
@@ -184,6 +189,7 @@ impl Task {
             Self::Sample(_) => "sample",
             Self::Rewrite(_) | Self::Reshape(_) => "rewrite",
             Self::Index(_) | Self::MergeRuns(_) => "index",
+            Self::Export(_) => "export",
         }
     }
 
@@ -193,6 +199,7 @@ impl Task {
         match self {
             Self::Read(task) => task.partitioning.is_none(),
             Self::Merge(task) => matches!(task.input, MergeInput::Own(_)),
+            Self::Export(task) => task.share.is_none(),
             _ => false,
         }
     }
@@ -223,6 +230,10 @@ impl Task {
         match self {
             Self::Index(task) => task.files.len() > MESSAGE_FILES_MAX,
             Self::Reshape(task) => task.files.len() > MESSAGE_FILES_MAX,
+            Self::Export(task) => task
+                .share
+                .iter()
+                .any(|own| own.files.len() > MESSAGE_FILES_MAX),
             _ => false,
         }
     }

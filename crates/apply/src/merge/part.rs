@@ -165,8 +165,8 @@ impl Merged {
                     RowKind::Rejects => self.rejects.push(rows),
                     RowKind::Floors => self.output.raised.take_batch(&rows),
                     RowKind::Departures => self.departures.push(rows),
-                    RowKind::Moves | RowKind::TombstoneMoves => {
-                        Err(Error::internal("a batch has rows of a compaction"))
+                    RowKind::Moves | RowKind::TombstoneMoves | RowKind::Exported => {
+                        Err(Error::internal("a batch has rows of another kind of job"))
                     }
                 }?;
             }

@@ -35,6 +35,8 @@ pub enum RowKind {
     Moves,
     /// The same for its tombstones.
     TombstoneMoves,
+    /// The files of an export, in pieces.
+    Exported,
 }
 
 /// Rows by kind. Memory holds what `Limits` allow.
@@ -66,6 +68,14 @@ impl Stage {
         if rows.rows() > 0 {
             self.rows.insert(kind, rows);
         }
+    }
+
+    /// Moves all rows to disk.
+    ///
+    /// # Errors
+    /// `STORAGE_FULL` and other disk failures.
+    pub(crate) fn spill(&mut self) -> Result<()> {
+        self.rows.values_mut().try_for_each(KeptBatches::spill)
     }
 
     /// The kinds that have rows.

@@ -8,13 +8,13 @@ use futures::{StreamExt, TryStreamExt};
 use serde_json::Value;
 use tidegate_change::{BatchResult, Code, Error, LastingWarning, Result, TableSpec, TableVersion};
 use tidegate_client::SubmitOptions;
-use tidegate_client::flight::Ticket;
+use tidegate_client::flight::{ExportRequest, Ticket};
 use tidegate_client::v1::BatchState;
-use tidegate_query::{LoggedBatch, StreamedChanges};
+use tidegate_query::{LoggedBatch, Rows, StreamedChanges};
 use tidegate_server::{
-    ApplyOptions, FileFormat, HistoryLine, Optimized, ProducerSequence, RecoveredTable, Restored,
-    SourceArgument, TableCheck, TableDescription, TableListing, VacuumReport, VerifyOptions,
-    open_ticket,
+    ApplyOptions, FileFormat, HistoryLine, Limits, Optimized, ProducerSequence, RecoveredTable,
+    Restored, SourceArgument, TableCheck, TableDescription, TableListing, VacuumReport,
+    VerifyOptions, open_ticket,
 };
 
 use super::{Applied, ApplyRequest, Backend, BatchLine, BatchStatus};
@@ -128,6 +128,19 @@ impl Backend for Local<'_> {
                 until: opened.until.flatten(),
             })
         })
+    }
+
+    async fn export(&self, request: ExportRequest) -> Result<Rows> {
+        let options = self.context.open_options();
+        let limits = Limits {
+            memory_bytes: options.memory().queries + options.memory_bytes,
+            spill_directory: Some(std::env::temp_dir()),
+            threads: None,
+        };
+        self.context
+            .reader()?
+            .export_files(request, &options, limits)
+            .await
     }
 
     async fn explain(&self, table: &str, key: &Value) -> Result<Value> {

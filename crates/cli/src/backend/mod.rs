@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use serde_json::Value;
 use tidegate_change::{BatchResult, LastingWarning, Result, TableSpec, TableVersion};
-use tidegate_client::flight::Ticket;
-use tidegate_query::StreamedChanges;
+use tidegate_client::flight::{ExportRequest, Ticket};
+use tidegate_query::{Rows, StreamedChanges};
 use tidegate_server::{
     HistoryLine, Optimized, RecoveredTable, Restored, TableCheck, TableDescription, TableListing,
     VacuumReport,
@@ -64,6 +64,9 @@ pub(crate) trait Backend: Send + Sync {
 
     /// Reads rows, changes or rejects.
     fn rows(&self, ticket: Ticket) -> BoxFuture<'_, Result<StreamedChanges>>;
+
+    /// Returns the files of an export.
+    async fn export(&self, request: ExportRequest) -> Result<Rows>;
 
     /// Returns the stored state of one key.
     async fn explain(&self, table: &str, key: &Value) -> Result<Value>;

@@ -1,8 +1,8 @@
 //! `tidegate export`
 
 use clap::Args;
-use tidegate_change::{Result, TableVersion};
-use tidegate_client::flight::{ReadTicket, Ticket};
+use tidegate_change::{Code, Error, Result, TableVersion};
+use tidegate_client::flight::ExportRequest;
 
 use super::read::signed_version;
 use crate::context::Context;
@@ -23,23 +23,26 @@ pub(crate) struct Arguments {
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
     let (backend, table) = (context.backend(), &arguments.table);
     let version = match &arguments.version {
-        Some(text) => signed_version("--version", text)?,
-        None => backend.describe_table(table).await?.version.0.cast_signed(),
+        Some(text) => {
+            let number = signed_version("--version", text)?;
+            TableVersion(u64::try_from(number).map_err(|_| {
+                let message =
+                    format!("version: expected a version number of 0 or more, found {number}");
+                Error::new(Code::InvalidVersion, message)
+            })?)
+        }
+        None => backend.describe_table(table).await?.version,
     };
-    let ticket = ReadTicket {
+    let options = context.open_options();
+    let request = ExportRequest {
         table: table.clone(),
-        version: Some(version),
-        order: true,
-        ..ReadTicket::default()
+        version: version.0,
+        memory_bytes: options.memory_bytes,
     };
-    let rows = backend.rows(Ticket::Read(ticket)).await?.rows;
-    let (source, options) = (
-        (table.as_str(), TableVersion(version.unsigned_abs())),
-        context.open_options(),
-    );
+    let files = backend.export(request).await?;
     let exported = Box::pin(tidegate_server::export(
-        source,
-        rows,
+        (table, version),
+        files,
         &arguments.location,
         &options,
     ));

@@ -12,7 +12,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use tidegate_change::{Code, Error, Result};
 
-pub use self::parquet::parquet_properties;
+pub use self::parquet::{parquet_properties, plain_parquet};
 pub use table::{align, printable};
 
 /// Where rows are written to.

@@ -10,6 +10,7 @@ use parquet::basic::{Compression, Type, ZstdLevel};
 use parquet::errors::ParquetError;
 use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterPropertiesBuilder};
 use tidegate_change::{Code, Error, Result};
+use tidegate_delta::data::ROW_GROUP_ROWS;
 
 use super::{Output, RowWriter};
 
@@ -28,6 +29,24 @@ pub fn parquet_properties(schema: &SchemaRef) -> Result<WriterPropertiesBuilder>
         }
     }
     Ok(properties)
+}
+
+/// Rows as one file that every reader opens: Snappy, and default encodings.
+///
+/// # Errors
+/// `UNSUPPORTED` for a type that Parquet does not have.
+pub fn plain_parquet(schema: SchemaRef, batches: Vec<RecordBatch>) -> Result<Vec<u8>> {
+    let failed =
+        |e| Error::new(Code::Unsupported, "failed to encode rows as Parquet").with_source(e);
+    let properties = parquet_properties(&schema)?
+        .set_compression(Compression::SNAPPY)
+        .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
+        .build();
+    let mut writer = ArrowWriter::try_new(Vec::new(), schema, Some(properties)).map_err(failed)?;
+    for batch in batches {
+        writer.write(&batch).map_err(failed)?;
+    }
+    writer.into_inner().map_err(failed)
 }
 
 /// Writes row groups as they fill.

@@ -6,6 +6,7 @@
 mod lookup;
 mod pruning;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::ArrayRef;
@@ -59,6 +60,16 @@ impl ScanUnit {
             file,
             rows: positions.len() as u64,
             selection: RowSelection::Positions(positions),
+        }
+    }
+
+    /// Consecutive rows of a file.
+    #[must_use]
+    pub fn range(file: Arc<AddFile>, rows: Range<u32>) -> Self {
+        Self {
+            file,
+            rows: rows.len() as u64,
+            selection: RowSelection::Range(rows),
         }
     }
 

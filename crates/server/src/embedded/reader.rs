@@ -135,6 +135,11 @@ impl Reader {
         self.lake.open(&self.table(name)?.location)
     }
 
+    /// The location of a table, as the metadata names it.
+    pub(crate) fn location(&self, name: &str) -> Result<&str> {
+        Ok(&self.table(name)?.location)
+    }
+
     /// The log of a table.
     ///
     /// # Errors

@@ -1,30 +1,25 @@
 //! Writes rows as a directory of plain Parquet files, for programs that read neither Delta nor Iceberg.
 //!
-//! Files are staged where readers do not look, and `target` replaces the previous export with them.
+//! `files` produces them on a node. The caller stages them where readers do not look, and `target` replaces the previous
+//! export with them.
 
+mod files;
 mod target;
 
-use std::sync::Arc;
-
-use arrow::array::{Array, RecordBatch};
-use arrow::datatypes::SchemaRef;
-use futures::{StreamExt, TryStreamExt, stream};
-use parquet::arrow::ArrowWriter;
-use parquet::basic::Compression;
+use arrow::array::AsArray;
+use arrow::datatypes::UInt64Type;
+use futures::{TryStreamExt, stream};
 use serde::Serialize;
-use tidegate_change::{Code, Error, Result, TableVersion};
+use tidegate_apply::job::export_schema;
+use tidegate_change::{Error, Result, TableVersion};
 use tidegate_delta::TableRoot;
-use tidegate_delta::data::ROW_GROUP_ROWS;
 use tidegate_query::Rows;
-use tidegate_query::output::parquet_properties;
 
 use self::target::Target;
 use crate::embedded::OpenOptions;
-use crate::threads::WorkThreads;
 
-/// Bytes that the rows of one file take in memory, at least and at most.
-const FILE_BYTES: (u64, u64) = (1 << 20, 512 << 20);
-const CONCURRENT_FILES_MAX: usize = 4;
+/// Files that are written at a time, while the next one arrives.
+const CONCURRENT_FILES: usize = 2;
 
 /// An export. Its file `_SUCCESS` holds this as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -41,20 +36,19 @@ pub struct Exported {
     pub files: Vec<String>,
 }
 
-/// Writes the rows of a table's version to a directory or URL, in place of the previous export.
+/// Writes the files of [`Reader::export_files`](crate::Reader::export_files) to a directory or URL, in place of the previous export.
 ///
 /// # Errors
 /// `INVALID_LOCATION` if the location holds anything but an export; a failure to read or write, after which the
 /// previous export remains.
 pub async fn export(
     (table, version): (&str, TableVersion),
-    rows: Rows,
+    files: Rows,
     location: &str,
     options: &OpenOptions,
 ) -> Result<Exported> {
-    if rows.schema().fields().is_empty() {
-        let message = format!("table {table}: version {version} has no columns yet");
-        return Err(Error::new(Code::InvalidArgument, message));
+    if files.schema().fields() != export_schema().fields() {
+        return Err(Error::internal("an export has an unexpected schema"));
     }
     let target = Target::open(location, &options.stores).await?;
     let mut exported = Exported {
@@ -65,7 +59,13 @@ pub async fn export(
         files: Vec::new(),
     };
     let written = async {
-        write_files(rows, target.staging(), options, &mut exported).await?;
+        write_files(
+            files,
+            target.staging(),
+            options.random.next_u64(),
+            &mut exported,
+        )
+        .await?;
         target.replace(&exported).await
     };
     let written = written.await;
@@ -76,67 +76,45 @@ pub async fn export(
 }
 
 async fn write_files(
-    rows: Rows,
+    pieces: Rows,
     staging: &TableRoot,
-    options: &OpenOptions,
+    token: u64,
     exported: &mut Exported,
 ) -> Result<()> {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let at_once = cores.min(CONCURRENT_FILES_MAX);
-    // A file's rows are freed as it is encoded, and one more file is being collected.
-    let file_bytes =
-        (options.memory_bytes / (at_once as u64 + 1)).clamp(FILE_BYTES.0, FILE_BYTES.1);
-    let (schema, token) = (Arc::clone(rows.schema()), options.random.next_u64());
-    let threads = WorkThreads::start()?;
-    let parts = stream::try_unfold((rows, 0), async |(mut rows, number)| {
-        let batches = next_part(&mut rows, file_bytes).await?;
-        // A table without rows gets one file, so that readers find its columns.
-        let has_file = number == 0 || !batches.is_empty();
-        Ok::<_, Error>(has_file.then(|| ((number, batches), (rows, number + 1))))
+    let files = stream::try_unfold((pieces, 0), async |(mut pieces, number)| {
+        let file = next_file(&mut pieces).await?;
+        Ok::<_, Error>(file.map(|file| ((number, file), (pieces, number + 1))))
     });
-    let files = parts.map_ok(async |(number, batches): (u32, Vec<RecordBatch>)| {
-        let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
-        let (name, schema) = (target::file_name(token, number), Arc::clone(&schema));
-        let bytes = threads.run(async move { encode(schema, batches) }).await?;
-        let size = bytes.len();
+    let files = files.map_ok(async |(number, (bytes, rows)): (u32, (Vec<u8>, u64))| {
+        let (name, size) = (target::file_name(token, number), bytes.len());
         staging.write(&name, bytes).await?;
         Ok((name, rows, size))
     });
-    let mut files = std::pin::pin!(files.try_buffered(at_once));
-    while let Some(file) = files.next().await {
-        let (name, rows, bytes) = file?;
+    let mut files = std::pin::pin!(files.try_buffered(CONCURRENT_FILES));
+    while let Some((name, rows, bytes)) = files.try_next().await? {
         exported.files.push(name);
-        exported.rows += rows as u64;
+        exported.rows += rows;
         exported.bytes += bytes as u64;
     }
     Ok(())
 }
 
-async fn next_part(rows: &mut Rows, bytes_max: u64) -> Result<Vec<RecordBatch>> {
-    let (mut batches, mut bytes) = (Vec::new(), 0);
-    while bytes < bytes_max
-        && let Some(batch) = rows.next_batch().await?
-    {
-        // Sorted batches can be slices of one large batch.
-        for column in batch.columns() {
-            let own = column.to_data().get_slice_memory_size();
-            bytes += own.unwrap_or_else(|_| column.get_array_memory_size()) as u64;
+/// The bytes of the next file, and the number of its rows.
+async fn next_file(pieces: &mut Rows) -> Result<Option<(Vec<u8>, u64)>> {
+    let mut bytes = Vec::new();
+    while let Some(piece) = pieces.next_batch().await? {
+        if piece.num_rows() != 1 {
+            return Err(Error::internal(
+                "expected one piece of a file in each message",
+            ));
         }
-        batches.push(batch);
+        bytes.extend_from_slice(piece.column(0).as_binary::<i32>().value(0));
+        if let Some(Some(rows)) = piece.column(1).as_primitive::<UInt64Type>().iter().next() {
+            return Ok(Some((bytes, rows)));
+        }
     }
-    Ok(batches)
-}
-
-fn encode(schema: SchemaRef, batches: Vec<RecordBatch>) -> Result<Vec<u8>> {
-    let failed =
-        |e| Error::new(Code::Unsupported, "failed to encode rows as Parquet").with_source(e);
-    let properties = parquet_properties(&schema)?
-        .set_compression(Compression::SNAPPY)
-        .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
-        .build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), schema, Some(properties)).map_err(failed)?;
-    for batch in batches {
-        writer.write(&batch).map_err(failed)?;
+    match bytes.is_empty() {
+        true => Ok(None),
+        false => Err(Error::internal("an export ended within a file")),
     }
-    writer.into_inner().map_err(failed)
 }

@@ -9,16 +9,20 @@ use arrow_flight::{
     FlightData, FlightDescriptor, FlightEndpoint, FlightInfo, SchemaAsIpc, SchemaResult, Ticket,
 };
 use futures::{StreamExt, TryStreamExt};
+use tidegate_apply::Limits;
 use tidegate_change::{Error, Result};
+use tidegate_query::Rows;
 use tidegate_rpc::batch::version_message;
-use tidegate_rpc::flight::{ReadTicket, StreamEnd, Ticket as Wanted, from_json, to_json};
+use tidegate_rpc::flight::{
+    ExportRequest, ExportTicket, ReadTicket, StreamEnd, Ticket as Wanted, from_json, to_json,
+};
 use tidegate_rpc::status::status_of;
 use tonic::{Extensions, Request, Status};
 
 use super::table_of;
 use crate::access::{Caller, Permission};
-use crate::node::Serving;
-use crate::reads;
+use crate::node::{CONCURRENT_EXPORTS, Serving};
+use crate::reads::{self, Opened};
 use crate::services::{Answers, deadline};
 
 /// The rows of a ticket.
@@ -26,13 +30,22 @@ pub(super) async fn rows(
     serving: &Serving,
     request: &Request<Ticket>,
 ) -> Result<Answers<FlightData>> {
-    let wanted: Wanted = from_json("ticket", &request.get_ref().ticket)?;
-    authorize(request.extensions(), &wanted)?;
-    let work = async {
-        let reader = serving.embedded.current_reader().await?;
-        reads::open(&reader, wanted).await
+    let ticket = &request.get_ref().ticket;
+    let opened = match serde_json::from_slice::<ExportTicket>(ticket) {
+        Ok(ExportTicket { export }) => {
+            Caller::of(request.extensions())?.require(Permission::Read(&export.table))?;
+            deadline::bounded(request.metadata(), exported(serving, export)).await?
+        }
+        Err(_) => {
+            let wanted: Wanted = from_json("ticket", ticket)?;
+            authorize(request.extensions(), &wanted)?;
+            let work = async {
+                let reader = serving.embedded.current_reader().await?;
+                reads::open(&reader, wanted).await
+            };
+            deadline::bounded(request.metadata(), work).await?
+        }
     };
-    let opened = deadline::bounded(request.metadata(), work).await?;
     let mut encoder = FlightDataEncoderBuilder::new().with_schema(Arc::clone(opened.rows.schema()));
     if let Some(until) = opened.until {
         let end = StreamEnd {
@@ -43,6 +56,33 @@ pub(super) async fn rows(
     let rows = opened.rows.into_stream();
     let messages = encoder.build(rows.map_err(|error| FlightError::from(status_of(&error))));
     Ok(messages.map_err(Status::from).boxed())
+}
+
+/// The files of an export, which keeps its turn until they are sent.
+async fn exported(serving: &Serving, request: ExportRequest) -> Result<Opened> {
+    let turn = Arc::clone(&serving.exports).acquire_owned().await;
+    let turn = turn.map_err(|e| Error::internal("the export queue is closed").with_source(e))?;
+    let embedded = Arc::clone(&serving.embedded);
+    let limits = Limits {
+        memory_bytes: embedded.options.memory().queries / CONCURRENT_EXPORTS as u64,
+        spill_directory: Some(embedded.spill()),
+        threads: None,
+    };
+    let reader = embedded.current_reader().await?;
+    let files = serving.threads.run(async move {
+        reader
+            .export_files(request, &embedded.options, limits)
+            .await
+    });
+    let files = files.await?;
+    let schema = Arc::clone(files.schema());
+    let files = files.into_stream().inspect(move |_| {
+        let _held = &turn;
+    });
+    Ok(Opened {
+        rows: Rows::new(schema, files),
+        until: None,
+    })
 }
 
 /// How a version of a table, or what a ticket in a command asks for, is read.

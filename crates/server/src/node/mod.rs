@@ -16,5 +16,5 @@ mod tasks;
 pub(crate) mod tests;
 
 pub use lifecycle::{Node, NodeEnd};
-pub(crate) use serving::Serving;
+pub(crate) use serving::{CONCURRENT_EXPORTS, Serving};
 pub(crate) use tasks::Tasks;

@@ -29,6 +29,9 @@ use crate::work::{LateWorkers, NodeWork, keeper_of};
 #[derive(Clone)]
 pub(crate) struct Serving(Arc<dyn Deref<Target = Parts> + Send + Sync>);
 
+/// Exports that a node coordinates at a time. They divide an amount of memory equal to that of its queries.
+pub(crate) const CONCURRENT_EXPORTS: usize = 2;
+
 /// What a node serves with.
 #[derive(Debug)]
 pub(crate) struct Parts {
@@ -38,6 +41,8 @@ pub(crate) struct Parts {
     pub(crate) spool: Spool,
     /// Turns of puts that are received.
     pub(crate) puts: Arc<Semaphore>,
+    /// Turns of exports.
+    pub(crate) exports: Arc<Semaphore>,
     pub(crate) config: Arc<Config>,
     /// How others reach this node.
     pub(crate) endpoint: String,
@@ -92,6 +97,7 @@ impl Serving {
             )?,
             spool: Spool::new(embedded.spool(), config.limits.spool_bytes.0),
             puts: Arc::new(Semaphore::new(config.limits.puts)),
+            exports: Arc::new(Semaphore::new(CONCURRENT_EXPORTS)),
             embedded,
             threads,
             config,

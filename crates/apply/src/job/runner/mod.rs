@@ -241,6 +241,12 @@ async fn maintain(
             .await
             .map(Outcome::Reshape);
     }
+    if let Task::Export(task) = &order.task {
+        return task
+            .run((table, order.writer), limits, rows)
+            .await
+            .map(Outcome::Export);
+    }
     let view = table.view(order.writer)?;
     Ok(match &order.task {
         Task::Sample(task) => {

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use serde_json::Value;
 use tidegate_change::{BatchResult, Code, LastingWarning, Result, TableSpec, TableVersion};
-use tidegate_client::flight::Ticket;
+use tidegate_client::flight::{ExportRequest, Ticket};
 use tidegate_client::{Client, Snapshot, json_from, version_from};
 use tidegate_query::{Rows, StreamedChanges};
 use tidegate_server::{
@@ -156,6 +156,11 @@ impl Backend for Remote<'_> {
                 until: stream.until,
             })
         })
+    }
+
+    async fn export(&self, request: ExportRequest) -> Result<Rows> {
+        let stream = self.client.export(request).await?;
+        Ok(Rows::new(stream.schema, stream.batches))
     }
 
     async fn explain(&self, table: &str, key: &Value) -> Result<Value> {
