@@ -15,7 +15,7 @@ from _orders import Tidegate
 from _small import SPEC, SmallTable
 
 MEASURED_COMMITS_MIN = 300
-PAUSE_SECONDS = 0.2
+PAUSE_SECONDS = 0.1
 VACUUM_ENDED = "old files were deleted"
 
 

@@ -17,7 +17,7 @@ use super::splitters::word;
 use crate::events::event_part::EventPart;
 use crate::events::partition::{Picked, Regrouped};
 
-/// Positions between two kept keys at most. Finding a bound encodes the keys in between.
+/// Positions between two kept keys at most. Finding a bound by whole keys encodes those in between.
 const FENCE_INTERVAL_MAX: usize = 16;
 /// Kept keys of a block at least, since they are its sample too.
 const FENCES_MIN: usize = 256;
@@ -28,6 +28,9 @@ pub(crate) struct SortedBlock {
     events: EventPart,
     /// The event at each position; None if the events themselves are in that order.
     order: Option<Vec<u32>>,
+    /// What all keys start with, and the next eight bytes at each position, which decide most searches.
+    prefix: Key,
+    words: Vec<u64>,
     /// The key at every `interval`th position.
     fences: Vec<Key>,
     interval: usize,
@@ -62,7 +65,9 @@ impl SortedBlock {
 
     fn new(events: EventPart, bytes: usize, moves_values: bool) -> Result<Self> {
         let keys = key_rows(&events.keys)?;
-        let order = key_order(&keys);
+        let prefix = common_prefix(&keys);
+        let (words, order): (Vec<u64>, Vec<u32>) =
+            key_order(&keys, prefix.len()).into_iter().unzip();
         let interval = (order.len() / FENCES_MIN).clamp(1, FENCE_INTERVAL_MAX);
         let fence = |event: &u32| keys.row(*event as usize).data().into();
         let fences = order.iter().step_by(interval).map(fence).collect();
@@ -74,6 +79,8 @@ impl SortedBlock {
         Ok(Self {
             events,
             order,
+            prefix,
+            words,
             fences,
             interval,
             bytes,
@@ -116,6 +123,13 @@ impl SortedBlock {
     }
 
     fn count_below(&self, bound: &[u8]) -> Result<usize> {
+        let Some(rest) = bound.strip_prefix(&*self.prefix) else {
+            return Ok(if *bound < *self.prefix { 0 } else { self.len() });
+        };
+        let below = self.words.partition_point(|key| *key < word(rest));
+        if self.words.get(below) != Some(&word(rest)) {
+            return Ok(below);
+        }
         let Some(fence) = self
             .fences
             .partition_point(|key| **key < *bound)
@@ -143,21 +157,24 @@ impl SortedBlock {
     }
 }
 
-/// The rows by key, and then by number. Compares eight bytes after their common prefix, and whole keys only on a tie.
-fn key_order(keys: &Rows) -> Vec<u32> {
-    let key = |row: u32| keys.row(row as usize).data();
+fn common_prefix(keys: &Rows) -> Key {
     let first = keys.iter().next().map_or(&[][..], |row| row.data());
     let common = keys.iter().fold(first.len(), |common, row| {
         let pairs = first.iter().zip(row.data()).take(common);
         pairs.take_while(|(a, b)| a == b).count()
     });
+    first[..common].into()
+}
+
+/// The rows by key and then by number, each with the eight bytes after the common prefix. Whole keys decide only ties.
+fn key_order(keys: &Rows, common: usize) -> Vec<(u64, u32)> {
     let words = keys.iter().map(|row| word(&row.data()[common..]));
     let mut entries: Vec<(u64, u32)> = words.zip(0..).collect();
     entries.sort_unstable();
     for tied in entries.chunk_by_mut(|a, b| a.0 == b.0) {
-        tied.sort_by_key(|(_, row)| key(*row));
+        tied.sort_by_key(|(_, row)| keys.row(*row as usize).data());
     }
-    entries.into_iter().map(|(_, row)| row).collect()
+    entries
 }
 
 #[cfg(test)]

@@ -206,10 +206,13 @@ pub fn plan(
     }
     let mut states: StateManifest = snapshot.domain(progress::STATE)?;
     states.files.retain(|file| !bounds.leaves_alone(&file.path));
+    // Rewriting every file replaces the entries that a merge of the index would copy.
+    let rewritten: usize = groups.iter().map(|group| group.files.len()).sum();
+    let keeps_entries = rewritten == 0 || rewritten < snapshot.files.len();
     Ok(CompactionPlan {
         groups,
         states: crowded_states(&states, scope, bounds.files_due),
-        index,
+        index: index.filter(|_| keeps_entries),
     })
 }
 

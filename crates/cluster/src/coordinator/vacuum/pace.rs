@@ -12,7 +12,7 @@ const BUSY_NS: u64 = 5_000_000_000;
 /// The least work that is followed by a pause.
 const WORK_NS_MIN: u64 = 1_000_000;
 /// A pause is so many times as long as the work before it, up to a limit.
-const PAUSE: (u64, u64) = (4, 1_000_000_000);
+const PAUSE: (u64, u64) = (9, 1_000_000_000);
 
 /// The pauses of one vacuum. Pure, apart from [`Self::pause`].
 #[derive(Debug, Default)]
@@ -69,7 +69,7 @@ mod tests {
         let mut step = |head, ms: u64| pace.after_step(Some(TableVersion(head)), ms * 1_000_000);
         assert_eq!(step(7, 100), None);
         assert_eq!(step(7, 200), None);
-        assert_eq!(step(8, 203), Some(Duration::from_millis(12)));
+        assert_eq!(step(8, 203), Some(Duration::from_millis(27)));
         assert_eq!(step(8, 3_000), Some(Duration::from_secs(1)));
         assert_eq!(step(8, 5_203), None);
     }
