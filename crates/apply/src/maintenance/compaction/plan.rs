@@ -15,6 +15,7 @@ use tidegate_delta::data::ROW_GROUP_ROWS;
 use tidegate_delta::names::{self, FileLevel};
 use tidegate_delta::{TableSnapshot, path};
 use tidegate_index::{IndexJob, IndexManifest};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::clustering::{self, Goal, Span};
 use crate::resources::limits;
@@ -164,7 +165,7 @@ pub fn plan(
     }
     let partitions = free_files(snapshot, bounds, taken);
     let candidates = partitions
-        .values()
+        .iter()
         .filter(|files| may_be_due(files, scope, bounds.files_due));
     let candidates: Vec<_> = candidates.collect();
     let mut budget = Budget {
@@ -196,7 +197,7 @@ pub fn plan(
     }
     if groups.is_empty() {
         let mut jobs = partitions
-            .values()
+            .iter()
             .filter_map(|files| overlapping(files, scope, bounds).transpose());
         if let Some(job) = jobs.next().transpose()?
             && has_order(snapshot)?
@@ -221,21 +222,25 @@ fn free_files<'a>(
     snapshot: &'a TableSnapshot,
     bounds: CompactionBounds,
     taken: &BTreeSet<String>,
-) -> BTreeMap<&'a BTreeMap<String, Option<String>>, Vec<&'a Arc<AddFile>>> {
+) -> Vec<Vec<&'a Arc<AddFile>>> {
     // What other engines appended to a table without keys has no hidden columns to be sorted by.
     let is_free = |file: &&Arc<AddFile>| {
         let is_later =
             bounds.leaves_alone(&file.path) && FileLevel::of(&file.path) == Some(FileLevel::Fresh);
         file.is_own() && !taken.contains(&file.path) && !is_later
     };
-    let mut partitions = BTreeMap::<_, Vec<_>>::new();
-    for file in snapshot.files.iter().filter(is_free) {
-        partitions
-            .entry(&file.partition_values)
-            .or_default()
-            .push(file);
-    }
+    // Comparing the values themselves misses the cache at every step, so a hash of them comes first.
+    let keyed = |file: &'a Arc<AddFile>| {
+        let values = file.partition_values.values().flatten();
+        let hash = values.fold(0, |hash, value| xxh3_64_with_seed(value.as_bytes(), hash));
+        ((hash, &file.partition_values), file)
+    };
+    let mut files: Vec<_> = snapshot.files.iter().filter(is_free).map(keyed).collect();
+    files.sort_by_key(|(partition, _)| *partition);
+    let partitions = files.chunk_by(|a, b| a.0 == b.0);
     partitions
+        .map(|files| files.iter().map(|(_, file)| *file).collect())
+        .collect()
 }
 
 /// Files of a partition that are rewritten because their key ranges overlap.
