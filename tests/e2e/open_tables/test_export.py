@@ -129,3 +129,14 @@ def test_a_filter_finds_nan_in_plain_parquet(cli):
         subprocess.run([cli.binary, "read", "t", "-o", "parquet"], cwd=cli.cwd, env=cli.env, stdout=output, check=True)
     for files in ("out/*.parquet", "read.parquet"):
         assert duckdb.sql(f"SELECT id FROM '{cli.cwd / files}' WHERE f > 5").fetchall() == [(2,)]
+
+
+def test_key_ranges_of_a_history_table_follow_each_other(cli):
+    cli.create(spec(iceberg=None, stored_as_scd_type=2))
+    for seq, keys in enumerate([range(0, 9_000), range(0, 9_000, 3)], 1):
+        cli.apply("t", events(keys, seq, note=f"{seq}" * 300))
+    cli.run("optimize", "t", "--full")
+    exported = cli.json("export", "t", "out", "--memory", "1MiB")
+    rows = pyarrow.concat_tables(pyarrow.parquet.read_table(cli.cwd / "out" / name) for name in exported["files"])
+    assert_same(delta_rows(cli, "t"), rows)
+    assert rows.equals(rows.sort_by([("id", "ascending"), ("__START_AT", "ascending")]))

@@ -97,7 +97,7 @@ def test_history_is_clustered(cli):
     assert_files_sorted_and_disjoint(cli)
 
 
-def test_several_workers_write_disjoint_files(cli, serve, free_port, eventually):
+def test_several_workers_write_disjoint_files_and_export_them(cli, serve, free_port, eventually):
     port = free_port()
     config = cli.write("node.yaml", "memory: 16MiB\ncluster: {bytes_per_worker: 1KiB}\n")
     shared = ("--config", config, "--peers", f"http://127.0.0.1:{port}", "--lake", cli.cwd / "lake")
@@ -115,6 +115,12 @@ def test_several_workers_write_disjoint_files(cli, serve, free_port, eventually)
     second = export(cli, "second.parquet", events(KEYS["random"], EVENTS))
     node.apply("t", "second.parquet")
     assert stored(node) == latest(first, second)
+
+    node.run("optimize", "t", "--full")
+    names = node.json("export", "t", cli.cwd / "out")["files"]
+    assert len(names) > 1, "each task writes its own file"
+    rows = pa.concat_tables(pq.read_table(cli.cwd / "out" / name, columns=["id", "seq", "value"]) for name in names)
+    assert list(zip(*rows.to_pydict().values(), strict=True)) == latest(first, second)
 
 
 def test_a_late_truncate_removes_earlier_rows(cli):

@@ -24,6 +24,8 @@ use crate::work::PhaseMeans;
 const TASKS_MAX: u64 = 4_096;
 /// Tasks for each slot whose files may wait on this node for an earlier task, or for the caller.
 const TASKS_AHEAD: usize = 2;
+/// With more slots, each gets a smaller buffer on this node.
+const SLOTS_PER_BUDGET: usize = 8;
 /// What opening a file costs, in rows.
 const FILE_ROWS: u64 = 2_000;
 /// All tasks together may read so many times as much as one task would, because files overlap or are not sorted.
@@ -41,14 +43,30 @@ pub async fn export(
     files: &mpsc::Sender<RecordBatch>,
 ) -> Result<()> {
     let stored: Vec<Arc<AddFile>> = table.snapshot.files.iter().cloned().collect();
-    let means = PhaseMeans {
-        limits: limits.clone(),
-        observer: None,
-    };
     let bytes = stored.iter().map(|file| file.size.unsigned_abs()).sum();
-    let job = Job::new(pool, (table.attempt, means), &[], bytes).on(table);
+    let job_on = |pool, memory_bytes| {
+        let limits = Limits {
+            memory_bytes,
+            ..limits.clone()
+        };
+        let means = PhaseMeans {
+            limits,
+            observer: None,
+        };
+        Job::new(pool, (table.attempt, means), &[], bytes).on(table)
+    };
+    let job = job_on(pool.clone(), limits.memory_bytes);
     let shares = Box::pin(shares(&job, table, &stored)).await?;
     let (is_divided, mut rows) = (shares.len() > 1, 0);
+    let job = match job.width()? {
+        // This node buffers the result of each running task.
+        Some(width) if is_divided => job_on(
+            pool,
+            limits.memory_bytes / width.slots.div_ceil(SLOTS_PER_BUDGET) as u64,
+        ),
+        // A single task has more memory here than in a worker's slot.
+        _ => job_on(None, limits.memory_bytes),
+    };
     let task = |share| {
         Task::Export(Arc::new(ExportTask {
             share,

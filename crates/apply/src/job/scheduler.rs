@@ -267,7 +267,7 @@ impl Job {
             number: self.next_number.fetch_add(1, Ordering::Relaxed),
             writer: self
                 .next_writer
-                .fetch_add(needs_table.into(), Ordering::Relaxed),
+                .fetch_add(task.writes_files().into(), Ordering::Relaxed),
             attempt: self.attempt,
             table: self.table_at.clone().filter(|_| needs_table),
             task: task.clone(),

@@ -211,6 +211,11 @@ impl Task {
         )
     }
 
+    /// Whether it may write files of the table, which takes one of a job's writer numbers.
+    pub(crate) fn writes_files(&self) -> bool {
+        self.needs_table() && !matches!(self, Self::Sample(_) | Self::Export(_))
+    }
+
     /// Its expected cost, relative to the other tasks of its phase.
     pub(crate) fn weight(&self) -> u64 {
         let rows = |rows: &Range<u32>| rows.len() as u64;

@@ -1,6 +1,9 @@
 //! The backend of embedded mode. Only operations that write take the directory lock.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
@@ -132,15 +135,26 @@ impl Backend for Local<'_> {
 
     async fn export(&self, request: ExportRequest) -> Result<Rows> {
         let options = self.context.open_options();
+        // Finished files may wait there, so only this user can open it.
+        let private = tempfile::Builder::new()
+            .prefix("tidegate-export-")
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir();
+        let private = private.map_err(|e| {
+            Error::new(Code::Io, "failed to create a directory in TMPDIR").with_source(e)
+        })?;
         let limits = Limits {
             memory_bytes: options.memory().queries + options.memory_bytes,
-            spill_directory: Some(std::env::temp_dir()),
+            spill_directory: Some(private.path().to_owned()),
             threads: None,
         };
-        self.context
-            .reader()?
-            .export_files(request, &options, limits)
-            .await
+        let reader = self.context.reader()?;
+        let files = reader.export_files(request, &options, limits).await?;
+        let schema = Arc::clone(files.schema());
+        let files = files.into_stream().inspect(move |_| {
+            let _kept = &private;
+        });
+        Ok(Rows::new(schema, files))
     }
 
     async fn explain(&self, table: &str, key: &Value) -> Result<Value> {

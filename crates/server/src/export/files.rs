@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use crate::embedded::description::resolved_spec;
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
 use futures::{FutureExt, StreamExt, stream};
 use tidegate_apply::job::{self, export_schema};
 use tidegate_apply::{JobTable, Limits, OpenIndexes};
@@ -68,19 +70,25 @@ impl Reader {
             let ended = with_pool(&*workers, size, run).await;
             ended.map_err(|e| e.context(format!("table {name}")))
         });
-        // The channel also closes if the job panics, which must not look like the end of the files.
-        let failure = async move {
-            match running.join_next().await? {
-                Ok(ended) => ended.err(),
-                Err(error) => Some(Error::internal("an export failed").with_source(error)),
-            }
-        };
-        let failure = failure
-            .map(|error| stream::iter(error.map(Err)))
-            .flatten_stream();
-        Ok(Rows::new(
-            export_schema(),
-            ReceiverStream::new(pieces).map(Ok).chain(failure),
-        ))
+        Ok(rows_of_task(export_schema(), pieces, running))
     }
+}
+
+/// The rows that a task sends, followed by its failure if it has one. Dropping them stops the task.
+pub(crate) fn rows_of_task(
+    schema: SchemaRef,
+    rows: mpsc::Receiver<RecordBatch>,
+    mut running: JoinSet<Result<()>>,
+) -> Rows {
+    // The channel also closes if the task panics, which must not look like the end of the rows.
+    let failure = async move {
+        match running.join_next().await? {
+            Ok(ended) => ended.err(),
+            Err(error) => Some(Error::internal("an export failed").with_source(error)),
+        }
+    };
+    let failure = failure
+        .map(|error| stream::iter(error.map(Err)))
+        .flatten_stream();
+    Rows::new(schema, ReceiverStream::new(rows).map(Ok).chain(failure))
 }

@@ -4,6 +4,8 @@
 //! export with them.
 
 mod files;
+
+pub(crate) use files::rows_of_task;
 mod target;
 
 use arrow::array::AsArray;

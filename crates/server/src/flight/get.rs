@@ -1,6 +1,7 @@
 //! Rows and changes as Arrow streams.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow::ipc::writer::IpcWriteOptions;
 use arrow_flight::encode::FlightDataEncoderBuilder;
@@ -10,20 +11,25 @@ use arrow_flight::{
 };
 use futures::{StreamExt, TryStreamExt};
 use tidegate_apply::Limits;
-use tidegate_change::{Error, Result};
-use tidegate_query::Rows;
+use tidegate_change::{Code, Error, Result};
 use tidegate_rpc::batch::version_message;
 use tidegate_rpc::flight::{
     ExportRequest, ExportTicket, ReadTicket, StreamEnd, Ticket as Wanted, from_json, to_json,
 };
 use tidegate_rpc::status::status_of;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tonic::{Extensions, Request, Status};
 
 use super::table_of;
 use crate::access::{Caller, Permission};
+use crate::export::rows_of_task;
 use crate::node::{CONCURRENT_EXPORTS, Serving};
 use crate::reads::{self, Opened};
 use crate::services::{Answers, deadline};
+
+/// A client that stops reading an export for so long loses its turn.
+const EXPORT_IDLE_MAX: Duration = Duration::from_secs(300);
 
 /// The rows of a ticket.
 pub(super) async fn rows(
@@ -76,11 +82,26 @@ async fn exported(serving: &Serving, request: ExportRequest) -> Result<Opened> {
     });
     let files = files.await?;
     let schema = Arc::clone(files.schema());
-    let files = files.into_stream().inspect(move |_| {
-        let _held = &turn;
+    let (mut files, (sender, pieces)) = (files.into_stream(), mpsc::channel(1));
+    let mut running = JoinSet::new();
+    running.spawn(async move {
+        let _held = turn;
+        while let Some(piece) = files.try_next().await? {
+            sender
+                .send_timeout(piece, EXPORT_IDLE_MAX)
+                .await
+                .map_err(|_| {
+                    let seconds = EXPORT_IDLE_MAX.as_secs();
+                    Error::new(
+                        Code::TimedOut,
+                        format!("the client received nothing of the export for {seconds} s"),
+                    )
+                })?;
+        }
+        Ok(())
     });
     Ok(Opened {
-        rows: Rows::new(schema, files),
+        rows: rows_of_task(schema, pieces, running),
         until: None,
     })
 }

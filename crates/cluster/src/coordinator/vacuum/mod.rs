@@ -148,7 +148,7 @@ impl Coordinator {
         };
         while let Some(object) = objects.try_next().await.map_err(failed)? {
             listed += 1;
-            if listed.is_multiple_of(STEP_FILES) {
+            if listed.is_multiple_of(STEP_FILES) && hold.is_some() {
                 pace.pause(self, id).await?;
             }
             let Some(path) = below(root.path(), &object.location) else {
