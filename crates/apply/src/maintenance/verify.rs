@@ -12,6 +12,7 @@ use serde::Serialize;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{AttemptId, Code, Error, Result, TableVersion, WriterId};
 use tidegate_delta::actions::{AddFile, DeletionVectorDescriptor};
+use tidegate_delta::data::{ReadOptions, read_file};
 use tidegate_delta::dv::DeletionVector;
 use tidegate_delta::{TableRoot, TableSnapshot, dv};
 use tidegate_index::{Difference, OpenIndexes, Position};
@@ -102,11 +103,32 @@ pub async fn verify(work: &VerifyWork) -> Result<TableCheck> {
     let table = view(work)?;
     let faulty = check_files(work, &mut check).await?;
     check_vectors(work, &faulty, &mut check).await?;
+    if check.differences_count == 0 {
+        check_rows(work, &mut check).await?;
+    }
     // Rows of a file that is not whole cannot be compared.
     if work.with_index && check.differences_count == 0 {
         check_index(work, &table, &mut check).await?;
     }
     Ok(check)
+}
+
+/// Reads every row, since a file of the right size can still be damaged.
+async fn check_rows(work: &VerifyWork, check: &mut TableCheck) -> Result<()> {
+    let schema = work.snapshot.schema();
+    let options = ReadOptions::live(Arc::clone(schema.arrow()));
+    for file in work.snapshot.files.iter() {
+        let read = async {
+            let mut rows = read_file(&work.root, schema, file, &options).await?;
+            while rows.next_batch().await?.is_some() {}
+            Ok::<_, Error>(())
+        };
+        match read.await {
+            Err(error) if error.code() == Code::Corrupt => check.differ(error.to_string()),
+            read => read?,
+        }
+    }
+    Ok(())
 }
 
 /// The table as an attempt sees it that writes nothing.
