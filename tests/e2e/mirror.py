@@ -10,6 +10,7 @@ import subprocess
 import threading
 import time
 
+import deltalake
 import pyarrow.parquet
 
 SEED = int(os.environ.get("TIDEGATE_TEST_SEED", "1"))
@@ -60,6 +61,18 @@ class Mirror:
         """The tables that were copied again, each with the reason."""
         events = self.cli.json("pipeline", "events", "shop")
         return {e["table"]: e["message"].partition("because ")[2] for e in events if "copying it again" in e["message"]}
+
+    def comparisons(self):
+        """The tables that were compared because of a change, each with `it` or `a range of it`."""
+        messages = ((e["table"], e["message"]) for e in self.cli.json("pipeline", "events", "shop"))
+        return {table: text[10:].partition(" with ")[0] for table, text in messages if text.startswith("comparing ")}
+
+    def versions(self, table):
+        """The rows of each version, as delta-rs reads them."""
+        location = self.cli.location(f"shop.{table}")
+        for version in range(deltalake.DeltaTable(location).version() + 1):
+            query = deltalake.QueryBuilder().register("t", deltalake.DeltaTable(location, version=version))
+            yield pyarrow.table(query.execute("SELECT * FROM t").read_all()).to_pylist()
 
     def warnings(self, table):
         return [warning["code"] for warning in self.cli.json("table", "describe", table)["warnings"]]

@@ -1,24 +1,28 @@
 //! What the readers of PostgreSQL and MySQL share.
 //!
 //! - `connect` parses database URLs and opens TLS sessions.
+//! - `mirror` decides when to copy, compare and commit, and when the database may remove its log.
 //! - `rows` turns copied rows and logged changes into files of typed events.
 //! - `spool` keeps a stretch of the log on disk, and `problem` reports missing settings and grants.
 
 mod connect;
 mod lsn;
+pub mod mirror;
 mod problem;
 mod rows;
 mod spool;
 
 pub use connect::address::{Address, Dialect, SslMode};
 pub use connect::tls::start_tls;
-pub use connect::{SILENCE_MAX, Socket, sleep};
+pub use connect::{PROMPT_SILENCE_MAX, SILENCE_MAX, Socket, sleep};
 pub use lsn::Lsn;
 pub use problem::Problem;
 pub use rows::changes::Changes;
-pub use rows::chunks::{Chunk, Chunks, CopyPlan};
+pub use rows::chunks::{Chunk, Chunks, CopyPlan, Rank};
 pub use rows::events::{EventFile, Stamp};
 pub use rows::layout::{Layout, source_name};
+pub use rows::ranges::{Ranges, Scope, ValueRange};
+pub use rows::references::{KeyValue, ParentChanges, Reference, RowsWith, Tuple};
 pub use rows::staged::{Staged, StagedWriter};
 pub use rows::values::{Cell, Values, array_elements, json_value};
 pub use spool::SpoolFile;

@@ -10,17 +10,20 @@ mod catalog;
 mod rows;
 #[cfg(test)]
 mod samples;
+mod source;
 mod wire;
 
 pub use binlog::bookmark::{Bookmark, History, executed};
 pub use binlog::spool::Spool;
 pub use binlog::stream::Stream;
 pub use catalog::ddl::{Former, Verdict, compare};
+pub use catalog::partitions::Partitions;
 pub use catalog::preflight::{Preflight, table_problems, table_warnings};
+pub use catalog::references::{Watch, add_watches};
 pub use catalog::shape::Shape;
 pub use catalog::statement::Effect;
 pub use catalog::{Name, Table, describe, is_awaited, list};
 pub use rows::changes::{Route, translate};
 pub use rows::charset::Charsets;
-pub use rows::copy::TableCopy;
+pub use rows::copy::{TableCopy, conditions};
 pub use wire::{Connection, Row, identifier, literal};

@@ -110,6 +110,7 @@ pub(crate) fn changes(spool: Spool) -> Result<Vec<Value>> {
         former: None,
         epoch: 1,
         from: Lsn(1),
+        watches: Vec::new(),
     };
     let mut changes = translate(
         spool,

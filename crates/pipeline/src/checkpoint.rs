@@ -1,11 +1,13 @@
 //! A pipeline's own progress, saved in the Raft state after each batch.
 //!
 //! The positions in each table's log decide what the table contains. The checkpoint only records how far the
-//! source need not be read again, so it may lag or be lost without harm.
+//! source need not be read again, so it may lag. If a mirror's is lost, its tables are copied again, and its replication
+//! slot must be dropped by hand.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use tidegate_capture::Scope;
 use tidegate_change::{Digest, Error, LastingWarnings, Result};
 use tidegate_cluster::metadata::TableId;
 
@@ -13,6 +15,8 @@ use crate::database::{mysql, postgres};
 use crate::polling::Polled;
 use crate::report::Failure;
 use crate::verify::Verification;
+
+pub(crate) use tidegate_capture::mirror::Lag;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -76,17 +80,6 @@ pub(crate) struct TableProgress {
     pub(crate) verification: Option<Verification>,
     pub(crate) lag: Lag,
     pub(crate) error: Option<Failure>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Lag {
-    /// Offsets, files or versions that are not committed.
-    pub(crate) pending: u64,
-    /// The events in them, if known.
-    pub(crate) events: Option<u64>,
-    /// When the oldest of them was produced.
-    pub(crate) since_ms: Option<i64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -158,6 +151,28 @@ impl Checkpoint {
         }
         serde_json::from_str(json)
             .map_err(|e| Error::corrupt("invalid pipeline checkpoint").with_source(e))
+    }
+
+    /// The names of the tables that the pipeline has created, with their sources.
+    pub(crate) fn created_tables(&self) -> Vec<(String, BTreeSet<String>)> {
+        let tables = self
+            .tables
+            .iter()
+            .filter(|(_, progress)| progress.id.is_some());
+        tables
+            .map(|(name, own)| (name.clone(), own.sources.clone()))
+            .collect()
+    }
+
+    /// Has all rows of a table compared with its source database, and corrected.
+    pub(crate) fn request_comparison(&mut self, table: &str) {
+        if let Some(polled) = self.tables.get_mut(table).and_then(|own| own.poll.as_mut()) {
+            polled.request_comparison();
+        } else if let Some(mirror) = self.postgres.tables.get_mut(table) {
+            mirror.doubt(Scope::Whole, mirror.next);
+        } else if let Some(mirror) = self.mysql.tables.get_mut(table) {
+            mirror.doubt(Scope::Whole, mirror.next);
+        }
     }
 
     /// How far a table has followed its source database; none until its copy is consistent.

@@ -13,6 +13,7 @@ mod replication;
 mod rows;
 #[cfg(test)]
 mod samples;
+mod source;
 mod visibility;
 mod wire;
 
@@ -27,5 +28,5 @@ pub use replication::slot::{Retention, Slot};
 pub use replication::stream::{Spool, Stream};
 pub use rows::changes::{Moves, Relations, Route, translate};
 pub use rows::copy::TableCopy;
-pub use visibility::{Barrier, Snapshot, await_visible, mark};
+pub use visibility::{Barrier, Snapshot, await_visible, forget_visible, mark};
 pub use wire::{Connection, Row, identifier, literal};

@@ -63,6 +63,7 @@ impl Table {
     /// Whether an index has its key.
     #[must_use]
     pub fn has_indexed_key(&self) -> bool {
-        matches!(&self.shape.identity, Identity::Key(key) if *key == self.indexed_key)
+        let key = self.shape.key();
+        !key.is_empty() && (key == self.indexed_key || key == self.shape.unique_key)
     }
 }

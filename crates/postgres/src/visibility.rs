@@ -56,6 +56,16 @@ pub async fn mark(connection: &mut Connection) -> Result<Lsn> {
     cell(&connection.row(sql).await?, 0)
 }
 
+/// Removes the transactions that are visible.
+///
+/// # Errors
+/// Those of the connection.
+pub async fn forget_visible(connection: &mut Connection, xids: &mut Vec<u32>) -> Result<()> {
+    let snapshot = Snapshot::current(connection).await?;
+    xids.retain(|xid| !snapshot.sees(*xid));
+    Ok(())
+}
+
 /// Removes the transactions that are visible, waiting up to a second for the others. Returns whether none remains.
 ///
 /// # Errors
@@ -66,8 +76,7 @@ pub async fn await_visible(connection: &mut Connection, xids: &mut Vec<u32>) -> 
             break;
         }
         sleep(Duration::from_millis(20 * attempt)).await;
-        let snapshot = Snapshot::current(connection).await?;
-        xids.retain(|xid| !snapshot.sees(*xid));
+        forget_visible(connection, xids).await?;
     }
     Ok(xids.is_empty())
 }

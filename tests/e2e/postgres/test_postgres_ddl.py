@@ -102,9 +102,8 @@ def test_a_key_that_was_missing_for_a_time(db):
     db.sync()
     db.assert_mirrored("t")
     db.sql("ALTER TABLE t REPLICA IDENTITY NOTHING")
-    error = db.sync(code=1)
-    db.assert_mirrored("t")
-    db.sql("UPDATE t SET id = -id;" + error.partition("otherwise run:")[2])
+    db.sync()
+    db.sql("UPDATE t SET id = -id")
     db.sync()
     db.assert_mirrored("t")
 

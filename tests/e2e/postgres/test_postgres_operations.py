@@ -107,7 +107,7 @@ def test_verify_finds_and_repairs_what_differs(db, cli):
         ("missing", 2),
         ("extra", 9),
     ]
-    assert (t["equal"], log["equal"], log["extra"]) == (1, 1, 1)
+    assert (t["equal"], log["equal"], log["extra"]) == (1, 1, 0)
     cli.run("pipeline", "verify", "shop", "--repair")
     db.assert_mirrored("t", "log")
 

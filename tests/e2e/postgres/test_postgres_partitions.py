@@ -25,7 +25,7 @@ FOLLOWED = {
 }
 
 
-def test_a_new_partition_causes_a_copy_only_if_the_log_may_lack_its_changes(db):
+def test_a_new_partition_is_read_only_if_the_log_may_lack_its_changes(db):
     changes = RECOPIED | FOLLOWED
     create = "CREATE TABLE {t} (id int PRIMARY KEY) PARTITION BY RANGE (id);"
     create += "CREATE TABLE {t}1 PARTITION OF {t} FOR VALUES FROM (0) TO (5); INSERT INTO {t} VALUES (1);"
@@ -37,4 +37,33 @@ def test_a_new_partition_causes_a_copy_only_if_the_log_may_lack_its_changes(db):
     db.sql("".join(f"INSERT INTO {table} VALUES (9);" for table in FOLLOWED))
     db.sync()
     db.assert_mirrored(*FOLLOWED)
-    assert sorted(db.recopies()) == sorted(f"shop.{table}" for table in RECOPIED)
+    assert sorted(db.recopies() | db.comparisons()) == sorted(f"shop.{table}" for table in RECOPIED)
+
+
+def test_routine_work_reads_only_the_range_of_a_partition(db):
+    bounds = {
+        "by_time": ("timestamptz", "RANGE", ["FROM ('2024-01-0{n}') TO ('2024-01-0{m}')", "'2024-01-0{n} 12:00'"]),
+        "by_number": ("int", "RANGE", ["FROM ({n}) TO ({m})", "{n}"]),
+        "by_name": ("text", "LIST", ["IN ('r{n}', 's{n}')", "'s{n}'"]),
+    }
+    for table, (kind, method, (bound, value)) in bounds.items():
+        key = "" if table == "by_time" else ", PRIMARY KEY (p, id)"
+        db.sql(f"CREATE TABLE {table} (p {kind}, id int{key}) PARTITION BY {method} (p)")
+        for n in range(1, 5):
+            parent = f"CREATE TABLE {table}{n} PARTITION OF {table} FOR VALUES {bound.format(n=n, m=n + 1)}"
+            db.sql(f"{parent}; INSERT INTO {table} SELECT {value.format(n=n)}, generate_series(1, 3)")
+    db.sync()
+    for table in bounds:
+        db.sql(f"""
+            INSERT INTO {table} SELECT p, id + 10 FROM {table}; DROP TABLE {table}1; TRUNCATE {table}3;
+            INSERT INTO {table} SELECT p, id + 100 FROM {table}""")
+    db.sql("ALTER TABLE by_number ADD flag int DEFAULT 7")
+    db.sql("CREATE TABLE plain (p int PRIMARY KEY) PARTITION BY RANGE (p); CREATE TABLE plain1 PARTITION OF plain DEFAULT")
+    db.sql("INSERT INTO plain VALUES (1)")
+    db.sync()
+    db.sql("ALTER TABLE plain ADD flag int DEFAULT 7")
+    db.sync()
+    db.assert_mirrored(*bounds, "plain")
+    # A truncate cannot be told from a rewrite that computed the new column.
+    assert list(db.recopies()) == ["shop.by_number"]
+    assert {db.comparisons()[f"shop.{table}"] for table in ["by_time", "by_name"]} == {"a range of it"}

@@ -85,7 +85,7 @@ def test_large_values_key_changes_truncates_and_partitions(db):
     assert db.recopies() == {}
 
 
-def test_tables_without_a_key(db, eventually):
+def test_tables_without_a_key(db):
     db.sql("""
         CREATE TABLE bag (n int, body text); ALTER TABLE bag REPLICA IDENTITY FULL;
         CREATE TABLE deferred (id int PRIMARY KEY DEFERRABLE); ALTER TABLE deferred REPLICA IDENTITY FULL;
@@ -101,7 +101,8 @@ def test_tables_without_a_key(db, eventually):
     db.assert_mirrored("bag", "deferred", "log")
     assert db.recopies() == {}
     db.sql("UPDATE log SET n = 3 WHERE n = 2")
-    eventually(lambda: "CHANGES_NOT_MIRRORED" in db.sync())
+    db.sync()
+    db.assert_mirrored("log")
     db.sql("ALTER TABLE log REPLICA IDENTITY FULL")
     db.sync()
     db.assert_mirrored("log")

@@ -67,7 +67,7 @@ def test_doubles_in_json_print_as_on_the_server(db):
 
 
 def test_text_is_converted_from_every_character_set(db):
-    names = [line.split()[0] for line in db.sql("SHOW CHARSET WHERE charset <> 'gb18030'").splitlines()]
+    names = [line.split()[0] for line in db.sql("SHOW CHARSET").splitlines()]
     columns = ", ".join(f"in_{name} text CHARSET {name}" for name in names)
     values = ", ".join(f"CONVERT('a{{~éßłжλשب€ก日本語한😀' USING {name})" for name in names)
     insert = f"SET sql_mode = ''; INSERT INTO t SELECT count(*), {values} FROM t"
@@ -130,18 +130,6 @@ def test_a_session_that_logs_too_little_causes_a_new_copy(db, setting, reason):
         f"SET {setting}; UPDATE t SET j = json_set(j, '$[0]', 2)",
     )
     assert reason in db.recopies()["shop.t"]
-
-
-def test_cascades_are_mirrored_or_reported(db):
-    mirrored(
-        db,
-        f"{TABLE}; CREATE TABLE child (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES t (id) ON DELETE CASCADE);"
-        "INSERT INTO child VALUES (1), (2)",
-        "DELETE FROM t WHERE id = 1",
-    )
-    assert ("CASCADE_NOT_LOGGED" in db.warnings("shop.child")) == bool(db.differences("child"))
-    db.cli.run("pipeline", "verify", "shop", "--repair")
-    mirrored(db, "DO 0", tables=["t", "child"])
 
 
 def test_an_unrepresentable_key_fails_only_its_table(db):

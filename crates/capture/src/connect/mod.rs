@@ -13,6 +13,9 @@ use crate::Dialect;
 /// A server that sends nothing for this long is taken for unreachable.
 pub const SILENCE_MAX: Duration = Duration::from_secs(10 * 60);
 
+/// The same for a connection whose statements never take long.
+pub const PROMPT_SILENCE_MAX: Duration = Duration::from_secs(60);
+
 /// A TCP, TLS or Unix socket.
 pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Socket for T {}

@@ -6,6 +6,7 @@ use tidegate_change::Result;
 use tidegate_change::source::SourceOperation;
 
 use super::multiset::{self, Multiset};
+use crate::ParentChanges;
 use crate::{Cell, EventFile, Layout, Staged, Stamp};
 
 /// One table's share of a batch.
@@ -17,6 +18,8 @@ pub struct Changes {
     multiset: Multiset,
     /// Why the table must be copied again instead.
     pub doubt: Option<String>,
+    /// What happened to the rows that its foreign keys refer to.
+    pub parents: ParentChanges,
 }
 
 impl Changes {
@@ -28,7 +31,12 @@ impl Changes {
             layout,
             multiset: Multiset::default(),
             doubt: None,
+            parents: ParentChanges::default(),
         }
+    }
+
+    pub(crate) fn layout(&self) -> &Layout {
+        &self.layout
     }
 
     /// Removes all earlier rows.

@@ -1,5 +1,6 @@
 //! Cuts a table's rows into chunks. All rank just below the stream's start, so any later change overrides them.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use tidegate_change::Result;
@@ -7,6 +8,7 @@ use tidegate_change::source::SourceOperation;
 
 use super::multiset;
 use crate::{Cell, EventFile, Layout, Lsn, Staged, Stamp};
+use crate::{Ranges, Tuple};
 
 /// The size that chunks aim for.
 const CHUNK_BYTES: usize = 64 << 20;
@@ -36,13 +38,47 @@ pub struct CopyPlan {
     pub directory: PathBuf,
     /// An SQL condition that the rows must meet.
     pub filter: Option<String>,
+    /// The ranges that the rows must be in.
+    pub ranges: Option<Ranges>,
+    /// What the rows override among the events just below `start`.
+    pub rank: Rank,
+}
+
+/// Why rows are read, which orders the reads that start at one position.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Rank {
+    /// For a copy, whose epoch has no earlier events.
+    #[default]
+    Copy,
+    /// Because their parents changed; with the number of the read in its batch.
+    Cascade(i64),
+    /// For a comparison with this version of the table.
+    Comparison(i64),
+}
+
+impl CopyPlan {
+    /// The stamp of its first row. The ordinals of a transaction are below those of any read but a copy.
+    #[must_use]
+    pub fn stamp(&self) -> Stamp {
+        let above = |kind: i64, number: i64| kind << 61 | (number & ((1 << 29) - 1)) << 32;
+        Stamp {
+            lsn: Lsn(self.start.0 - 1),
+            ordinal: match self.rank {
+                Rank::Copy => 0,
+                Rank::Cascade(number) => above(1, number),
+                Rank::Comparison(version) => above(2, version),
+            },
+            time_micros: self.time_micros,
+            xid: None,
+        }
+    }
 }
 
 /// Consecutive rows of a table.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Chunk {
-    /// The events, if there are any.
-    pub file: Option<Staged>,
+    /// The events.
+    pub files: Vec<Staged>,
     /// The number of rows.
     pub rows: usize,
     /// Where a copy by key ranges continues.
@@ -82,11 +118,11 @@ impl Chunks {
         }
     }
 
-    /// The clauses that follow `FROM`. `after` is the condition on the cursor, and `keys` the list of key columns.
+    /// The clauses that follow `FROM`. `conditions` are those on the cursor and the ranges, and `keys` the list of key columns.
     /// The server compares the keys, so their collation does not matter.
     #[must_use]
-    pub fn clauses(&self, after: Option<String>, keys: &str) -> String {
-        let conditions = after.iter().chain(&self.plan.filter);
+    pub fn clauses(&self, conditions: [Option<String>; 2], keys: &str) -> String {
+        let conditions = conditions.iter().flatten().chain(&self.plan.filter);
         let conditions: Vec<_> = conditions.map(|own| format!("({own})")).collect();
         let filter = match conditions.is_empty() {
             true => String::new(),
@@ -98,14 +134,30 @@ impl Chunks {
         }
     }
 
-    /// No transaction of this epoch has the position just before the start.
     fn stamp(&self, ordinal: i64) -> Stamp {
-        Stamp {
-            lsn: Lsn(self.plan.start.0 - 1),
-            ordinal,
-            time_micros: self.plan.time_micros,
-            xid: None,
+        let mut stamp = self.plan.stamp();
+        stamp.ordinal += ordinal;
+        stamp
+    }
+
+    /// The events that delete some keys.
+    ///
+    /// # Errors
+    /// As for [`EventFile::push`].
+    pub(crate) fn deletes(
+        layout: &Layout,
+        plan: &CopyPlan,
+        keys: &BTreeSet<Tuple>,
+    ) -> Result<Option<Staged>> {
+        let mut file = EventFile::new(layout, plan.epoch, &plan.directory);
+        for key in keys {
+            let mut row = vec![Cell::Null; layout.fields.len()];
+            for (position, value) in layout.key_positions.iter().zip(key) {
+                row[*position] = value.cell();
+            }
+            file.delete(plan.stamp(), &row)?;
         }
+        file.finish()
     }
 
     /// Adds a row that took `bytes` to send. Returns whether the chunk must end before its query does.
@@ -120,7 +172,11 @@ impl Chunks {
         if self.layout.has_key {
             self.file.push(SourceOperation::Copy, stamp, row, None)?;
         } else {
-            let id = multiset::row_id(multiset::hash(row), stamp.lsn, self.copied);
+            let id = multiset::row_id(
+                multiset::hash(row),
+                stamp.lsn,
+                self.stamp(self.copied).ordinal,
+            );
             let row = [row, &[Cell::Text(&id)]].concat();
             self.file.push(SourceOperation::Copy, stamp, &row, None)?;
         }
@@ -162,7 +218,7 @@ impl Chunks {
             file.push(SourceOperation::Truncate, self.stamp(0), &[], None)?;
         }
         Ok(Some(Chunk {
-            file: file.finish()?,
+            files: Vec::from_iter(file.finish()?),
             rows,
             cursor: self.plan.cursor.clone(),
             is_last,

@@ -5,5 +5,7 @@ pub(crate) mod chunks;
 pub(crate) mod events;
 pub(crate) mod layout;
 mod multiset;
+pub(crate) mod ranges;
+pub(crate) mod references;
 pub(crate) mod staged;
 pub(crate) mod values;

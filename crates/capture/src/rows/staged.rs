@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use arrow::array::RecordBatch;
 use arrow::error::ArrowError;
+use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
 use tempfile::{NamedTempFile, TempPath};
 use tidegate_change::{Code, Error, Result};
@@ -19,6 +20,17 @@ pub struct Staged {
     pub path: TempPath,
     /// The positions of the columns with a value that Delta cannot represent.
     pub unrepresentable: BTreeSet<usize>,
+}
+
+impl Staged {
+    /// Its events. They stay readable after the file is deleted.
+    pub fn batches(&self) -> Box<dyn Iterator<Item = Result<RecordBatch>> + Send> {
+        let file = File::open(&self.path).map_err(ArrowError::from);
+        match file.and_then(|file| StreamReader::try_new_buffered(file, None)) {
+            Ok(reader) => Box::new(reader.map(|batch| batch.map_err(failed))),
+            Err(error) => Box::new(std::iter::once(Err(failed(error)))),
+        }
+    }
 }
 
 /// Writes batches of one schema to a file, which it creates with the first row.

@@ -96,6 +96,19 @@ fn narrow<T: TryFrom<i64>>(value: i64) -> Parsed<T> {
     value.try_into().map_err(|_| Failure::Invalid)
 }
 
+/// A decimal with more fraction digits than the scale, rounded half away from zero as a cast in SQL does.
+fn rounded(text: &str, precision: u8, scale: i8) -> Option<i128> {
+    let (kept, rest) = text.split_at_checked(text.find('.')? + 1 + usize::try_from(scale).ok()?)?;
+    let step = match (rest.bytes().next()? >= b'5', text.starts_with('-')) {
+        (false, _) => 0,
+        (true, false) => 1,
+        (true, true) => -1,
+    };
+    let value = number::parse_decimal(kept, precision, scale).ok()? + step;
+    let is_plain = rest.bytes().all(|digit| digit.is_ascii_digit());
+    (is_plain && value.abs() < 10_i128.checked_pow(precision.into())?).then_some(value)
+}
+
 impl Values {
     /// An empty column.
     #[must_use]
@@ -168,7 +181,13 @@ impl Values {
             Self::Float(own) => append!(own, text, number::parse_float),
             Self::Double(own) => append!(own, text, number::parse_double),
             Self::Decimal(own, precision, scale) => {
-                append!(own, text, |t| number::parse_decimal(t, *precision, *scale))
+                // A setting may choose this type for numbers of any size, and for infinity.
+                let parse = |text| {
+                    let exact = number::parse_decimal(text, *precision, *scale).ok();
+                    let value = exact.or_else(|| rounded(text, *precision, *scale));
+                    value.ok_or(Failure::Unrepresentable)
+                };
+                append!(own, text, parse)
             }
             Self::Date(own) => append!(own, text, time::parse_date),
             Self::Timestamp(own) => {
@@ -262,5 +281,26 @@ fn unquote(quoted: &str) -> Option<(String, &str)> {
             '\\' => text.push(characters.next()?),
             other => text.push(other),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::rounded;
+
+    #[test]
+    fn a_decimal_is_rounded_as_postgresql_casts_it() {
+        let cases = [
+            ("0.333", Some(33)),
+            ("0.335", Some(34)),
+            ("-0.005", Some(-1)),
+            ("-0.004", Some(0)),
+            ("99.995", None),
+            ("100.001", None),
+        ];
+        for (text, expected) in cases {
+            assert_eq!(rounded(text, 4, 2), expected, "{text}");
+        }
+        assert_eq!(rounded("2.5", 4, 0), Some(3));
     }
 }

@@ -115,8 +115,7 @@ impl Coordinator {
     ) -> Result<Executed> {
         let request = batch.request;
         let started = self.parts.clock.monotonic_ns();
-        let replacement = request.editor.as_ref().and_then(|own| own.replacement());
-        let base = Box::pin(self.base_of(open, replacement)).await?;
+        let base = Box::pin(self.base_of(open, request)).await?;
         let snapshot = Arc::clone(&base.snapshot);
         let mut manifest = self.execute(open, Arc::clone(&snapshot), batch).await?;
         if Box::pin(self.reshape_first(open, &snapshot, batch, &mut manifest)).await? {
@@ -236,6 +235,10 @@ impl Coordinator {
             indexes: self.indexes.clone(),
             observer: request.observer.clone(),
         };
+        if request.replacement.is_some() {
+            // Workers would load the committed version.
+            return tidegate_apply::execute(&work, None).await;
+        }
         if let Some(editor) = &request.editor {
             return Box::pin(tidegate_apply::edit::edit(&work, editor.as_ref())).await;
         }

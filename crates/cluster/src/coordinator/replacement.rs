@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use tidegate_change::spec::{ResolvedSpec, TableSpec};
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, LastingWarnings, Result};
 use tidegate_delta::actions::{Action, DomainMetadata, Metadata, SPEC_DOMAIN};
 use tidegate_delta::{TableDefinition, TableSnapshot, properties};
 
 use super::attempt::OpenTry;
 use super::references::OWN_DOMAINS;
+use super::submit::BatchRequest;
 use super::submit::resolved_spec;
 use super::{Coordinator, batch_ids, marks, restore, watermark};
 use crate::metadata::TableState;
@@ -47,9 +48,10 @@ impl Coordinator {
     pub(super) async fn base_of(
         &self,
         open: &OpenTry<'_>,
-        replacement: Option<&TableSpec>,
+        request: &BatchRequest,
     ) -> Result<StartingVersion> {
-        let Some(spec) = replacement else {
+        let edited = request.editor.as_ref().and_then(|own| own.replacement());
+        let Some(spec) = request.replacement.as_deref().or(edited) else {
             return Ok(StartingVersion {
                 snapshot: self.head_snapshot(open.id, open.table).await?,
                 actions: Vec::new(),
@@ -65,18 +67,30 @@ impl Coordinator {
             return Ok(StartingVersion { snapshot, actions });
         }
         let head = self.head_snapshot(open.id, open.table).await?;
-        check_replaceable(open.table, &head, &spec.spec)?;
-        replace(&head, &spec, now_ms)
+        // A source that replaces its own table continues its positions, and its warnings still apply.
+        let is_by_source = !request.offsets.is_empty();
+        check_replaceable(open.table, &head, &spec.spec, is_by_source)?;
+        let mut base = replace(&head, &spec, now_ms)?;
+        base.actions.retain(|action| {
+            !(is_by_source
+                && matches!(action, Action::Domain(own) if own.domain == LastingWarnings::DOMAIN))
+        });
+        Ok(base)
     }
 }
 
-fn check_replaceable(table: &TableState, head: &TableSnapshot, spec: &TableSpec) -> Result<()> {
+fn check_replaceable(
+    table: &TableState,
+    head: &TableSnapshot,
+    spec: &TableSpec,
+    is_by_source: bool,
+) -> Result<()> {
     let stored = resolved_spec(&table.name, head)?.spec;
     let has_progress = !table.offsets.is_empty()
         || !table.producers.is_empty()
         || !table.watermark.json.is_empty();
     let mut features = head.protocol.writer_features.iter().flatten();
-    let why = if has_progress {
+    let why = if has_progress && !is_by_source {
         "it holds the positions of a source"
     } else if spec.location != stored.location {
         "its location would change"

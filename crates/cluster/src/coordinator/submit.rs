@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use tidegate_apply::work::SourceFile;
 use tidegate_apply::{BatchObserver, is_index_damage};
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{BatchResult, Error, Kind, Result, Warning};
+use tidegate_change::{BatchResult, Error, Kind, Result, TableSpec, Warning};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::SPEC_DOMAIN;
 
@@ -38,6 +38,8 @@ pub struct BatchRequest {
     pub cancellation: Cancellation,
     /// Computes row edits that take the place of the sources. Edits always run on this node.
     pub editor: Option<Arc<dyn tidegate_apply::edit::RowEditor>>,
+    /// The table's new definition, if the batch replaces that and all rows. It then runs on this node.
+    pub replacement: Option<Box<TableSpec>>,
     /// What the expectations of views found in the batch's input. The result includes it.
     pub view_counts: ViewCounts,
     /// Who sees how far the batch is.

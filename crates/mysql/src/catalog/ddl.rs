@@ -11,7 +11,7 @@ use tidegate_change::types::widens_to;
 
 use super::Table;
 use super::shape::{Column, Kind, Shape, is_same_name};
-use super::statement::{Action, Edit, Effect};
+use super::statement::{Action, Edit, Effect, Stated};
 
 const TEXTS: [&str; 5] = ["varchar", "tinytext", "text", "mediumtext", "longtext"];
 const BLOBS: [&str; 5] = ["varbinary", "tinyblob", "blob", "mediumblob", "longblob"];
@@ -23,6 +23,9 @@ pub struct Former {
     pub(crate) steps: Vec<(Lsn, Vec<Option<String>>)>,
     /// The text of each added column's value in older rows, unless it is NULL.
     pub fills: BTreeMap<String, String>,
+    /// Whether one of them is the default that the catalog showed, which a later statement may have set.
+    #[serde(skip)]
+    pub reads_defaults: bool,
 }
 
 impl Former {
@@ -30,6 +33,42 @@ impl Former {
     #[must_use]
     pub fn starts_before(&self, position: Lsn) -> bool {
         self.steps.iter().any(|(lsn, _)| *lsn < position)
+    }
+
+    /// Notes the value of a new column in existing rows.
+    fn add_fill(
+        &mut self,
+        column: &Column,
+        (stated, is_changed): &(Stated, bool),
+        table: &Table,
+    ) -> Result<(), String> {
+        let default = match (stated, column.kind()) {
+            (Stated::Nothing, _) => Some(None),
+            (Stated::Number(text), Kind::Integer { .. }) if !text.contains('.') => {
+                Some(Some(text.as_str()))
+            }
+            (Stated::Number(text), Kind::Decimal { scale, .. })
+                if text.split('.').nth(1).map_or(0, str::len) <= scale.into() =>
+            {
+                Some(Some(text.as_str()))
+            }
+            (Stated::Text(text), Kind::Text) if !text.ends_with(' ') => Some(Some(text.as_str())),
+            _ if *is_changed => None,
+            _ => {
+                self.reads_defaults = true;
+                table
+                    .defaults
+                    .get(&column.name)
+                    .map_or(Some(None), |constant| constant.as_deref().map(Some))
+            }
+        };
+        let name = &column.name;
+        let fill = default.and_then(|default| fill(column, default));
+        let fill = fill.ok_or_else(|| {
+            format!("column {name} was added with values that are not in the log")
+        })?;
+        self.fills.extend(fill.map(|text| (name.clone(), text)));
+        Ok(())
     }
 
     /// Whether no change from `next` on has the former columns.
@@ -44,6 +83,8 @@ impl Former {
 pub enum Verdict {
     /// Columns are unaffected.
     Same,
+    /// Only defaults changed, first at this position.
+    Defaults(Lsn),
     /// Altering the target is enough.
     Alter {
         /// Old and new names.
@@ -63,6 +104,8 @@ struct Lineage<'a> {
     /// Its name before each statement.
     names: Vec<Option<String>>,
     is_defined: bool,
+    /// If a statement added it: its default there, and whether a later one changed that.
+    default: (Stated, bool),
 }
 
 /// Compares a table's stored and current definition, given the `effects` that concern it.
@@ -71,7 +114,7 @@ pub fn compare(known: &Shape, effects: &[&Effect], table: &Table) -> Verdict {
     let mut statements = Vec::new();
     for effect in effects {
         match &effect.action {
-            Action::Truncate => {}
+            Action::Truncate | Action::Partitions(_) | Action::Rebuild => {}
             Action::Alter(edits) => statements.push((effect.lsn, edits.as_slice())),
             Action::Write => {
                 return Verdict::Recopy("a write was logged as a statement".to_owned());
@@ -79,8 +122,15 @@ pub fn compare(known: &Shape, effects: &[&Effect], table: &Table) -> Verdict {
             Action::Recopy(reason) => return Verdict::Recopy((*reason).to_owned()),
         }
     }
-    if statements.is_empty() {
+    let Some((first, _)) = statements.first() else {
         return Verdict::Same;
+    };
+    if statements
+        .iter()
+        .flat_map(|(_, edits)| *edits)
+        .all(|edit| matches!(edit, Edit::Default(_)))
+    {
+        return Verdict::Defaults(*first);
     }
     follow(known, &statements, table).unwrap_or_else(Verdict::Recopy)
 }
@@ -96,13 +146,14 @@ fn apply(columns: &mut Vec<Lineage<'_>>, step: usize, edits: &[Edit]) -> Result<
     }
     for edit in edits {
         let (from, to) = match edit {
-            Edit::Add(name) => {
+            Edit::Add(name, default) => {
                 let (name, names) = (name.clone(), vec![None; step + 1]);
                 columns.push(Lineage {
                     known: None,
                     name,
                     names,
                     is_defined: true,
+                    default: (default.clone(), false),
                 });
                 continue;
             }
@@ -118,7 +169,7 @@ fn apply(columns: &mut Vec<Lineage<'_>>, step: usize, edits: &[Edit]) -> Result<
         let column = columns.get_mut(at).ok_or_else(unexplained)?;
         match edit {
             Edit::Drop(_) => drop(columns.remove(at)),
-            Edit::Default(_) if column.known.is_some() => {}
+            Edit::Default(_) => column.default.1 = true,
             Edit::Rename(..) => column.name.clone_from(to),
             Edit::Define(..) if !column.is_defined => {
                 (column.name, column.is_defined) = (to.clone(), true);
@@ -135,6 +186,7 @@ fn follow(known: &Shape, statements: &[(Lsn, &[Edit])], table: &Table) -> Result
         name: own.name.clone(),
         names: Vec::new(),
         is_defined: false,
+        default: (Stated::Other, false),
     });
     let (mut columns, live) = (Vec::from_iter(columns), &table.shape);
     for (step, (_, edits)) in statements.iter().enumerate() {
@@ -172,11 +224,7 @@ fn follow(known: &Shape, statements: &[(Lsn, &[Edit])], table: &Table) -> Result
             return Err(format!("the name {name} passed to another column"));
         }
         let Some(old) = lineage.known else {
-            let fill = fill(column, table);
-            let fill = fill.ok_or_else(|| {
-                format!("column {name} was added with values that are not in the log")
-            })?;
-            former.fills.extend(fill.map(|text| (name.clone(), text)));
+            former.add_fill(column, &lineage.default, table)?;
             continue;
         };
         let is_retyped_key = live.key.contains(&position) && old.data_type() != column.data_type();
@@ -195,13 +243,17 @@ fn follow(known: &Shape, statements: &[(Lsn, &[Edit])], table: &Table) -> Result
 }
 
 /// The text of a new column's value in existing rows, which is none for NULL. The outer none means that it is unknown.
-fn fill(column: &Column, table: &Table) -> Option<Option<String>> {
-    let default = match table.defaults.get(&column.name) {
+fn fill(column: &Column, default: Option<&str>) -> Option<Option<String>> {
+    match default {
         _ if column.generation.is_some() => return None,
         None if !column.is_required => return Some(None),
-        None => None,
-        Some(constant) => Some(constant.as_deref()?),
-    };
+        _ => {}
+    }
+    // Under `PAD_CHAR_TO_FULL_LENGTH`, the catalog keeps the padding that reads remove.
+    let default = default.map(|text| match column.type_parts().0 {
+        "char" => text.trim_end_matches(' '),
+        _ => text,
+    });
     let text = match (column.kind(), default) {
         (Kind::Integer { .. }, None) => "0",
         (Kind::Boolean, None | Some("b'0'")) => "false",

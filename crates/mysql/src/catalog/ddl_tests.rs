@@ -116,7 +116,7 @@ fn earlier_rows_are_read_by_the_names_that_they_had() {
         renames: vec![("a".to_owned(), "x`y".to_owned())],
         former: Former {
             steps,
-            fills: BTreeMap::new(),
+            ..Former::default()
         },
     };
     assert_eq!(

@@ -1,7 +1,9 @@
 //! Reads the definitions of tables from `information_schema`.
 
 pub(crate) mod ddl;
+pub(crate) mod partitions;
 pub(crate) mod preflight;
+pub(crate) mod references;
 pub(crate) mod shape;
 pub(crate) mod statement;
 mod tokens;
@@ -11,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidegate_capture::source_name;
 use tidegate_change::{Code, Result};
 
+use self::partitions::Partitions;
+use self::references::Watch;
 use crate::wire::{Connection, Row, cell, literal};
 use shape::{Column, Shape};
 
@@ -34,8 +38,14 @@ pub struct Table {
     pub rows: u64,
     /// Whether it is a view.
     pub is_view: bool,
-    /// Whether a foreign key changes its rows without a trace in the binlog.
-    pub has_hidden_cascades: bool,
+    /// The changes that make its foreign keys change its rows without a trace in the binlog.
+    pub watches: Vec<Watch>,
+    /// Its partitions.
+    pub partitions: Partitions,
+    /// The server's id, and when the table was created or last rebuilt there.
+    pub created: Option<(u32, i64)>,
+    /// Its unique indexes over `NOT NULL` columns, each with whether it is unordered.
+    pub(crate) unique_keys: Vec<(Vec<usize>, bool)>,
     pub(crate) engine: String,
     /// By column name: the text of its default, which is none for an expression. It has no entry for NULL.
     pub(crate) defaults: BTreeMap<String, Option<String>>,
@@ -104,18 +114,15 @@ pub async fn describe(connection: &mut Connection, names: &[Name]) -> Result<Vec
         generation_expression, find_in_set('select', privileges), current_user()";
     let sql = select("columns", "table_schema", own, "ORDER BY ordinal_position");
     let mut columns = by_table(connection, &sql).await?;
-    let own = "column_name, sub_part IS NOT NULL OR collation <=> 'D'";
-    let rest = "AND index_name = 'PRIMARY' ORDER BY seq_in_index";
+    let own = "column_name, sub_part IS NOT NULL OR collation <=> 'D', index_name";
+    let rest = "AND NOT non_unique ORDER BY index_name, seq_in_index";
     let keys = by_table(connection, &select("statistics", "table_schema", own, rest)).await?;
-    let own = "coalesce(engine, ''), coalesce(table_rows, 0)";
+    let own = "coalesce(engine, ''), coalesce(table_rows, 0), @@server_id, coalesce(unix_timestamp(create_time), 0)";
     let sizes = by_table(connection, &select("tables", "table_schema", own, "")).await?;
-    let rest =
-        "AND (delete_rule IN ('CASCADE', 'SET NULL') OR update_rule IN ('CASCADE', 'SET NULL'))";
-    let sql = select("referential_constraints", "constraint_schema", "1", rest);
-    let mut cascades = by_table(connection, &sql).await?;
-    if !cascades.is_empty() && logs_cascades(connection).await? {
-        cascades.clear();
-    }
+    let own = "partition_method, coalesce(partition_expression, ''), partition_name, coalesce(partition_description, '')";
+    let rest = "AND partition_name IS NOT NULL AND coalesce(subpartition_ordinal_position, 1) = 1 \
+        ORDER BY partition_ordinal_position";
+    let partitions = by_table(connection, &select("partitions", "table_schema", own, rest)).await?;
     let mut found = Vec::new();
     for name in names {
         let id = [name.database.clone(), name.table.clone()];
@@ -126,25 +133,30 @@ pub async fn describe(connection: &mut Connection, names: &[Name]) -> Result<Vec
         let mut table = Table {
             rows: cell(size, 3)?,
             is_view: name.is_view,
-            has_hidden_cascades: cascades.contains_key(&id),
+            partitions: partitions_of(partitions.get(&id).map_or(&[], Vec::as_slice))?,
+            created: Some((cell(size, 4)?, cell(size, 5)?)),
             engine: cell(size, 2)?,
             ..Table::default()
         };
         columns.iter().try_for_each(|row| table.add_column(row))?;
-        table.set_primary_key(keys.get(&id).map_or(&[], Vec::as_slice))?;
+        table.set_keys(keys.get(&id).map_or(&[], Vec::as_slice))?;
         [table.shape.database, table.shape.name] = id;
         found.push(table);
     }
     Ok(found)
 }
 
-/// From MySQL 9.6 the server runs cascades itself, and logs them, unless this setting leaves them to InnoDB.
-async fn logs_cascades(connection: &mut Connection) -> Result<bool> {
-    let rows = connection
-        .query("SHOW GLOBAL VARIABLES LIKE 'innodb_native_foreign_keys'")
-        .await?;
-    rows.first()
-        .map_or(Ok(false), |row| Ok(cell::<String>(row, 1)? == "OFF"))
+fn partitions_of(rows: &[Row]) -> Result<Partitions> {
+    let Some(first) = rows.first() else {
+        return Ok(Partitions::default());
+    };
+    let partitions = rows.iter().map(|row| Ok((cell(row, 4)?, cell(row, 5)?)));
+    let (method, expression): (String, String) = (cell(first, 2)?, cell(first, 3)?);
+    Ok(Partitions::new(
+        &method,
+        &expression,
+        &partitions.collect::<Result<Vec<_>>>()?,
+    ))
 }
 
 impl Table {
@@ -172,16 +184,45 @@ impl Table {
         Ok(())
     }
 
-    /// A key with a column that the account cannot see is no key.
-    fn set_primary_key(&mut self, parts: &[Row]) -> Result<()> {
-        let mut key = Vec::new();
-        for part in parts {
-            let name: String = cell(part, 2)?;
-            key.push(self.shape.columns.iter().position(|own| own.name == name));
-            self.shape.is_unordered |= cell::<u8>(part, 3)? == 1;
+    /// An index with an expression, or with a column that the account cannot see, is no key.
+    fn set_keys(&mut self, parts: &[Row]) -> Result<()> {
+        for index in parts.chunk_by(|a, b| a.get(4) == b.get(4)) {
+            let (columns, is_unordered) = (
+                &self.shape.columns,
+                index.iter().any(|part| cell(part, 3).ok() == Some(1_u8)),
+            );
+            let position = |part: &Row| {
+                let name = part.get(2)?.as_ref()?;
+                columns
+                    .iter()
+                    .position(|own| own.name == *name && own.is_required)
+            };
+            match index.iter().map(position).collect::<Option<Vec<_>>>() {
+                Some(key) if cell::<String>(&index[0], 4)? == "PRIMARY" => {
+                    (self.shape.key, self.shape.is_unordered) = (key, is_unordered)
+                }
+                key => self.unique_keys.extend(key.map(|key| (key, is_unordered))),
+            }
         }
-        self.shape.key = key.into_iter().collect::<Option<_>>().unwrap_or_default();
         Ok(())
+    }
+
+    /// Without a primary key, takes a unique index as the key. `stored` is the key of an existing target, which is kept if possible.
+    pub fn choose_key(&mut self, stored: Option<&[String]>) {
+        let layout = self.shape.layout();
+        if layout.has_key || stored == Some(&layout.keys()) {
+            return;
+        }
+        let is_stored = |key: &[usize]| {
+            stored.is_some_and(|stored| key.iter().map(|at| layout.fields[*at].name()).eq(stored))
+        };
+        let chosen = self
+            .unique_keys
+            .iter()
+            .min_by_key(|(key, _)| !is_stored(key));
+        if let Some(chosen) = chosen {
+            (self.shape.key, self.shape.is_unordered) = chosen.clone();
+        }
     }
 }
 

@@ -225,22 +225,17 @@ pub fn table_problems(table: &Table) -> Vec<Problem> {
             format!("GRANT SELECT ON {relation} TO {account};"),
         )
     });
-    let charset = Problem::when(
-        (table.shape.columns.iter()).any(|own| own.charset.as_deref() == Some("gb18030")),
-        format!("{name} has text in gb18030, which cannot be read from the binlog"),
-        format!("ALTER TABLE {relation} CONVERT TO CHARACTER SET utf8mb4;"),
-    );
-    denied.into_iter().chain(charset).collect()
+    Vec::from_iter(denied)
 }
 
-/// What the mirror of a table lacks.
+/// What the mirror of a table lacks. `can_compare` if its settings let comparisons find what the binlog lacks.
 #[must_use]
-pub fn table_warnings(table: &Table) -> Vec<Warning> {
+pub fn table_warnings(table: &Table, can_compare: bool) -> Vec<Warning> {
     let name = table.shape.source();
-    let cascades = table.has_hidden_cascades.then(|| {
+    let cascades = (!table.watches.is_empty() && !can_compare).then(|| {
         let message = format!(
             "{name} has a foreign key with CASCADE or SET NULL, and this server does not log the rows that it \
-             changes; `tidegate pipeline verify --repair` corrects them, and MySQL 9.6 logs them"
+             changes; this table's settings rule out reading them again, and MySQL 9.6 logs them"
         );
         Warning::new("CASCADE_NOT_LOGGED", message)
     });

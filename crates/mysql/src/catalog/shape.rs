@@ -138,7 +138,7 @@ impl Column {
     }
 
     /// Whether a literal of a value compares with the column as `ORDER BY` does.
-    fn is_comparable(&self) -> bool {
+    pub(crate) fn is_comparable(&self) -> bool {
         match self.kind() {
             Kind::Integer { .. } | Kind::Decimal { .. } => true,
             Kind::Date | Kind::Datetime | Kind::Timestamp => true,
@@ -162,6 +162,16 @@ impl Shape {
     #[must_use]
     pub fn source(&self) -> String {
         source_name(&self.database, &self.name)
+    }
+
+    /// Its name in the catalog.
+    #[must_use]
+    pub fn name(&self) -> super::Name {
+        super::Name {
+            database: self.database.clone(),
+            table: self.name.clone(),
+            is_view: false,
+        }
     }
 
     /// The table in SQL.

@@ -15,13 +15,24 @@ const WRITES: &str = "INSERT UPDATE DELETE REPLACE LOAD WITH SELECT DO CALL";
 /// A change to one column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Edit {
-    Add(String),
+    Add(String, Stated),
     Drop(String),
     Rename(String, String),
     /// A new definition, with the old and the new name.
     Define(String, String),
     /// A new default or visibility.
     Default(String),
+}
+
+/// The default that a statement gives a new column.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Stated {
+    /// None, or NULL.
+    Nothing,
+    Number(String),
+    Text(String),
+    /// Only the catalog has its value.
+    Other,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +49,10 @@ pub(crate) enum Scope {
 pub(crate) enum Action {
     Truncate,
     Alter(Vec<Edit>),
+    /// These partitions may have lost rows; all, without names.
+    Partitions(Vec<String>),
+    /// It may have been rebuilt with the same rows.
+    Rebuild,
     /// Rows were written by a statement that was logged instead of them.
     Write,
     /// With the reason.
@@ -58,6 +73,15 @@ impl Effect {
     #[must_use]
     pub fn is_write(&self) -> bool {
         self.action == Action::Write
+    }
+
+    /// The partitions that may have lost rows; all, without names.
+    #[must_use]
+    pub fn partitions(&self) -> Option<&[String]> {
+        match &self.action {
+            Action::Partitions(names) => Some(names),
+            _ => None,
+        }
     }
 
     /// Whether it concerns a table. `folds_names` if the server ignores the case of table names.
@@ -123,21 +147,58 @@ impl Statement<'_> {
             Some(if cursor.take("TABLE TABLES") {
                 self.named(cursor.0, &action)
             } else {
-                Vec::new()
+                self.rebuilt(all)
             })
         } else if all.first().is_some_and(|first| first.is(WRITES)) {
-            Some(self.named(all, &Action::Write))
+            Some(self.written(Cursor(all)))
         } else if cursor.take("REPAIR") {
             None
         } else {
-            Some(Vec::new())
+            Some(self.rebuilt(all))
         }
+    }
+
+    /// The tables that a statement may rebuild, which gives them a new creation time.
+    fn rebuilt(&self, tokens: &[Token]) -> Vec<(Scope, Action)> {
+        match tokens
+            .iter()
+            .take(3)
+            .any(|token| token.is("OPTIMIZE INDEX"))
+        {
+            true => self.named(tokens, &Action::Rebuild),
+            false => Vec::new(),
+        }
+    }
+
+    /// The tables that a statement writes, as opposed to those that it only reads.
+    fn written(&self, mut cursor: Cursor<'_>) -> Vec<(Scope, Action)> {
+        let all = cursor.0;
+        let targets = if cursor.take("INSERT REPLACE") {
+            while cursor.take("LOW_PRIORITY HIGH_PRIORITY DELAYED IGNORE INTO") {}
+            let is_qualified = cursor.0.get(1) == Some(&Token::Symbol('.'));
+            cursor
+                .0
+                .get(..if is_qualified { 3 } else { 1 })
+                .unwrap_or(all)
+        } else if cursor.take("UPDATE") {
+            cursor.before("SET")
+        } else if cursor.take("DELETE") {
+            cursor.before("WHERE")
+        } else {
+            all
+        };
+        let mut effects = self.named(targets, &Action::Write);
+        // Amazon RDS logs its heartbeat as a statement. The server's own tables have no triggers.
+        effects.retain(
+            |(scope, _)| !matches!(scope, Scope::Table(database, _) if database == "mysql"),
+        );
+        effects
     }
 
     fn table(&self, cursor: &mut Cursor<'_>) -> Option<Scope> {
         let first = cursor.name()?;
         Some(match cursor.take_symbol('.') {
-            true => Scope::Table(first, cursor.name()?),
+            true => Scope::Table(first, cursor.qualified_name()?),
             false => Scope::Table(self.database.to_owned(), first),
         })
     }
@@ -153,6 +214,9 @@ impl Statement<'_> {
 
     fn alter(&self, mut cursor: Cursor<'_>) -> Option<Vec<(Scope, Action)>> {
         let (scope, mut edits) = (self.table(&mut cursor)?, Vec::new());
+        if let Some(names) = emptied_partitions(cursor) {
+            return Some(vec![(scope, Action::Partitions(names))]);
+        }
         let action = Action::Recopy("ALTER TABLE changed its key, name, partitions or storage");
         let (mut effects, mut is_known) = (Vec::new(), true);
         for clause in tokens::list(cursor.0) {
@@ -166,10 +230,65 @@ impl Statement<'_> {
             }
         }
         Some(match is_known {
-            true if edits.is_empty() => Vec::new(),
+            true if edits.is_empty() => vec![(scope, Action::Rebuild)],
             true => vec![(scope, Action::Alter(edits))],
             false => [(scope, action)].into_iter().chain(effects).collect(),
         })
+    }
+}
+
+/// The partitions whose rows an `ALTER TABLE` may remove; no names for all. None for any other statement.
+fn emptied_partitions(cursor: Cursor<'_>) -> Option<Vec<String>> {
+    let is_start =
+        |pair: &[Token]| pair[0].is("DROP TRUNCATE REORGANIZE") && pair[1].is("PARTITION");
+    let start = cursor.0.windows(2).position(is_start)?;
+    let mut cursor = Cursor(Cursor(&cursor.0[start + 2..]).before("INTO"));
+    if cursor.take("ALL") {
+        return Some(Vec::new());
+    }
+    Some(
+        cursor
+            .0
+            .iter()
+            .filter_map(Token::name)
+            .map(str::to_owned)
+            .collect(),
+    )
+}
+
+/// The default in a column's definition.
+fn stated_default(definition: Cursor<'_>) -> Stated {
+    let after = definition
+        .0
+        .get(definition.before("DEFAULT REFERENCES").len()..)
+        .unwrap_or_default();
+    let (sign, value) = match after {
+        [] => return Stated::Nothing,
+        [keyword, ..] if keyword.is("REFERENCES") => return Stated::Other,
+        [_, Token::Symbol('-'), value @ ..] => ("-", value),
+        [_, value @ ..] => ("", value),
+    };
+    let is_end = |rest: &[Token]| {
+        matches!(
+            rest.first(),
+            None | Some(Token::Word(_) | Token::Symbol(')'))
+        )
+    };
+    match value {
+        [Token::Number(whole), rest @ ..] if is_end(rest) => {
+            Stated::Number(format!("{sign}{whole}"))
+        }
+        [
+            Token::Number(whole),
+            Token::Symbol('.'),
+            Token::Number(part),
+            rest @ ..,
+        ] if is_end(rest) => Stated::Number(format!("{sign}{whole}.{part}")),
+        [Token::Literal(Some(text)), rest @ ..] if sign.is_empty() && is_end(rest) => {
+            Stated::Text(text.clone())
+        }
+        [word, ..] if word.is("NULL") => Stated::Nothing,
+        _ => Stated::Other,
     }
 }
 
@@ -192,7 +311,7 @@ fn read_clause(mut cursor: Cursor<'_>, edits: &mut Vec<Edit>) -> Option<()> {
             };
             for mut definition in definitions.into_iter().map(Cursor) {
                 if !definition.take(INDEXES) {
-                    edits.push(Edit::Add(definition.name()?));
+                    edits.push(Edit::Add(definition.name()?, stated_default(definition)));
                 }
             }
         }

@@ -8,8 +8,10 @@ pub(super) enum Token {
     Word(String),
     /// A name in backticks, or in double quotes under `ANSI_QUOTES`.
     Quoted(String),
-    /// A string or an integer.
-    Literal,
+    /// A string, with its text if that is ASCII without escapes.
+    Literal(Option<String>),
+    /// Digits.
+    Number(String),
     Symbol(char),
 }
 
@@ -17,7 +19,7 @@ impl Token {
     pub(super) fn name(&self) -> Option<&str> {
         match self {
             Self::Word(name) | Self::Quoted(name) => Some(name),
-            Self::Literal | Self::Symbol(_) => None,
+            Self::Literal(_) | Self::Number(_) | Self::Symbol(_) => None,
         }
     }
 
@@ -71,8 +73,11 @@ pub(super) fn split(sql: &str, sql_mode: u64) -> Vec<Token> {
                 tokens.push(Token::Quoted(quoted(&mut characters, first, false)));
             }
             ('"' | '\'', ..) => {
-                quoted(&mut characters, first, has_escapes);
-                tokens.push(Token::Literal);
+                let raw = quoted(&mut characters.clone(), first, false);
+                let text = quoted(&mut characters, first, has_escapes);
+                tokens.push(Token::Literal(
+                    (text == raw && text.is_ascii()).then_some(text),
+                ));
             }
             _ if first.is_ascii_whitespace() => {}
             _ if is_letter(&first) => {
@@ -80,7 +85,7 @@ pub(super) fn split(sql: &str, sql_mode: u64) -> Vec<Token> {
                 let word: String = std::iter::once(first).chain(rest).collect();
                 let is_number = word.bytes().all(|byte| byte.is_ascii_digit());
                 tokens.push(if is_number {
-                    Token::Literal
+                    Token::Number(word)
                 } else {
                     Token::Word(word)
                 });
@@ -128,5 +133,21 @@ impl<'a> Cursor<'a> {
 
     pub(super) fn name(&mut self) -> Option<String> {
         self.next_if(|_| true)?.name().map(str::to_owned)
+    }
+
+    /// A name after a dot, which may be all digits.
+    pub(super) fn qualified_name(&mut self) -> Option<String> {
+        match self.next_if(|_| true)? {
+            Token::Number(name) => Some(name.clone()),
+            token => token.name().map(str::to_owned),
+        }
+    }
+
+    /// The tokens before a keyword, or all.
+    pub(super) fn before(self, keywords: &str) -> &'a [Token] {
+        self.0
+            .split(|token| token.is(keywords))
+            .next()
+            .unwrap_or_default()
     }
 }

@@ -7,13 +7,18 @@ use tidegate_capture::{Cell, Changes, Lsn, Stamp};
 use tidegate_change::Result;
 
 use super::charset::{Charset, Charsets};
+use super::parents::ParentEvent;
 use super::table_map::{TableMap, table_name};
 use super::value::{Value, cells};
+use crate::Watch;
 use crate::binlog::events::{DELETE_ROWS, PARTIAL_UPDATE_ROWS, TABLE_MAP, WRITE_ROWS};
 use crate::binlog::spool::{Message, Spool};
 use crate::catalog::shape::{Kind, is_same_name};
 use crate::wire::{Fields, has_bit, malformed};
 use crate::{Former, Shape};
+
+/// The flag of a rows event whose session has turned foreign keys off.
+const NO_FOREIGN_KEY_CHECKS: u64 = 2;
 
 /// Which changes a target table gets.
 #[derive(Clone, Debug)]
@@ -26,6 +31,8 @@ pub struct Route {
     pub epoch: i64,
     /// The table already has the transactions before this.
     pub from: Lsn,
+    /// The changes that make its foreign keys act.
+    pub watches: Vec<Watch>,
 }
 
 /// Where a column's value is in logged rows.
@@ -41,6 +48,8 @@ struct Mapping {
     event: Vec<u8>,
     map: TableMap,
     routes: Vec<(usize, Option<Vec<Origin>>)>,
+    /// The routes that watch its table, each with the number of the watch.
+    watches: Vec<(usize, usize)>,
 }
 
 struct Target {
@@ -79,6 +88,18 @@ pub fn translate(
         mappings: HashMap::new(),
         stamp: Stamp::default(),
     };
+    for effect in spool.effects.iter().filter(|effect| effect.is_write()) {
+        for Target { route, changes, .. } in own
+            .targets
+            .iter_mut()
+            .filter(|own| effect.lsn >= own.route.from)
+        {
+            changes.parents.is_unknown |= route
+                .watches
+                .iter()
+                .any(|watch| effect.concerns(&watch.table, folds_names));
+        }
+    }
     spool.file.replay(|message| {
         match Message::parse(message)? {
             Message::Begin(stamp) => own.stamp = stamp,
@@ -147,7 +168,7 @@ fn bind(
 }
 
 /// Takes the bytes of each value of the next row.
-fn split<'a>(
+pub(super) fn split<'a>(
     map: &TableMap,
     fields: &mut Fields<'a>,
     row: &mut Vec<Option<&'a [u8]>>,
@@ -196,6 +217,7 @@ impl Translation<'_> {
             event: event.to_vec(),
             map: TableMap::default(),
             routes: Vec::new(),
+            watches: Vec::new(),
         };
         for (index, Target { route, .. }) in self.targets.iter().enumerate() {
             if route.shape.is_named(database, table, folds_names) {
@@ -203,6 +225,15 @@ impl Translation<'_> {
                 let origins = bind(route, &mapping.map, self.stamp.lsn, self.charsets)?;
                 mapping.routes.push((index, origins));
             }
+            let watches = route.watches.iter().enumerate();
+            let watches =
+                watches.filter(|(_, watch)| watch.table.is_named(database, table, folds_names));
+            mapping
+                .watches
+                .extend(watches.map(|(number, _)| (index, number)));
+        }
+        if mapping.routes.is_empty() && !mapping.watches.is_empty() {
+            mapping.map = TableMap::parse(body)?;
         }
         self.mappings.insert(id, mapping);
         Ok(())
@@ -210,13 +241,17 @@ impl Translation<'_> {
 
     fn rows(&mut self, kind: u8, mut body: Fields<'_>) -> Result<()> {
         let mapping = self.mappings.get(&body.uint(6)?);
-        let Mapping { map, routes, .. } =
-            mapping.ok_or_else(|| malformed("change of an unknown table"))?;
-        if routes.is_empty() {
+        let Mapping {
+            map,
+            routes,
+            watches,
+            ..
+        } = mapping.ok_or_else(|| malformed("change of an unknown table"))?;
+        if routes.is_empty() && watches.is_empty() {
             return Ok(());
         }
         let (has_old, has_new) = (kind != WRITE_ROWS, kind != DELETE_ROWS);
-        let (_, extra) = (body.uint(2)?, body.uint(2)? as usize);
+        let (flags, extra) = (body.uint(2)?, body.uint(2)? as usize);
         let (_, count) = (body.bytes(extra.saturating_sub(2))?, body.packed()?);
         if count != map.columns.len() || count == 0 {
             return Err(malformed("number of columns"));
@@ -226,7 +261,27 @@ impl Translation<'_> {
             let present = body.bytes(count.div_ceil(8))?;
             is_whole &= (0..count).all(|at| has_bit(present, at));
         }
-        let mut row = Vec::with_capacity(count);
+        for (index, number) in watches
+            .iter()
+            .filter(|_| has_old && flags & NO_FOREIGN_KEY_CHECKS == 0)
+        {
+            if let Some(Target { route, changes, .. }) = self
+                .targets
+                .get_mut(*index)
+                .filter(|own| self.stamp.lsn >= own.route.from)
+            {
+                let event = ParentEvent {
+                    map,
+                    rows: is_whole.then_some(body),
+                    is_update: has_new,
+                };
+                event.note(
+                    &route.watches[*number],
+                    (&route.shape, self.charsets),
+                    &mut changes.parents,
+                )?;
+            }
+        }
         for (index, origins) in routes {
             let Some(Target {
                 route,
@@ -246,21 +301,39 @@ impl Translation<'_> {
             if latest.lsn != self.stamp.lsn {
                 *latest = self.stamp;
             }
-            let mut rows = body;
-            while !rows.is_empty() {
-                let mut image = |only: &[usize]| {
-                    split(map, &mut rows, &mut row)?;
-                    decode(map, origins, &row, only)
-                };
-                let old = has_old.then(|| image(&route.shape.key)).transpose()?;
-                let new = has_new.then(|| image(&[])).transpose()?;
-                let (old, new) = (old.as_deref().map(cells), new.as_deref().map(cells));
-                latest.ordinal += 1;
-                changes.change(*latest, old.as_deref(), new.as_deref(), has_old)?;
-            }
+            add_rows(
+                (map, origins),
+                body,
+                (has_old, has_new),
+                (&route.shape.key, latest),
+                changes,
+            )?;
         }
         Ok(())
     }
+}
+
+/// Adds the rows of an event, which has old images, new ones or both.
+fn add_rows(
+    (map, origins): (&TableMap, &[Origin]),
+    mut rows: Fields<'_>,
+    (has_old, has_new): (bool, bool),
+    (key, latest): (&[usize], &mut Stamp),
+    changes: &mut Changes,
+) -> Result<()> {
+    let mut row = Vec::with_capacity(map.columns.len());
+    while !rows.is_empty() {
+        let mut image = |only: &[usize]| {
+            split(map, &mut rows, &mut row)?;
+            decode(map, origins, &row, only)
+        };
+        let old = has_old.then(|| image(key)).transpose()?;
+        let new = has_new.then(|| image(&[])).transpose()?;
+        let (old, new) = (old.as_deref().map(cells), new.as_deref().map(cells));
+        latest.ordinal += 1;
+        changes.change(*latest, old.as_deref(), new.as_deref(), has_old)?;
+    }
+    Ok(())
 }
 
 fn doubt(map: &TableMap, is_whole: bool) -> &'static str {

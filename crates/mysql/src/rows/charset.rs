@@ -104,9 +104,21 @@ fn mapped(characters: &HashMap<u32, char>, mut bytes: &[u8]) -> String {
                 size,
             ))
         };
-        let (character, size) = (1..=3).find_map(find).unwrap_or(('?', 1));
+        let (character, size) = (1..=3)
+            .find_map(find)
+            .or_else(|| four_bytes(bytes))
+            .unwrap_or(('?', 1));
         text.push(character);
         bytes = bytes.get(size..).unwrap_or_default();
     }
     text
+}
+
+/// The character of four bytes at the start of GB 18030 text. They are too many to read from the server.
+fn four_bytes(bytes: &[u8]) -> Option<(char, usize)> {
+    let bytes = bytes
+        .get(..4)
+        .filter(|bytes| bytes[1].is_ascii_digit() && bytes[3].is_ascii_digit())?;
+    let text = encoding_rs::GB18030.decode_without_bom_handling_and_without_replacement(bytes)?;
+    Some((text.chars().next()?, 4))
 }

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 use chrono::DateTime;
-use tidegate_capture::{Address, Cell, Chunk, Chunks, CopyPlan, Lsn};
+use tidegate_capture::{Address, Cell, Chunk, Chunks, CopyPlan, Lsn, RowsWith, Tuple};
 use tidegate_change::{Code, Error, Result};
 
 use super::value::{Clock, Moment, Value, cells};
@@ -15,6 +15,9 @@ use crate::{Shape, Table, executed};
 /// The locks to try, for a second each. Overlapping writers starve `READ`. They queue behind `WRITE`, but that waits
 /// for readers too, and a replica rejects it. `FLUSH TABLES` could block the table for as long as a query runs.
 const LOCKS: [&str; 4] = ["READ", "WRITE", "READ", "WRITE"];
+
+/// With many more, the optimizer gives up on the index.
+const TUPLES_PER_QUERY: usize = 1_000;
 
 /// A copy in progress, on its own connection.
 #[derive(Debug)]
@@ -147,7 +150,14 @@ impl TableCopy {
             .iter()
             .map(|own| identifier(&own.name))
             .collect();
-        let clauses = self.chunks.clauses(after, &keys.join(", "));
+        // The server compares a string with an integer column as a double.
+        let bound = |text: &str| {
+            text.parse::<i64>()
+                .map_or_else(|_| literal(text), |number| number.to_string())
+        };
+        let ranges = self.chunks.plan.ranges.as_ref();
+        let within = ranges.map(|ranges| ranges.condition(&identifier(&ranges.column), bound));
+        let clauses = self.chunks.clauses([after, within], &keys.join(", "));
         format!(
             "SELECT {} FROM {} {clauses}",
             columns.join(", "),
@@ -184,6 +194,36 @@ async fn lock(connection: &mut Connection, shape: &Shape) -> Result<()> {
     let message = "its copy cannot start while an open transaction writes to it";
     Err(Error::new(Code::Unavailable, message)
         .with_hint("information_schema.innodb_trx and XA RECOVER list them"))
+}
+
+/// Conditions that together select some rows; none if a column's values may not equal their literals.
+#[must_use]
+pub fn conditions(shape: &Shape, wanted: &RowsWith) -> Option<Vec<String>> {
+    let kind = |name: &String| {
+        let column = shape.columns.iter().find(|own| own.name == *name)?;
+        let kind = column.kind();
+        (column.is_comparable() || matches!(kind, Kind::Year | Kind::Boolean | Kind::Labels))
+            .then_some(kind)
+    };
+    let kinds: Vec<Kind> = wanted.columns.iter().map(kind).collect::<Option<_>>()?;
+    let tuple = |values: &Tuple| {
+        let literals = values
+            .iter()
+            .zip(&kinds)
+            .map(|(value, kind)| key_literal(value.cell(), *kind).ok());
+        Some(format!(
+            "({})",
+            literals.collect::<Option<Vec<_>>>()?.join(", ")
+        ))
+    };
+    let tuples: Vec<String> = wanted.values.iter().map(tuple).collect::<Option<_>>()?;
+    let columns = Vec::from_iter(wanted.columns.iter().map(|name| identifier(name))).join(", ");
+    Some(
+        tuples
+            .chunks(TUPLES_PER_QUERY)
+            .map(|some| format!("({columns}) IN ({})", some.join(", ")))
+            .collect(),
+    )
 }
 
 /// The value of a key column in SQL.

@@ -4,6 +4,7 @@ pub(crate) mod changes;
 pub(crate) mod charset;
 pub(crate) mod copy;
 mod json;
+mod parents;
 mod stored;
 mod table_map;
 #[cfg(test)]

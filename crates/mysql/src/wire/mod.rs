@@ -44,6 +44,8 @@ pub struct Connection {
     partial: BytesMut,
     /// The number of the next packet of this exchange.
     sequence: u8,
+    /// How long a statement may take.
+    pub silence_max: Duration,
     /// The prepared statement that the server still holds.
     statement: Option<u32>,
 }
@@ -120,6 +122,7 @@ impl Connection {
 
     fn new(socket: Box<dyn Socket>, sequence: u8) -> Self {
         Self {
+            silence_max: SILENCE_MAX,
             socket,
             input: BytesMut::new(),
             partial: BytesMut::new(),
@@ -191,7 +194,7 @@ impl Connection {
         loop {
             match self.buffered()? {
                 Some(message) => return Ok(message),
-                None => Dialect::Mysql.within(SILENCE_MAX, self.fill()).await?,
+                None => Dialect::Mysql.within(self.silence_max, self.fill()).await?,
             }
         }
     }

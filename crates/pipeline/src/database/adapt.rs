@@ -1,17 +1,47 @@
-//! Fits a source table to the settings of a target that follows the log.
+//! Fits a source table to the settings and the key of a target that follows the log.
 
 use tidegate_change::Result;
 
+use crate::session::Session;
 use crate::spec::Target;
 
 pub(super) trait Adapt: Sized {
-    /// Gives it the target's `keys`. Fails if the log lacks values that the target needs.
-    fn adapt(self, target: &Target) -> Result<Self>;
+    fn has_key(&self) -> bool;
+
+    /// Gives it the target's `keys`, or else a unique index as its key, which is the `stored` one if possible. Fails if
+    /// the log lacks values that the target needs.
+    fn adapt(self, target: &Target, stored: Option<&[String]>) -> Result<Self>;
+}
+
+/// Adapts a source to one of the pipeline's tables.
+pub(super) async fn to_table<T: Adapt>(session: &Session, table: &str, source: T) -> Result<T> {
+    let Some(target) = session.target(table) else {
+        return Ok(source);
+    };
+    if source.has_key() || session.stored(table).is_none() {
+        return source.adapt(target, None);
+    }
+    let (_, spec) = session.host.sink.latest(table).await?;
+    let original = |key: &String| {
+        let renamed = spec.source.columns.iter().find(|(_, to)| *to == key);
+        renamed.map_or(key, |(from, _)| from).clone()
+    };
+    source.adapt(
+        target,
+        Some(&Vec::from_iter(spec.keys.iter().map(original))),
+    )
 }
 
 impl Adapt for tidegate_postgres::Table {
-    fn adapt(mut self, target: &Target) -> Result<Self> {
+    fn has_key(&self) -> bool {
+        self.shape.has_key()
+    }
+
+    fn adapt(mut self, target: &Target, stored: Option<&[String]>) -> Result<Self> {
         let keys = target.source_keys()?;
+        if !target.appends() {
+            self.choose_key(if keys.is_empty() { stored } else { Some(&keys) });
+        }
         let has_other_key = !keys.is_empty() && keys != self.shape.layout().keys();
         if has_other_key || (target.needs_whole_rows() && self.may_omit_values()) {
             self.require_full_identity()?;
@@ -24,11 +54,17 @@ impl Adapt for tidegate_postgres::Table {
 }
 
 impl Adapt for tidegate_mysql::Table {
+    fn has_key(&self) -> bool {
+        self.shape.layout().has_key
+    }
+
     /// The binlog has whole rows.
-    fn adapt(mut self, target: &Target) -> Result<Self> {
+    fn adapt(mut self, target: &Target, stored: Option<&[String]>) -> Result<Self> {
         let keys = target.source_keys()?;
         if !keys.is_empty() {
             self.shape.set_key(&keys)?;
+        } else if !target.appends() {
+            self.choose_key(stored);
         }
         Ok(self)
     }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use tidegate_capture::Address;
+use tidegate_capture::mirror::Background as Steps;
 use tidegate_change::Result;
 
 use crate::polling::Poller;
@@ -31,29 +33,6 @@ impl Background {
         Ok(Self { poller, schedule })
     }
 
-    /// Call it after [`Session::refresh`]. Returns whether the checkpoint may have changed.
-    pub(super) async fn step(&mut self, session: &mut Session) -> Result<bool> {
-        let has_polled = match &mut self.poller {
-            Some(poller) => Box::pin(poller.step(session)).await?,
-            None => false,
-        };
-        Ok(self.schedule.as_mut().is_some_and(|own| own.step(session)) || has_polled)
-    }
-
-    /// Waits until a poll needs a step.
-    pub(super) async fn ready(&self, now: Duration) {
-        match &self.poller {
-            Some(poller) => poller.ready(now).await,
-            None => std::future::pending().await,
-        }
-    }
-
-    pub(super) fn has_caught_up(&self, session: &Session) -> bool {
-        self.poller
-            .as_ref()
-            .is_none_or(|own| own.has_caught_up(session))
-    }
-
     /// Runs the pipeline for as long as all its tables are polled. Returns whether a single run is complete.
     pub(super) async fn run_without_log(&mut self, session: &mut Session) -> Result<bool> {
         while self.poller.as_ref().is_some_and(|own| !own.needs_log) {
@@ -79,5 +58,31 @@ impl Background {
         if let Some(poller) = self.poller {
             poller.close().await;
         }
+    }
+}
+
+#[async_trait]
+impl Steps<Session> for Background {
+    /// Call it after [`Session::refresh`]. Returns whether the checkpoint may have changed.
+    async fn step(&mut self, session: &mut Session) -> Result<bool> {
+        let has_polled = match &mut self.poller {
+            Some(poller) => Box::pin(poller.step(session)).await?,
+            None => false,
+        };
+        Ok(self.schedule.as_mut().is_some_and(|own| own.step(session)) || has_polled)
+    }
+
+    /// Waits until a poll needs a step.
+    async fn ready(&self, now: Duration) {
+        match &self.poller {
+            Some(poller) => poller.ready(now).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    fn has_caught_up(&self, session: &Session) -> bool {
+        self.poller
+            .as_ref()
+            .is_none_or(|own| own.has_caught_up(session))
     }
 }

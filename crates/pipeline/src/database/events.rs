@@ -1,12 +1,10 @@
 //! Files of captured events as rows, and back.
 
-use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch, StringArray};
 use arrow::datatypes::SchemaRef;
-use arrow::ipc::reader::StreamReader;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tidegate_capture::{EventFile, Layout, Staged, StagedWriter};
@@ -22,16 +20,14 @@ pub(crate) fn schema(layout: &Layout) -> SchemaRef {
 }
 
 /// The events of a file. They stay readable after the file is deleted.
-pub(crate) fn read(file: &Staged) -> Result<BoxStream<'static, Result<RecordBatch>>> {
-    let file = File::open(&file.path).map_err(failed)?;
-    let reader = StreamReader::try_new_buffered(file, None).map_err(failed)?;
-    Ok(stream::iter(reader).map_err(failed).boxed())
+pub(crate) fn read(file: &Staged) -> BoxStream<'static, Result<RecordBatch>> {
+    stream::iter(file.batches()).boxed()
 }
 
 /// The events of several files, opened one at a time.
 pub(crate) fn read_all(files: Arc<Vec<Staged>>) -> BoxStream<'static, Result<RecordBatch>> {
     let readers = stream::iter(0..files.len()).map(move |index| read(&files[index]));
-    readers.try_flatten().boxed()
+    readers.flatten().boxed()
 }
 
 /// A control column of text.
@@ -43,7 +39,7 @@ pub(super) fn control<'a>(events: &'a RecordBatch, name: &str) -> Result<&'a Str
 }
 
 pub(super) async fn has_truncate(file: &Staged) -> Result<bool> {
-    let (mut batches, truncate) = (read(file)?, capture::letter(SourceOperation::Truncate));
+    let (mut batches, truncate) = (read(file), capture::letter(SourceOperation::Truncate));
     while let Some(events) = batches.try_next().await? {
         if control(&events, capture::OPERATION)?
             .iter()
@@ -61,7 +57,7 @@ pub(super) async fn without_old_keys(
     layout: &Layout,
     directory: &Path,
 ) -> Result<Option<Staged>> {
-    let (mut batches, mut output) = (read(file)?, StagedWriter::new(directory));
+    let (mut batches, mut output) = (read(file), StagedWriter::new(directory));
     while let Some(mut events) = batches.try_next().await? {
         for position in 0..layout.key_positions.len() {
             let index = events.schema_ref().index_of(&capture::old_key(position));

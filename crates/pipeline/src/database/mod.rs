@@ -1,45 +1,39 @@
 //! A database as a source: each table is copied while one replication stream keeps all of them current.
 //!
-//! It does not use the driver in `log`, whose tables start at an offset. Here they start with a copy, which also
-//! repairs whatever the stream cannot explain.
+//! The loop is [`tidegate_capture::mirror`].
 //!
-//! - `driver` is the loop, and `batch` commits one spool together with the chunks that are ready.
-//! - `catalog` follows the source's tables and their DDL, and `target` alters the target tables.
-//! - `copies` starts and runs copies, and `state` is the progress in the checkpoint.
-//! - `adapt` gives a source the `keys` of its table entry.
+//! - `postgres` and `mysql` are its databases, and `adapt` gives their tables the keys of the targets.
+//! - `session` is its target: `target` alters the tables, and `corrections` compares them with their source.
 //! - `transform` applies the query of a table entry, to files that `events` reads and writes.
 //! - `background` adds polls and scheduled comparisons, which use `reader`.
-//! - `source` is what these need from a database, and `postgres` and `mysql` supply it.
 
 mod adapt;
 mod background;
-mod batch;
-mod catalog;
-mod copies;
-mod driver;
+mod corrections;
 pub(crate) mod events;
 pub(crate) mod mysql;
 pub(crate) mod postgres;
 mod reader;
 mod release;
-mod source;
-mod state;
+mod session;
 pub(crate) mod target;
 mod transform;
 
 use tidegate_capture::Dialect;
+use tidegate_capture::mirror::{self, Database, SourceTable};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_rpc::v1;
 
+pub(crate) use corrections::Corrector;
 pub(crate) use reader::{Clock, Reader, Relation};
 pub(crate) use release::Release;
 pub(crate) use transform::Transform;
 
+use self::adapt::Adapt;
 use self::background::Background;
 use self::mysql::Mysql;
 use self::postgres::Postgres;
-use self::source::SourceTable;
 use crate::checkpoint::Checkpoint;
 use crate::discover::Inventory;
 use crate::history;
@@ -73,9 +67,9 @@ pub(crate) async fn run(session: &mut Session, source: &DatabaseSpec) -> Result<
     let outcome = match source.dialect {
         _ if is_complete => Ok(()),
         Dialect::Postgres => {
-            Box::pin(driver::run::<Postgres>(session, address, &mut background)).await
+            Box::pin(mirror::run::<Postgres>(session, address, &mut background)).await
         }
-        Dialect::Mysql => Box::pin(driver::run::<Mysql>(session, address, &mut background)).await,
+        Dialect::Mysql => Box::pin(mirror::run::<Mysql>(session, address, &mut background)).await,
     };
     background.close().await;
     outcome.map_err(|error| match error.code() {
@@ -94,6 +88,7 @@ pub(crate) async fn inventory(
 ) -> Result<Inventory> {
     let record = host.sink.state().await?.pipelines.get(spec.name()).cloned();
     let checkpoint = Checkpoint::parse(&record.unwrap_or_default().checkpoint)?;
+    let spec = &spec.clone().keeping_names(checkpoint.created_tables());
     let address = source.address()?;
     let mut inventory = Inventory::default();
     if spec.polls() {
@@ -138,7 +133,7 @@ pub(crate) async fn inventory(
 async fn list(
     host: &Host,
     spec: &PipelineSpec,
-    (selected, others): (Vec<impl SourceTable>, Vec<String>),
+    (selected, others): (Vec<impl SourceTable + Adapt>, Vec<String>),
     mut inventory: Inventory,
 ) -> Result<Inventory> {
     for table in selected {
@@ -148,8 +143,9 @@ async fn list(
             .iter()
             .filter(|own| own.poll.is_none())
         {
-            let checked =
-                async { Transform::of(host, target, &table.clone().adapt(target)?.layout()).await };
+            let checked = async {
+                Transform::of(host, target, &table.clone().adapt(target, None)?.layout()).await
+            };
             checked
                 .await
                 .map_err(|e| e.context(format!("table {}", target.name)))?;
@@ -176,23 +172,23 @@ pub(crate) async fn measure(session: &mut Session, source: &DatabaseSpec) -> Res
     match source.dialect {
         Dialect::Postgres if checkpoint.postgres.position.is_some() => {
             postgres::measure(&source.address()?, &mut checkpoint.postgres).await?;
-            set_lags::<Postgres>(checkpoint);
+            set_lags::<Postgres>(session);
         }
         Dialect::Mysql if checkpoint.mysql.position.is_some() => {
             mysql::measure(&source.address()?, &mut checkpoint.mysql).await?;
-            set_lags::<Mysql>(checkpoint);
+            set_lags::<Mysql>(session);
         }
         Dialect::Postgres | Dialect::Mysql => {}
     }
     Ok(())
 }
 
-fn set_lags<D: source::Database>(checkpoint: &mut Checkpoint) {
-    let capture = D::capture(checkpoint);
-    let copied = capture.tables.iter().filter(|(_, own)| own.copy.is_none());
+fn set_lags<D: Database<Target = Session>>(session: &mut Session) {
+    let capture = D::capture(session);
+    let copied = capture.tables.iter().filter(|(_, own)| !own.is_copying());
     let lags = copied.map(|(name, own)| (name.clone(), D::end(&capture.log).since(own.next)));
     for (name, pending) in Vec::from_iter(lags) {
-        if let Some(table) = checkpoint.tables.get_mut(&name) {
+        if let Some(table) = session.checkpoint.tables.get_mut(&name) {
             (table.lag.pending, table.lag.events) = (pending, None);
         }
     }

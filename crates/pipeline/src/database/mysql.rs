@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
-use tidegate_capture::{Address, Changes, Chunk, CopyPlan, Layout, Lsn, Problem};
+use tidegate_capture::mirror::{
+    self, Database, Distances, Followed, Mirror, News, Span, TableCopy, Tracking, Verdict,
+};
+use tidegate_capture::{
+    Address, Changes, CopyPlan, Layout, Lsn, PROMPT_SILENCE_MAX, Problem, RowsWith, Scope, Staged,
+};
 use tidegate_change::{Result, Warning};
 use tidegate_mysql::{
-    self as my, Bookmark, Charsets, Connection, Effect, Former, History, Name, Preflight, Route,
-    Shape, Spool, Stream, Table, table_problems, table_warnings,
+    self as my, Bookmark, Charsets, Connection, Effect, Former, History, Name, Partitions,
+    Preflight, Route, Shape, Spool, Stream, Table, table_problems,
 };
 
-use super::driver::note_recopy;
-use super::source::{Database, Distances, SourceTable, Span, TableCopy, Tracking, Verdict};
-use super::state::{self, Mirror};
-use crate::checkpoint::Checkpoint;
 use crate::host::{blocking, sleep};
 use crate::run::Event;
 use crate::session::Session;
@@ -28,7 +29,7 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 const VISIBILITY_POLLS: u32 = 10;
 const VISIBILITY_POLL: Duration = Duration::from_millis(20);
 
-pub(crate) type Capture = state::Capture<Log, Tracked>;
+pub(crate) type Capture = mirror::Capture<Log, Tracked>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Log {
@@ -51,8 +52,23 @@ pub(crate) struct Tracked {
     /// The end of the binlog when the catalog was found to differ. A statement before it must explain that.
     #[serde(skip_serializing_if = "Option::is_none")]
     unexplained: Option<Lsn>,
+    /// Set by releases that did not follow cascades, so that the table is compared once.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_hidden_cascades: bool,
+    /// The fingerprints of what is watched for its foreign keys.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    watches: BTreeSet<u32>,
+    #[serde(default, skip_serializing_if = "Partitions::is_empty")]
+    partitions: Partitions,
+    /// The server's id, and when the table was created there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    created: Option<(u32, i64)>,
+    /// The end of the binlog when another creation time was found. A statement before it must explain that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recreated: Option<Lsn>,
+    /// The end of the binlog when a new column was last filled with the default in the catalog.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    defaults_read: Option<Lsn>,
 }
 
 pub(super) struct Mysql {
@@ -60,6 +76,8 @@ pub(super) struct Mysql {
     directory: PathBuf,
     /// For SQL queries. The stream and the copies have their own connections.
     connection: Connection,
+    /// For rows that foreign keys have changed, once there are any.
+    reader: Option<Connection>,
     stream: Stream,
     spool: Spool,
     /// The end of the binlog before the latest cut.
@@ -68,18 +86,41 @@ pub(super) struct Mysql {
     folds_names: bool,
 }
 
+/// The table that gh-ost or pt-online-schema-change would be altering with one of this name.
+fn shadowed(name: &str) -> Option<&str> {
+    let (table, suffix) = name
+        .strip_prefix('_')?
+        .trim_start_matches('_')
+        .rsplit_once('_')?;
+    // gh-ost can add a timestamp to the name of the old table.
+    let stamped = table
+        .rsplit_once('_')
+        .filter(|(_, time)| time.len() == 14 && time.bytes().all(|byte| byte.is_ascii_digit()));
+    matches!(suffix, "gho" | "ghc" | "del" | "new" | "old")
+        .then(|| stamped.map_or(table, |(table, _)| table))
+}
+
 /// The tables that the pipeline file selects, and the names of the others.
 async fn select(
     connection: &mut Connection,
     spec: &PipelineSpec,
 ) -> Result<(Vec<Table>, Vec<String>)> {
-    let tables = my::list(connection)
-        .await?
-        .into_iter()
-        .filter(|own| !own.is_view);
-    let (others, selected): (Vec<_>, Vec<_>) =
-        tables.partition(|own| !spec.follows_log(&own.source()));
-    let tables = my::describe(connection, &selected).await?;
+    let mut names = my::list(connection).await?;
+    names.retain(|name| !name.is_view);
+    let all: BTreeSet<_> = names
+        .iter()
+        .map(|name| (name.database.clone(), name.table.clone()))
+        .collect();
+    let is_selected = |name: &Name| {
+        let is_shadow = shadowed(&name.table)
+            .is_some_and(|table| all.contains(&(name.database.clone(), table.to_owned())));
+        let source = name.source();
+        spec.follows_log(&source)
+            && (!is_shadow || spec.names_table(&source) || spec.has_table_for(&source))
+    };
+    let (selected, others): (Vec<_>, Vec<_>) = names.into_iter().partition(is_selected);
+    let mut tables = my::describe(connection, &selected).await?;
+    my::add_watches(connection, &mut tables).await?;
     Ok((tables, others.iter().map(Name::source).collect()))
 }
 
@@ -178,11 +219,9 @@ async fn open_stream(
     let purged: Vec<_> = purged.map(|(table, _)| table).collect();
     let start = capture.log.bookmark(position.max(capture.needed()));
     for table in purged {
-        note_recopy(
-            session,
-            &table,
-            "the binlog was purged of changes that it had not received",
-        );
+        let message =
+            "copying it again, because the binlog was purged of changes that it had not received";
+        mirror::Target::report(session, News::Event(&table, message));
     }
     // Replicas usually have small ids.
     let server_id = session.host.sink.options().random.next_u64() as u32 | 1 << 31;
@@ -197,7 +236,31 @@ async fn open_stream(
     .await
 }
 
+fn fingerprints(source: &Table) -> BTreeSet<u32> {
+    source.watches.iter().map(my::Watch::fingerprint).collect()
+}
+
 impl Mysql {
+    /// Whether the table has another creation time, which no statement up to the stream's position explains.
+    async fn was_recreated(
+        &mut self,
+        known: &mut Tracked,
+        source: &Table,
+        has_statements: bool,
+    ) -> Result<bool> {
+        let times = known.created.zip(source.created);
+        let differs = !has_statements
+            && times.is_some_and(|(before, now)| before.0 == now.0 && before.1 != now.1);
+        if differs && known.recreated.is_none() {
+            known.recreated = Some(self.mark().await?);
+        }
+        if !differs || known.recreated <= Some(known.examined) {
+            (known.created, known.recreated) = (source.created, None);
+            return Ok(differs);
+        }
+        Ok(false)
+    }
+
     /// Whether the catalog has shown a change that no statement up to the stream's position explains.
     async fn is_unexplained(&mut self, known: &mut Tracked, source: &Table) -> Result<bool> {
         known.unexplained = match known.unexplained {
@@ -213,6 +276,8 @@ impl Mysql {
 
 #[async_trait]
 impl Database for Mysql {
+    type Target = Session;
+    type Address = Address;
     type Log = Log;
     type Tracking = Tracked;
     type Table = Table;
@@ -226,12 +291,12 @@ impl Database for Mysql {
         retry_per_second: 10_000,
     };
 
-    fn capture(checkpoint: &Checkpoint) -> &Capture {
-        &checkpoint.mysql
+    fn capture(session: &Session) -> &Capture {
+        &session.checkpoint.mysql
     }
 
-    fn capture_mut(checkpoint: &mut Checkpoint) -> &mut Capture {
-        &mut checkpoint.mysql
+    fn capture_mut(session: &mut Session) -> &mut Capture {
+        &mut session.checkpoint.mysql
     }
 
     async fn open(session: &mut Session, address: Address, directory: &Path) -> Result<Self> {
@@ -242,12 +307,14 @@ impl Database for Mysql {
             None => begin(session, &mut connection, &preflight).await?,
             Some(_) => check(&preflight, &[])?,
         }
+        connection.silence_max = PROMPT_SILENCE_MAX;
         let position = session.checkpoint.mysql.needed();
         let stream = open_stream(session, &address, &mut connection, position, directory).await?;
         Ok(Self {
             address,
             directory: directory.to_owned(),
             connection,
+            reader: None,
             stream,
             spool: Spool::default(),
             end: position,
@@ -264,6 +331,9 @@ impl Database for Mysql {
 
     async fn close(self) -> Result<()> {
         self.connection.close().await;
+        if let Some(reader) = self.reader {
+            reader.close().await;
+        }
         Ok(())
     }
 
@@ -308,7 +378,7 @@ impl Database for Mysql {
         })
     }
 
-    async fn record(&mut self, session: &mut Session, _: bool) -> Result<()> {
+    async fn record(&mut self, session: &mut Session) -> Result<()> {
         let capture = &mut session.checkpoint.mysql;
         capture.log.end = self.end;
         if self.spool.times_ms.is_none() {
@@ -320,7 +390,7 @@ impl Database for Mysql {
         bookmarks.retain(|own| needed.contains(&own.position()) && own.position() != end);
         bookmarks.push(self.spool.end.clone());
         if self.spool.effects.iter().any(Effect::is_write) {
-            let message = "a session logged a write as a statement; the tables that it names are copied again, but \
+            let message = "a session logged a write as a statement; the tables that it writes are copied again, but \
                 what it changed through triggers or views is missing; set binlog_format = ROW in that session";
             session
                 .warn(None, Warning::new("STATEMENT_LOGGED", message))
@@ -332,15 +402,24 @@ impl Database for Mysql {
 
     async fn translate(
         &mut self,
-        mirrors: Vec<Mirror<Tracked>>,
+        session: &Session,
+        mirrors: Vec<(Mirror<Tracked>, Option<&Table>)>,
     ) -> Result<Vec<(Changes, Option<Self::Lookups>)>> {
+        let _turn = session
+            .options
+            .stop
+            .guard(session.host.staging_turn())
+            .await?;
         let mut routes = Vec::new();
-        for Mirror {
-            source,
-            epoch,
-            next,
-            ..
-        } in mirrors
+        for (
+            Mirror {
+                source,
+                epoch,
+                next,
+                ..
+            },
+            live,
+        ) in mirrors
         {
             self.charsets
                 .load(&mut self.connection, &source.shape)
@@ -349,6 +428,7 @@ impl Database for Mysql {
                 shape: source.shape,
                 former: source.former,
                 epoch,
+                watches: live.map(|table| table.watches.clone()).unwrap_or_default(),
                 from: next.max(source.snapshot.unwrap_or_default()),
             });
         }
@@ -374,29 +454,48 @@ impl Database for Mysql {
         Ok(select(&mut self.connection, &session.spec).await?.0)
     }
 
-    async fn follow(
-        &mut self,
-        mirror: &mut Mirror<Tracked>,
-        source: &Table,
-    ) -> Result<(Verdict, Option<Warning>)> {
-        let known = &mut mirror.source;
+    async fn describe(&mut self, _: &Session, tables: &[&Table]) -> Result<Vec<Table>> {
+        my::describe(
+            &mut self.connection,
+            &Vec::from_iter(tables.iter().map(|table| table.shape.name())),
+        )
+        .await
+    }
+
+    async fn adapt(session: &Session, table: &str, source: Table) -> Result<Table> {
+        super::adapt::to_table(session, table, source).await
+    }
+
+    async fn follow(&mut self, mirror: &mut Mirror<Tracked>, source: &Table) -> Result<Followed> {
+        let (is_copying, known) = (mirror.is_copying(), &mut mirror.source);
         let concerns = |own: &&Effect| {
             own.lsn >= known.examined && own.concerns(&known.shape, self.folds_names)
         };
         let effects: Vec<_> = self.spool.effects.iter().filter(concerns).collect();
         let verdict = my::compare(&known.shape, &effects, source);
+        let has_statements = !effects.is_empty();
+        let emptied = effects.iter().filter_map(|effect| effect.partitions());
+        let emptied = emptied
+            .map(|names| known.partitions.remove(names))
+            .reduce(Scope::join);
+        known.partitions.observe(&source.partitions);
         known.examined = known.examined.max(self.stream.position);
         let recopy = |reason: &str| Verdict::Recopy(reason.to_owned());
         let verdict = match verdict {
             my::Verdict::Recopy(reason) => Verdict::Recopy(reason),
             _ if mirror.gone.is_some() => recopy("it was missing for a time"),
-            _ if mirror.copy.is_some() && known.shape != source.shape => {
+            _ if is_copying && known.shape != source.shape => {
                 recopy("its columns changed during the copy")
             }
-            my::Verdict::Same if self.is_unexplained(known, source).await? => {
+            my::Verdict::Defaults(first) if Some(first) < known.defaults_read => {
+                recopy("the default of a new column changed before it had caught up")
+            }
+            my::Verdict::Same | my::Verdict::Defaults(_)
+                if self.is_unexplained(known, source).await? =>
+            {
                 recopy("its definition changed without a statement in the binlog")
             }
-            my::Verdict::Same => Verdict::Same,
+            my::Verdict::Same | my::Verdict::Defaults(_) => Verdict::Same,
             my::Verdict::Alter { former, .. }
                 if known.former.is_some() || former.starts_before(mirror.complete) =>
             {
@@ -405,19 +504,31 @@ impl Database for Mysql {
             my::Verdict::Alter { renames, former } => {
                 // The catalog may already have shown any statement before this.
                 mirror.complete = self.mark().await?;
+                known.defaults_read = known
+                    .defaults_read
+                    .max(former.reads_defaults.then_some(mirror.complete));
                 let fills = former.fills.clone();
                 (known.shape, known.former, known.unexplained) =
                     (source.shape.clone(), Some(former), None);
                 Verdict::Alter { renames, fills }
             }
         };
-        let had_cascades =
-            std::mem::replace(&mut known.has_hidden_cascades, source.has_hidden_cascades);
-        let is_new = source.has_hidden_cascades && !had_cascades;
-        Ok((
+        let watched = std::mem::replace(&mut known.watches, fingerprints(source));
+        let has_lost_cascades =
+            std::mem::take(&mut known.has_hidden_cascades) || !watched.is_subset(&known.watches);
+        let unlogged = if self.was_recreated(known, source, has_statements).await? {
+            Some((
+                Scope::Whole,
+                "it was created again without a statement in the binlog",
+            ))
+        } else {
+            emptied.map(|scope| (scope, "partitions were dropped, truncated or reorganized"))
+        };
+        Ok(Followed {
             verdict,
-            table_warnings(source).into_iter().next().filter(|_| is_new),
-        ))
+            unlogged,
+            has_lost_cascades,
+        })
     }
 
     async fn is_visible(&mut self) -> Result<bool> {
@@ -437,7 +548,12 @@ impl Database for Mysql {
             former: None,
             snapshot: None,
             unexplained: None,
-            has_hidden_cascades: source.has_hidden_cascades,
+            has_hidden_cascades: false,
+            watches: fingerprints(source),
+            partitions: source.partitions.clone(),
+            created: source.created,
+            recreated: None,
+            defaults_read: None,
         }
     }
 
@@ -455,34 +571,50 @@ impl Database for Mysql {
         Ok(Box::new(copy))
     }
 
+    async fn read_rows(
+        &mut self,
+        source: &Table,
+        plan: CopyPlan,
+        wanted: &[RowsWith],
+    ) -> Result<Option<Vec<Staged>>> {
+        let conditions = wanted
+            .iter()
+            .map(|rows| my::conditions(&source.shape, rows));
+        let Some(conditions) = conditions.collect::<Option<Vec<_>>>() else {
+            return Ok(None);
+        };
+        let mut idle = self.reader.take();
+        let is_usable = match &mut idle {
+            Some(connection) => connection.is_usable().await,
+            None => false,
+        };
+        let mut connection = match idle.filter(|_| is_usable) {
+            Some(connection) => connection,
+            None => Connection::open(&self.address).await?,
+        };
+        connection.silence_max = PROMPT_SILENCE_MAX;
+        let mut files = Vec::new();
+        for condition in conditions.concat() {
+            let plan = CopyPlan {
+                filter: Some(condition),
+                ..plan.clone()
+            };
+            let mut copy = my::TableCopy::on(connection, source.clone(), plan);
+            loop {
+                let chunk = copy.next_chunk().await?;
+                files.extend(chunk.files);
+                if chunk.is_last {
+                    break;
+                }
+            }
+            connection = copy.into_connection();
+        }
+        self.reader = Some(connection);
+        Ok(Some(files))
+    }
+
     async fn is_awaited(&mut self, tracking: &Tracked) -> Result<bool> {
         my::is_awaited(&mut self.connection, &tracking.shape).await
-    }
-}
-
-impl SourceTable for Table {
-    fn layout(&self) -> Layout {
-        self.shape.layout()
-    }
-
-    fn rows(&self) -> u64 {
-        self.rows
-    }
-
-    fn has_shape_of(&self, other: &Self) -> bool {
-        self.shape == other.shape
-    }
-
-    fn problems(&self) -> Vec<Problem> {
-        table_problems(self)
-    }
-
-    fn warnings(&self) -> Vec<Warning> {
-        table_warnings(self)
-    }
-
-    fn has_ordered_key(&self) -> bool {
-        self.shape.has_ordered_key()
     }
 }
 
@@ -498,16 +630,5 @@ impl Tracking for Tracked {
     fn advance(&mut self, next: Lsn, _: bool) {
         self.former.take_if(|former| former.is_over(next));
         self.snapshot.take_if(|snapshot| *snapshot <= next);
-    }
-}
-
-#[async_trait]
-impl TableCopy for my::TableCopy {
-    async fn next_chunk(&mut self) -> Result<Chunk> {
-        Self::next_chunk(self).await
-    }
-
-    async fn close(self: Box<Self>) {
-        Self::close(*self).await;
     }
 }

@@ -1,27 +1,29 @@
 //! PostgreSQL for the driver: a replication slot, publications, and DDL that only the catalog shows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
-use tidegate_capture::{Address, Changes, Chunk, CopyPlan, Layout, Lsn, Problem};
-use tidegate_change::{Result, Warning};
+use tidegate_capture::mirror::{
+    self, Database, Distances, Followed, Mirror, Span, TableCopy, Tracking, Verdict,
+};
+use tidegate_capture::{Address, Changes, CopyPlan, Layout, Lsn, PROMPT_SILENCE_MAX, Problem};
+use tidegate_change::Result;
 use tidegate_postgres::{
-    self as pg, Anchor, Barrier, Connection, Former, Identity, Moves, NewPartitions, Preflight,
-    Relations, Retention, Route, Shape, Slot, Snapshot, Spool, Stream, Table, table_problems,
-    table_warnings,
+    self as pg, Anchor, Barrier, Connection, Former, Moves, NewPartitions, Preflight, Relations,
+    Retention, Route, Shape, Slot, Snapshot, Spool, Stream, Table, table_problems, table_warnings,
 };
 
-use super::source::{Database, Distances, SourceTable, Span, TableCopy, Tracking, Verdict};
-use super::state::{self, Mirror};
-use crate::checkpoint::Checkpoint;
 use crate::host::blocking;
 use crate::run::Event;
 use crate::session::Session;
 use crate::spec::PipelineSpec;
 
-pub(crate) type Capture = state::Capture<Log, Tracked>;
+/// Names that a notice lists.
+const LISTED_MAX: usize = 5;
+
+pub(crate) type Capture = mirror::Capture<Log, Tracked>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Log {
@@ -31,6 +33,9 @@ pub(crate) struct Log {
     pub(crate) retention: Option<Retention>,
     /// The source tables that were reported because they cannot be mirrored.
     skipped: BTreeSet<u32>,
+    /// By topic: a hash of the last notice, so that it is given once.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    notices: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -43,9 +48,6 @@ pub(crate) struct Tracked {
     /// The snapshot of an exact copy, until the stream has passed the copy's end.
     #[serde(skip_serializing_if = "Option::is_none")]
     snapshot: Option<Snapshot>,
-    /// Without a replica identity: the count of updates and deletes, until more of them were reported.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    modifications: Option<u64>,
 }
 
 pub(super) struct Postgres {
@@ -76,8 +78,87 @@ pub(crate) async fn select(
             false => oids.push(oid),
         }
     }
-    let tables = pg::describe(connection, slot, &oids).await?;
+    let mut tables = pg::describe(connection, slot, &oids).await?;
+    // A pattern means the application's tables. One that is mirrored already stays.
+    let is_foreign = |table: &mut Table| {
+        table.is_of_extension && !table.is_published() && !spec.names_table(&table.shape.source())
+    };
+    others.extend(
+        tables
+            .extract_if(.., is_foreign)
+            .map(|table| table.shape.source()),
+    );
     Ok((tables, others))
+}
+
+/// The first few names of a list.
+fn some_of(names: &[String]) -> String {
+    let more = names.len().checked_sub(LISTED_MAX).filter(|more| *more > 0);
+    let more = more.map(|more| format!("and {more} more"));
+    Vec::from_iter(names.iter().take(LISTED_MAX).cloned().chain(more)).join(", ")
+}
+
+/// Says what a user may not expect, once for each state of affairs. `strings` are columns of type `numeric`.
+fn give_notices(session: &mut Session, tables: &[Table], others: &[String], strings: &[String]) {
+    let schema = |name: &String| name.split('.').next().unwrap_or_default().to_owned();
+    let selected: BTreeSet<String> = session
+        .checkpoint
+        .tables
+        .values()
+        .flat_map(|table| &table.sources)
+        .map(schema)
+        .chain(tables.iter().map(|table| schema(&table.shape.source())))
+        .collect();
+    let left_out: BTreeSet<String> = others
+        .iter()
+        .map(schema)
+        .filter(|name| !selected.contains(name))
+        .collect();
+    let left_out = (!left_out.is_empty()).then(|| {
+        let names = some_of(&Vec::from_iter(left_out));
+        format!("these schemas are not mirrored: {names}; to add one, select it as in --tables 'public.*,SCHEMA.*'")
+    });
+    let script: Vec<String> = tables
+        .iter()
+        .filter_map(Table::identity_statement)
+        .collect();
+    let identities = (!script.is_empty()).then(|| {
+        format!(
+            "the log lacks updates and deletes of {} tables, so they are compared with the database instead, which \
+             reads them whole; to stream them, run as their owner:\n{}",
+            script.len(),
+            script.join("\n")
+        )
+    });
+    let numerics = (!strings.is_empty()).then(|| {
+        format!(
+            "numeric columns without a precision are strings, which sort and compare as text: {}; to make them \
+             decimals, set source.postgres.numeric in the pipeline file, as in {{\"*\": \"decimal(38,10)\"}}",
+            some_of(strings)
+        )
+    });
+    for (topic, text) in [
+        ("schemas", left_out),
+        ("identities", identities),
+        ("numerics", numerics),
+    ] {
+        let Some(text) = text else { continue };
+        let hash = if topic == "numerics" {
+            0
+        } else {
+            xxhash_rust::xxh3::xxh3_64(text.as_bytes())
+        };
+        if session
+            .checkpoint
+            .postgres
+            .log
+            .notices
+            .insert(topic.to_owned(), hash)
+            != Some(hash)
+        {
+            session.notify(Event::Notice(&text));
+        }
+    }
 }
 
 /// Fails with every problem of the server and the tables.
@@ -100,6 +181,9 @@ pub(super) async fn survey(
     connection.close().await;
     check(&preflight, capture, &tables)?;
     tables.retain(Table::is_logged);
+    for table in &mut tables {
+        spec.choose_decimals(table);
+    }
     Ok((tables, others))
 }
 
@@ -185,11 +269,11 @@ async fn open_stream(
 }
 
 fn route(mirror: Mirror<Tracked>) -> Route {
-    let complete = match (&mirror.copy, &mirror.source.snapshot) {
-        (Some(_), _) => None,
+    let complete = match (mirror.is_copying(), &mirror.source.snapshot) {
+        (true, _) => None,
         // An exact copy has every value.
-        (None, Some(_)) => Some(Lsn::default()),
-        (None, None) => Some(mirror.complete),
+        (false, Some(_)) => Some(Lsn::default()),
+        (false, None) => Some(mirror.complete),
     };
     Route {
         shape: mirror.source.shape,
@@ -204,6 +288,8 @@ fn route(mirror: Mirror<Tracked>) -> Route {
 
 #[async_trait]
 impl Database for Postgres {
+    type Target = Session;
+    type Address = Address;
     type Log = Log;
     type Tracking = Tracked;
     type Table = Table;
@@ -216,12 +302,12 @@ impl Database for Postgres {
         retry_per_second: 4 << 20,
     };
 
-    fn capture(checkpoint: &Checkpoint) -> &Capture {
-        &checkpoint.postgres
+    fn capture(session: &Session) -> &Capture {
+        &session.checkpoint.postgres
     }
 
-    fn capture_mut(checkpoint: &mut Checkpoint) -> &mut Capture {
-        &mut checkpoint.postgres
+    fn capture_mut(session: &mut Session) -> &mut Capture {
+        &mut session.checkpoint.postgres
     }
 
     async fn open(session: &mut Session, address: Address, directory: &Path) -> Result<Self> {
@@ -231,6 +317,7 @@ impl Database for Postgres {
             None => create_slot(session, &mut connection).await?,
             Some(_) => Problem::check(&Preflight::read(&mut connection).await?.problems(false))?,
         }
+        connection.silence_max = PROMPT_SILENCE_MAX;
         let position = session.checkpoint.postgres.needed();
         let opening = async {
             let connection = &mut connection;
@@ -305,23 +392,29 @@ impl Database for Postgres {
         })
     }
 
-    async fn record(&mut self, session: &mut Session, has_waiting_copies: bool) -> Result<()> {
+    async fn record(&mut self, session: &mut Session) -> Result<()> {
         session.checkpoint.postgres.log.anchor.advance(&self.spool);
-        match has_waiting_copies {
-            true => self.unseen.extend(self.spool.xids()),
-            false => self.unseen.clear(),
-        }
+        self.unseen.extend(self.spool.xids());
         Ok(())
     }
 
     async fn translate(
         &mut self,
-        mirrors: Vec<Mirror<Tracked>>,
+        session: &Session,
+        mirrors: Vec<(Mirror<Tracked>, Option<&Table>)>,
     ) -> Result<Vec<(Changes, Option<Moves>)>> {
+        let _turn = session
+            .options
+            .stop
+            .guard(session.host.staging_turn())
+            .await?;
+        let routes = mirrors
+            .into_iter()
+            .map(|(mirror, _)| route(mirror))
+            .collect();
         let (mut spool, directory) = (std::mem::take(&mut self.spool), self.directory.clone());
         let mut relations = std::mem::take(&mut self.relations);
         let (relations, changes) = blocking(move || {
-            let routes = mirrors.into_iter().map(route).collect();
             let changes = pg::translate(&mut spool, &mut relations, routes, &directory)?;
             Ok((relations, changes))
         })
@@ -349,36 +442,54 @@ impl Database for Postgres {
     async fn read_tables(&mut self, session: &mut Session) -> Result<Vec<Table>> {
         let (connection, capture) = (&mut self.connection, &mut session.checkpoint.postgres);
         capture.log.retention = Some(self.slot.check(connection, capture.needed()).await?);
-        let (tables, _) = select(connection, &session.spec, &self.slot).await?;
-        let (tables, skipped): (Vec<_>, Vec<_>) = tables.into_iter().partition(Table::is_logged);
+        Problem::check(&Preflight::read(connection).await?.problems(false))?;
+        pg::forget_visible(connection, &mut self.unseen).await?;
+        let (tables, others) = select(connection, &session.spec, &self.slot).await?;
+        let (mut tables, skipped): (Vec<_>, Vec<_>) =
+            tables.into_iter().partition(Table::is_logged);
         let oids: Vec<u32> = tables.iter().map(|table| table.shape.oid).collect();
         self.slot.unpublish_others(connection, &oids).await?;
         self.published.clear();
         let oids = skipped.iter().map(|table| table.shape.oid).collect();
         let reported = std::mem::replace(&mut capture.log.skipped, oids);
         let new = skipped.iter().filter(|t| !reported.contains(&t.shape.oid));
-        for warning in Vec::from_iter(new.flat_map(table_warnings)) {
+        for warning in Vec::from_iter(new.flat_map(|table| table_warnings(table, true))) {
             session.warn(None, warning).await?;
+        }
+        let strings: Vec<_> = tables
+            .iter_mut()
+            .flat_map(|table| session.spec.choose_decimals(table))
+            .collect();
+        give_notices(session, &tables, &others, &strings);
+        Ok(tables)
+    }
+
+    async fn describe(&mut self, session: &Session, tables: &[&Table]) -> Result<Vec<Table>> {
+        let oids: Vec<u32> = tables.iter().map(|table| table.shape.oid).collect();
+        let mut tables = pg::describe(&mut self.connection, &self.slot, &oids).await?;
+        for table in &mut tables {
+            session.spec.choose_decimals(table);
         }
         Ok(tables)
     }
 
-    async fn follow(
-        &mut self,
-        mirror: &mut Mirror<Tracked>,
-        source: &Table,
-    ) -> Result<(Verdict, Option<Warning>)> {
-        let known = &mut mirror.source;
-        let partitions = source.shape.partitions_since(&known.shape);
-        if !partitions.is_empty() {
-            let new = known.new_partitions.get_or_insert_default();
-            if !new
-                .admit(&mut self.connection, &known.shape, &partitions)
-                .await?
-            {
-                let reason = "a new partition was truncated, or attached with rows";
-                return Ok((Verdict::Recopy(reason.to_owned()), None));
-            }
+    async fn adapt(session: &Session, table: &str, source: Table) -> Result<Table> {
+        super::adapt::to_table(session, table, source).await
+    }
+
+    async fn follow(&mut self, mirror: &mut Mirror<Tracked>, source: &Table) -> Result<Followed> {
+        let (known, mut unlogged) = (&mut mirror.source, None);
+        if source.shape.has_other_partitions(&known.shape) {
+            let partitions = known.new_partitions.get_or_insert_default();
+            let scope = partitions
+                .follow(&mut self.connection, &known.shape, &source.shape)
+                .await?;
+            unlogged = scope.map(|scope| {
+                (
+                    scope,
+                    "a partition was attached, detached, dropped, truncated or rewritten",
+                )
+            });
         }
         let verdict = match pg::compare(&known.shape, known.former.as_ref(), source) {
             pg::Verdict::Same => Verdict::Same,
@@ -393,19 +504,11 @@ impl Database for Postgres {
             }
         };
         known.shape = source.shape.clone();
-        // The statistics start from zero after a crash.
-        known.modifications = known.modifications.min(Some(source.modifications));
-        let exceeded = known
-            .modifications
-            .take_if(|count| *count < source.modifications);
-        let warning = exceeded.map(|_| {
-            let message = format!(
-                "rows of the source were updated or deleted, which is not mirrored without a replica identity; {}",
-                source.identity_fix
-            );
-            Warning::new("CHANGES_NOT_MIRRORED", message)
-        });
-        Ok((verdict, warning))
+        Ok(Followed {
+            verdict,
+            unlogged,
+            has_lost_cascades: false,
+        })
     }
 
     async fn publish(&mut self, source: &Table) -> Result<bool> {
@@ -438,7 +541,6 @@ impl Database for Postgres {
             former: None,
             new_partitions: None,
             snapshot: None,
-            modifications: source.identity_fix().map(|_| source.modifications),
         }
     }
 
@@ -458,40 +560,6 @@ impl Database for Postgres {
     }
 }
 
-impl SourceTable for Table {
-    fn layout(&self) -> Layout {
-        self.shape.layout()
-    }
-
-    fn rows(&self) -> u64 {
-        self.rows
-    }
-
-    fn has_shape_of(&self, other: &Self) -> bool {
-        self.shape == other.shape
-    }
-
-    fn problems(&self) -> Vec<Problem> {
-        table_problems(self)
-    }
-
-    fn warnings(&self) -> Vec<Warning> {
-        table_warnings(self)
-    }
-
-    fn has_ordered_key(&self) -> bool {
-        self.has_indexed_key()
-    }
-
-    fn is_published(&self) -> bool {
-        Self::is_published(self)
-    }
-
-    fn identity_fix(&self) -> Option<&str> {
-        (self.shape.identity == Identity::None).then_some(&self.identity_fix)
-    }
-}
-
 impl Tracking for Tracked {
     fn layout(&self) -> Layout {
         self.shape.layout()
@@ -505,16 +573,5 @@ impl Tracking for Tracked {
         self.former.take_if(|former| former.until <= next);
         self.new_partitions.take_if(|new| new.until <= next);
         self.snapshot.take_if(|_| is_settled);
-    }
-}
-
-#[async_trait]
-impl TableCopy for pg::TableCopy {
-    async fn next_chunk(&mut self) -> Result<Chunk> {
-        Self::next_chunk(self).await
-    }
-
-    async fn close(self: Box<Self>) {
-        Self::close(*self).await;
     }
 }

@@ -156,8 +156,10 @@ impl Reader {
                     listed.filter_map(|(oid, name, is_view)| select(name, is_view).then_some(oid));
                 let oids = Vec::from_iter(oids);
                 let found = postgres::describe(own, &postgres::Slot::default(), &oids).await?;
-                let named =
-                    |own: postgres::Table| (own.shape.source(), Table::Postgres(own.into()));
+                let named = |mut own: postgres::Table| {
+                    spec.choose_decimals(&mut own);
+                    (own.shape.source(), Table::Postgres(own.into()))
+                };
                 found.into_iter().map(named).collect()
             }
             Self::Mysql(own) => {
@@ -266,7 +268,7 @@ impl Scan {
         let mut files = Vec::new();
         loop {
             let chunk = self.next_chunk().await?;
-            files.extend(chunk.file);
+            files.extend(chunk.files);
             if chunk.is_last {
                 return Ok((self.finish(), files));
             }

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidegate_capture::mirror::Altered;
 use tidegate_capture::{Layout, json_value};
 use tidegate_change::spec::{
     ColumnSpec, OnTruncate, ResolvedSpec, ScdType, SchemaEvolution, SourceFormat, TableMode,
 };
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, types};
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
+use tidegate_server::Sink;
 
 use crate::session::Session;
 use crate::spec::invalid;
@@ -43,60 +45,163 @@ fn columns_of(layout: &Layout, spec: &TableSpec) -> Result<Vec<ColumnSpec>> {
     columns.collect()
 }
 
-/// Creates or alters a table for a new copy. Returns its spec, and whether it may have rows.
-/// `identity_fix` is set if the log lacks the source's updates and deletes.
-pub(crate) async fn prepare(
+/// What a new copy changes in an existing table.
+enum Change {
+    /// Its rows, and perhaps the widths of columns or which of them remain.
+    Rows,
+    /// It has columns whose values only the copy has.
+    Columns,
+    /// Something that no alter can follow, in words.
+    Definition(String),
+}
+
+/// Fails if the table cannot take the change.
+fn change_of(session: &Session, stored: &ResolvedSpec, layout: &Layout) -> Result<Change> {
+    check_writer(session, &stored.spec)?;
+    if let Some(change) = fixed_change(stored, layout)? {
+        if !is_plain(&stored.spec) {
+            let message = format!("{change}, and the table's history cannot follow that");
+            return Err(Error::new(Code::InvalidAlter, message)
+                .with_hint("give the table another `name` in the pipeline file, or drop it"));
+        }
+        return check_evolution(stored).map(|()| Change::Definition(change));
+    }
+    for column in columns_of(layout, &stored.spec)? {
+        let known = stored
+            .column(&column.name)
+            .map(|own| own.column.data_type())
+            .transpose()?;
+        let data_type = column.data_type()?;
+        if !stored.columns.is_empty()
+            && !known.is_some_and(|known| types::widens_to(&known, &data_type))
+        {
+            return check_evolution(stored).map(|()| Change::Columns);
+        }
+    }
+    Ok(Change::Rows)
+}
+
+fn replaced_warning(change: &str) -> Warning {
+    let message = format!(
+        "{change}, so the table is created again; readers of its change feed must start over"
+    );
+    Warning::new("TABLE_RECREATED", message)
+}
+
+/// Returns a table's spec if it must stay as it is until the whole copy has been read.
+pub(super) async fn begin_atomic_copy(
     session: &mut Session,
     table: &str,
     layout: &Layout,
-    identity_fix: Option<&str>,
-) -> Result<(TableSpec, bool)> {
-    let (sink, keys) = (session.host.sink.clone(), layout.keys());
-    let mut replaced = None;
-    if session.stored(table).is_some() {
-        let stored = sink.resolved(table).await?;
-        check_writer(session, &stored.spec)?;
-        replaced = fixed_change(&stored, layout)?;
-        if let Some(change) = &replaced {
-            if let Some(fix) =
-                identity_fix.filter(|_| !stored.spec.keys.is_empty() && stored.spec.keys != keys)
-            {
-                let message = "the source no longer has a usable replica identity, so the table is not updated";
-                let hint = format!("to mirror only its inserts, drop this table; otherwise {fix}");
-                return Err(Error::new(Code::SourceNotReady, message).with_hint(hint));
-            }
-            if !is_plain(&stored.spec) {
-                let message = format!("{change}, and the table's history cannot follow that");
-                return Err(Error::new(Code::InvalidAlter, message)
-                    .with_hint("give the table another `name` in the pipeline file, or drop it"));
-            }
-            check_evolution(&stored)?;
-            Box::pin(sink.tables().drop_table(table, false)).await?;
-            session.forget_table(table);
+) -> Result<Option<TableSpec>> {
+    if session.stored(table).is_none() {
+        return Ok(None);
+    }
+    let stored = session.host.sink.resolved(table).await?;
+    let change = change_of(session, &stored, layout)?;
+    if matches!(change, Change::Rows) {
+        return Ok(None);
+    }
+    let spec = replacing_spec(session, &stored, layout)?;
+    if let Change::Definition(change) = change {
+        session.warn(Some(table), replaced_warning(&change)).await?;
+    }
+    Ok(Some(spec))
+}
+
+/// Returns the spec that the commit of a whole copy gives its table. A table with history is altered instead.
+pub(super) async fn end_atomic_copy(
+    session: &mut Session,
+    table: &str,
+    layout: &Layout,
+) -> Result<Option<TableSpec>> {
+    let stored = session.host.sink.resolved(table).await?;
+    match change_of(session, &stored, layout)? {
+        Change::Rows => Ok(None),
+        _ if is_plain(&stored.spec) => replacing_spec(session, &stored, layout).map(Some),
+        _ => prepare(session, table, layout).await.map(|_| None),
+    }
+}
+
+/// The settings of a table, with the columns and the key of a source.
+fn replacing_spec(session: &Session, stored: &ResolvedSpec, layout: &Layout) -> Result<TableSpec> {
+    let target = session
+        .target(&stored.spec.name)
+        .ok_or_else(|| Error::internal("unknown target table"))?;
+    let settings = TableSpec {
+        schema: None,
+        keys: Vec::new(),
+        column_list: None,
+        ..stored.spec.clone()
+    };
+    let mut spec = with_columns(target.spec(Some(&settings), &layout.keys())?, layout)?;
+    let columns = spec.schema.get_or_insert_default();
+    // Dropping an excluded column would end its exclusion.
+    for known in stored
+        .columns
+        .iter()
+        .map(|own| &own.column)
+        .filter(|own| is_excluded(&stored.spec, &own.name))
+    {
+        if columns.iter().all(|column| column.name != known.name) {
+            columns.push(ColumnSpec {
+                default: None,
+                ..known.clone()
+            });
         }
     }
-    let existed = session.stored(table).is_some();
-    session.ensure_table(table, &keys).await?;
-    let spec = sink.resolved(table).await?.spec;
+    let is_known = |name: &String| {
+        columns.iter().any(|own| own.name == *name)
+            || spec.source.metadata_columns.values().any(|own| own == name)
+    };
+    spec.column_list
+        .iter_mut()
+        .for_each(|names| names.retain(is_known));
+    Ok(spec)
+}
+
+/// Declares the columns of a source, so that the table's first version has them.
+fn with_columns(mut spec: TableSpec, layout: &Layout) -> Result<TableSpec> {
     if !layout.has_key && !is_plain(&spec) && spec.mode != TableMode::Append {
         return Err(invalid(
             "SCD types 0 and 2, soft deletes, insert_only and on_truncate: ignore need a key, and the source table has none",
         )
         .with_hint("add a primary key to the source table, or set `keys`"));
     }
-    reconcile(session, table, columns_of(layout, &spec)?).await?;
-    if let Some(change) = replaced {
-        let message = format!(
-            "{change}, so the table was dropped and created again; readers of its change feed must start over"
-        );
-        let warning = Warning::new("TABLE_RECREATED", message);
-        session.warn(Some(table), warning).await?;
+    let columns = columns_of(layout, &spec)?;
+    check_names(&columns)?;
+    spec.schema = Some(columns);
+    Ok(spec)
+}
+
+/// Creates or alters a table for a new copy. Returns its spec, and whether it may have rows.
+pub(crate) async fn prepare(
+    session: &mut Session,
+    table: &str,
+    layout: &Layout,
+) -> Result<(TableSpec, bool)> {
+    let (sink, mut replaced) = (session.host.sink.clone(), None);
+    if session.stored(table).is_some()
+        && let Change::Definition(change) =
+            change_of(session, &sink.resolved(table).await?, layout)?
+    {
+        Box::pin(sink.tables().drop_table(table, false)).await?;
+        session.forget_table(table);
+        replaced = Some(replaced_warning(&change));
     }
+    let existed = session.stored(table).is_some();
+    session
+        .ensure_table_with(table, &layout.keys(), |spec| with_columns(spec, layout))
+        .await?;
+    let spec = with_columns(sink.resolved(table).await?.spec, layout)?;
+    let mut warnings = reconcile(&sink, table, columns_of(layout, &spec)?).await?;
+    warnings.extend(replaced);
     if existed && spec.stored_as_scd_type == ScdType::Two {
         let message = "the table is copied again, so changes that it had not received yet are merged and dated at the copy";
-        session
-            .warn(Some(table), Warning::new("HISTORY_GAP", message))
-            .await?;
+        warnings.push(Warning::new("HISTORY_GAP", message));
+    }
+    for warning in warnings {
+        session.warn(Some(table), warning).await?;
     }
     Ok((spec, existed))
 }
@@ -153,23 +258,25 @@ fn is_excluded(spec: &TableSpec, name: &String) -> bool {
         .any(|own| own == name)
 }
 
-/// Follows a change without a copy. Returns why it needs one after all.
+/// Follows a change without a copy.
 pub(super) async fn alter(
-    session: &mut Session,
+    sink: &Sink,
     table: &str,
     layout: &Layout,
     renames: &[(String, String)],
     fills: &BTreeMap<String, String>,
-) -> Result<Option<&'static str>> {
-    let sink = session.host.sink.clone();
-    session.ensure_table(table, &layout.keys()).await?;
+) -> Result<Altered> {
     let spec = sink.resolved(table).await?.spec;
     let mut columns = columns_of(layout, &spec)?;
     for (column, field) in columns.iter_mut().zip(&layout.fields) {
         if let Some(text) = fills.get(field.name()) {
             column.default = json_value(field.data_type(), text);
             if column.default.is_none() {
-                return Ok(Some("Delta cannot represent the default of a new column"));
+                let recopy = Some("Delta cannot represent the default of a new column");
+                return Ok(Altered {
+                    recopy,
+                    ..Altered::default()
+                });
             }
         }
     }
@@ -185,7 +292,11 @@ pub(super) async fn alter(
             .await?;
         }
     }
-    reconcile(session, table, columns).await.map(|()| None)
+    let warnings = reconcile(sink, table, columns).await?;
+    Ok(Altered {
+        recopy: None,
+        warnings,
+    })
 }
 
 fn check_evolution(stored: &ResolvedSpec) -> Result<()> {
@@ -198,19 +309,20 @@ fn check_evolution(stored: &ResolvedSpec) -> Result<()> {
 }
 
 /// Removes the columns that the source lacks or has with an incompatible type, then adds and widens the others.
-async fn reconcile(session: &mut Session, table: &str, columns: Vec<ColumnSpec>) -> Result<()> {
+async fn reconcile(sink: &Sink, table: &str, columns: Vec<ColumnSpec>) -> Result<Vec<Warning>> {
     check_names(&columns)?;
-    let selected = session.host.sink.resolved(table).await?.spec.column_list;
-    remove_columns(session, table, &columns).await?;
-    for column in declare_columns(session, table, columns, selected).await? {
-        let message = format!(
-            "it was widened, which enables the Delta reader feature typeWidening; delta-rs and Polars reject that. \
-             To copy the table again without it, run `tidegate table drop {table}`"
-        );
-        let warning = Warning::new("READER_FEATURE", message).in_column(column);
-        session.warn(Some(table), warning).await?;
-    }
-    Ok(())
+    let selected = sink.resolved(table).await?.spec.column_list;
+    remove_columns(sink, table, &columns).await?;
+    let message = format!(
+        "it was widened, which enables the Delta reader feature typeWidening; delta-rs and Polars reject that. \
+         To copy the table again without it, run `tidegate table drop {table}`"
+    );
+    let widened = declare_columns(sink, table, columns, selected)
+        .await?
+        .into_iter();
+    Ok(widened
+        .map(|column| Warning::new("READER_FEATURE", &message).in_column(column))
+        .collect())
 }
 
 fn check_names(columns: &[ColumnSpec]) -> Result<()> {
@@ -227,8 +339,7 @@ fn check_names(columns: &[ColumnSpec]) -> Result<()> {
     }
 }
 
-async fn remove_columns(session: &Session, table: &str, columns: &[ColumnSpec]) -> Result<()> {
-    let sink = &session.host.sink;
+async fn remove_columns(sink: &Sink, table: &str, columns: &[ColumnSpec]) -> Result<()> {
     let stored = sink.resolved(table).await?;
     let mut spec = stored.spec.clone();
     for known in stored.columns.iter().map(|own| &own.column) {
@@ -264,12 +375,12 @@ async fn remove_columns(session: &Session, table: &str, columns: &[ColumnSpec]) 
 
 /// Returns the widened columns. One that comes back with another type returns to `column_list` if it was `selected`.
 async fn declare_columns(
-    session: &Session,
+    sink: &Sink,
     table: &str,
     columns: Vec<ColumnSpec>,
     selected: Option<Vec<String>>,
 ) -> Result<Vec<String>> {
-    let (sink, mut widened) = (&session.host.sink, Vec::new());
+    let mut widened = Vec::new();
     let stored = sink.resolved(table).await?;
     let mut declared: Vec<_> = stored
         .columns

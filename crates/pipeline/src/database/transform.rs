@@ -138,7 +138,7 @@ impl Transform {
         deletes_filtered: bool,
         directory: &Path,
     ) -> Result<Option<Staged>> {
-        let (mut input, mut output) = (events::read(file)?, StagedWriter::new(directory));
+        let (mut input, mut output) = (events::read(file), StagedWriter::new(directory));
         loop {
             let (mut group, mut bytes) = (Vec::new(), 0);
             while bytes < GROUP_BYTES

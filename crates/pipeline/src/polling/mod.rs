@@ -55,6 +55,12 @@ pub(crate) struct Source {
     fingerprint: u64,
 }
 
+impl Polled {
+    pub(crate) fn request_comparison(&mut self) {
+        self.compared = None;
+    }
+}
+
 impl Source {
     /// Checks the target's settings against the relation.
     pub(crate) async fn new(host: &Host, target: &Target, relation: Relation) -> Result<Self> {

@@ -234,7 +234,7 @@ impl Poller {
         if state(session, name).is_some() {
             return session.ensure_table(name, &source.layout().keys()).await;
         }
-        let (_, existed) = target::prepare(session, name, source.layout(), None).await?;
+        let (_, existed) = target::prepare(session, name, source.layout()).await?;
         if clock.is_blind && source.column.is_some() {
             let message = "the account may not list open transactions, so one that lasts longer than poll.overlap is \
                 found only by the next reconciliation; to avoid that, grant it PROCESS";

@@ -201,7 +201,7 @@ impl Read {
         loop {
             let chunk = scan.next_chunk().await?;
             let outcome = Outcome {
-                files: self.transformed(Vec::from_iter(chunk.file), false).await?,
+                files: self.transformed(chunk.files, false).await?,
                 watermark,
                 cursor: chunk.cursor.filter(|_| !chunk.is_last),
                 rows: chunk.rows as u64,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tempfile::TempDir;
 use tidegate_apply::SourceFile;
-use tidegate_change::{BatchId, Code, Counters, Digest, Error, Result, Snapshot};
+use tidegate_change::{BatchId, Code, Counters, Digest, Error, Result, Snapshot, TableSpec};
 use tidegate_cluster::metadata::{BatchKey, OffsetRange, PIPELINE_PREFIX, ProducerSequence};
 use tidegate_server::TableBatch;
 use tidegate_server::statements::ViewCounts;
@@ -31,6 +31,8 @@ pub(crate) struct Delivery {
     pub(crate) is_all_null: bool,
     /// Set if the files are a full export.
     pub(crate) snapshot: Option<Snapshot>,
+    /// The table's new definition, if the files replace all its rows.
+    pub(crate) replacement: Option<Box<TableSpec>>,
     /// What the views of the transform found.
     pub(crate) view_counts: ViewCounts,
     /// A query that finds the rows with invalid values in the source database.
@@ -177,6 +179,7 @@ impl Session {
             sources,
             offsets,
             snapshot: delivery.snapshot.take(),
+            replacement: delivery.replacement.take(),
             view_counts: delivery.view_counts.clone(),
         })
     }

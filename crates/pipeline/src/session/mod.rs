@@ -92,7 +92,7 @@ impl Session {
         let saved = Checkpoint::parse(&record.checkpoint)?;
         let mut session = Self {
             host,
-            spec,
+            spec: spec.keeping_names(saved.created_tables()),
             options,
             checkpoint: Checkpoint::default(),
             is_read_only: false,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, TableSpec};
 
 use super::Session;
 use crate::routing::{altered_table, names_its_table};
@@ -137,6 +137,16 @@ impl Session {
 
     /// Creates a target table, or alters it if its settings in the pipeline file changed.
     pub(crate) async fn ensure_table(&mut self, table: &str, source_keys: &[String]) -> Result<()> {
+        self.ensure_table_with(table, source_keys, Ok).await
+    }
+
+    /// As [`Self::ensure_table`]. `complete` adds to the spec of a new table.
+    pub(crate) async fn ensure_table_with(
+        &mut self,
+        table: &str,
+        source_keys: &[String],
+        complete: impl FnOnce(TableSpec) -> Result<TableSpec> + Send,
+    ) -> Result<()> {
         if let Some(source) = self.collisions.get(table) {
             return Err(Target::collision(table, source));
         }
@@ -148,7 +158,11 @@ impl Session {
             .ok_or_else(|| Error::internal("unknown target table"))?;
         let (sink, digest) = (&self.host.sink, target.digest());
         if !self.stored.contains_key(table) {
-            Box::pin(sink.tables().create_table(target.spec(None, source_keys)?)).await?;
+            Box::pin(
+                sink.tables()
+                    .create_table(complete(target.spec(None, source_keys)?)?),
+            )
+            .await?;
             if let Some((id, state)) = sink.state().await?.table_named(table) {
                 self.stored
                     .insert(table.to_owned(), (id.clone(), Arc::clone(state)));

@@ -1,10 +1,13 @@
 //! The `source.postgres` and `source.mysql` sections, and the pipeline file that `tidegate mirror` stands for.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tidegate_capture::{Address, Dialect};
 use tidegate_change::spec::{OnTruncate, SourceFormat, TableMode};
-use tidegate_change::{Result, TableSpec, capture};
+use tidegate_change::{Result, TableSpec, capture, types};
 use tidegate_server::config::SecretPlace;
 
 use super::{PipelineSpec, Source, Target, invalid, resolve};
@@ -14,6 +17,38 @@ use super::{PipelineSpec, Source, Target, invalid, resolve};
 pub(super) struct DatabaseSection {
     url: String,
     password: Option<SecretPlace>,
+    compare: Option<CompareSpec>,
+    #[serde(default)]
+    numeric: BTreeMap<String, String>,
+}
+
+/// When a table whose updates are not in the log is compared, although the server has counted none.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct CompareSpec {
+    #[serde(deserialize_with = "super::duration")]
+    pub(crate) interval: Duration,
+    pub(crate) once_max_rows: u64,
+}
+
+impl Default for CompareSpec {
+    fn default() -> Self {
+        Self {
+            interval: Duration::from_secs(3600),
+            once_max_rows: 1_000_000,
+        }
+    }
+}
+
+/// The precision and scale of a type such as `decimal(12,2)`.
+fn decimal(name: &str) -> Option<(u8, u8)> {
+    let (precision, scale) = name
+        .strip_prefix("decimal(")?
+        .strip_suffix(')')?
+        .split_once(',')?;
+    let (precision, scale): (u8, u8) = (precision.trim().parse().ok()?, scale.trim().parse().ok()?);
+    ((1..=types::DECIMAL_DIGITS_MAX).contains(&precision) && scale <= precision)
+        .then_some((precision, scale))
 }
 
 #[derive(Clone, Debug)]
@@ -22,6 +57,9 @@ pub(crate) struct DatabaseSpec {
     /// A reference, or a URL without a password.
     url: String,
     password: Option<SecretPlace>,
+    compare: Option<CompareSpec>,
+    /// The types of `numeric` columns without a precision, by patterns of `schema.table.column`.
+    numeric: BTreeMap<String, String>,
     /// From the command line, with its password. It is never stored.
     given: Option<Address>,
 }
@@ -32,6 +70,8 @@ impl DatabaseSection {
             dialect,
             url: self.url,
             password: self.password,
+            compare: self.compare,
+            numeric: self.numeric,
             given: None,
         };
         (Source::Database(Box::new(spec)), SourceFormat::Postgres)
@@ -40,6 +80,20 @@ impl DatabaseSection {
 
 impl DatabaseSpec {
     pub(super) fn validate(&self) -> Result<()> {
+        if self.dialect == Dialect::Mysql && (self.compare.is_some() || !self.numeric.is_empty()) {
+            return Err(invalid(
+                "source.mysql: compare and numeric apply only to PostgreSQL",
+            ));
+        }
+        for (columns, name) in &self.numeric {
+            super::pattern(columns)?;
+            if name != "string" && decimal(name).is_none() {
+                let message = format!(
+                    "source.postgres.numeric: expected string, or decimal(P,S) with up to 38 digits, found {name}"
+                );
+                return Err(invalid(message));
+            }
+        }
         if SecretPlace::parse(&self.url).is_err() && self.parse(&self.url)?.password().is_some() {
             let message = format!("source.{}.url: found a password", self.dialect.word());
             return Err(invalid(message).with_hint(
@@ -208,6 +262,40 @@ impl MirrorFile {
 }
 
 impl PipelineSpec {
+    pub(crate) fn compare(&self) -> CompareSpec {
+        match &self.source {
+            Source::Database(source) => source.compare.unwrap_or_default(),
+            _ => CompareSpec::default(),
+        }
+    }
+
+    /// Gives a table's `numeric` columns without a precision their types; the longest pattern wins. Returns the
+    /// columns that no pattern matches.
+    pub(crate) fn choose_decimals(&self, table: &mut tidegate_postgres::Table) -> Vec<String> {
+        let (Source::Database(source), name) = (&self.source, table.shape.source()) else {
+            return Vec::new();
+        };
+        let setting = |column: &str| {
+            let full = format!("{name}.{column}").to_lowercase();
+            let matches = |pattern: &str| {
+                super::pattern(&pattern.to_lowercase()).is_ok_and(|glob| glob.is_match(&full))
+            };
+            let found = source
+                .numeric
+                .iter()
+                .filter(|(pattern, _)| matches(pattern));
+            found
+                .max_by_key(|(pattern, _)| pattern.len())
+                .map(|(_, type_name)| type_name)
+        };
+        let strings = table.choose_decimals(|column| decimal(setting(column)?));
+        strings
+            .iter()
+            .filter(|column| setting(column).is_none())
+            .map(|column| format!("{name}.{column}"))
+            .collect()
+    }
+
     /// Whether the source is a database, whose settings and grants can be checked.
     #[must_use]
     pub fn reads_database(&self) -> bool {

@@ -8,6 +8,7 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
@@ -52,6 +53,8 @@ pub struct PipelineSpec {
     pub(crate) verify: Option<VerifySpec>,
     defaults: Fields,
     rules: Vec<Rule>,
+    /// The tables that exist, with their sources if those are known; see [`Self::keeping_names`].
+    kept_names: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// Where events come from.
@@ -186,6 +189,7 @@ impl PipelineSpec {
             skip_change_commits: section.skip_change_commits,
             trigger: document.trigger,
             verify: document.verify,
+            kept_names: BTreeMap::new(),
             defaults: document.defaults,
             rules: document
                 .tables

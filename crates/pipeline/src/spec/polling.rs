@@ -73,4 +73,7 @@ impl PollSpec {
 pub(crate) struct VerifySpec {
     #[serde(deserialize_with = "duration")]
     pub(crate) interval: Duration,
+    /// Whether a table that differs is corrected.
+    #[serde(default)]
+    pub(crate) repair: bool,
 }

@@ -82,14 +82,17 @@ impl Rule {
     }
 }
 
-/// Fills in placeholders, replacing characters that table names do not allow.
-fn expand(template: &str, source: &str) -> String {
+/// Fills in placeholders, replacing characters that table names do not allow. If `is_distinct`, a character beyond
+/// ASCII becomes its code, as in `u8ba2`.
+fn expand(template: &str, source: &str, is_distinct: bool) -> String {
+    let allowed = |c: char| match c {
+        _ if c.is_ascii_alphanumeric() => c.to_string(),
+        _ if is_distinct && !c.is_ascii() => format!("u{:04x}", u32::from(c)),
+        _ => "_".to_owned(),
+    };
     let parts = PLACEHOLDERS.iter().zip(source.rsplit('.'));
     parts.fold(template.to_owned(), |text, (placeholder, part)| {
-        text.replace(
-            placeholder,
-            &part.replace(|c: char| !c.is_ascii_alphanumeric(), "_"),
-        )
+        text.replace(placeholder, &part.chars().map(allowed).collect::<String>())
     })
 }
 
@@ -114,12 +117,48 @@ impl PipelineSpec {
             let Some(selected) = rule.select(source, is_directory) else {
                 continue;
             };
-            let name = expand(&rule.name, selected);
+            let name = expand(&rule.name, selected, self.has_distinct_name(rule, selected));
             let earlier = targets.iter().position(|target| target.name == name);
             let earlier = earlier.map(|at| targets.remove(at));
             targets.push(self.target(rule, selected, earlier));
         }
         targets
+    }
+
+    /// Lets these existing tables keep a name in which every character beyond ASCII is `_`.
+    pub(crate) fn keeping_names(
+        mut self,
+        tables: impl IntoIterator<Item = (String, BTreeSet<String>)>,
+    ) -> Self {
+        self.kept_names.extend(tables);
+        self
+    }
+
+    fn has_distinct_name(&self, rule: &Rule, source: &str) -> bool {
+        self.reads_database()
+            && !source.is_ascii()
+            && !(self.kept_names.get(&expand(&rule.name, source, false)))
+                .is_some_and(|sources| sources.is_empty() || sources.contains(source))
+    }
+
+    /// Whether an existing table has this source.
+    pub(crate) fn has_table_for(&self, source: &str) -> bool {
+        self.kept_names.values().any(|own| own.contains(source))
+    }
+
+    /// Whether a `match` selects a source table without a wildcard in its name.
+    pub(crate) fn names_table(&self, source: &str) -> bool {
+        let is_literal = |rule: &Rule| {
+            rule.matcher
+                .glob()
+                .glob()
+                .rsplit('.')
+                .next()
+                .is_some_and(|name| !name.contains(['*', '?', '[']))
+        };
+        self.rules
+            .iter()
+            .any(|rule| is_literal(rule) && rule.select(source, false).is_some())
     }
 
     /// The `match` patterns that select none of the source tables.
@@ -147,7 +186,8 @@ impl PipelineSpec {
     }
 
     fn target(&self, rule: &Rule, source: &str, earlier: Option<Target>) -> Target {
-        let name = expand(&rule.name, source);
+        let is_distinct = self.has_distinct_name(rule, source);
+        let name = expand(&rule.name, source, is_distinct);
         let inherited = earlier.as_ref().and_then(|own| own.exports.clone());
         let (mut fields, transform) = match earlier {
             Some(earlier) => (earlier.given, rule.transform.clone().or(earlier.transform)),
@@ -160,7 +200,7 @@ impl PipelineSpec {
             .ok()
             .flatten();
         if let Some(Value::String(location)) = fields.get_mut("location") {
-            *location = expand(location, source);
+            *location = expand(location, source, is_distinct);
         }
         fields.insert("name".into(), json!(name));
         if let Value::Object(options) = fields.entry("source").or_insert_with(|| json!({})) {

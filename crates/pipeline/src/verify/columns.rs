@@ -51,7 +51,7 @@ impl Columns {
 }
 
 /// The setting by which a table differs from its source on purpose.
-pub(super) fn filter_of(spec: &TableSpec, target: &Target) -> Option<&'static str> {
+pub(crate) fn filter_of(spec: &TableSpec, target: &Target) -> Option<&'static str> {
     let mut rules = spec.expectations.iter().map(|rule| rule.on_violation);
     let drops = rules.any(|own| matches!(own, OnViolation::Drop | OnViolation::Quarantine));
     let settings = [

@@ -10,7 +10,7 @@
 mod columns;
 mod schedule;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use tidegate_query::{QueryMemory, Rows};
 use tidegate_rpc::flight::{ChangesTicket, ReadTicket, Ticket};
 use tidegate_rpc::v1;
 
-pub(crate) use columns::{Columns, explain_duplicate};
+pub(crate) use columns::{Columns, explain_duplicate, filter_of};
 pub(crate) use schedule::{Schedule, Verification};
 
 use crate::database::{Reader, Relation, events};
@@ -176,7 +176,11 @@ impl Verifier<'_> {
             ))
         };
         let mut reader = Reader::open(address).await?;
-        let catalog = reader.catalog(self.spec, |own| own.name == table).await;
+        let spec = self
+            .spec
+            .clone()
+            .keeping_names([(table.to_owned(), BTreeSet::new())]);
+        let catalog = reader.catalog(&spec, |own| own.name == table).await;
         reader.close().await;
         let Some((target, relation)) = catalog?.relations.remove(table) else {
             return skipped("its source no longer exists");
@@ -185,9 +189,7 @@ impl Verifier<'_> {
             return skipped("it is being copied");
         }
         let relation = relation?;
-        if let Some(setting) =
-            columns::filter_of(&self.mirrored.describe(table).await?.1.spec, &target)
-        {
+        if let Some(setting) = filter_of(&self.mirrored.describe(table).await?.1.spec, &target) {
             return skipped(&format!(
                 "its `{setting}` setting makes it differ from the source"
             ));

@@ -22,7 +22,7 @@ use crate::session::Session;
 use crate::spec::{PipelineSpec, Target};
 use crate::status::{Status, not_found};
 
-/// A comparison that failed is repeated after this long, unless the interval is shorter.
+/// A comparison that failed, or led to a repair, is repeated after this long, unless the interval is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15 * 60);
 
 /// The result of a table's latest scheduled comparison.
@@ -133,8 +133,9 @@ impl Schedule {
             return true;
         }
         let (checkpoint, now_ms) = (&session.checkpoint, session.host.now_ms());
+        let repairs = session.spec.verify.is_some_and(|verify| verify.repair);
         let is_due = |last: &Verification| {
-            let limit = if last.status == "failed" {
+            let limit = if last.status == "failed" || (repairs && last.status == "different") {
                 RETRY_INTERVAL
             } else {
                 Duration::MAX
@@ -184,6 +185,19 @@ fn record(session: &mut Session, mut verified: Verified) {
             counts.missing, counts.extra, counts.different
         ),
     };
+    // An append table keeps the rows that its source has removed.
+    let appends = session.target(&table).is_some_and(Target::appends);
+    let repairs = verified.status == "different"
+        && !appends
+        && session.spec.verify.is_some_and(|verify| verify.repair);
+    let message = if repairs {
+        format!("{message}; repairing it")
+    } else {
+        message
+    };
+    if repairs {
+        session.checkpoint.request_comparison(&table);
+    }
     let text = format!("table {table}: {message}");
     session.notify(match verified.status {
         "equal" | "skipped" => Event::Progress(&text),

@@ -46,7 +46,7 @@ fn find(shape: &Shape, number: i16) -> Option<&Column> {
     shape.columns.iter().find(|own| own.number == number)
 }
 
-/// Compares definitions. The caller checks that new partitions were empty.
+/// Compares definitions. The caller checks the partitions.
 #[must_use]
 pub fn compare(known: &Shape, former: Option<&Former>, table: &Table) -> Verdict {
     let live = &table.shape;
@@ -93,15 +93,16 @@ pub fn compare(known: &Shape, former: Option<&Former>, table: &Table) -> Verdict
 }
 
 fn table_doubt(known: &Shape, live: &Shape) -> Option<String> {
-    let mut files = known.files.iter();
     let reason = if known.oid != live.oid {
         "another table took its name"
-    } else if known.identity != live.identity || known.primary_key != live.primary_key {
+    } else if known.has_heirs != live.has_heirs {
+        "a table began or ceased to inherit from it"
+    } else if (&known.identity, known.key(), known.primary_key)
+        != (&live.identity, live.key(), live.primary_key)
+    {
         "its key or replica identity changed"
     } else if known.membership != live.membership {
         "it was removed from the publication"
-    } else if live.is_partitioned && files.any(|(oid, file)| live.files.get(oid) != Some(file)) {
-        "a partition was detached, dropped, truncated or rewritten"
     } else if !live.has_key()
         && (known.last_number, known.columns.len()) != (live.last_number, live.columns.len())
     {
@@ -114,8 +115,11 @@ fn table_doubt(known: &Shape, live: &Shape) -> Option<String> {
 
 fn column_doubt(known: &Shape, table: &Table) -> Option<String> {
     let live = &table.shape;
-    let is_rewritten = !live.is_partitioned && known.files != live.files;
-    let is_key = |number| matches!(&live.identity, Identity::Key(key) if key.contains(&number));
+    let is_rewritten = live
+        .files
+        .iter()
+        .any(|(oid, file)| known.files.get(oid).is_some_and(|old| old.0 != file.0));
+    let is_key = |number| live.key().contains(&number);
     live.columns.iter().find_map(|column| {
         let what = match find(known, column.number) {
             None if column.number <= known.last_number => "is no longer generated",

@@ -23,11 +23,15 @@ pub struct Table {
     pub shape: Shape,
     /// The planner's estimate of its rows.
     pub rows: u64,
-    /// The updates and deletes that the server's statistics have counted.
+    /// A number that changes when the server's statistics count an update or delete, or any change of an inheriting table.
     pub modifications: u64,
     /// How to give it a usable replica identity, if it has none.
     pub identity_fix: String,
-    /// By column number: the value in rows that are older than the column. None if partitions have their own.
+    /// Whether it belongs to an extension.
+    pub is_of_extension: bool,
+    /// The name and the columns of each unique index over `NOT NULL` columns.
+    pub(crate) unique_keys: Vec<(String, Vec<i16>)>,
+    /// By column number: the value in rows that are older than the column. None if partitions disagree.
     pub(crate) missing: BTreeMap<i16, Option<String>>,
     /// Generated columns that the log lacks.
     pub(crate) omitted: Vec<Column>,
@@ -53,6 +57,26 @@ struct Attribute {
     missing: Option<String>,
 }
 
+impl Attribute {
+    /// Its entry in [`Table::missing`].
+    fn missing_value(
+        &self,
+        in_partitions: &[(String, Option<String>)],
+    ) -> Option<(i16, Option<String>)> {
+        let text = match in_partitions
+            .iter()
+            .find(|(name, _)| *name == self.column.name)
+        {
+            Some((_, text)) => text.as_deref(),
+            None => Some(self.missing.as_deref()?),
+        };
+        let value = text
+            .and_then(array_elements)
+            .and_then(|mut own| own.pop().filter(|_| own.is_empty())?);
+        Some((self.column.number, value.map(Into::into)))
+    }
+}
+
 /// A row of `tables.sql`.
 #[derive(Deserialize)]
 struct Description {
@@ -68,8 +92,14 @@ struct Description {
     leaf_identities: String,
     key: Vec<i16>,
     primary_key: Option<u32>,
-    missing_in_partitions: Vec<String>,
-    memberships: Vec<(String, u32)>,
+    unique_keys: Vec<(String, Vec<i16>)>,
+    missing_in_partitions: Vec<(String, Option<String>)>,
+    bounds: BTreeMap<u32, String>,
+    partition_column: Option<i16>,
+    /// A membership with a row filter or a column list has no OID.
+    memberships: Vec<(String, Option<u32>)>,
+    has_heirs: bool,
+    is_of_extension: bool,
     rows: u64,
     modifications: u64,
     server_version: u32,
@@ -118,7 +148,7 @@ impl Description {
 
     /// Errs towards [`Identity::None`], because publishing updates without a usable identity makes them fail.
     fn identity(&self) -> Identity {
-        if self.conflicting_column().is_some() {
+        if self.conflicting_column().is_some() || self.has_heirs {
             return Identity::None;
         }
         let logs_key =
@@ -142,20 +172,15 @@ impl Description {
         let has_old_rows = self.leaf_identities == "f" && identity != Identity::None;
         let (omitted, kept): (Vec<_>, Vec<_>) =
             self.attributes.into_iter().partition(|own| own.is_omitted);
-        let mut missing = BTreeMap::new();
-        for Attribute {
-            column,
-            missing: text,
-            ..
-        } in &kept
-        {
-            if text.is_some() || self.missing_in_partitions.contains(&column.name) {
-                let elements = text.as_deref().and_then(array_elements);
-                let value = elements.and_then(|mut own| own.pop().filter(|_| own.is_empty())?);
-                missing.insert(column.number, value.map(Into::into));
-            }
-        }
-        let keys = kept.iter().filter(|a| self.key.contains(&a.column.number));
+        let missing = kept
+            .iter()
+            .filter_map(|own| own.missing_value(&self.missing_in_partitions))
+            .collect();
+        let is_key = |number: &i16| {
+            self.key.contains(number)
+                || self.unique_keys.iter().any(|(_, key)| key.contains(number))
+        };
+        let keys = kept.iter().filter(|own| is_key(&own.column.number));
         let membership = self.memberships.iter().find(|own| own.0 == publication);
         Table {
             key_schemas: keys.map(|own| own.type_schema.clone()).collect(),
@@ -169,11 +194,17 @@ impl Description {
                 columns: kept.into_iter().map(|own| own.column).collect(),
                 last_number: self.last_number,
                 files: self.files,
-                membership: membership.map(|(_, oid)| *oid),
+                membership: membership.and_then(|(_, oid)| *oid),
+                unique_key: Vec::new(),
+                has_heirs: self.has_heirs,
+                partition_column: self.partition_column.unwrap_or_default(),
+                bounds: self.bounds,
             },
             rows: self.rows,
             modifications: self.modifications,
             identity_fix,
+            is_of_extension: self.is_of_extension,
+            unique_keys: self.unique_keys,
             missing,
             omitted: omitted.into_iter().map(|own| own.column).collect(),
             indexed_key: self.key,
@@ -190,6 +221,61 @@ impl Table {
     pub(crate) fn search_path(&self) -> String {
         let schemas: String = self.key_schemas.iter().flat_map(|s| [", ", s]).collect();
         format!("SET LOCAL search_path = pg_catalog{schemas}")
+    }
+
+    /// Without a replica identity, takes a unique index as the key. `stored` is the key of an existing target, which is
+    /// kept if possible. An index does not cover inheriting tables, so it counts only if the target has relied on it.
+    pub fn choose_key(&mut self, stored: Option<&[String]>) {
+        if self.shape.identity != Identity::None || stored == Some(&self.shape.layout().keys()) {
+            return;
+        }
+        let name = |number: &i16| {
+            self.shape
+                .columns
+                .iter()
+                .find(|own| own.number == *number)
+                .map(|own| &own.name)
+        };
+        let is_stored = |key: &[i16]| {
+            stored.is_some_and(|stored| key.iter().map(name).eq(stored.iter().map(Some)))
+        };
+        let keys = self.unique_keys.iter().map(|(_, key)| key);
+        let chosen = keys
+            .filter(|key| is_stored(key) || !self.shape.has_heirs)
+            .min_by_key(|key| !is_stored(key));
+        self.shape.unique_key = chosen.cloned().unwrap_or_default();
+    }
+
+    /// The statement that gives it a replica identity, or a comment on how to get one; none if it has one.
+    #[must_use]
+    pub fn identity_statement(&self) -> Option<String> {
+        let (shape, table) = (&self.shape, &self.access.table);
+        let is_simple = !shape.is_partitioned && self.omitted.is_empty();
+        (shape.identity == Identity::None).then(|| match self.unique_keys.first() {
+            _ if shape.has_heirs => {
+                format!("-- {table} is always compared, because other tables inherit from it")
+            }
+            Some((index, _)) if is_simple => {
+                format!("ALTER TABLE {table} REPLICA IDENTITY USING INDEX {index};")
+            }
+            None if is_simple => format!("ALTER TABLE {table} REPLICA IDENTITY FULL;"),
+            _ => format!("-- {table}: {}", self.identity_fix),
+        })
+    }
+
+    /// Gives each `numeric` column without a precision the precision and scale that `choose` returns for its name.
+    /// Returns the names of those that remain strings.
+    pub fn choose_decimals(&mut self, choose: impl Fn(&str) -> Option<(u8, u8)>) -> Vec<String> {
+        let mut strings = Vec::new();
+        for column in self.shape.columns.iter_mut().chain(&mut self.omitted) {
+            if column.base.unwrap_or(column.type_oid) == shape::NUMERIC && column.modifier.is_none()
+            {
+                column.modifier = choose(&column.name)
+                    .map(|(precision, scale)| (i32::from(precision) << 16 | i32::from(scale)) + 4);
+                strings.extend(column.modifier.is_none().then(|| column.name.clone()));
+            }
+        }
+        strings
     }
 
     /// Whether the log has its changes. It lacks those of unlogged tables and foreign partitions.

@@ -11,6 +11,7 @@ use crate::Slot;
 use crate::wire::{Connection, cell, malformed};
 
 const SETTINGS: &str = "SELECT quote_ident(current_user) AS role, quote_ident(current_database()) AS database, \
+    current_setting('synchronous_standby_names') AS standby_names, current_setting('application_name') AS application, \
     current_setting('wal_level') AS wal_level, pg_is_in_recovery() AS is_standby, \
     current_setting('max_replication_slots')::int AS slots_max, (SELECT count(*) FROM pg_replication_slots) AS slots, \
     current_setting('max_wal_senders')::int AS senders_max, (SELECT count(*) FROM pg_stat_replication) AS senders, \
@@ -44,6 +45,8 @@ pub(crate) struct Access {
 pub struct Preflight {
     role: String,
     database: String,
+    standby_names: String,
+    application: String,
     wal_level: String,
     is_standby: bool,
     slots_max: u32,
@@ -124,7 +127,33 @@ impl Preflight {
                 format!("GRANT CREATE ON DATABASE {database} TO {role};"),
             ),
         ];
-        problems.into_iter().flatten().collect()
+        problems
+            .into_iter()
+            .chain([self.standby_problem()])
+            .flatten()
+            .collect()
+    }
+
+    /// Any replication client that this setting names can become the synchronous standby, for which every commit waits.
+    fn standby_problem(&self) -> Option<Problem> {
+        let names = self
+            .standby_names
+            .split_once('(')
+            .map_or(self.standby_names.as_str(), |(_, names)| names);
+        let mut names = names
+            .split([',', ')'])
+            .map(|name| name.trim().trim_matches('"'));
+        Problem::when(
+            names.any(|name| {
+                name == "*" || (!name.is_empty() && name.eq_ignore_ascii_case(&self.application))
+            }),
+            format!(
+                "synchronous_standby_names is '{}', so commits could wait for the mirror instead of a standby",
+                self.standby_names
+            ),
+            "/* use the application_name of each real standby in pg_stat_replication */ \
+             ALTER SYSTEM SET synchronous_standby_names = 'STANDBY_NAME'; SELECT pg_reload_conf();",
+        )
     }
 
     /// What may fill the server's disk.
@@ -188,9 +217,9 @@ pub fn table_problems(table: &Table) -> Vec<Problem> {
     problems
 }
 
-/// What the mirror of a table lacks.
+/// What the mirror of a table lacks. `can_compare` if its settings let comparisons find what the log lacks.
 #[must_use]
-pub fn table_warnings(table: &Table) -> Vec<Warning> {
+pub fn table_warnings(table: &Table, can_compare: bool) -> Vec<Warning> {
     let name = &table.access.table;
     if !table.is_logged() {
         let reason = match &table.access.unlogged {
@@ -205,10 +234,13 @@ pub fn table_warnings(table: &Table) -> Vec<Warning> {
             format!("this generated column of {name} is not in the log, so it is not mirrored");
         Warning::new("COLUMN_SKIPPED", message).in_column(&column.name)
     });
-    let unidentified = (table.shape.identity == Identity::None).then(|| {
+    let unidentified = (table.shape.identity == Identity::None && !can_compare).then(|| {
         let message = format!(
             "{name} has no usable replica identity, so its updates and deletes are not mirrored; {}",
-            table.identity_fix
+            match table.shape.has_heirs {
+                true => "it cannot have one while other tables inherit from it",
+                false => table.identity_fix.as_str(),
+            }
         );
         Warning::new("NO_REPLICA_IDENTITY", message)
     });
@@ -228,7 +260,8 @@ impl Table {
     #[must_use]
     pub fn may_omit_values(&self) -> bool {
         let mut types = self.shape.columns.iter().map(Column::data_type);
-        self.shape.has_key() && types.any(|own| !own.is_primitive() && own != DataType::Boolean)
+        matches!(self.shape.identity, Identity::Key(_))
+            && types.any(|own| !own.is_primitive() && own != DataType::Boolean)
     }
 
     /// Checks that the log has whole old rows.

@@ -10,6 +10,7 @@ use tidegate_change::types;
 use crate::wire::identifier;
 
 const TEXT: u32 = 25;
+pub(super) const NUMERIC: u32 = 1700;
 const VARCHAR: u32 = 1043;
 
 /// How the log identifies the row of an update or delete.
@@ -68,6 +69,26 @@ pub struct Shape {
     pub(crate) files: BTreeMap<u32, (u32, u64)>,
     /// The OID of its entry in the publication, which changes if it is removed and added again.
     pub(crate) membership: Option<u32>,
+    /// Without a replica identity: the columns of a unique index that serves as the key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unique_key: Vec<i16>,
+    /// Whether other tables inherit from it. Their rows are its rows too, but the log does not say so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_heirs: bool,
+    /// The number of the first column of its partition key; 0 without one, or for an expression.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) partition_column: i16,
+    /// By OID of each partition: its bounds in SQL, or those of its ancestor just below the root.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) bounds: BTreeMap<u32, String>,
+}
+
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
+fn is_zero(number: &i16) -> bool {
+    *number == 0
 }
 
 impl Column {
@@ -83,13 +104,18 @@ impl Column {
             1082 => DataType::Date32,
             1114 => DataType::Timestamp(TimeUnit::Microsecond, None),
             1184 => types::timestamp_utc(),
-            1700 => self.modifier.and_then(decimal).unwrap_or(DataType::Utf8),
+            NUMERIC => self.modifier.and_then(decimal).unwrap_or(DataType::Utf8),
             _ => DataType::Utf8,
         };
         match self.is_array {
             true => types::list_of(value),
             false => value,
         }
+    }
+
+    /// Whether equal values print the same. That is not so for a `citext` or an unconstrained `numeric`.
+    pub(crate) fn is_exact(&self) -> bool {
+        self.data_type() != DataType::Utf8 || self.prints_like(TEXT)
     }
 
     /// Whether a stored value prints the same under this column's type and another.
@@ -132,12 +158,19 @@ impl Shape {
         source_name(&self.schema, &self.name)
     }
 
-    /// The table in SQL, without the tables that inherit from it.
+    /// The table in SQL, with the tables that were known to inherit from it.
     #[must_use]
     pub fn relation(&self) -> String {
-        let only = if self.is_partitioned { "" } else { "ONLY " };
-        let (schema, name) = (identifier(&self.schema), identifier(&self.name));
-        format!("{only}{schema}.{name}")
+        let only = if self.is_partitioned || self.has_heirs {
+            ""
+        } else {
+            "ONLY "
+        };
+        format!("{only}{}", self.quoted())
+    }
+
+    pub(crate) fn quoted(&self) -> String {
+        format!("{}.{}", identifier(&self.schema), identifier(&self.name))
     }
 
     /// The names of some columns, as a list in SQL.
@@ -166,16 +199,21 @@ impl Shape {
     /// Whether the source identifies rows by a key.
     #[must_use]
     pub fn has_key(&self) -> bool {
-        matches!(self.identity, Identity::Key(_))
+        !self.key().is_empty()
+    }
+
+    /// The numbers of the key's columns.
+    pub(crate) fn key(&self) -> &[i16] {
+        match &self.identity {
+            Identity::Key(numbers) => numbers,
+            Identity::Full | Identity::None => &self.unique_key,
+        }
     }
 
     /// The positions of the key among the columns.
     pub(crate) fn key_positions(&self) -> Vec<usize> {
-        let Identity::Key(numbers) = &self.identity else {
-            return Vec::new();
-        };
         let position = |number: &i16| self.columns.iter().position(|own| own.number == *number);
-        numbers.iter().filter_map(position).collect()
+        self.key().iter().filter_map(position).collect()
     }
 
     /// The columns and the key of the target table.
@@ -194,11 +232,9 @@ impl Shape {
         Layout::new(self.source(), fields, keys)
     }
 
-    /// The partitions that an earlier shape lacks.
+    /// Whether it is the same table as an earlier shape, with other partitions or other files of them.
     #[must_use]
-    pub fn partitions_since(&self, earlier: &Self) -> Vec<u32> {
-        let oids = self.files.keys().copied();
-        oids.filter(|oid| self.oid == earlier.oid && !earlier.files.contains_key(oid))
-            .collect()
+    pub fn has_other_partitions(&self, earlier: &Self) -> bool {
+        self.is_partitioned && self.oid == earlier.oid && self.files != earlier.files
     }
 }

@@ -1,11 +1,19 @@
 -- Describes the tables whose OIDs are in {tables}. It takes no lock on them, so DDL does not block it.
-WITH RECURSIVE tree(root, oid, attached) AS (
-  SELECT oid, oid, 0::int8 FROM pg_class WHERE oid = ANY ({tables})
+WITH RECURSIVE tree(root, oid, attached, bound) AS (
+  SELECT oid, oid, 0::int8, NULL::text COLLATE "C" FROM pg_class WHERE oid = ANY ({tables})
   UNION ALL
-  SELECT root, inhrelid, attached + pg_inherits.xmin::text::int8
+  SELECT root, inhrelid, attached + pg_inherits.xmin::text::int8, coalesce(bound, pg_get_expr(relpartbound, 0) COLLATE "C")
   FROM tree JOIN pg_inherits ON inhparent = tree.oid JOIN pg_class ON pg_class.oid = inhrelid AND relispartition
+), heirs(root, oid) AS (
+  SELECT inhparent, inhrelid FROM pg_inherits JOIN pg_class ON oid = inhrelid AND NOT relispartition AND relpersistence <> 't'
+  WHERE inhparent = ANY ({tables})
+  UNION SELECT root, inhrelid FROM heirs JOIN pg_inherits ON inhparent = heirs.oid
+), inherited AS (
+  SELECT root, sum(relfilenode::int8 + pg_stat_get_tuples_inserted(oid) + pg_stat_get_tuples_updated(oid)
+    + pg_stat_get_tuples_deleted(oid))::int8 AS activity, sum(greatest(reltuples, pg_stat_get_live_tuples(oid)))::int8 AS heir_rows
+  FROM heirs JOIN pg_class USING (oid) GROUP BY root
 ), leaves AS (
-  SELECT root, c.oid, attached, relfilenode, relreplident, reltuples, relkind, relpersistence
+  SELECT root, c.oid, attached, bound, relfilenode, relreplident, reltuples, relkind, relpersistence
   FROM tree JOIN pg_class c ON c.oid = tree.oid WHERE relkind <> 'p'
 ), types(attrelid, attnum, depth, type, modifier, is_array) AS (
   -- Domains resolve to their base type, and one-dimensional arrays to their element type.
@@ -55,6 +63,7 @@ WITH RECURSIVE tree(root, oid, attached) AS (
   GROUP BY a.attrelid
 ), storage AS (
   SELECT root, json_object_agg(oid, ARRAY[relfilenode::int8, attached]) AS files,
+    json_object_agg(oid, bound) FILTER (WHERE bound IS NOT NULL) AS bounds,
     string_agg(DISTINCT relreplident::text, '') AS identities, bool_or(relkind = 'f') AS has_foreign,
     min(oid::regclass::text) FILTER (WHERE relpersistence = 'u') AS unlogged,
     sum(greatest(reltuples, pg_stat_get_live_tuples(oid)))::int8 AS rows,
@@ -70,14 +79,25 @@ SELECT c.oid::int8, nspname AS schema, relname AS name, relkind = 'p' AS is_part
   ) AS key,
   (SELECT oid::int8 FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p') AS primary_key,
   ARRAY(
-    SELECT DISTINCT attname FROM leaves JOIN pg_attribute ON attrelid = leaves.oid
-    WHERE c.relkind = 'p' AND root = c.oid AND atthasmissing
-  ) AS missing_in_partitions,
+    SELECT json_build_array(quote_ident(i.relname), indkey[0:indnkeyatts - 1]) FROM pg_index JOIN pg_class i ON i.oid = indexrelid
+    WHERE indrelid = c.oid AND indisunique AND indimmediate AND indisvalid AND indpred IS NULL AND NOT EXISTS (
+      SELECT FROM unnest(indkey[0:indnkeyatts - 1]) part LEFT JOIN pg_attribute ON attrelid = c.oid AND attnum = part
+      WHERE attnotnull IS NOT TRUE OR attgenerated <> ''
+    ) ORDER BY NOT indisprimary, indexrelid
+  ) AS unique_keys,
   ARRAY(
-    SELECT json_build_array(pubname, m.oid::int8) FROM pg_publication_rel m JOIN pg_publication p ON p.oid = prpubid
-    WHERE prrelid = c.oid AND pubname IN ({publications}) AND prqual IS NULL AND prattrs IS NULL
+    SELECT json_build_array(attname, CASE count(DISTINCT attmissingval::text) WHEN 1 THEN min(attmissingval::text) END)
+    FROM leaves JOIN pg_attribute ON attrelid = leaves.oid
+    WHERE c.relkind = 'p' AND leaves.root = c.oid AND atthasmissing GROUP BY attname
+  ) AS missing_in_partitions,
+  coalesce(bounds, '{}') AS bounds, (SELECT partattrs[0] FROM pg_partitioned_table WHERE partrelid = c.oid) AS partition_column,
+  ARRAY(
+    SELECT json_build_array(pubname, CASE WHEN prqual IS NULL AND prattrs IS NULL THEN m.oid::int8 END)
+    FROM pg_publication_rel m JOIN pg_publication p ON p.oid = prpubid WHERE prrelid = c.oid AND pubname IN ({publications})
   ) AS memberships,
-  coalesce(rows, 0) AS rows, coalesce(modifications, 0) AS modifications,
+  activity IS NOT NULL AS has_heirs,
+  EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e') AS is_of_extension,
+  coalesce(rows, 0) + coalesce(heir_rows, 0) AS rows, coalesce(modifications, 0) + coalesce(activity, 0) AS modifications,
   current_setting('server_version_num')::int AS server_version,
   json_build_object(
     'role', quote_ident(current_user), 'owner', relowner::regrole::text, 'schema', quote_ident(nspname),
@@ -90,5 +110,6 @@ SELECT c.oid::int8, nspname AS schema, relname AS name, relkind = 'p' AS is_part
 FROM pg_class c
 JOIN pg_namespace n ON n.oid = relnamespace
 LEFT JOIN attributes ON attrelid = c.oid
-LEFT JOIN storage ON root = c.oid
+LEFT JOIN storage ON storage.root = c.oid
+LEFT JOIN inherited ON inherited.root = c.oid
 WHERE c.oid = ANY ({tables})

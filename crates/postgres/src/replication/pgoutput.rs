@@ -3,7 +3,7 @@
 use tidegate_capture::{Cell, Lsn};
 use tidegate_change::Result;
 
-use crate::wire::{Fields, malformed};
+use crate::wire::{Fields, INVALID_VALUE, malformed};
 
 /// PostgreSQL counts microseconds from 2000-01-01.
 const EPOCH_MICROS: i64 = 946_684_800_000_000;
@@ -111,6 +111,7 @@ fn row<'a>(fields: &mut Fields<'a>) -> Result<Vec<Cell<'a>>> {
         cells.push(match fields.u8()? {
             b'n' => Cell::Null,
             b'u' => Cell::Unchanged,
+            INVALID_VALUE => Cell::Unrepresentable,
             b't' => Cell::Text(fields.text()?.ok_or_else(|| malformed("value"))?),
             _ => return Err(malformed("value")),
         });

@@ -157,9 +157,13 @@ impl Slot {
     pub async fn publish(&self, connection: &mut Connection, table: &Table) -> Result<()> {
         let (wanted, relation) = (
             self.publication(&table.shape.identity),
-            table.shape.relation(),
+            format!("ONLY {}", table.shape.quoted()),
         );
-        let others = table.publications.iter().filter(|name| **name != wanted);
+        // A membership with a row filter or a column list is replaced.
+        let others = table
+            .publications
+            .iter()
+            .filter(|name| **name != wanted || table.shape.membership.is_none());
         let statements = others.map(|name| (name, "DROP"));
         let addition = table.shape.membership.is_none().then_some((&wanted, "ADD"));
         let statements = statements

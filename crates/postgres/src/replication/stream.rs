@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::BufMut;
-use tidegate_capture::{Address, Lsn, SILENCE_MAX, SpoolFile, sleep};
+use tidegate_capture::{Address, Lsn, PROMPT_SILENCE_MAX, SpoolFile, sleep};
 use tidegate_change::{Code, Error, Result};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -105,6 +105,15 @@ impl Stream {
             }
             sleep(Duration::from_millis(100)).await;
         }
+        // The server then sends a keepalive twice in that time, even while it decodes changes that are not published.
+        let mut settings = format!(
+            "SET wal_sender_timeout = '{}s'",
+            PROMPT_SILENCE_MAX.as_secs()
+        );
+        if let Some(transcoder) = &connection.transcoder {
+            settings += &format!("; SET client_encoding = {}", literal(&transcoder.name));
+        }
+        connection.query(&settings).await?;
         let publications = literal(&slot.publications().join(","));
         let sql = format!(
             "START_REPLICATION SLOT {name} LOGICAL {position} (proto_version '1', publication_names {publications})"
@@ -217,7 +226,7 @@ impl Receiver {
                 () = &mut tick => {
                     tick = Box::pin(sleep(STATUS_INTERVAL));
                     silence += STATUS_INTERVAL * u32::from(!self.spool.is_full);
-                    if silence > SILENCE_MAX {
+                    if silence > PROMPT_SILENCE_MAX {
                         return Err(Error::new(Code::TimedOut, "the replication stream has stalled"));
                     }
                     self.report(Lsn::default(), !self.spool.is_full).await?;
@@ -280,7 +289,17 @@ impl Receiver {
             (tag, true) => {
                 spool.has_relations |= tag == Some(&b'R');
                 self.changes_left = self.changes_left.saturating_sub(1);
-                return spool.file.push(fields.0, &self.directory).map(|()| false);
+                let converted = self
+                    .connection
+                    .transcoder
+                    .as_ref()
+                    .map(|own| own.message(fields.0))
+                    .transpose()?
+                    .flatten();
+                return spool
+                    .file
+                    .push(converted.as_deref().unwrap_or(fields.0), &self.directory)
+                    .map(|()| false);
             }
         }
         self.is_in_transaction = !self.is_in_transaction;

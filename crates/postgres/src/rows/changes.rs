@@ -38,6 +38,16 @@ pub struct Route {
     pub complete: Option<Lsn>,
 }
 
+impl Route {
+    fn has_had(&self, partition: u32) -> bool {
+        self.shape.files.contains_key(&partition)
+            || self
+                .new_partitions
+                .as_ref()
+                .is_some_and(|known| known.was_removed(partition))
+    }
+}
+
 /// Key changes that lack values, which only the database has.
 #[derive(Debug, Default)]
 pub struct Moves {
@@ -155,8 +165,7 @@ impl Translation {
             _ if stamp.lsn < route.from || is_copied || self.changes.doubt.is_some() => {}
             Message::Truncate(_) => self.changes.truncate(stamp)?,
             Message::Change { oid, .. }
-                if partition
-                    .is_some_and(|own| own != *oid && !route.shape.files.contains_key(&own)) =>
+                if partition.is_some_and(|own| own != *oid && !route.has_had(own)) =>
             {
                 self.changes.doubt = Some("a partition was created and removed again".to_owned());
             }
@@ -209,7 +218,7 @@ impl Translation {
     ) -> Result<()> {
         // An unchanged value is never NULL, so a NULL in the old row means that it was not logged.
         for (cell, before) in new.iter_mut().flatten().zip(old.into_iter().flatten()) {
-            if *cell == Cell::Unchanged && before.text().is_some() {
+            if *cell == Cell::Unchanged && !matches!(before, Cell::Null) {
                 *cell = *before;
             }
         }

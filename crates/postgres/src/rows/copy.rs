@@ -5,7 +5,7 @@ use std::ops::Range;
 use tidegate_capture::{Address, Cell, Chunk, Chunks, CopyPlan};
 use tidegate_change::Result;
 
-use crate::wire::{Connection, literal, malformed, server_error, utf8};
+use crate::wire::{Connection, INVALID_CELL, identifier, literal, malformed, server_error, utf8};
 use crate::{Snapshot, Table};
 
 /// A copy in progress, on its own connection.
@@ -69,7 +69,12 @@ impl TableCopy {
         let has_ended = loop {
             match self.connection.receive().await? {
                 (b'd', body) => {
-                    line.parse(&body, shape.columns.len())?;
+                    let converted = self
+                        .connection
+                        .transcoder
+                        .as_ref()
+                        .and_then(|own| own.line(&body));
+                    line.parse(converted.as_deref().unwrap_or(&body), shape.columns.len())?;
                     if self.chunks.push(&line.cells(), body.len())? {
                         break false;
                     }
@@ -94,8 +99,16 @@ impl TableCopy {
             format!("({keys}) > ({})", values.join(", "))
         });
         let (columns, relation) = (shape.list(0..shape.columns.len()), shape.relation());
-        let clauses = self.chunks.clauses(after, &keys);
-        format!("COPY (SELECT {columns} FROM {relation} {clauses}) TO STDOUT; COMMIT")
+        let ranges = self.chunks.plan.ranges.as_ref();
+        let within = ranges.map(|ranges| ranges.condition(&identifier(&ranges.column), literal));
+        let clauses = self.chunks.clauses([after, within], &keys);
+        let encoding = self
+            .connection
+            .transcoder
+            .as_ref()
+            .map(|own| format!(" (ENCODING {})", literal(&own.name)));
+        let encoding = encoding.unwrap_or_default();
+        format!("COPY (SELECT {columns} FROM {relation} {clauses}) TO STDOUT{encoding}; COMMIT")
     }
 
     /// The connection, which can run other queries after the last chunk.
@@ -126,7 +139,8 @@ fn begin(table: &Table) -> String {
 #[derive(Debug, Default)]
 pub(super) struct Line {
     text: String,
-    cells: Vec<Option<Range<usize>>>,
+    /// A cell without text is NULL, or could not be converted.
+    cells: Vec<Result<Range<usize>, Cell<'static>>>,
 }
 
 impl Line {
@@ -144,9 +158,10 @@ impl Line {
                 continue;
             }
             let cell = match &line[start..at] {
-                _ if !is_escaped => Some(start..at),
-                "\\N" => None,
-                escaped => Some(self.unescape(escaped)?),
+                _ if !is_escaped => Ok(start..at),
+                "\\N" => Err(Cell::Null),
+                INVALID_CELL => Err(Cell::Unrepresentable),
+                escaped => Ok(self.unescape(escaped)?),
             };
             self.cells.push(cell);
             (start, is_escaped) = (at + 1, false);
@@ -180,7 +195,10 @@ impl Line {
     }
 
     pub(super) fn cells(&self) -> Vec<Cell<'_>> {
-        let text = |range: &Option<Range<usize>>| self.text.get(range.clone()?);
-        self.cells.iter().map(text).map(Cell::of).collect()
+        let cell = |cell: &Result<Range<usize>, Cell<'static>>| match cell {
+            Ok(range) => Cell::of(self.text.get(range.clone())),
+            Err(cell) => *cell,
+        };
+        self.cells.iter().map(cell).collect()
     }
 }

@@ -1,5 +1,6 @@
 //! A connection that runs simple queries, `COPY` and replication commands.
 
+mod encoding;
 mod fields;
 mod startup;
 
@@ -13,6 +14,7 @@ use tidegate_capture::{Address, Dialect, SILENCE_MAX, Socket};
 use tidegate_change::{Code, Error, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+pub(crate) use encoding::{INVALID_CELL, INVALID_VALUE, Transcoder};
 pub(crate) use fields::{Fields, utf8};
 pub use postgres_protocol::escape::{escape_identifier as identifier, escape_literal as literal};
 
@@ -27,6 +29,10 @@ pub type Row = Vec<Option<String>>;
 pub struct Connection {
     socket: Box<dyn Socket>,
     input: BytesMut,
+    /// Set if the server may fail to convert the text of rows.
+    pub(crate) transcoder: Option<Transcoder>,
+    /// How long a statement may take.
+    pub silence_max: Duration,
 }
 
 impl fmt::Debug for Connection {
@@ -135,7 +141,11 @@ impl Connection {
         loop {
             match self.buffered()? {
                 Some(message) => return Ok(message),
-                None => Dialect::Postgres.within(SILENCE_MAX, self.fill()).await?,
+                None => {
+                    Dialect::Postgres
+                        .within(self.silence_max, self.fill())
+                        .await?
+                }
             }
         }
     }

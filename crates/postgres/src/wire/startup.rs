@@ -47,6 +47,8 @@ pub(super) async fn connect(address: &Address, setting: (&str, &str)) -> Result<
         let mut connection = Connection {
             socket,
             input: BytesMut::new(),
+            transcoder: None,
+            silence_max: super::SILENCE_MAX,
         };
         let own = [
             ("user", address.user.as_str()),
@@ -63,6 +65,11 @@ pub(super) async fn connect(address: &Address, setting: (&str, &str)) -> Result<
         loop {
             match connection.receive().await? {
                 (b'Z', _) => return Ok(connection),
+                (b'S', body) if body.starts_with(b"server_encoding\0") => {
+                    let mut fields = Fields(&body);
+                    let name = fields.terminated().and_then(|_| fields.terminated())?;
+                    connection.transcoder = super::Transcoder::of(&String::from_utf8_lossy(name));
+                }
                 (b'E', body) => return Err(server_error(&body)),
                 _ => {}
             }

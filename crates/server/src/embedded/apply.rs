@@ -161,6 +161,7 @@ impl Embedded {
             observer: submission.options.observer,
             cancellation: Cancellation::default(),
             editor: None,
+            replacement: None,
         };
         Ok(IdentifiedBatch {
             table_id,

@@ -48,6 +48,8 @@ pub struct TableBatch {
     pub offsets: BTreeMap<String, OffsetRange>,
     /// Set if the events are a snapshot.
     pub snapshot: Option<tidegate_change::Snapshot>,
+    /// The table's new definition, if the events replace all its rows.
+    pub replacement: Option<Box<TableSpec>>,
     /// What the expectations of views found in the events.
     pub view_counts: ViewCounts,
 }
@@ -210,6 +212,7 @@ impl Sink {
             snapshot: batch.snapshot,
             view_counts: batch.view_counts,
             editor: None,
+            replacement: batch.replacement,
             dry_run: false,
             cancellation: cancellation.clone(),
             observer: None,

@@ -92,6 +92,7 @@ impl Raise {
             dry_run: false,
             cancellation: Cancellation::default(),
             editor: None,
+            replacement: None,
             observer: None,
         })
     }

@@ -32,6 +32,8 @@ struct Sections {
     #[serde(default, skip_serializing_if = "Value::is_null")]
     trigger: Value,
     #[serde(default, skip_serializing_if = "Value::is_null")]
+    verify: Value,
+    #[serde(default, skip_serializing_if = "Value::is_null")]
     defaults: Value,
     tables: Value,
 }

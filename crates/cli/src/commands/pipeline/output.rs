@@ -280,6 +280,29 @@ pub(super) fn report(context: &Context, report: &Report) -> Result<()> {
     )
 }
 
+/// One line about all tables of a run.
+pub(super) fn summary(report: &Report) -> String {
+    let sum = |count: fn(&Counters) -> u64| {
+        report
+            .tables
+            .iter()
+            .map(|table| count(&table.result.counters))
+            .sum::<u64>()
+    };
+    let failed = report
+        .tables
+        .iter()
+        .filter(|table| table.error.is_some())
+        .count();
+    format!(
+        "tables: {} mirrored, {failed} failed; rows: {} inserted, {} updated, {} deleted",
+        report.tables.len() - failed,
+        sum(|counters| counters.inserted),
+        sum(|counters| counters.updated),
+        sum(|counters| counters.deleted)
+    )
+}
+
 pub(super) fn warnings(result: &BatchResult) -> impl Iterator<Item = String> {
     result
         .warnings

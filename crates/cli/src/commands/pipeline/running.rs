@@ -30,11 +30,15 @@ pub(super) async fn run_spec(
     sources: &[String],
     once: bool,
 ) -> Result<()> {
+    let is_mirror = spec.reads_database();
     let report = execute(context, text, spec, sources, once, true).await?;
     if report.tables.is_empty() {
         context.say("no source table has matched yet; `tidegate pipeline discover` lists them");
     }
     output::report(context, &report)?;
+    if is_mirror {
+        context.say(&output::summary(&report));
+    }
     if once { report.check() } else { Ok(()) }
 }
 

@@ -118,6 +118,7 @@ pub(super) fn request(id: &str, content: &str) -> BatchRequest {
         dry_run: false,
         cancellation: Cancellation::default(),
         editor: None,
+        replacement: None,
         observer: None,
     }
 }

@@ -5,64 +5,85 @@ use std::fmt::Debug;
 use std::path::Path;
 
 use async_trait::async_trait;
-use tidegate_capture::{Address, Changes, Chunk, CopyPlan, Layout, Lsn, Problem};
-use tidegate_change::{Result, Warning};
+use tidegate_change::{Error, Result, Warning};
 
-use super::adapt::Adapt;
 use super::state::{Capture, Mirror};
-use crate::checkpoint::Checkpoint;
-use crate::session::Session;
+use super::target::Target;
+use crate::{Changes, Chunk, CopyPlan, Layout, Lsn, Problem, Reference, RowsWith, Scope, Staged};
 
 /// A stretch of the log with whole transactions, from `start` up to, but not at, `end`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Span {
-    pub(super) start: Lsn,
-    pub(super) end: Lsn,
+pub struct Span {
+    /// The position of its first transaction.
+    pub start: Lsn,
+    /// Where the next one starts.
+    pub end: Lsn,
     /// When its first and last transactions committed; none if it is empty.
-    pub(super) times_ms: Option<(i64, i64)>,
+    pub times_ms: Option<(i64, i64)>,
     /// Whether it may follow a schema change.
-    pub(super) has_ddl: bool,
+    pub has_ddl: bool,
     /// Whether it reached its size limit.
-    pub(super) is_full: bool,
+    pub is_full: bool,
 }
 
 /// How a target follows its source's definition.
-#[derive(Debug)]
-pub(super) enum Verdict {
+#[derive(Debug, Default)]
+pub enum Verdict {
+    /// The columns are unaffected.
+    #[default]
     Same,
+    /// Altering the target is enough.
     Alter {
         /// Old and new names.
         renames: Vec<(String, String)>,
         /// The text of each added column's value in existing rows, unless it is NULL.
         fills: BTreeMap<String, String>,
     },
-    /// With the reason.
+    /// The table must be copied again, for this reason.
     Recopy(String),
+}
+
+/// What comparing a mirror with its source's definition found.
+#[derive(Debug, Default)]
+pub struct Followed {
+    /// What becomes of the columns.
+    pub verdict: Verdict,
+    /// Rows that changed without a trace in the log, and why.
+    pub unlogged: Option<(Scope, &'static str)>,
+    /// Whether a foreign key may have changed rows while it was not followed.
+    pub has_lost_cascades: bool,
 }
 
 /// Distances in the unit of a database's positions.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Distances {
+pub struct Distances {
     /// A busy database is always a little ahead of the stream. More than this is shown as lag.
-    pub(super) backlog_min: u64,
+    pub backlog_min: u64,
     /// A failing table that is this far behind gives up its position.
-    pub(super) held_max: u64,
+    pub held_max: u64,
     /// `held_max` in words.
-    pub(super) held_text: &'static str,
+    pub held_text: &'static str,
     /// A retry reads the log again, so retries are spaced by a second for this much of it.
-    pub(super) retry_per_second: u64,
+    pub retry_per_second: u64,
 }
 
 /// A source table as the catalog shows it.
-pub(super) trait SourceTable: Adapt + Clone + Send + Sync {
+pub trait SourceTable: Clone + Send + Sync {
+    /// The columns and the key of its target.
     fn layout(&self) -> Layout;
-    /// An estimate.
+
+    /// An estimate of its rows.
     fn rows(&self) -> u64;
+
+    /// Whether both have the same definition.
     fn has_shape_of(&self, other: &Self) -> bool;
+
     /// What prevents mirroring it.
     fn problems(&self) -> Vec<Problem>;
-    /// What its mirror lacks.
-    fn warnings(&self) -> Vec<Warning>;
+
+    /// What its mirror lacks. `can_compare` if comparisons find what the log lacks.
+    fn warnings(&self, can_compare: bool) -> Vec<Warning>;
+
     /// Whether it can be copied in ranges of its key.
     fn has_ordered_key(&self) -> bool;
 
@@ -71,68 +92,110 @@ pub(super) trait SourceTable: Adapt + Clone + Send + Sync {
         true
     }
 
-    /// If the log lacks its updates and deletes: how to change that.
-    fn identity_fix(&self) -> Option<&str> {
+    /// If the log lacks its updates and deletes: a number that changes with them, some seconds later.
+    fn activity(&self) -> Option<u64> {
         None
+    }
+
+    /// The SQL condition that selects some rows, if the database is asked for rows by value.
+    fn condition(&self, _rows: &RowsWith) -> Option<String> {
+        None
+    }
+
+    /// Its foreign keys whose actions are not in the log.
+    fn references(&self) -> Vec<Reference> {
+        Vec::new()
     }
 }
 
 /// What the checkpoint holds about one source table.
-pub(crate) trait Tracking: Clone + Debug + Send + Sync + 'static {
+pub trait Tracking: Clone + Debug + Send + Sync + 'static {
+    /// The columns and the key of its target.
     fn layout(&self) -> Layout;
+
     /// A query for the rows with a value that Delta cannot represent in one of some columns.
     fn unrepresentable_rows(&self, positions: &BTreeSet<usize>) -> Option<String>;
-    /// Forgets what only changes before `next` needed. `is_settled` if the stream has passed the end of its copy.
+
+    /// Forgets what only changes before `next` needed. `is_settled` if the stream has passed the end of its last read.
     fn advance(&mut self, next: Lsn, is_settled: bool);
 }
 
-/// A copy in progress, on its own connection.
+/// A read in progress, on its own connection.
 #[async_trait]
-pub(super) trait TableCopy: Send {
+pub trait TableCopy: Send {
+    /// Reads the next chunk.
     async fn next_chunk(&mut self) -> Result<Chunk>;
+
+    /// Ends the session.
     async fn close(self: Box<Self>);
 }
 
 /// A connection for queries, and a stream of the log with its latest spool.
 #[async_trait]
-pub(super) trait Database: Send + Sync + Sized {
+pub trait Database: Send + Sync + Sized {
+    /// The tables that it is mirrored to.
+    type Target: Target;
+    /// How it is reached.
+    type Address: Send;
     /// What the checkpoint holds about the log.
     type Log: Send + Sync + 'static;
+    /// What the checkpoint holds about a table.
     type Tracking: Tracking;
+    /// A table of its catalog.
     type Table: SourceTable;
     /// The changes of a table that wait for [`Self::look_up`].
     type Lookups: Send;
 
+    /// The scale of its positions.
     const DISTANCES: Distances;
 
-    fn capture(checkpoint: &Checkpoint) -> &Capture<Self::Log, Self::Tracking>;
-    fn capture_mut(checkpoint: &mut Checkpoint) -> &mut Capture<Self::Log, Self::Tracking>;
+    /// Its part of the checkpoint.
+    fn capture(target: &Self::Target) -> &Capture<Self::Log, Self::Tracking>;
+
+    /// Its part of the checkpoint.
+    fn capture_mut(target: &mut Self::Target) -> &mut Capture<Self::Log, Self::Tracking>;
 
     /// Checks the database, and starts the stream at the earliest position that is needed.
-    async fn open(session: &mut Session, address: Address, directory: &Path) -> Result<Self>;
+    async fn open(
+        target: &mut Self::Target,
+        address: Self::Address,
+        directory: &Path,
+    ) -> Result<Self>;
+
     /// Restarts the stream at a table's position, or at the pipeline's.
-    async fn seek(&mut self, session: &mut Session, position: Lsn) -> Result<()>;
+    async fn seek(&mut self, target: &mut Self::Target, position: Lsn) -> Result<()>;
+
+    /// Ends its sessions.
     async fn close(self) -> Result<()>;
+
     /// Whether queries still work.
     async fn is_usable(&mut self) -> bool;
+
     /// The end of the log. The stream passes it even if the database is idle.
     async fn mark(&mut self) -> Result<Lsn>;
+
     /// The end of the log when the catalog was last read.
     fn end(log: &Self::Log) -> Lsn;
 
     /// Where the next spool starts.
     fn position(&self) -> Lsn;
+
     /// Waits until the spool is full, has reached `until`, or the stream has failed.
     async fn ready(&mut self, until: Option<Lsn>);
+
     /// Takes what has arrived as the latest spool.
     async fn cut(&mut self) -> Result<Span>;
+
     /// Notes the latest spool in the checkpoint, before any table commits it.
-    async fn record(&mut self, session: &mut Session, has_waiting_copies: bool) -> Result<()>;
-    /// Reads the latest spool, once, into the changes of each mirror.
+    async fn record(&mut self, target: &mut Self::Target) -> Result<()>;
+
+    /// Reads the latest spool, once, into the changes of each mirror. Each comes with its source, if that exists.
     async fn translate(
         &mut self,
-        mirrors: Vec<Mirror<Self::Tracking>>,
+        target: &Self::Target,
+        mirrors: Vec<(Mirror<Self::Tracking>, Option<&Self::Table>)>,
     ) -> Result<Vec<(Changes, Option<Self::Lookups>)>>;
+
     /// Completes changes from the database. Returns false if a row was gone.
     async fn look_up(
         &mut self,
@@ -140,17 +203,29 @@ pub(super) trait Database: Send + Sync + Sized {
         source: &Self::Table,
         changes: &mut Changes,
     ) -> Result<bool>;
+
     /// Lets the server remove the log before a position.
     fn confirm(&self, _position: Lsn) {}
 
     /// Checks that the log still has what is needed, and describes the tables that the pipeline selects.
-    async fn read_tables(&mut self, session: &mut Session) -> Result<Vec<Self::Table>>;
+    async fn read_tables(&mut self, target: &mut Self::Target) -> Result<Vec<Self::Table>>;
+
+    /// Describes those of some tables that still exist, as far as [`SourceTable::has_shape_of`] needs.
+    async fn describe(
+        &mut self,
+        target: &Self::Target,
+        tables: &[&Self::Table],
+    ) -> Result<Vec<Self::Table>>;
+
+    /// Fits a source to the settings and the key of a target table.
+    async fn adapt(target: &Self::Target, table: &str, source: Self::Table) -> Result<Self::Table>;
+
     /// Compares a mirror with its source and the latest spool, and updates what it tracks.
     async fn follow(
         &mut self,
         mirror: &mut Mirror<Self::Tracking>,
         source: &Self::Table,
-    ) -> Result<(Verdict, Option<Warning>)>;
+    ) -> Result<Followed>;
 
     /// Makes the log carry a table's changes. Returns false if it already did.
     async fn publish(&mut self, _source: &Self::Table) -> Result<bool> {
@@ -172,17 +247,32 @@ pub(super) trait Database: Send + Sync + Sized {
         Ok(String::new())
     }
 
-    /// Whether queries see every transaction that was streamed while a copy waited. It may wait a moment.
+    /// Whether queries see every transaction that was streamed. It may wait a moment.
     async fn is_visible(&mut self) -> Result<bool>;
+
     /// What to track for a new copy that starts at the stream's position.
     fn track(&self, source: &Self::Table) -> Self::Tracking;
-    /// Starts reading. The snapshot of an exact copy is noted in `tracking`.
+
+    /// Starts reading. The snapshot of an exact copy is noted in `tracking`, so that the stream skips what it has.
     async fn copy(
         &mut self,
         source: Self::Table,
         plan: CopyPlan,
         tracking: &mut Self::Tracking,
     ) -> Result<Box<dyn TableCopy>>;
+
+    /// Reads the rows with some values, of a table that has [`SourceTable::references`]. None if a value has no literal.
+    async fn read_rows(
+        &mut self,
+        _source: &Self::Table,
+        _plan: CopyPlan,
+        _wanted: &[RowsWith],
+    ) -> Result<Option<Vec<Staged>>> {
+        Err(Error::internal(
+            "the database logs the actions of foreign keys",
+        ))
+    }
+
     /// Whether a schema change waits for a lock on the table. All later queries wait behind it.
     async fn is_awaited(&mut self, tracking: &Self::Tracking) -> Result<bool>;
 }

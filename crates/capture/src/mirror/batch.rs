@@ -1,0 +1,332 @@
+//! Commits one spool, and the chunks that are ready, to all tables at once.
+
+use std::collections::BTreeMap;
+
+use arrow::array::AsArray;
+use futures::TryStreamExt;
+use tidegate_change::{Error, Result};
+
+use super::driver::Driver;
+use super::repairs::REPAIRED;
+use super::source::{Database, SourceTable, Span, Tracking};
+use super::state::{Mirror, Phase};
+use super::target::{Delivery, News, Target};
+use crate::{Changes, Chunk, Lsn, ParentChanges, Scope, Staged};
+
+type Translated<D> = (Changes, Option<<D as Database>::Lookups>);
+
+/// What one table gets, and what it has once that is committed.
+#[derive(Default)]
+pub(super) struct Share {
+    pub(super) changes: Option<Staged>,
+    /// What happened to the rows that its foreign keys refer to.
+    pub(super) parents: ParentChanges,
+    /// The rows that were read again because of that.
+    pub(super) repairs: Vec<Staged>,
+    pub(super) chunk: Option<Chunk>,
+    next: Option<Lsn>,
+    pub(super) complete: Option<Lsn>,
+}
+
+impl Share {
+    /// Takes its events; none if it has none to commit.
+    fn delivery(&mut self, mirror: &Mirror<impl Tracking>) -> Option<Delivery> {
+        // An append table identifies copied rows by their file, so each chunk needs its own name.
+        let name = |number: u64| match mirror.copy.as_ref().map_or(0, |copy| copy.rows) + number {
+            0 => "copy".to_owned(),
+            rows => format!("copy after row {rows}"),
+        };
+        let read = self
+            .chunk
+            .iter_mut()
+            .flat_map(|chunk| chunk.files.drain(..))
+            .chain(self.repairs.drain(..));
+        let logged = self.changes.take().map(|file| ("changes".to_owned(), file));
+        let files: Vec<_> = logged
+            .into_iter()
+            .chain((0..).map(name).zip(read))
+            .collect();
+        let unrepresentable = files
+            .iter()
+            .flat_map(|(_, file)| file.unrepresentable.iter().copied());
+        let positions = [
+            (mirror.next_name(), self.next),
+            (mirror.complete_name(), self.complete),
+        ];
+        let is_whole_copy = mirror.phase() == Phase::Replacing
+            && self.chunk.as_ref().is_some_and(|chunk| chunk.is_last);
+        (is_whole_copy || !files.is_empty())
+            .then(|| Delivery {
+                invalid_rows: mirror
+                    .source
+                    .unrepresentable_rows(&unrepresentable.collect()),
+                files: Vec::new(),
+                positions: positions
+                    .into_iter()
+                    .filter_map(|(name, at)| Some((name, at?.0)))
+                    .collect(),
+                layout: mirror.source.layout(),
+                is_whole_copy,
+            })
+            .map(|delivery| Delivery { files, ..delivery })
+    }
+}
+
+impl<D: Database> Driver<'_, D> {
+    pub(super) async fn commit(
+        &mut self,
+        span: Span,
+        chunks: BTreeMap<String, Result<Chunk>>,
+    ) -> Result<()> {
+        let mut shares: BTreeMap<String, Share> = BTreeMap::new();
+        for (table, changes) in self.translate(span).await? {
+            match self.resolve(&table, changes, span.end).await {
+                Ok(share) => shares.extend(share.map(|share| (table, share))),
+                Err(error) => self.fail(&table, error).await?,
+            }
+        }
+        for (table, chunk) in chunks {
+            match (self.mirrors().get(&table).map(Mirror::phase), chunk) {
+                (Some(Phase::Copying | Phase::Replacing | Phase::Comparing), Ok(mut chunk)) => {
+                    self.check_range(&table, &mut chunk).await?;
+                    let share = shares.entry(table.clone()).or_default();
+                    let is_streamed = self
+                        .mirrors()
+                        .get(&table)
+                        .is_some_and(|own| own.is_copying() || own.awaits_snapshot());
+                    if chunk.is_last && is_streamed {
+                        share.complete = Some(self.database.mark().await?);
+                    }
+                    share.chunk = Some(chunk);
+                }
+                (Some(Phase::Copying | Phase::Replacing | Phase::Comparing), Err(error)) => {
+                    shares.remove(&table);
+                    self.interrupt_read(&table);
+                    self.fail(&table, error).await?;
+                }
+                // It was altered or is copied again, so the chunk is obsolete.
+                _ => {}
+            }
+        }
+        Box::pin(self.follow_cascades(span, &mut shares)).await?;
+        let mut deliveries = BTreeMap::new();
+        for table in Vec::from_iter(shares.keys().cloned()) {
+            let Some(share) = shares.get_mut(&table) else {
+                continue;
+            };
+            match Box::pin(self.deliver(&table, share)).await {
+                Ok(delivery) => deliveries.extend(delivery.map(|delivery| (table, delivery))),
+                Err(error) => self.drop_share(&table, &mut shares, error).await?,
+            }
+        }
+        let delivered: Vec<_> = deliveries.keys().cloned().collect();
+        let committed = self.target.commit(deliveries).await?;
+        tracing::debug!(delivered = delivered.len(), committed = committed.len(), end = %span.end, "committed a batch");
+        for (table, share) in shares {
+            if committed.contains(&table) || delivered.binary_search(&table).is_err() {
+                if let Err(error) = self.advance(&table, share).await {
+                    self.fail(&table, error).await?;
+                }
+            } else if share.chunk.is_some() {
+                self.interrupt_read(&table);
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves a table out of the batch.
+    pub(super) async fn drop_share(
+        &mut self,
+        table: &str,
+        shares: &mut BTreeMap<String, Share>,
+        error: Error,
+    ) -> Result<()> {
+        if shares
+            .remove(table)
+            .is_some_and(|share| share.chunk.is_some())
+        {
+            self.interrupt_read(table);
+        }
+        self.fail(table, error).await
+    }
+
+    /// Applies a table's settings to its share, and takes the events that it commits now.
+    async fn deliver(&mut self, table: &str, share: &mut Share) -> Result<Option<Delivery>> {
+        let has_events =
+            share.changes.is_some() || share.chunk.is_some() || !share.repairs.is_empty();
+        let Some(mirror) = D::capture(self.target)
+            .tables
+            .get(table)
+            .filter(|_| has_events)
+        else {
+            return Ok(None);
+        };
+        let layout = mirror.source.layout();
+        if let Some(file) = share.changes.take() {
+            share.changes = self.target.convert(table, &layout, file, true).await?;
+        }
+        // The corrections of a comparison are converted already.
+        if let Some(chunk) = share.chunk.as_mut().filter(|_| mirror.is_copying()) {
+            for file in std::mem::take(&mut chunk.files) {
+                chunk
+                    .files
+                    .extend(self.target.convert(table, &layout, file, false).await?);
+            }
+            if mirror.phase() == Phase::Replacing {
+                self.reads.gather(table, chunk);
+            }
+        }
+        Ok(share.delivery(mirror))
+    }
+
+    /// The changes of each table that the spool continues.
+    async fn translate(&mut self, span: Span) -> Result<Vec<(String, Translated<D>)>> {
+        let mirrors = D::capture(self.target).tables.iter();
+        let (tables, mirrors): (Vec<_>, Vec<_>) = mirrors
+            .filter(|(table, mirror)| {
+                mirror.next >= span.start && !mirror.is_held() && self.target.is_due(table)
+            })
+            .map(|(table, mirror)| (table.clone(), (mirror.clone(), self.sources.get(table))))
+            .unzip();
+        let changes = self.database.translate(self.target, mirrors).await?;
+        Ok(tables.into_iter().zip(changes).collect())
+    }
+
+    /// Completes the changes that depend on other rows. None if the table cannot take them now.
+    async fn resolve(
+        &mut self,
+        table: &str,
+        (mut changes, lookups): Translated<D>,
+        end: Lsn,
+    ) -> Result<Option<Share>> {
+        if let Some(reason) = changes.take_doubt() {
+            self.recopy(table, &reason);
+            return Ok(None);
+        }
+        if (lookups.is_some() || changes.needs_rows())
+            && self
+                .mirrors()
+                .get(table)
+                .is_some_and(Mirror::awaits_snapshot)
+        {
+            // The stream returns for these changes when the table has all its rows.
+            return Ok(None);
+        }
+        let mut complete = None;
+        if let Some(lookups) = lookups {
+            let Some(source) = self.sources.get(table) else {
+                self.forget(table);
+                return Ok(None);
+            };
+            let has_all = self.database.look_up(lookups, source, &mut changes).await?;
+            let read = *complete.insert(self.database.mark().await?);
+            self.goal = if has_all { self.goal } else { read };
+        }
+        if changes.needs_rows() {
+            Box::pin(self.offer_rows(table, &mut changes)).await?;
+        }
+        let parents = std::mem::take(&mut changes.parents);
+        let (file, unmatched) = changes.finish()?;
+        if unmatched > 0 && !self.target.profile(table).await?.filters_rows {
+            self.recopy(
+                table,
+                "it has no key, and lacks a row that the source deleted",
+            );
+            return Ok(None);
+        }
+        Ok(Some(Share {
+            changes: file,
+            parents,
+            next: self.mirrors().get(table).map(|mirror| mirror.next.max(end)),
+            complete,
+            ..Share::default()
+        }))
+    }
+
+    /// Scans the row ids of a table without a key, for the rows that its deletes mean.
+    async fn offer_rows(&self, table: &str, changes: &mut Changes) -> Result<()> {
+        let invalid = || Error::internal("a table without a key has no row ids");
+        let rows = self
+            .target
+            .stored_rows(table, &changes.layout().keys(), None)
+            .await?;
+        let mut rows = rows.ok_or_else(invalid)?;
+        while changes.needs_rows()
+            && let Some(batch) = rows.try_next().await?
+        {
+            let ids = batch
+                .columns()
+                .first()
+                .and_then(|column| column.as_string_opt::<i32>());
+            ids.ok_or_else(invalid)?
+                .iter()
+                .flatten()
+                .try_for_each(|id| changes.offer(id))?;
+        }
+        Ok(())
+    }
+
+    /// Records a share as committed.
+    async fn advance(&mut self, table: &str, share: Share) -> Result<()> {
+        let estimate = self.sources.get(table).map_or(0, SourceTable::rows);
+        let (now_ms, now) = (self.target.now_ms(), self.target.elapsed());
+        let Some(mirror) = self.mirror_mut(table) else {
+            return Ok(());
+        };
+        mirror.complete = mirror.complete.max(share.complete.unwrap_or_default());
+        let (mut news, mut compared) = (None, None);
+        if let Some(chunk) = share.chunk {
+            compared = mirror.comparing.take();
+            if let Some(copy) = &mut mirror.copy {
+                (copy.rows, copy.cursor) = (copy.rows + chunk.rows as u64, chunk.cursor);
+                news = Some(progress(
+                    copy.rows,
+                    (!chunk.is_last).then_some(estimate),
+                    now_ms.abs_diff(copy.time_ms),
+                ));
+            }
+            mirror.copy.take_if(|_| chunk.is_last);
+        }
+        mirror.advance(share.next.unwrap_or_default());
+        let (is_copied, next, complete) = (!mirror.is_copying(), mirror.next, mirror.complete);
+        // A failed comparison stays the table's error until one succeeds.
+        let is_repaired = !mirror.is_in_doubt();
+        if is_copied && Some(next) >= self.capture().position && (is_repaired || compared.is_some())
+        {
+            self.target.succeed(table);
+        }
+        if let Some(news) = &news {
+            self.target.report(News::Progress(table, news));
+        }
+        let has_copied = news.is_some() && is_copied;
+        if has_copied || compared.is_some() {
+            tracing::debug!(table, %complete, has_copied, "finished a read");
+            self.reads.cancel(table);
+            self.goal = self.goal.max(complete);
+        }
+        if has_copied {
+            self.cascades.note_copied(table, complete);
+            self.target
+                .withdraw(table, &["SOURCE_TABLE_MISSING", "CHANGES_NOT_MIRRORED"])
+                .await?;
+        } else if let Some(repair) = compared {
+            self.repairs.end(table, now);
+            if repair.scope == Scope::Whole {
+                self.target.withdraw(table, &REPAIRED).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Describes a copy. `estimate` is none after its last chunk.
+fn progress(rows: u64, estimate: Option<u64>, spent_ms: u64) -> String {
+    match estimate {
+        None => format!("copied all {rows} rows"),
+        Some(estimate) if estimate > rows => {
+            let seconds = spent_ms.saturating_mul(estimate - rows) / rows.max(1) / 1000;
+            format!("copied {rows} of about {estimate} rows; about {seconds} s left")
+        }
+        Some(_) => format!("copied {rows} rows"),
+    }
+}

@@ -1,0 +1,242 @@
+//! Follows the database's catalog: tables that appear, change or disappear.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidegate_change::{Code, Error, Result, Warning};
+use tokio::task::{JoinError, JoinSet};
+
+use super::driver::Driver;
+use super::source::{Database, Followed, SourceTable, Tracking, Verdict};
+use super::target::{Altered, Target};
+use crate::sleep;
+
+/// How long all tables wait for one to be altered. After that it continues in the background.
+const ALTER_WAIT: Duration = Duration::from_secs(2);
+
+impl<D: Database> Driver<'_, D> {
+    pub(super) async fn read_catalog(&mut self) -> Result<()> {
+        let tables = self.database.read_tables(self.target).await?;
+        Box::pin(self.route(&tables)).await;
+        for table in Vec::from_iter(self.mirrors().keys().cloned()) {
+            let followed = match self.sources.get(&table).cloned() {
+                Some(source) => Box::pin(self.follow(&table, &source)).await,
+                None => self.retire(&table).await,
+            };
+            if let Err(error) = followed {
+                // Its stored definition may be out of date, so the stream cannot be read by it.
+                self.forget(&table);
+                self.fail(&table, error).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the source of one of some tables is no longer as the catalog showed it.
+    pub(super) async fn have_changed(
+        &mut self,
+        tables: impl Iterator<Item = &String>,
+    ) -> Result<bool> {
+        let known: Vec<_> = tables
+            .filter_map(|table| self.sources.get_key_value(table))
+            .collect();
+        if known.is_empty() {
+            return Ok(false);
+        }
+        let sources: Vec<_> = known.iter().map(|(_, source)| *source).collect();
+        let live = self.database.describe(self.target, &sources).await?;
+        for (table, source) in known {
+            let name = source.layout().source;
+            let Some(now) = live.iter().find(|now| now.layout().source == name) else {
+                return Ok(true);
+            };
+            // Reading the whole catalog reports the error.
+            if !D::adapt(self.target, table, now.clone())
+                .await
+                .is_ok_and(|now| now.has_shape_of(source))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn route(&mut self, tables: &[D::Table]) {
+        let names: Vec<String> = tables.iter().map(|table| table.layout().source).collect();
+        let routes = self.target.route(&names);
+        self.sources.clear();
+        for table in self.target.tables() {
+            let source = match routes.get(&table).map(Vec::as_slice) {
+                Some([only]) => D::adapt(self.target, &table, tables[*only].clone()).await,
+                Some([first, second, ..]) => {
+                    let message = format!(
+                        "{} and {} both map to this name",
+                        names[*first], names[*second]
+                    );
+                    Err(Error::new(Code::InvalidSpec, message).with_hint(
+                        "add {schema} to `name`, or give each its own entry and narrow the pattern, as in public.[a-z]*",
+                    ))
+                }
+                // Without a source, nothing is left that could fail.
+                _ if !self.mirrors().contains_key(&table) => {
+                    self.target.succeed(&table);
+                    continue;
+                }
+                _ => continue,
+            };
+            match source {
+                Ok(source) => drop(self.sources.insert(table, source)),
+                Err(error) => {
+                    self.forget(&table);
+                    if self.target.is_due(&table) {
+                        self.target.fail(&table, &error);
+                    }
+                }
+            }
+        }
+    }
+
+    async fn follow(&mut self, table: &str, source: &D::Table) -> Result<()> {
+        let Some(mut mirror) = self.mirrors().get(table).cloned() else {
+            return Ok(());
+        };
+        let Followed {
+            verdict,
+            unlogged,
+            has_lost_cascades,
+        } = self.database.follow(&mut mirror, source).await?;
+        let reason = match &verdict {
+            _ if mirror.selection != self.target.selection(table) => {
+                Some("the pipeline file selects other columns, or changes its transform")
+            }
+            Verdict::Same => None,
+            Verdict::Recopy(reason) => Some(reason.as_str()),
+            Verdict::Alter { .. } if mirror.is_copying() => {
+                Some("its columns changed during the copy")
+            }
+            Verdict::Alter { .. } if mirror.is_altering => {
+                Some("its columns changed again while it was altered")
+            }
+            Verdict::Alter { .. } if self.target.has_transform(table) => {
+                Some("the columns that its transform reads changed")
+            }
+            Verdict::Alter { .. } => None,
+        };
+        if let Some(reason) = reason {
+            self.recopy(table, reason);
+            return Ok(());
+        }
+        let was_gone = mirror.gone.take().is_some();
+        self.capture_mut().tables.insert(table.to_owned(), mirror);
+        if let Some((scope, reason)) = unlogged {
+            let until = self.database.mark().await?;
+            self.doubt(table, scope, until, reason);
+        }
+        if has_lost_cascades {
+            let until = self.database.mark().await?;
+            self.doubt_cascade(table, until).await?;
+        }
+        if was_gone {
+            self.target
+                .withdraw(table, &["SOURCE_TABLE_MISSING"])
+                .await?;
+        }
+        if let Verdict::Alter { renames, fills } = verdict {
+            self.alter(table, source, renames, fills).await?;
+        }
+        self.watch_activity(table, source).await
+    }
+
+    async fn alter(
+        &mut self,
+        table: &str,
+        source: &D::Table,
+        renames: Vec<(String, String)>,
+        fills: BTreeMap<String, String>,
+    ) -> Result<()> {
+        // A running comparison has the old columns.
+        self.interrupt_read(table);
+        self.cascades.forget(table);
+        let Some(mirror) = self.mirror_mut(table) else {
+            return Ok(());
+        };
+        let complete = mirror.complete;
+        // If the process ends among the alters, the table is copied again.
+        mirror.is_altering = true;
+        self.goal = self.goal.max(complete);
+        self.cascades.note_copied(table, complete);
+        self.target.save().await?;
+        let mut task = JoinSet::new();
+        task.spawn(
+            self.target
+                .alter(table, source.layout(), renames, fills)
+                .await?,
+        );
+        tokio::select! {
+            Some(ended) = task.join_next() => return self.end_alter(table, ended).await,
+            () = sleep(ALTER_WAIT) => {}
+        }
+        tracing::debug!(table, "altering a table in the background");
+        self.alters.insert(table.to_owned(), task);
+        Ok(())
+    }
+
+    /// Returns whether an alter in the background has ended.
+    pub(super) async fn finish_alters(&mut self) -> Result<bool> {
+        let ended = self
+            .alters
+            .iter_mut()
+            .filter_map(|(table, task)| Some((table.clone(), task.try_join_next()?)));
+        let ended: Vec<_> = ended.collect();
+        let has_ended = !ended.is_empty();
+        for (table, ended) in ended {
+            self.alters.remove(&table);
+            if let Err(error) = self.end_alter(&table, ended).await {
+                self.forget(&table);
+                self.fail(&table, error).await?;
+            }
+        }
+        Ok(has_ended)
+    }
+
+    async fn end_alter(
+        &mut self,
+        table: &str,
+        ended: Result<Result<Altered>, JoinError>,
+    ) -> Result<()> {
+        let altered = ended.map_err(|e| Error::internal("an alter panicked").with_source(e))??;
+        for warning in altered.warnings {
+            self.target.warn(table, warning).await?;
+        }
+        match (altered.recopy, self.mirror_mut(table)) {
+            (None, Some(mirror)) => mirror.is_altering = false,
+            (Some(reason), _) => self.recopy(table, reason),
+            (None, None) => {}
+        }
+        self.target.save().await
+    }
+
+    /// A table whose source is missing still gets the changes from before that.
+    async fn retire(&mut self, table: &str) -> Result<()> {
+        let Some(mirror) = self.mirrors().get(table).cloned() else {
+            return Ok(());
+        };
+        if mirror.gone.is_none() {
+            let message = format!(
+                "{} was dropped or renamed, or can no longer be mirrored; this table keeps its rows",
+                mirror.source.layout().source
+            );
+            self.target
+                .warn(table, Warning::new("SOURCE_TABLE_MISSING", message))
+                .await?;
+            let end = self.database.mark().await?;
+            if let Some(mirror) = self.mirror_mut(table) {
+                mirror.gone = Some(end);
+            }
+        }
+        if mirror.is_copying() || mirror.gone.is_some_and(|end| end <= mirror.next) {
+            self.forget(table);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,31 @@
+//! Keeps tables equal to a database: each is copied while one stream of the log keeps all of them current.
+//!
+//! - `source` is what this needs from a database, and `target` from the tables and their pipeline.
+//! - `driver` is the loop, and `batch` commits one spool together with the rows that were read.
+//! - `catalog` follows the source's tables and their DDL, and `state` is the progress in the checkpoint.
+//! - `copies` starts copies, and `reads` runs them in the background.
+//! - Where the log lacks a change, rows are read again: `cascades` reads the children of changed parents within the
+//!   batch, and `repairs` compares ranges or whole tables in the background.
+//!
+//! Whatever is read from the database ranks just below the position of the stream at which the read began. So it
+//! overrides every earlier change, and every later one overrides it.
+
+mod batch;
+mod cascades;
+mod catalog;
+mod copies;
+mod driver;
+mod reads;
+mod repairs;
+mod source;
+mod state;
+mod target;
+#[cfg(test)]
+mod tests;
+
+pub use driver::run;
+pub use source::{Database, Distances, Followed, SourceTable, Span, TableCopy, Tracking, Verdict};
+pub use state::{Capture, Mirror, Phase};
+pub use target::{
+    Altered, Background, Comparer, Delivery, Lag, News, Options, Prepared, Profile, Target,
+};

@@ -1,0 +1,193 @@
+//! Runs copies and comparisons in the background, and hands their chunks to the loop.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tidegate_change::{Error, Result};
+use tokio::sync::{Notify, mpsc};
+use tokio::task::JoinSet;
+
+use super::driver::Driver;
+use super::source::{Database, Span, TableCopy};
+use super::state::Phase;
+use super::target::{Comparer, Target};
+use crate::{Chunk, Lsn, Staged};
+
+/// Each read uses one connection.
+const RUNNING_MAX: usize = 4;
+
+struct Running {
+    chunks: mpsc::Receiver<Result<Chunk>>,
+    /// Whether it keeps a lock on its table from start to end.
+    is_exact: bool,
+    /// Dropping it stops the read.
+    _task: JoinSet<()>,
+}
+
+#[derive(Default)]
+pub(super) struct Reads {
+    running: BTreeMap<String, Running>,
+    /// The chunks so far of each atomic copy.
+    gathered: BTreeMap<String, Vec<Staged>>,
+    /// Corrections that wait for the stream to pass the end of their read, so that no table is ahead of it.
+    finished: BTreeMap<String, (Lsn, Chunk)>,
+    has_chunk: Arc<Notify>,
+}
+
+/// All rows of a read, as one chunk of corrections.
+async fn compare(mut copy: Box<dyn TableCopy>, comparer: Comparer) -> Result<Chunk> {
+    let mut all = Chunk::default();
+    while !all.is_last {
+        let chunk = copy.next_chunk().await?;
+        all.files.extend(chunk.files);
+        (all.rows, all.is_last) = (all.rows + chunk.rows, chunk.is_last);
+    }
+    copy.close().await;
+    all.files = comparer(all.files).await?;
+    Ok(all)
+}
+
+impl Reads {
+    pub(super) fn cancel(&mut self, table: &str) {
+        self.running.remove(table);
+        self.gathered.remove(table);
+        self.finished.remove(table);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.running.is_empty() && self.finished.is_empty()
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.running.len() < RUNNING_MAX
+    }
+
+    pub(super) fn is_running(&self, table: &str) -> bool {
+        self.running.contains_key(table)
+    }
+
+    /// The positions that corrections wait for.
+    pub(super) fn awaited(&self) -> impl Iterator<Item = Lsn> {
+        self.finished.values().map(|(until, _)| *until)
+    }
+
+    /// Waits until a chunk may be ready.
+    pub(super) async fn ready(&self) {
+        if self.running.values().all(|read| read.chunks.is_empty()) {
+            self.has_chunk.notified().await;
+        }
+    }
+
+    /// Keeps a chunk of an atomic copy. Returns all its files after the last.
+    pub(super) fn gather(&mut self, table: &str, chunk: &mut Chunk) {
+        let files = self.gathered.entry(table.to_owned()).or_default();
+        files.append(&mut chunk.files);
+        if chunk.is_last {
+            chunk.files = self.gathered.remove(table).unwrap_or_default();
+        }
+    }
+
+    /// Starts a copy, which reads one chunk ahead of the one that is being committed, or else a comparison.
+    pub(super) fn spawn(
+        &mut self,
+        table: &str,
+        mut copy: Box<dyn TableCopy>,
+        is_exact: bool,
+        comparer: Option<Comparer>,
+    ) {
+        let ((sender, chunks), has_chunk) = (mpsc::channel(1), Arc::clone(&self.has_chunk));
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            if let Some(comparer) = comparer {
+                if sender.send(compare(copy, comparer).await).await.is_ok() {
+                    has_chunk.notify_one();
+                }
+                return;
+            }
+            while let Ok(permit) = sender.reserve().await {
+                let chunk = copy.next_chunk().await;
+                let continues = chunk.as_ref().is_ok_and(|chunk| !chunk.is_last);
+                permit.send(chunk);
+                has_chunk.notify_one();
+                if !continues {
+                    break;
+                }
+            }
+            copy.close().await;
+        });
+        let running = Running {
+            chunks,
+            is_exact,
+            _task: task,
+        };
+        self.running.insert(table.to_owned(), running);
+    }
+
+    fn receive(&mut self) -> BTreeMap<String, Result<Chunk>> {
+        let chunks = self.running.iter_mut().filter_map(|(table, running)| {
+            let chunk = match running.chunks.try_recv() {
+                Err(mpsc::error::TryRecvError::Empty) => return None,
+                chunk => chunk.unwrap_or_else(|_| Err(Error::internal("a copy panicked"))),
+            };
+            Some((table.clone(), chunk))
+        });
+        chunks.collect()
+    }
+}
+
+impl<D: Database> Driver<'_, D> {
+    /// The chunks that can be committed with a span, by table.
+    pub(super) async fn take_chunks(
+        &mut self,
+        span: Span,
+    ) -> Result<BTreeMap<String, Result<Chunk>>> {
+        let (mirrors, reads) = (&D::capture(self.target).tables, &mut self.reads);
+        reads.running.retain(|table, _| mirrors.contains_key(table));
+        reads
+            .finished
+            .retain(|table, _| mirrors.contains_key(table));
+        reads
+            .gathered
+            .retain(|table, _| mirrors.contains_key(table));
+        let mut chunks = BTreeMap::new();
+        for (table, chunk) in reads.receive() {
+            let mirror = mirrors.get(&table);
+            let may_wait =
+                mirror.is_some_and(|own| own.phase() == Phase::Comparing && !own.awaits_snapshot());
+            match chunk {
+                Ok(chunk) if may_wait && !chunk.files.is_empty() => {
+                    reads.running.remove(&table);
+                    reads
+                        .finished
+                        .insert(table, (self.database.mark().await?, chunk));
+                }
+                chunk => drop(chunks.insert(table, chunk)),
+            }
+        }
+        let is_due = |table: &String, (until, _): &mut (Lsn, Chunk)| {
+            let follows = mirrors.get(table).is_some_and(|own| own.next >= span.start);
+            follows && *until <= span.end && self.target.is_due(table)
+        };
+        let due = reads.finished.extract_if(.., is_due);
+        chunks.extend(due.map(|(table, (_, chunk))| (table, Ok(chunk))));
+        Ok(chunks)
+    }
+
+    /// Ends the reads from one snapshot whose lock holds up the database's own work.
+    pub(super) async fn yield_locks(&mut self) -> Result<()> {
+        let exact = self.reads.running.iter().filter(|(_, read)| read.is_exact);
+        for table in Vec::from_iter(exact.map(|(table, _)| table.clone())) {
+            let Some(mirror) = self.mirrors().get(&table).cloned() else {
+                continue;
+            };
+            match self.database.is_awaited(&mirror.source).await? {
+                true if mirror.is_copying() => {
+                    self.recopy(&table, "its copy blocked a schema change")
+                }
+                true => self.interrupt_read(&table),
+                false => {}
+            }
+        }
+        Ok(())
+    }
+}

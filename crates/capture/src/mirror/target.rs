@@ -1,0 +1,226 @@
+//! What the driver needs from the target tables and their pipeline.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use arrow::array::RecordBatch;
+use async_trait::async_trait;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
+use tidegate_change::{Error, Result, Warning};
+
+use crate::{CopyPlan, Layout, Ranges, Staged};
+
+/// How a pipeline runs.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Whether it ends when it has caught up.
+    pub once: bool,
+    /// The time between two batches.
+    pub interval: Duration,
+    /// Most rows in a chunk.
+    pub rows_max: usize,
+    /// How often a table whose updates are not in the log is compared, even if it seems idle.
+    pub compare_interval: Duration,
+    /// A single run compares each such table up to this size, even if it seems idle.
+    pub once_rows_max: u64,
+}
+
+/// How far a table is behind its source.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Lag {
+    /// Offsets, files or versions that are not committed.
+    pub pending: u64,
+    /// The events in them, if known.
+    pub events: Option<u64>,
+    /// When the oldest of them was produced.
+    pub since_ms: Option<i64>,
+}
+
+/// Something that the user is told.
+#[derive(Clone, Copy, Debug)]
+pub enum News<'a> {
+    /// A step of a long operation on a table.
+    Progress(&'a str, &'a str),
+    /// Something that happened to a table, which the pipeline's history keeps too.
+    Event(&'a str, &'a str),
+    /// Something that may need the user's attention.
+    Notice(&'a str),
+}
+
+/// What the settings of a target table allow.
+#[derive(Clone, Copy, Debug)]
+pub struct Profile {
+    /// Whether its live rows are those of the source, with their values.
+    pub is_faithful: bool,
+    /// Whether it may lack rows of the source.
+    pub filters_rows: bool,
+    /// Whether correcting its differences from the source is what its settings ask for.
+    pub can_compare: bool,
+}
+
+/// A table that is ready for a copy.
+#[derive(Clone, Copy, Debug)]
+pub struct Prepared {
+    /// Whether it may have rows that the copy must remove.
+    pub replaces: bool,
+    /// Whether it keeps history, and so must be read from one snapshot.
+    pub needs_snapshot: bool,
+    /// Whether readers would see false rows during the copy, so that all of it must be one commit.
+    pub is_atomic: bool,
+}
+
+/// The result of altering a table.
+#[derive(Debug, Default)]
+pub struct Altered {
+    /// Why it needs a copy after all.
+    pub recopy: Option<&'static str>,
+    /// What its readers should know.
+    pub warnings: Vec<Warning>,
+}
+
+/// What one table receives in a batch.
+#[derive(Debug)]
+pub struct Delivery {
+    /// The events, each file with its name.
+    pub files: Vec<(String, Staged)>,
+    /// The positions that it has after them, by name.
+    pub positions: BTreeMap<String, i64>,
+    /// Its source.
+    pub layout: Layout,
+    /// Whether this is the whole of an atomic copy.
+    pub is_whole_copy: bool,
+    /// A query that finds the rows with invalid values in the database.
+    pub invalid_rows: Option<String>,
+}
+
+/// Turns the rows of the source into the events that correct one version of a table.
+pub type Comparer = Box<dyn FnOnce(Vec<Staged>) -> BoxFuture<'static, Result<Vec<Staged>>> + Send>;
+
+/// The tables of a pipeline, and its checkpoint.
+#[async_trait]
+pub trait Target: Send + Sync {
+    /// How it runs.
+    fn options(&self) -> Options;
+
+    /// Time on a monotonic clock.
+    fn elapsed(&self) -> Duration;
+
+    /// Milliseconds since the Unix epoch.
+    fn now_ms(&self) -> i64;
+
+    /// Resolves when the run is stopped.
+    fn stopped(&self) -> BoxFuture<'static, Error>;
+
+    /// A new temporary directory.
+    ///
+    /// # Errors
+    /// `IO`.
+    fn scratch(&self) -> Result<TempDir>;
+
+    /// Reads the tables' positions. Returns the tables that were dropped, restored, or added to the pipeline file.
+    async fn refresh(&mut self) -> Result<Vec<String>>;
+
+    /// Saves the checkpoint.
+    async fn save(&mut self) -> Result<()>;
+
+    /// Tells the user.
+    fn report(&mut self, news: News<'_>);
+
+    /// Keeps a warning with a table.
+    async fn warn(&mut self, table: &str, warning: Warning) -> Result<()>;
+
+    /// Removes a table's warnings whose cause has ended.
+    async fn withdraw(&mut self, table: &str, codes: &[&str]) -> Result<()>;
+
+    /// The tables that follow the log, in order.
+    fn tables(&self) -> Vec<String>;
+
+    /// Whether the pipeline writes a table in any way.
+    fn is_selected(&self, table: &str) -> bool;
+
+    /// Registers all source tables that exist. Returns the positions of each target's sources among them.
+    fn route(&mut self, sources: &[String]) -> BTreeMap<String, Vec<usize>>;
+
+    /// Whether a table may be written now.
+    fn is_due(&self, table: &str) -> bool;
+
+    /// Whether a table has an error.
+    fn has_failed(&self, table: &str) -> bool;
+
+    /// Records a table's error, and schedules its retry.
+    fn fail(&mut self, table: &str, error: &Error);
+
+    /// Clears a table's error.
+    fn succeed(&mut self, table: &str);
+
+    /// A table's lag.
+    fn lag(&mut self, table: &str) -> &mut Lag;
+
+    /// A position that was committed to a table.
+    fn position(&self, table: &str, name: &str) -> Option<i64>;
+
+    /// A number that rises with each commit to a table, and never repeats.
+    fn next_version(&self, table: &str) -> i64;
+
+    /// Identifies the settings that choose and name a table's columns.
+    fn selection(&self, table: &str) -> u64;
+
+    /// Whether a query computes a table's columns.
+    fn has_transform(&self, table: &str) -> bool;
+
+    /// What an existing table's settings allow.
+    async fn profile(&self, table: &str) -> Result<Profile>;
+
+    /// Creates or alters a table for a new copy. `is_indexed` if an index of the source has the key.
+    async fn prepare(&mut self, table: &str, layout: &Layout, is_indexed: bool)
+    -> Result<Prepared>;
+
+    /// Returns the work of giving a table other columns, which may rewrite it.
+    async fn alter(
+        &mut self,
+        table: &str,
+        layout: Layout,
+        renames: Vec<(String, String)>,
+        fills: BTreeMap<String, String>,
+    ) -> Result<BoxFuture<'static, Result<Altered>>>;
+
+    /// Applies a table's settings to logged changes, or to copied rows.
+    async fn convert(
+        &self,
+        table: &str,
+        layout: &Layout,
+        file: Staged,
+        is_logged: bool,
+    ) -> Result<Option<Staged>>;
+
+    /// Some of the source's columns in the live rows of a table; none if it lacks one. Rows outside `ranges` may be left out.
+    async fn stored_rows(
+        &self,
+        table: &str,
+        columns: &[String],
+        ranges: Option<&Ranges>,
+    ) -> Result<Option<BoxStream<'static, Result<RecordBatch>>>>;
+
+    /// Compares with the current version of a table, within the ranges of the plan if it has any.
+    async fn comparer(&self, table: &str, layout: &Layout, plan: &CopyPlan) -> Result<Comparer>;
+
+    /// Commits to all tables at once. Returns those that committed; the failures of the others are recorded.
+    async fn commit(&mut self, deliveries: BTreeMap<String, Delivery>) -> Result<BTreeSet<String>>;
+}
+
+/// Other work of the pipeline, which takes its steps between two batches.
+#[async_trait]
+pub trait Background<T>: Send + Sync {
+    /// Returns whether the checkpoint may have changed.
+    async fn step(&mut self, target: &mut T) -> Result<bool>;
+
+    /// Waits until a step has something to do.
+    async fn ready(&self, now: Duration);
+
+    /// Whether a single run may end.
+    fn has_caught_up(&self, target: &T) -> bool;
+}

@@ -1,0 +1,431 @@
+//! The world as a [`Database`]. Its catalog and its rows are ahead of its stream, as a real one's are.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use arrow::array::Int64Array;
+use async_trait::async_trait;
+use tidegate_change::{Result, Warning};
+
+use super::target::Tables;
+use super::world::{Row, Shape, Table, World};
+use crate::mirror::{
+    Capture, Database, Distances, Followed, Mirror, SourceTable, Span, TableCopy, Tracking, Verdict,
+};
+use crate::{
+    Cell, Changes, Chunk, Chunks, CopyPlan, KeyValue, Layout, Lsn, Problem, Ranges, Reference,
+    RowsWith, Scope, Staged, Stamp, ValueRange,
+};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Tracked {
+    shape: Shape,
+    dropped: usize,
+    snapshot: Option<Lsn>,
+}
+
+pub(super) struct Fake {
+    world: World,
+    directory: PathBuf,
+    spool: Range<Lsn>,
+}
+
+struct Reading {
+    world: World,
+    shape: Shape,
+    chunks: Chunks,
+    /// The rest of the snapshot of an exact read.
+    rows: VecDeque<Row>,
+}
+
+fn texts(row: Row, shape: &Shape) -> Vec<Option<String>> {
+    let values = [Some(row.id), row.parent, Some(row.value)]
+        .into_iter()
+        .chain(vec![None; shape.added]);
+    values.map(|value| Some(value?.to_string())).collect()
+}
+
+fn cells(texts: &[Option<String>]) -> Vec<Cell<'_>> {
+    texts.iter().map(|text| Cell::of(text.as_deref())).collect()
+}
+
+pub(super) fn is_within(ranges: Option<&Ranges>, id: i64) -> bool {
+    let bound = |text: &Option<String>| text.as_ref().unwrap().parse::<i64>().unwrap();
+    ranges.is_none_or(|ranges| {
+        ranges
+            .ranges
+            .iter()
+            .any(|range| (bound(&range.from)..bound(&range.to)).contains(&id))
+    })
+}
+
+impl SourceTable for Table {
+    fn layout(&self) -> Layout {
+        self.shape.layout()
+    }
+
+    fn rows(&self) -> u64 {
+        self.rows.len() as u64
+    }
+
+    fn has_shape_of(&self, other: &Self) -> bool {
+        self.shape == other.shape
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        Vec::new()
+    }
+
+    fn warnings(&self, _: bool) -> Vec<Warning> {
+        Vec::new()
+    }
+
+    fn has_ordered_key(&self) -> bool {
+        !self.shape.is_keyless
+    }
+
+    fn activity(&self) -> Option<u64> {
+        self.shape.is_unlogged.then_some(self.activity)
+    }
+
+    fn references(&self) -> Vec<Reference> {
+        Vec::from_iter(self.shape.parent.map(|(parent, deletes_rows)| Reference {
+            parent: parent.to_owned(),
+            columns: vec!["parent".to_owned()],
+            parent_columns: vec!["id".to_owned()],
+            deletes_rows,
+        }))
+    }
+}
+
+impl Tracking for Tracked {
+    fn layout(&self) -> Layout {
+        self.shape.layout()
+    }
+
+    fn unrepresentable_rows(&self, _: &BTreeSet<usize>) -> Option<String> {
+        None
+    }
+
+    fn advance(&mut self, _: Lsn, is_settled: bool) {
+        self.snapshot.take_if(|_| is_settled);
+    }
+}
+
+impl Reading {
+    fn new(world: &World, shape: Shape, plan: CopyPlan, is_wanted: impl Fn(&Row) -> bool) -> Self {
+        let rows = world.lock().tables[shape.name]
+            .rows
+            .values()
+            .copied()
+            .filter(is_wanted)
+            .collect();
+        Self {
+            world: world.clone(),
+            chunks: Chunks::new(shape.layout(), plan),
+            shape,
+            rows,
+        }
+    }
+}
+
+#[async_trait]
+impl TableCopy for Reading {
+    async fn next_chunk(&mut self) -> Result<Chunk> {
+        loop {
+            tokio::task::yield_now().await;
+            let (mut state, plan) = (self.world.lock(), &self.chunks.plan);
+            if !plan.is_exact {
+                let limit = self
+                    .chunks
+                    .clauses([None, None], "")
+                    .rsplit(' ')
+                    .next()
+                    .unwrap()
+                    .parse()
+                    .unwrap();
+                let after = plan
+                    .cursor
+                    .as_ref()
+                    .map_or(-1, |cursor| cursor[0].parse().unwrap());
+                let rows = state.tables[self.shape.name]
+                    .rows
+                    .range(after + 1..)
+                    .map(|(_, row)| *row);
+                self.rows = rows
+                    .filter(|row| is_within(plan.ranges.as_ref(), row.id))
+                    .take(limit)
+                    .collect();
+            }
+            let (mut last, mut is_full) = (0, false);
+            while !is_full && let Some(row) = self.rows.pop_front() {
+                (last, state.rows_read) = (row.id, state.rows_read + 1);
+                is_full = self.chunks.push(&cells(&texts(row, &self.shape)), 10)?;
+            }
+            if let Some(chunk) = self.chunks.cut(!is_full, || Ok(vec![last.to_string()]))? {
+                return Ok(chunk);
+            }
+        }
+    }
+
+    async fn close(self: Box<Self>) {}
+}
+
+#[async_trait]
+impl Database for Fake {
+    type Target = Tables;
+    type Address = World;
+    type Log = ();
+    type Tracking = Tracked;
+    type Table = Table;
+    type Lookups = std::convert::Infallible;
+
+    const DISTANCES: Distances = Distances {
+        backlog_min: 10,
+        held_max: 150,
+        held_text: "a lot",
+        retry_per_second: 50,
+    };
+
+    fn capture(target: &Tables) -> &Capture<(), Tracked> {
+        &target.capture
+    }
+
+    fn capture_mut(target: &mut Tables) -> &mut Capture<(), Tracked> {
+        &mut target.capture
+    }
+
+    async fn open(target: &mut Tables, world: World, directory: &Path) -> Result<Self> {
+        target.capture.position.get_or_insert(world.step()?.end());
+        let mut database = Self {
+            world,
+            directory: directory.to_owned(),
+            spool: Lsn(0)..Lsn(0),
+        };
+        let position = target.capture.needed();
+        database.seek(target, position).await.map(|()| database)
+    }
+
+    async fn seek(&mut self, _: &mut Tables, position: Lsn) -> Result<()> {
+        assert!(
+            position >= self.world.step()?.confirmed,
+            "the log was released too early"
+        );
+        self.spool = position..position;
+        Ok(())
+    }
+
+    async fn close(self) -> Result<()> {
+        Ok(())
+    }
+
+    async fn is_usable(&mut self) -> bool {
+        true
+    }
+
+    async fn mark(&mut self) -> Result<Lsn> {
+        Ok(self.world.step()?.end())
+    }
+
+    fn end((): &()) -> Lsn {
+        Lsn(0)
+    }
+
+    fn position(&self) -> Lsn {
+        self.spool.end
+    }
+
+    async fn ready(&mut self, until: Option<Lsn>) {
+        if until.is_none() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    async fn cut(&mut self) -> Result<Span> {
+        tokio::task::yield_now().await;
+        let (mut state, start) = (self.world.step()?, self.spool.end);
+        let end = state.end().min(Lsn(start.0 + 1 + state.below(80) as i64));
+        self.spool = start..end;
+        let has_ddl = state.log[start.0 as usize - 1..end.0 as usize - 1]
+            .iter()
+            .any(|(_, old, new)| old.or(*new).is_none());
+        Ok(Span {
+            start,
+            end,
+            times_ms: (start < end).then_some((0, 0)),
+            has_ddl,
+            is_full: end < state.end(),
+        })
+    }
+
+    async fn record(&mut self, _: &mut Tables) -> Result<()> {
+        self.world.step().map(drop)
+    }
+
+    async fn translate(
+        &mut self,
+        _: &Tables,
+        mirrors: Vec<(Mirror<Tracked>, Option<&Table>)>,
+    ) -> Result<Vec<(Changes, Option<Self::Lookups>)>> {
+        let (state, mut all) = (self.world.step()?, Vec::new());
+        for (mirror, source) in mirrors {
+            let (shape, reference) = (&mirror.source.shape, source.unwrap().references().pop());
+            let ancestor = shape
+                .parent
+                .and_then(|(parent, _)| state.tables[parent].shape.parent);
+            let mut changes = Changes::new(shape.layout(), mirror.epoch, &self.directory);
+            for lsn in (mirror
+                .next
+                .max(mirror.source.snapshot.unwrap_or_default())
+                .0..self.spool.end.0)
+                .map(Lsn)
+            {
+                let (name, old, new) = state.log[lsn.0 as usize - 1];
+                if name == shape.name && old.or(new).is_some() {
+                    let [old, new] = [old, new].map(|row| row.map(|row| texts(row, shape)));
+                    let (old, new) = (old.as_deref().map(cells), new.as_deref().map(cells));
+                    changes.change(
+                        Stamp {
+                            lsn,
+                            ordinal: 1,
+                            ..Stamp::default()
+                        },
+                        old.as_deref(),
+                        new.as_deref(),
+                        old.is_some(),
+                    )?;
+                }
+                if let (Some(reference), Some(old), None) = (&reference, old, new) {
+                    if reference.parent == name {
+                        changes
+                            .parents
+                            .add(reference, &[Arc::new(Int64Array::from(vec![old.id]))])?;
+                    }
+                    changes
+                        .parents
+                        .indirect
+                        .extend((ancestor == Some((name, true))).then(|| reference.parent.clone()));
+                }
+            }
+            all.push((changes, None));
+        }
+        Ok(all)
+    }
+
+    async fn look_up(
+        &mut self,
+        lookups: Self::Lookups,
+        _: &Table,
+        _: &mut Changes,
+    ) -> Result<bool> {
+        match lookups {}
+    }
+
+    fn confirm(&self, position: Lsn) {
+        self.world.lock().confirmed = position;
+    }
+
+    async fn read_tables(&mut self, _: &mut Tables) -> Result<Vec<Table>> {
+        Ok(self.world.step()?.tables.values().cloned().collect())
+    }
+
+    async fn describe(&mut self, _: &Tables, tables: &[&Table]) -> Result<Vec<Table>> {
+        let state = self.world.step()?;
+        Ok(tables
+            .iter()
+            .map(|table| state.tables[table.shape.name].clone())
+            .collect())
+    }
+
+    async fn adapt(_: &Tables, _: &str, source: Table) -> Result<Table> {
+        Ok(source)
+    }
+
+    async fn follow(&mut self, mirror: &mut Mirror<Tracked>, source: &Table) -> Result<Followed> {
+        let known = std::mem::replace(&mut mirror.source.shape, source.shape.clone());
+        let verdict = if known.retypes != source.shape.retypes {
+            Verdict::Recopy("a column changed its type".to_owned())
+        } else if known != source.shape {
+            Verdict::Alter {
+                renames: Vec::new(),
+                fills: BTreeMap::new(),
+            }
+        } else {
+            Verdict::Same
+        };
+        let dropped =
+            &source.dropped[std::mem::replace(&mut mirror.source.dropped, source.dropped.len())..];
+        let range = |(from, to): &(i64, i64)| ValueRange {
+            from: Some(from.to_string()),
+            to: Some(to.to_string()),
+            has_end: false,
+        };
+        let ranges = Ranges {
+            column: "id".to_owned(),
+            ranges: dropped.iter().map(range).collect(),
+            adds_rows: false,
+        };
+        Ok(Followed {
+            verdict,
+            has_lost_cascades: false,
+            unlogged: (!dropped.is_empty())
+                .then_some((Scope::Ranges(ranges), "a range was dropped")),
+        })
+    }
+
+    async fn is_visible(&mut self) -> Result<bool> {
+        let mut state = self.world.step()?;
+        Ok(!state.has_faults || state.below(30) > 0)
+    }
+
+    fn track(&self, source: &Table) -> Tracked {
+        Tracked {
+            shape: source.shape.clone(),
+            dropped: source.dropped.len(),
+            snapshot: None,
+        }
+    }
+
+    async fn copy(
+        &mut self,
+        source: Table,
+        plan: CopyPlan,
+        tracking: &mut Tracked,
+    ) -> Result<Box<dyn TableCopy>> {
+        let end = self.world.step()?.end();
+        tracking.snapshot = plan.is_exact.then_some(end);
+        Ok(Box::new(Reading::new(
+            &self.world,
+            source.shape,
+            plan,
+            |_| true,
+        )))
+    }
+
+    async fn read_rows(
+        &mut self,
+        source: &Table,
+        plan: CopyPlan,
+        wanted: &[RowsWith],
+    ) -> Result<Option<Vec<Staged>>> {
+        drop(self.world.step()?);
+        let is_wanted = |row: &Row| wanted[0].values.contains(&vec![KeyValue::Integer(row.id)]);
+        let mut reading = Reading::new(
+            &self.world,
+            source.shape.clone(),
+            CopyPlan {
+                rows_max: usize::MAX,
+                ..plan
+            },
+            is_wanted,
+        );
+        Ok(Some(reading.next_chunk().await?.files))
+    }
+
+    async fn is_awaited(&mut self, _: &Tracked) -> Result<bool> {
+        let mut state = self.world.step()?;
+        Ok(state.has_faults && state.below(50) == 0)
+    }
+}

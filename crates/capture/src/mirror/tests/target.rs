@@ -1,0 +1,416 @@
+//! Tables in memory in which the highest sequence wins. Each committed version is checked against the world.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray};
+use arrow::compute::cast;
+use arrow::datatypes::DataType;
+use async_trait::async_trait;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
+use tempfile::TempDir;
+use tidegate_change::source::SourceOperation;
+use tidegate_change::{Code, Error, Result, Warning, capture};
+
+use super::database::{Tracked, is_within};
+use super::world::{PERMANENT, Row, World};
+use crate::mirror::{
+    Altered, Capture, Comparer, Delivery, Lag, News, Options, Prepared, Profile, Target,
+};
+use crate::{Cell, CopyPlan, EventFile, Layout, Ranges, Staged, sleep};
+
+type Sequence = [i64; 3];
+
+#[derive(Clone, Debug)]
+struct Event {
+    key: String,
+    sequence: Sequence,
+    operation: String,
+    row: Option<Row>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Stored {
+    layout: Layout,
+    events: BTreeMap<String, Event>,
+    truncated: Sequence,
+    positions: BTreeMap<String, i64>,
+    version: i64,
+    /// Whether a version has had all permanent rows.
+    was_whole: bool,
+}
+
+pub(super) struct Tables {
+    world: World,
+    pub once: bool,
+    pub capture: Capture<(), Tracked>,
+    saved: Capture<(), Tracked>,
+    pub stored: BTreeMap<String, Stored>,
+    /// The tables with an error, and when each is due again.
+    failed: BTreeMap<String, Duration>,
+    lags: BTreeMap<String, Lag>,
+    pub news: Vec<String>,
+}
+
+fn events(files: &[&Staged], layout: &Layout) -> Vec<Event> {
+    let mut events = Vec::new();
+    for batch in files
+        .iter()
+        .flat_map(|file| file.batches())
+        .map(Result::unwrap)
+    {
+        for at in 0..batch.num_rows() {
+            let text = |name: &str| {
+                let column = cast(
+                    &batch.column_by_name(name).unwrap().slice(at, 1),
+                    &DataType::Utf8,
+                )
+                .unwrap();
+                column
+                    .as_string::<i32>()
+                    .iter()
+                    .next()
+                    .flatten()
+                    .map(str::to_owned)
+            };
+            let number = |name: &str| Some(text(name)?.parse::<i64>().unwrap());
+            events.push(Event {
+                key: text(&layout.keys()[0]).unwrap_or_default(),
+                sequence: capture::SEQUENCE.map(|(_, name)| number(name).unwrap()),
+                operation: text(capture::OPERATION).unwrap(),
+                row: number("value").map(|value| Row {
+                    id: number("id").unwrap(),
+                    parent: number("parent"),
+                    value,
+                }),
+            });
+        }
+    }
+    events
+}
+
+impl Stored {
+    pub(super) fn rows(&self) -> impl Iterator<Item = (&String, Row)> {
+        let live = self
+            .events
+            .iter()
+            .filter(|(_, event)| event.sequence >= self.truncated);
+        live.filter_map(|(key, event)| Some((key, event.row?)))
+    }
+
+    fn apply(&mut self, delivery: &Delivery) {
+        if delivery.is_whole_copy {
+            self.layout = delivery.layout.clone();
+        }
+        assert_eq!(
+            self.layout, delivery.layout,
+            "events have other columns than their table"
+        );
+        for event in events(
+            &Vec::from_iter(delivery.files.iter().map(|(_, file)| file)),
+            &self.layout,
+        ) {
+            if event.operation == capture::letter(SourceOperation::Truncate) {
+                self.truncated = self.truncated.max(event.sequence);
+            } else if self
+                .events
+                .get(&event.key)
+                .is_none_or(|known| known.sequence < event.sequence)
+            {
+                self.events.insert(event.key.clone(), event);
+            }
+        }
+        self.positions.extend(delivery.positions.clone());
+        self.version += 1;
+    }
+
+    /// No version has a row that never existed, has one twice, or loses a row that never changed.
+    fn check(&mut self, name: &str, world: &World) {
+        let (state, mut seen) = (world.lock(), BTreeSet::new());
+        for (_, row) in self.rows() {
+            assert!(
+                state
+                    .history
+                    .contains(&(state.tables[name].shape.name, row)),
+                "{name} has the false row {row:?}"
+            );
+            assert!(seen.insert(row), "{name} has {row:?} twice");
+        }
+        let is_whole = PERMANENT
+            .into_iter()
+            .all(|id| seen.iter().any(|row| row.id == id));
+        assert!(is_whole || !self.was_whole, "{name} has lost rows");
+        self.was_whole = is_whole;
+    }
+
+    fn corrections(&self, source: &[Staged], plan: &CopyPlan) -> Result<Vec<Staged>> {
+        let mut file = EventFile::new(&self.layout, plan.epoch, &plan.directory);
+        let source = events(&Vec::from_iter(source), &self.layout);
+        for event in source
+            .iter()
+            .filter(|event| self.rows().all(|(_, row)| Some(row) != event.row))
+        {
+            let row = event.row.unwrap();
+            let mut texts = vec![
+                Some(row.id.to_string()),
+                row.parent.map(|id| id.to_string()),
+                Some(row.value.to_string()),
+            ];
+            texts.extend((!self.layout.has_key).then(|| Some(event.key.clone())));
+            file.push(
+                SourceOperation::Copy,
+                plan.stamp(),
+                &Vec::from_iter(texts.iter().map(|text| Cell::of(text.as_deref()))),
+                None,
+            )?;
+        }
+        for (key, row) in self
+            .rows()
+            .filter(|(_, row)| is_within(plan.ranges.as_ref(), row.id))
+        {
+            if source
+                .iter()
+                .all(|event| event.key != *key && event.row != Some(row))
+            {
+                file.delete(
+                    plan.stamp(),
+                    &vec![Cell::Text(key); self.layout.fields.len()],
+                )?;
+            }
+        }
+        Ok(Vec::from_iter(file.finish()?))
+    }
+}
+
+impl Tables {
+    pub(super) fn new(world: &World) -> Self {
+        Self {
+            world: world.clone(),
+            once: true,
+            capture: Capture::default(),
+            saved: Capture::default(),
+            stored: BTreeMap::new(),
+            failed: BTreeMap::new(),
+            lags: BTreeMap::new(),
+            news: Vec::new(),
+        }
+    }
+
+    /// Loses what a process has not saved.
+    pub(super) fn restart(&mut self) {
+        self.capture = self.saved.clone();
+        self.failed.clear();
+    }
+}
+
+#[async_trait]
+impl Target for Tables {
+    fn options(&self) -> Options {
+        let (interval, compare_interval) = (Duration::from_secs(1), Duration::from_secs(3600));
+        Options {
+            once: self.once,
+            interval,
+            rows_max: 4,
+            compare_interval,
+            once_rows_max: 0,
+        }
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.world.lock().now
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.elapsed().as_millis() as i64
+    }
+
+    fn stopped(&self) -> BoxFuture<'static, Error> {
+        std::future::pending().boxed()
+    }
+
+    fn scratch(&self) -> Result<TempDir> {
+        Ok(TempDir::new().unwrap())
+    }
+
+    async fn refresh(&mut self) -> Result<Vec<String>> {
+        self.world.step().map(|_| Vec::new())
+    }
+
+    async fn save(&mut self) -> Result<()> {
+        drop(self.world.step()?);
+        self.saved = self.capture.clone();
+        Ok(())
+    }
+
+    fn report(&mut self, news: News<'_>) {
+        self.news.push(format!("{news:?}"));
+    }
+
+    async fn warn(&mut self, table: &str, warning: Warning) -> Result<()> {
+        panic!("{table}: {warning}");
+    }
+
+    async fn withdraw(&mut self, _: &str, _: &[&str]) -> Result<()> {
+        self.world.step().map(drop)
+    }
+
+    fn tables(&self) -> Vec<String> {
+        self.world
+            .lock()
+            .tables
+            .keys()
+            .map(|name| (*name).to_owned())
+            .collect()
+    }
+
+    fn is_selected(&self, _: &str) -> bool {
+        true
+    }
+
+    fn route(&mut self, sources: &[String]) -> BTreeMap<String, Vec<usize>> {
+        sources
+            .iter()
+            .cloned()
+            .zip((0..).map(|position| vec![position]))
+            .collect()
+    }
+
+    fn is_due(&self, table: &str) -> bool {
+        self.failed
+            .get(table)
+            .is_none_or(|due| !self.once && *due <= self.elapsed())
+    }
+
+    fn has_failed(&self, table: &str) -> bool {
+        self.failed.contains_key(table)
+    }
+
+    fn fail(&mut self, table: &str, error: &Error) {
+        assert_eq!(error.code(), Code::Io, "{table}: {error}");
+        self.failed
+            .insert(table.to_owned(), self.elapsed() + Duration::from_secs(4));
+    }
+
+    fn succeed(&mut self, table: &str) {
+        self.failed.remove(table);
+    }
+
+    fn lag(&mut self, table: &str) -> &mut Lag {
+        self.lags.entry(table.to_owned()).or_default()
+    }
+
+    fn position(&self, table: &str, name: &str) -> Option<i64> {
+        self.stored.get(table)?.positions.get(name).copied()
+    }
+
+    fn next_version(&self, table: &str) -> i64 {
+        self.stored[table].version + 1
+    }
+
+    fn selection(&self, _: &str) -> u64 {
+        0
+    }
+
+    fn has_transform(&self, _: &str) -> bool {
+        false
+    }
+
+    async fn profile(&self, _: &str) -> Result<Profile> {
+        Ok(Profile {
+            is_faithful: true,
+            filters_rows: false,
+            can_compare: true,
+        })
+    }
+
+    async fn prepare(&mut self, table: &str, layout: &Layout, _: bool) -> Result<Prepared> {
+        drop(self.world.step()?);
+        let replaces = self.stored.contains_key(table);
+        let stored = self
+            .stored
+            .entry(table.to_owned())
+            .or_insert_with(|| Stored {
+                layout: layout.clone(),
+                events: BTreeMap::new(),
+                truncated: [0; 3],
+                positions: BTreeMap::new(),
+                version: 0,
+                was_whole: false,
+            });
+        Ok(Prepared {
+            replaces,
+            needs_snapshot: false,
+            is_atomic: replaces && (stored.layout != *layout || !layout.has_key),
+        })
+    }
+
+    async fn alter(
+        &mut self,
+        table: &str,
+        layout: Layout,
+        _: Vec<(String, String)>,
+        _: BTreeMap<String, String>,
+    ) -> Result<BoxFuture<'static, Result<Altered>>> {
+        let duration = Duration::from_secs(self.world.step()?.below(6));
+        self.stored.get_mut(table).unwrap().layout = layout;
+        Ok(sleep(duration).map(|()| Ok(Altered::default())).boxed())
+    }
+
+    async fn convert(&self, _: &str, _: &Layout, file: Staged, _: bool) -> Result<Option<Staged>> {
+        Ok(Some(file))
+    }
+
+    async fn stored_rows(
+        &self,
+        table: &str,
+        columns: &[String],
+        _: Option<&Ranges>,
+    ) -> Result<Option<BoxStream<'static, Result<RecordBatch>>>> {
+        let rows = || self.stored[table].rows();
+        let column = |name: &String| -> ArrayRef {
+            match name.as_str() {
+                "id" => Arc::new(Int64Array::from_iter_values(rows().map(|(_, row)| row.id))),
+                "parent" => Arc::new(Int64Array::from_iter(rows().map(|(_, row)| row.parent))),
+                _ => Arc::new(StringArray::from_iter_values(Vec::from_iter(
+                    rows().map(|(key, _)| key),
+                ))),
+            }
+        };
+        let batch =
+            RecordBatch::try_from_iter(columns.iter().map(|name| (name, column(name)))).unwrap();
+        Ok(Some(futures::stream::iter([Ok(batch)]).boxed()))
+    }
+
+    async fn comparer(&self, table: &str, _: &Layout, plan: &CopyPlan) -> Result<Comparer> {
+        let (stored, plan) = (self.stored[table].clone(), plan.clone());
+        let duration = Duration::from_secs(self.world.step()?.below(4));
+        Ok(Box::new(move |files| {
+            sleep(duration)
+                .map(move |()| stored.corrections(&files, &plan))
+                .boxed()
+        }))
+    }
+
+    async fn commit(&mut self, deliveries: BTreeMap<String, Delivery>) -> Result<BTreeSet<String>> {
+        let mut committed = BTreeSet::new();
+        for (table, delivery) in deliveries {
+            let fails = {
+                let mut state = self.world.lock();
+                state.has_faults && state.below(40) == 0
+            };
+            if fails {
+                self.fail(&table, &Error::new(Code::Io, "the store failed"));
+                continue;
+            }
+            let stored = self.stored.get_mut(&table).unwrap();
+            stored.apply(&delivery);
+            stored.check(&table, &self.world);
+            self.succeed(&table);
+            committed.insert(table);
+        }
+        self.world.step().map(|_| committed)
+    }
+}

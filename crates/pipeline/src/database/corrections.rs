@@ -1,0 +1,193 @@
+//! Compares one version of a table with rows of its source, and turns the differences into events.
+
+use std::sync::Arc;
+
+use arrow::array::{
+    ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray, new_null_array,
+};
+use arrow::datatypes::{Field, SchemaRef};
+use futures::StreamExt;
+use tidegate_capture::{CopyPlan, Layout, Ranges, Staged, StagedWriter};
+use tidegate_change::source::SourceOperation;
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::{Result, TableSpec, capture, types};
+use tidegate_delta::{TableRoot, TableSnapshot};
+use tidegate_query::compare::{Comparison, Correction, Join, live_filter};
+use tidegate_query::{QueryMemory, ReadOptions, Rows};
+
+use super::events;
+use super::target::renamed;
+use crate::host::Host;
+use crate::staging::failed;
+use crate::verify::{Columns, explain_duplicate};
+
+/// The latest version of a table.
+pub(super) struct Stored {
+    root: TableRoot,
+    snapshot: Arc<TableSnapshot>,
+    pub(super) resolved: ResolvedSpec,
+}
+
+pub(crate) struct Corrector {
+    stored: Stored,
+    /// The columns of the events that the table receives.
+    layout: Layout,
+    plan: CopyPlan,
+    memory: QueryMemory,
+}
+
+impl Stored {
+    pub(super) async fn open(host: &Host, table: &str) -> Result<Self> {
+        let (snapshot, _) = host.sink.latest(table).await?;
+        Ok(Self {
+            root: host.sink.tables().reader().root(table)?,
+            resolved: host.sink.resolved(table).await?,
+            snapshot,
+        })
+    }
+
+    /// Its live rows, without the files that are outside the ranges.
+    pub(super) fn rows(&self, columns: Vec<String>, ranges: Option<&Ranges>) -> Result<Rows> {
+        let within = ranges.map(|ranges| {
+            let name = renamed(&self.resolved.spec, &ranges.column);
+            let known = self.resolved.column(name).map(|own| own.column.data_type());
+            let is_integer = known.is_some_and(|known| known.is_ok_and(|known| known.is_integer()));
+            let literal = |text: &str| match is_integer {
+                true => text.to_owned(),
+                false => format!("'{}'", text.replace('\'', "''")),
+            };
+            ranges.condition(&format!("\"{}\"", name.replace('"', "\"\"")), literal)
+        });
+        let conditions = live_filter(&self.resolved)?.into_iter().chain(within);
+        let conditions: Vec<_> = conditions
+            .map(|condition| format!("({condition})"))
+            .collect();
+        let options = ReadOptions {
+            columns: Some(columns),
+            filter: (!conditions.is_empty()).then(|| conditions.join(" AND ")),
+            ..ReadOptions::default()
+        };
+        tidegate_query::read(&self.root, &self.snapshot, &options)
+    }
+}
+
+impl Corrector {
+    /// Compares with the latest version of a table. The plan is that of the source's read.
+    pub(crate) async fn new(
+        host: &Host,
+        table: &str,
+        layout: &Layout,
+        plan: CopyPlan,
+    ) -> Result<Self> {
+        Ok(Self {
+            stored: Stored::open(host, table).await?,
+            layout: layout.clone(),
+            plan,
+            memory: host.sink.tables().memory().queries(),
+        })
+    }
+
+    pub(crate) fn spec(&self) -> &TableSpec {
+        &self.stored.resolved.spec
+    }
+
+    /// The corrections for the source's rows, and their counts.
+    pub(crate) async fn run(&self, files: Vec<Staged>) -> Result<(Vec<Staged>, Comparison)> {
+        let (layout, ranges) = (&self.layout, self.plan.ranges.as_ref());
+        let (columns, schema) = (
+            Columns::of(&self.stored.resolved, layout)?,
+            events::schema(layout),
+        );
+        // The events keep their other columns, after those that are compared.
+        let others = schema.fields().iter().map(|field| field.name());
+        let others = others.filter(|name| !columns.source.contains(name));
+        let names: Vec<String> = columns.source.iter().chain(others).cloned().collect();
+        let source =
+            Rows::new(Arc::clone(&schema), events::read_all(Arc::new(files))).select(&names)?;
+        let (mut stored, compared) = (columns.stored, columns.source.len());
+        // Deletes need the row ids of a table without a key.
+        stored.extend(self.spec().keys.iter().filter(|_| !layout.has_key).cloned());
+        let [stored, source] =
+            [self.stored.rows(stored, ranges)?, source].map(|rows| within(rows, ranges, &names));
+        let join = Join {
+            keys: columns.keys,
+            columns: compared,
+            memory: self.memory.clone(),
+            ..Join::default()
+        };
+        let keys = if layout.has_key {
+            0..columns.keys
+        } else {
+            compared..compared + 1
+        };
+        let [mut upserts, mut deletes] = [(); 2].map(|()| StagedWriter::new(&self.plan.directory));
+        let mut correct = |correction| match correction {
+            // Only the stream adds rows to a range of a table without a key.
+            Correction::Upsert(_) if ranges.is_some() && !layout.has_key => Ok(()),
+            Correction::Upsert(rows) => upserts.write(&rows),
+            Correction::Delete(rows) => {
+                deletes.write(&self.deletes(&schema, &rows.columns()[keys.clone()])?)
+            }
+        };
+        let comparison = join
+            .run(stored, source, &mut correct)
+            .await
+            .map_err(explain_duplicate)?;
+        Ok((
+            upserts
+                .finish()?
+                .into_iter()
+                .chain(deletes.finish()?)
+                .collect(),
+            comparison,
+        ))
+    }
+
+    /// The events that delete these keys.
+    fn deletes(&self, schema: &SchemaRef, keys: &[ArrayRef]) -> Result<RecordBatch> {
+        let (count, stamp) = (keys.first().map_or(0, |key| key.len()), self.plan.stamp());
+        let sequence = capture::SEQUENCE
+            .iter()
+            .zip([self.plan.epoch, stamp.lsn.0, stamp.ordinal]);
+        let column = |(position, field): (usize, &Arc<Field>)| -> ArrayRef {
+            let key = self
+                .layout
+                .key_positions
+                .iter()
+                .zip(keys)
+                .find(|(at, _)| **at == position);
+            let member = sequence.clone().find(|((_, name), _)| name == field.name());
+            match (key, member, field.name().as_str()) {
+                (Some((_, key)), ..) => Arc::clone(key),
+                (_, Some((_, value)), _) => Arc::new(Int64Array::from_value(value, count)),
+                (.., capture::OPERATION) => Arc::new(StringArray::from(vec![
+                    capture::letter(
+                        SourceOperation::Delete
+                    );
+                    count
+                ])),
+                (.., capture::COMMIT_TIME) => {
+                    let times = TimestampMicrosecondArray::from_value(stamp.time_micros, count);
+                    Arc::new(times.with_data_type(types::timestamp_utc()))
+                }
+                _ => new_null_array(field.data_type(), count),
+            }
+        };
+        let columns = schema.fields().iter().enumerate().map(column).collect();
+        RecordBatch::try_new(Arc::clone(schema), columns).map_err(failed)
+    }
+}
+
+/// One filter for both sides, so that they agree on every value. `names` are the source's names of the columns.
+fn within(rows: Rows, ranges: Option<&Ranges>, names: &[String]) -> Rows {
+    let position = |ranges: &Ranges| names.iter().position(|name| *name == ranges.column);
+    let Some((position, ranges)) = ranges.and_then(position).zip(ranges.cloned()) else {
+        return rows;
+    };
+    let schema = Arc::clone(rows.schema());
+    Rows::new(
+        schema,
+        rows.into_stream()
+            .map(move |batch| ranges.filter(&batch?, position)),
+    )
+}

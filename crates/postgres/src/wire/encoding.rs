@@ -1,0 +1,81 @@
+//! Converts text to UTF-8 for the encodings in which the server's own conversion can fail.
+//!
+//! Such a failure would end the replication stream for all tables, at the same byte every time.
+
+use std::borrow::Cow;
+
+use bytes::BufMut;
+use encoding_rs::Encoding;
+use tidegate_change::Result;
+
+use super::{Fields, malformed};
+
+/// Takes the place of a value that is not text, in a line of `COPY`.
+pub(crate) const INVALID_CELL: &str = "\\?";
+/// The kind of such a value in a `pgoutput` row.
+pub(crate) const INVALID_VALUE: u8 = b'?';
+
+#[derive(Clone, Debug)]
+pub(crate) struct Transcoder {
+    /// The server's name for the encoding.
+    pub(crate) name: String,
+    encoding: &'static Encoding,
+}
+
+impl Transcoder {
+    /// None if the server can convert all text. `SQL_ASCII` accepts any bytes, which are taken as UTF-8.
+    pub(crate) fn of(name: &str) -> Option<Self> {
+        let encoding = match name.strip_prefix("WIN") {
+            Some(page) => Encoding::for_label(format!("windows-{page}").as_bytes())?,
+            None => (name == "SQL_ASCII").then_some(encoding_rs::UTF_8)?,
+        };
+        Some(Self {
+            name: name.to_owned(),
+            encoding,
+        })
+    }
+
+    fn text<'a>(&self, bytes: &'a [u8]) -> Option<Cow<'a, str>> {
+        self.encoding
+            .decode_without_bom_handling_and_without_replacement(bytes)
+    }
+
+    /// Converts a line of `COPY`; none if it is ASCII.
+    pub(crate) fn line(&self, line: &[u8]) -> Option<Vec<u8>> {
+        let line = line.strip_suffix(b"\n").filter(|line| !line.is_ascii())?;
+        let cells = line
+            .split(|byte| *byte == b'\t')
+            .map(|cell| self.text(cell).unwrap_or(INVALID_CELL.into()));
+        Some((Vec::from_iter(cells).join("\t") + "\n").into_bytes())
+    }
+
+    /// Converts the values in a `pgoutput` message; none if it has no rows.
+    pub(crate) fn message(&self, message: &[u8]) -> Result<Option<Vec<u8>>> {
+        if !matches!(message.first(), Some(b'I' | b'U' | b'D')) {
+            return Ok(None);
+        }
+        let mut fields = Fields(message);
+        let mut converted = fields.bytes(5)?.to_vec();
+        while !fields.0.is_empty() {
+            converted.put_u8(fields.u8()?);
+            let count = fields.u16()?;
+            converted.put_u16(count);
+            for _ in 0..count {
+                let kind = fields.u8()?;
+                if kind != b't' {
+                    converted.put_u8(kind);
+                    continue;
+                }
+                let length = fields.u32()?;
+                let Some(text) = self.text(fields.bytes(length as usize)?) else {
+                    converted.put_u8(INVALID_VALUE);
+                    continue;
+                };
+                converted.put_u8(kind);
+                converted.put_u32(u32::try_from(text.len()).map_err(|_| malformed("value"))?);
+                converted.put_slice(text.as_bytes());
+            }
+        }
+        Ok(Some(converted))
+    }
+}

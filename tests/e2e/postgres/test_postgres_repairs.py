@@ -1,0 +1,132 @@
+"""Tables whose changes the log cannot describe equal the database, and no version of them is false."""
+
+import decimal
+
+import pytest
+from postgres_server import Database
+
+UNLOGGED = """
+    CREATE TABLE links (post int NOT NULL, tag int NOT NULL, note text, UNIQUE (post, tag));
+    CREATE TABLE heap (n int);
+    CREATE TABLE readings (id int PRIMARY KEY, n int); CREATE SCHEMA chunks;
+    CREATE TABLE chunks.first () INHERITS (readings);
+    INSERT INTO links VALUES (1, 1), (1, 2), (2, 1); INSERT INTO heap VALUES (1), (1), (2);
+    INSERT INTO readings VALUES (1, 1); INSERT INTO chunks.first VALUES (1, 2), (2, 2)"""
+CHANGES = """
+    DELETE FROM links WHERE post = 1; INSERT INTO links VALUES (1, 2, 'again'); UPDATE links SET tag = 5 WHERE post = 2;
+    DELETE FROM heap WHERE ctid = '(0,1)'; INSERT INTO heap VALUES (2); UPDATE readings SET n = 9 WHERE id = 2"""
+
+
+def test_tables_without_an_identity_are_compared(db):
+    db.sql(UNLOGGED)
+    notices = db.sync()
+    assert "not mirrored: chunks" in notices and "updates and deletes of 3 tables" in notices
+    db.sql(CHANGES)
+    assert "REPLICA IDENTITY" not in db.sync()
+    db.assert_mirrored("links", "heap", "readings")
+    assert list(db.cli.rows("shop.links")[0]) == ["post", "tag", "note"]
+    assert db.recopies() == {}
+    assert {row["status"] for row in db.cli.json("pipeline", "verify", "shop")} == {"equal"}
+    db.sql("\n".join(line for line in notices.splitlines() if line.startswith("ALTER TABLE")))
+    db.sql("DELETE FROM links WHERE post = 2; DELETE FROM heap WHERE n = 1")
+    db.sync()
+    db.assert_mirrored("links", "heap")
+    assert db.warnings("shop.links") == []
+
+
+def test_a_running_mirror_compares_when_the_counters_rise(db, eventually):
+    db.sql(UNLOGGED)
+    db.sync()
+    with db.running():
+        db.sql(CHANGES)
+        eventually(lambda: not any(db.differences(table) for table in ["links", "heap", "readings"]))
+
+
+def test_a_warning_returns_where_the_settings_rule_out_a_comparison(db, eventually):
+    db.sql("CREATE TABLE t (n int); INSERT INTO t VALUES (1), (2)")
+    db.pipeline("[{name: shop.t, mode: append}]")
+    assert "NO_REPLICA_IDENTITY" in db.sync()
+    for n in (1, 2):
+        db.cli.run("table", "acknowledge", "shop.t")
+        db.sql(f"DELETE FROM t WHERE n = {n}")
+        eventually(lambda: "CHANGES_NOT_MIRRORED" in db.sync())
+
+
+def test_readers_see_the_old_rows_until_a_new_copy_is_complete(db):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t SELECT n, n FROM generate_series(1, 9) n")
+    db.sql("CREATE TABLE bag AS TABLE t; ALTER TABLE bag REPLICA IDENTITY FULL; CREATE TABLE report AS TABLE t")
+    db.sql("ALTER TABLE report ADD PRIMARY KEY (id)")
+    db.pipeline(trigger="{interval: 100ms, max_events: 4}")
+    db.sync()
+    db.sql("ALTER TABLE t ALTER v TYPE text; ALTER TABLE bag ADD w int; DROP TABLE report; CREATE TABLE report AS TABLE t")
+    db.sync()
+    db.cli.run("pipeline", "recopy", "shop", "--table", "shop.bag")
+    db.sql("UPDATE t SET v = v || '0' WHERE id = 1")
+    db.sync()
+    db.assert_mirrored("t", "bag", "report")
+    for table in ["t", "bag", "report"]:
+        versions = list(db.versions(table))
+        sizes = [len(rows) for rows in versions]
+        assert sizes[0] == 0 and sizes == sorted(sizes), table
+        assert all(row["v"] is not None for rows in versions for row in rows), table
+
+
+def test_a_scheduled_verification_repairs_what_it_finds(db, eventually):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2)")
+    db.sync()
+    db.cli.run("sql", "DELETE FROM shop.t WHERE id = 1")
+    file = db.cli.cwd / "shop.yaml"
+    file.write_text(file.read_text() + "verify: {interval: 1s, repair: true}\n")
+    with db.running() as diagnostics:
+        eventually(lambda: "repairing it" in diagnostics() and not db.differences("t"))
+    assert db.cli.json("pipeline", "show", "shop")["verify"] == {"interval": "1s", "repair": True}
+
+
+def test_a_setting_makes_numeric_a_decimal(db):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, total numeric); INSERT INTO t VALUES (1, 98.96), (2, 100.04)")
+    assert "public.t.total" in db.sync()
+    assert "numeric" not in db.sync()
+    db.source = "{postgres: {url: 'env:PG_URL', numeric: {'*': 'decimal(10,2)'}}}"
+    db.pipeline()
+    db.sql("INSERT INTO t VALUES (3, 'Infinity')")
+    db.sync()
+    assert db.read("t", "SELECT max(total) AS most FROM shop.t").to_pylist() == [{"most": decimal.Decimal("100.04")}]
+
+
+def test_names_stay_distinct_and_extensions_are_left_out(db):
+    db.sql("CREATE TABLE 订单 (id int PRIMARY KEY); CREATE TABLE 客户 (id int PRIMARY KEY); INSERT INTO 订单 VALUES (1)")
+    db.admin("CREATE TABLE systems (id int); ALTER EXTENSION plpgsql ADD TABLE systems")
+    db.sync()
+    assert [table["name"] for table in db.cli.json("table", "list")] == ["shop.u5ba2u6237", "shop.u8ba2u5355"]
+    assert db.cli.rows("shop.u8ba2u5355") == [{"id": 1}]
+
+
+def test_a_row_filter_on_the_publication_is_removed(db):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY)")
+    db.sync()
+    db.sql(f"ALTER PUBLICATION {db.slots()[0]} SET TABLE t WHERE (id < 2); INSERT INTO t VALUES (1), (2)")
+    db.sync()
+    db.assert_mirrored("t")
+
+
+@pytest.mark.parametrize(("encoding", "expected"), [("SQL_ASCII", [None, None]), ("WIN1252", ["é", "\x81"])])
+def test_text_that_the_server_cannot_convert_stops_nothing(postgres, cli, encoding, expected):
+    db = Database(postgres, encoding.lower(), cli)
+    postgres.sql(f"DROP DATABASE {db.name}")
+    postgres.sql(f"CREATE DATABASE {db.name} OWNER {db.name} ENCODING '{encoding}' LOCALE 'C' TEMPLATE template0")
+    insert = "INSERT INTO t VALUES ({0}, chr(233)), ({0} + 1, chr(129)), ({0} + 2, 'plain')".format
+    db.sql(f"CREATE TABLE t (id int PRIMARY KEY, v text); {insert(0)}")
+    db.sync()
+    db.sql(insert(3))
+    db.sync()
+    assert [row["v"] for row in cli.rows("shop.t")] == [*expected, "plain"] * 2
+
+
+def test_it_refuses_to_become_a_synchronous_standby(db):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY)")
+    db.admin("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (replica, *)'; SELECT pg_reload_conf()")
+    try:
+        assert "synchronous_standby_names" in db.sync(code=1)
+    finally:
+        db.admin("ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf()")
+    assert db.slots() == []
