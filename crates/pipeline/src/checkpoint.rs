@@ -175,7 +175,7 @@ impl Checkpoint {
         }
     }
 
-    /// How far a table has followed its source database; none until its copy is consistent.
+    /// How far a table has followed its source database; none until its copy has ended.
     pub(crate) fn source_position(&self, table: &str) -> Option<i64> {
         let polled = self
             .tables

@@ -328,3 +328,24 @@ def test_a_column_that_dms_files_no_longer_have_warns(cli):
     cli.create(DEBEZIUM | dict(source=dict(format="dms", header=True), schema=[dict(name="id", type="long")]))
     cli.apply("t", cli.write("LOAD00000001.csv", "id,v,w\n1,a,x\n"))
     assert warnings(cli.apply("t", cli.write("20260102-000000000.csv", "Op,id,v\nU,1,b\n"))) == ["POSSIBLE_DROP"]
+
+
+@pytest.mark.parametrize("scd_type", [1, 2])
+def test_a_widened_integer_key_finds_its_rows_and_tombstones(cli, scd_type):
+    def spec(key_type):
+        columns = [dict(name="id", type=key_type), dict(name="seq", type="long"), dict(name="op", type="string")]
+        return FLAT | dict(schema=columns, apply_as_deletes="op = 'D'", stored_as_scd_type=scd_type)
+
+    def apply_events(name, *events):
+        lines = [json.dumps(dict(id=key, seq=seq, op=op)) for key, seq, op in events]
+        cli.apply("t", cli.write(name, "\n".join(lines)))
+
+    cli.create(spec("integer"))
+    apply_events("first.jsonl", (-1, 1, "U"), (1, 1, "U"), (2, 5, "D"))
+    alter(cli, "-f", cli.write("wide.json", json.dumps(spec("long"))))
+    apply_events("second.jsonl", (1, 2, "U"), (2, 3, "U"), (2**40, 1, "U"))
+    for _ in range(2):
+        current = [(row["id"], row["seq"]) for row in cli.rows("t") if row.get("__END_AT") is None]
+        assert sorted(current) == [(-1, 1), (1, 2), (2**40, 1)]
+        cli.run("verify", "t", "--index")
+        cli.run("optimize", "t", "--full")

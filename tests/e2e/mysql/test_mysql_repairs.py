@@ -53,13 +53,17 @@ def test_cascades_under_writes_a_schema_change_and_kills(db, eventually):
             f"DELETE FROM customers WHERE id = {n} AND {m} < 4",
         ])  # fmt: skip
 
+    def version():
+        return db.cli.json("table", "describe", "shop.items")["version"]
+
     db.sql(SHOP)
     db.sync()
     with writers(db.sql, change, "DO sleep(0.01)"):
         for column in ["first", "second"]:
-            with db.running() as diagnostics:
+            with db.running():
                 db.sql(f"ALTER TABLE orders ADD {column}_flag int DEFAULT 1")
-                eventually(lambda diagnostics=diagnostics: diagnostics().count("shop.items") > 3)
+                before = version()
+                eventually(lambda before=before: version() > before + 2)
     db.sync()
     db.assert_mirrored(*TABLES)
 
@@ -85,7 +89,7 @@ def test_routine_work_needs_no_new_copy(db):
     db.assert_mirrored("days", "regions", "t", "sums")
     assert db.cli.rows("shop.2024") == []
     assert list(db.recopies()) == ["shop.sums"]
-    assert db.comparisons() == dict.fromkeys(["shop.days", "shop.regions"], "a range of it")
+    assert db.comparisons() == {"shop.days": "a range of it", "shop.regions": "it"}
     assert "shop._t_gho" not in [table["name"] for table in db.cli.json("table", "list")]
 
 
@@ -100,3 +104,23 @@ def test_a_table_that_returns_or_is_reloaded_outside_the_binlog(db):
     db.sync()
     db.assert_mirrored("t", "brief")
     assert db.warnings("shop.brief") == []
+
+
+def test_a_partition_without_a_key_that_is_filled_again_has_each_row_once(db):
+    db.sql("""CREATE TABLE t (n int) PARTITION BY LIST (n) (PARTITION a VALUES IN (1), PARTITION b VALUES IN (2));
+              INSERT INTO t VALUES (1), (1), (2)""")
+    db.sync()
+    db.sql("ALTER TABLE t TRUNCATE PARTITION a; INSERT INTO t VALUES (1)")
+    db.sync()
+    db.assert_mirrored("t")
+
+
+def test_a_cascade_that_the_catalog_never_showed(db):
+    db.sql("""CREATE TABLE p (id int PRIMARY KEY); CREATE TABLE c (id int PRIMARY KEY, p int);
+              CREATE TABLE g (id int PRIMARY KEY, c int, FOREIGN KEY (c) REFERENCES c (id) ON DELETE CASCADE);
+              INSERT INTO p VALUES (1), (2); INSERT INTO c VALUES (1, 1), (2, 2); INSERT INTO g VALUES (1, 1), (2, 2)""")
+    db.sync()
+    db.sql("""ALTER TABLE c ADD CONSTRAINT f FOREIGN KEY (p) REFERENCES p (id) ON DELETE CASCADE;
+              DELETE FROM p WHERE id = 1; ALTER TABLE c DROP FOREIGN KEY f""")
+    db.sync()
+    db.assert_mirrored("p", "c", "g")

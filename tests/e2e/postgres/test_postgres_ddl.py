@@ -5,13 +5,14 @@ ALTERED = {
     "ALTER TABLE {t} ADD y text DEFAULT 'a \"b\"'; ALTER TABLE {t} ALTER y SET DEFAULT 'c'",
     "renamed": "ALTER TABLE {t} RENAME v TO w; ALTER TABLE {t} RENAME id TO key; ALTER TABLE {t} RENAME key TO id",
     "dropped": "ALTER TABLE {t} DROP v",
-    "widened": "ALTER TABLE {t} ALTER n TYPE numeric(12, 2), ALTER v TYPE text",
+    "lengthened": "ALTER TABLE {t} ALTER v TYPE text",
     "vacuumed": "VACUUM FULL {t}",
 }
 RECOPIED = {
     "readded": "ALTER TABLE {t} DROP n; ALTER TABLE {t} ADD n numeric(6, 2)",
     "volatile": "ALTER TABLE {t} ADD w float8 DEFAULT random()",
     "rewritten": "ALTER TABLE {t} ALTER n TYPE numeric(6, 2) USING n * 2",
+    "widened": "ALTER TABLE {t} ALTER n TYPE numeric(12, 2)",
     "retyped": "ALTER TABLE {t} ALTER n TYPE int",
     "swapped": "ALTER TABLE {t} RENAME v TO x; ALTER TABLE {t} RENAME n TO v; ALTER TABLE {t} RENAME x TO n",
     "rekeyed": "ALTER TABLE {t} ALTER id TYPE bigint",
@@ -33,7 +34,7 @@ def test_changes_are_followed_by_an_alter_or_a_new_copy(db):
     db.sync()
     db.assert_mirrored(*changes)
     assert sorted(db.recopies()) == sorted(f"shop.{table}" for table in RECOPIED)
-    assert db.warnings("shop.widened") == ["READER_FEATURE"]
+    assert db.warnings("shop.widened") == []
     assert db.warnings("shop.rekeyed") == ["TABLE_RECREATED"]
     db.sql(
         "ALTER TABLE dropped ADD v int DEFAULT 7; ALTER TABLE renamed ADD v int; "
@@ -68,15 +69,32 @@ def test_changes_that_the_log_does_not_show(db):
     assert (db.cli.rows("shop.gone"), db.warnings("shop.gone")) == ([{"id": 1}], ["SOURCE_TABLE_MISSING"])
 
 
+def test_widen_types_follows_a_wider_type_without_a_copy(db):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, n numeric(6, 2)); INSERT INTO t VALUES (1, 1.5)")
+    db.pipeline("[{name: t, schema_evolution: widen_types}]")
+    db.sync()
+    db.sql("ALTER TABLE t ALTER n TYPE numeric(12, 2); INSERT INTO t VALUES (2, 1234567.5)")
+    db.sync()
+    assert [float(row["n"]) for row in db.cli.rows("t")] == [1.5, 1234567.5]
+    assert (db.recopies(), db.warnings("t")) == ({}, ["READER_FEATURE"])
+
+
 def test_history_keeps_a_dropped_column_and_survives_a_new_key(db, cli):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (1, 'a')")
     db.pipeline("[{name: history, stored_as_scd_type: 2}]")
     db.sync()
     db.sql("ALTER TABLE t DROP v; INSERT INTO t VALUES (2)")
     db.sync()
-    db.sql("ALTER TABLE t ALTER id TYPE bigint")
+    db.sql("ALTER TABLE t ALTER id TYPE bigint; INSERT INTO t VALUES (5000000000)")
+    db.sync()
+    db.sql("DELETE FROM t WHERE id = 2")
+    db.sync()
+    db.sql("ALTER TABLE t ALTER id TYPE text")
     assert "history cannot follow" in db.sync(code=2)
-    assert [(row["id"], row["v__dropped"]) for row in cli.rows("history")] == [(1, "a"), (2, None)]
+    rows = [(row["id"], row["v__dropped"], row["__END_AT"] is None) for row in cli.rows("history")]
+    assert rows[0][:2] == (1, "a")
+    assert {key for key, _, _ in rows} == {1, 2, 5_000_000_000}
+    assert [key for key, _, is_current in rows if is_current] == [1, 5_000_000_000]
 
 
 def test_the_choice_of_columns_holds_across_changes(db, cli):

@@ -127,6 +127,17 @@ def test_full_exports_follow_views_duplicates_and_ddl(db, cli):
     assert "DUPLICATE_KEY" in db.sync(code=1)
 
 
+def test_no_version_has_false_nulls_after_a_schema_change(db):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 1), (2, 2)")
+    poll(db, {"poll": {}})
+    for change in ["", "ALTER TABLE t ALTER v TYPE text", "ALTER TABLE t ADD w int DEFAULT 4, ALTER id TYPE bigint"]:
+        db.sql(change)
+        db.sync()
+        db.assert_mirrored("t")
+    for rows in list(db.versions("t"))[1:]:
+        assert len(rows) == 2 and all(None not in row.values() for row in rows)
+
+
 def test_invalid_settings_are_named(db, cli):
     db.sql(f"{STAMPED}; CREATE VIEW w AS TABLE t")
     for entry, message in [

@@ -130,3 +130,11 @@ def test_it_refuses_to_become_a_synchronous_standby(db):
     finally:
         db.admin("ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf()")
     assert db.slots() == []
+
+
+def test_a_decimal_setting_rounds_values_but_no_key(db):
+    db.sql("CREATE TABLE t (id numeric PRIMARY KEY, n numeric); INSERT INTO t VALUES (7.001, 1 / 3.0), (7.002, 2 / 3.0)")
+    db.source = "{postgres: {url: 'env:PG_URL', numeric: {'*': 'decimal(10,2)'}}}"
+    db.pipeline()
+    db.sync()
+    assert [(row["id"], float(row["n"])) for row in db.cli.rows("shop.t")] == [("7.001", 0.33), ("7.002", 0.67)]

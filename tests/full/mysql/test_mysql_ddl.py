@@ -7,9 +7,9 @@ SHORTCUTS = [
     "ADD c varchar(9) NOT NULL DEFAULT 'é''s', ADD f bit(1) DEFAULT 1, ADD g decimal(4,1) DEFAULT -1.5",
     "ADD (c date DEFAULT '2024-02-29', f datetime(3) DEFAULT '2024-01-01 01:02:03.5', g time(1) DEFAULT '-1:02:03')",
     "RENAME COLUMN a TO c",
-    "CHANGE a c bigint FIRST",
+    "CHANGE a c int FIRST",
     "DROP a, ADD c int DEFAULT 3",
-    "MODIFY b text, MODIFY e enum('x','y','z'), MODIFY d decimal(9,2)",
+    "MODIFY b text, MODIFY e enum('x','y','z')",
     "ADD INDEX (a), ALTER a SET DEFAULT 4",
 ]
 COPIES = [
@@ -26,6 +26,7 @@ COPIES = [
     "MODIFY b varchar(2)",
     "MODIFY e enum('y','x')",
     "MODIFY d decimal(5,1)",
+    "MODIFY d decimal(9,2)",
     "MODIFY id bigint",
     "DROP PRIMARY KEY",
     "PARTITION BY HASH (id) PARTITIONS 2; ALTER TABLE {t} TRUNCATE PARTITION p0",

@@ -55,6 +55,24 @@ struct Round {
 /// By key: the values of a row that each child's foreign key may refer to.
 type Found = BTreeMap<Tuple, BTreeSet<(usize, Tuple)>>;
 
+impl Probe {
+    /// The rows to read for some stored keys.
+    fn wanted(&self, keys: Vec<String>, stored: &BTreeSet<Tuple>) -> Vec<RowsWith> {
+        let columns = &self.reference.columns;
+        // A row whose key includes the foreign key has moved to another key.
+        let has_moved = !self.is_repeat && columns.iter().any(|name| keys.contains(name));
+        let moved = has_moved.then(|| RowsWith {
+            columns: columns.clone(),
+            values: self.values.clone(),
+        });
+        let stored = RowsWith {
+            columns: keys,
+            values: stored.clone(),
+        };
+        [stored].into_iter().chain(moved).collect()
+    }
+}
+
 impl Cascades {
     pub(super) fn after_restart<T>(mirrors: &BTreeMap<String, Mirror<T>>) -> Self {
         let positions = mirrors
@@ -268,25 +286,7 @@ impl<D: Database> Driver<'_, D> {
             ..self.plan(&mirror)
         };
         let mut missing: BTreeSet<Tuple> = found.keys().cloned().collect();
-        // A row whose key includes the foreign key has moved to another key.
-        let moved = (!probe.is_repeat
-            && probe
-                .reference
-                .columns
-                .iter()
-                .any(|name| layout.keys().contains(name)))
-        .then(|| RowsWith {
-            columns: probe.reference.columns.clone(),
-            values: probe.values.clone(),
-        });
-        let wanted = Vec::from_iter(
-            [RowsWith {
-                columns: layout.keys(),
-                values: missing.clone(),
-            }]
-            .into_iter()
-            .chain(moved),
-        );
+        let wanted = probe.wanted(layout.keys(), &missing);
         let Some(files) = self
             .database
             .read_rows(&source, plan.clone(), &wanted)
@@ -296,13 +296,8 @@ impl<D: Database> Driver<'_, D> {
         };
         for rows in files.iter().flat_map(crate::Staged::batches) {
             let (rows, mut live) = (rows?, Found::new());
-            note(
-                &mut live,
-                &rows,
-                &Vec::from_iter(0..rows.num_rows()),
-                &layout,
-                &children,
-            )?;
+            let all = Vec::from_iter(0..rows.num_rows());
+            note(&mut live, &rows, &all, &layout, &children)?;
             for (key, values) in live {
                 missing.remove(&key);
                 found.entry(key).or_default().extend(values);
@@ -423,8 +418,28 @@ impl<D: Database> Driver<'_, D> {
         }
     }
 
+    /// Has a table compared whose rows a foreign key may have changed, and the tables that refer to those rows.
+    pub(super) async fn doubt_descendants(&mut self, table: &str) -> Result<()> {
+        let until = self.database.mark().await?;
+        let (mut waiting, mut seen) = (vec![table.to_owned()], BTreeSet::new());
+        while let Some(table) = waiting.pop() {
+            let source = self.sources.get(&table).map(|own| own.layout().source);
+            if let Some(source) = source.filter(|_| seen.insert(table.clone())) {
+                waiting.extend(
+                    self.children_of(&source)
+                        .into_iter()
+                        .map(|(child, _)| child),
+                );
+                if self.mirrors().contains_key(&table) {
+                    self.doubt_cascade(&table, until).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Has a table compared once the stream has passed a position, or warns if its settings rule that out.
-    pub(super) async fn doubt_cascade(&mut self, table: &str, until: Lsn) -> Result<()> {
+    async fn doubt_cascade(&mut self, table: &str, until: Lsn) -> Result<()> {
         if self.target.profile(table).await?.can_compare {
             self.doubt(
                 table,

@@ -133,8 +133,7 @@ impl<D: Database> Driver<'_, D> {
             self.doubt(table, scope, until, reason);
         }
         if has_lost_cascades {
-            let until = self.database.mark().await?;
-            self.doubt_cascade(table, until).await?;
+            self.doubt_descendants(table).await?;
         }
         if was_gone {
             self.target

@@ -116,14 +116,14 @@ impl<L: Default + PartialEq, T> Capture<L, T> {
 }
 
 impl<L, T> Capture<L, T> {
-    /// Up to where a table has every change, once it is consistent.
+    /// Up to where a table has every change, once it is copied. Rows that were read later may be ahead of that.
     pub fn reached(&self, table: &str) -> Option<i64> {
         let mirror = self.tables.get(table)?;
         let repairs = mirror.repair.iter().chain(&mirror.comparing);
         let reached = repairs
             .map(|repair| repair.since)
             .fold(mirror.next, Lsn::min);
-        (mirror.copy.is_none() && mirror.complete <= mirror.next).then_some(reached.0)
+        mirror.copy.is_none().then_some(reached.0)
     }
 
     /// The earliest position that any table still needs.

@@ -225,7 +225,12 @@ fn change_column(spec: &TableSpec, known: &mut ColumnSpec, new: &ColumnSpec) -> 
         return Ok(false);
     }
     let named = |names: &[String]| names.contains(&new.name);
-    if named(&spec.keys) || names_of(spec).is_some_and(named) || named(&spec.partition_by) {
+    // The canonical form and the rank of an integer key do not depend on its width.
+    let is_same_key = from.is_integer() && to.is_integer();
+    if (named(&spec.keys) && !is_same_key)
+        || names_of(spec).is_some_and(named)
+        || named(&spec.partition_by)
+    {
         let what = format!(
             "column {} is a key, sequence or partition column, its type cannot change",
             new.name

@@ -114,7 +114,7 @@ pub fn compare(known: &Shape, effects: &[&Effect], table: &Table) -> Verdict {
     let mut statements = Vec::new();
     for effect in effects {
         match &effect.action {
-            Action::Truncate | Action::Partitions(_) | Action::Rebuild => {}
+            Action::Truncate | Action::Partitions(_) | Action::Rebuild | Action::Cascade => {}
             Action::Alter(edits) => statements.push((effect.lsn, edits.as_slice())),
             Action::Write => {
                 return Verdict::Recopy("a write was logged as a statement".to_owned());

@@ -43,7 +43,19 @@ fn harmless_statements_and_those_of_other_tables_have_no_effect() {
         "DROP INDEX i ON t",
         "OPTIMIZE TABLE t",
     ] {
-        assert_eq!(effects(&[sql]), [], "{sql}");
+        let is_rebuild = |effect: &Effect| effect.action == Action::Rebuild;
+        assert!(effects(&[sql]).iter().all(is_rebuild), "{sql}");
+    }
+}
+
+#[test]
+fn a_statement_names_the_partitions_that_it_empties() {
+    for sql in [
+        "/*!40000 ALTER TABLE `shop` . `t` TRUNCATE PARTITION p */",
+        "ALTER TABLE t DROP PARTITION p",
+        "ALTER TABLE t ALGORITHM = INPLACE, DROP PARTITION p",
+    ] {
+        assert_eq!(effects(&[sql])[0].partitions().unwrap(), ["p"], "{sql}");
     }
 }
 
@@ -53,9 +65,6 @@ fn statements_that_may_change_rows_cause_a_new_copy() {
         "RENAME TABLE t TO _t_del, _t_gho TO `t`",
         "ALTER TABLE u RENAME TO shop.t",
         "ALTER TABLE u EXCHANGE PARTITION p WITH TABLE t",
-        "/*!40000 ALTER TABLE `shop` . `t` TRUNCATE PARTITION p */",
-        "ALTER TABLE t DROP PARTITION p",
-        "ALTER TABLE t ALGORITHM = INPLACE, DROP PARTITION p",
         "ALTER TABLE t DROP PRIMARY KEY, ADD PRIMARY KEY (id)",
         "DROP INDEX `PRIMARY` ON t",
         "ALTER TABLE t COMMENT 'x' ENGINE = BLACKHOLE",

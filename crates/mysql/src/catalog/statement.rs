@@ -53,6 +53,8 @@ pub(crate) enum Action {
     Partitions(Vec<String>),
     /// It may have been rebuilt with the same rows.
     Rebuild,
+    /// It got a foreign key that changes its rows.
+    Cascade,
     /// Rows were written by a statement that was logged instead of them.
     Write,
     /// With the reason.
@@ -73,6 +75,12 @@ impl Effect {
     #[must_use]
     pub fn is_write(&self) -> bool {
         self.action == Action::Write
+    }
+
+    /// Whether it adds a foreign key that changes rows. The catalog may never show that key.
+    #[must_use]
+    pub fn adds_cascade(&self) -> bool {
+        self.action == Action::Cascade
     }
 
     /// The partitions that may have lost rows; all, without names.
@@ -229,11 +237,21 @@ impl Statement<'_> {
                 effects.extend(self.named(clause, &action));
             }
         }
-        Some(match is_known {
+        let is_action = |words: &[Token]| {
+            words[0].is("ON") && words[1].is("DELETE UPDATE") && words[2].is("CASCADE SET")
+        };
+        let cascade = cursor
+            .0
+            .windows(3)
+            .any(is_action)
+            .then(|| (scope.clone(), Action::Cascade));
+        let mut all = match is_known {
             true if edits.is_empty() => vec![(scope, Action::Rebuild)],
             true => vec![(scope, Action::Alter(edits))],
             false => [(scope, action)].into_iter().chain(effects).collect(),
-        })
+        };
+        all.extend(cascade);
+        Some(all)
     }
 }
 

@@ -261,14 +261,10 @@ impl Translation<'_> {
             let present = body.bytes(count.div_ceil(8))?;
             is_whole &= (0..count).all(|at| has_bit(present, at));
         }
-        for (index, number) in watches
-            .iter()
-            .filter(|_| has_old && flags & NO_FOREIGN_KEY_CHECKS == 0)
-        {
-            if let Some(Target { route, changes, .. }) = self
-                .targets
-                .get_mut(*index)
-                .filter(|own| self.stamp.lsn >= own.route.from)
+        let cascades = has_old && flags & NO_FOREIGN_KEY_CHECKS == 0;
+        for (index, number) in watches.iter().filter(|_| cascades) {
+            if let Some(Target { route, changes, .. }) = self.targets.get_mut(*index)
+                && self.stamp.lsn >= route.from
             {
                 let event = ParentEvent {
                     map,

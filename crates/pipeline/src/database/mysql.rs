@@ -474,6 +474,7 @@ impl Database for Mysql {
         let effects: Vec<_> = self.spool.effects.iter().filter(concerns).collect();
         let verdict = my::compare(&known.shape, &effects, source);
         let has_statements = !effects.is_empty();
+        let adds_cascade = effects.iter().any(|effect| effect.adds_cascade());
         let emptied = effects.iter().filter_map(|effect| effect.partitions());
         let emptied = emptied
             .map(|names| known.partitions.remove(names))
@@ -514,8 +515,9 @@ impl Database for Mysql {
             }
         };
         let watched = std::mem::replace(&mut known.watches, fingerprints(source));
-        let has_lost_cascades =
-            std::mem::take(&mut known.has_hidden_cascades) || !watched.is_subset(&known.watches);
+        let has_lost_cascades = std::mem::take(&mut known.has_hidden_cascades)
+            || !watched.is_subset(&known.watches)
+            || adds_cascade;
         let unlogged = if self.was_recreated(known, source, has_statements).await? {
             Some((
                 Scope::Whole,

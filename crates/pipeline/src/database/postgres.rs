@@ -143,10 +143,11 @@ fn give_notices(session: &mut Session, tables: &[Table], others: &[String], stri
         ("numerics", numerics),
     ] {
         let Some(text) = text else { continue };
-        let hash = if topic == "numerics" {
-            0
-        } else {
-            xxhash_rust::xxh3::xxh3_64(text.as_bytes())
+        let hash = match topic {
+            "numerics" => 0,
+            // An application may create such tables all the time, so the script returns only when their number doubles.
+            "identities" => script.len().max(1).ilog2().into(),
+            _ => xxhash_rust::xxh3::xxh3_64(text.as_bytes()),
         };
         if session
             .checkpoint

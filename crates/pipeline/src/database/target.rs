@@ -25,6 +25,14 @@ pub(super) fn is_plain(spec: &TableSpec) -> bool {
         && spec.truncate_policy() != OnTruncate::Ignore
 }
 
+/// Whether a wider type alters a table. That enables a feature that some readers lack, so a table that a copy can
+/// replace is replaced instead, unless its settings say otherwise.
+fn is_widened(spec: &TableSpec) -> bool {
+    !is_plain(spec)
+        || spec.mode == TableMode::Append
+        || spec.schema_evolution == SchemaEvolution::WidenTypes
+}
+
 pub(super) fn renamed<'a>(spec: &'a TableSpec, name: &'a str) -> &'a str {
     spec.source.columns.get(name).map_or(name, String::as_str)
 }
@@ -72,9 +80,10 @@ fn change_of(session: &Session, stored: &ResolvedSpec, layout: &Layout) -> Resul
             .map(|own| own.column.data_type())
             .transpose()?;
         let data_type = column.data_type()?;
-        if !stored.columns.is_empty()
-            && !known.is_some_and(|known| types::widens_to(&known, &data_type))
-        {
+        let fits = |known| {
+            known == data_type || (is_widened(&stored.spec) && types::widens_to(&known, &data_type))
+        };
+        if !stored.columns.is_empty() && !known.is_some_and(fits) {
             return check_evolution(stored).map(|()| Change::Columns);
         }
     }
@@ -88,8 +97,23 @@ fn replaced_warning(change: &str) -> Warning {
     Warning::new("TABLE_RECREATED", message)
 }
 
+/// Whether a table's definition and rows are to be replaced in one commit, instead of altered and then compared. Only a
+/// comparison enforces `max_delete_fraction`.
+pub(crate) async fn needs_replacement(
+    session: &Session,
+    table: &str,
+    layout: &Layout,
+) -> Result<bool> {
+    if session.stored(table).is_none() {
+        return Ok(false);
+    }
+    let stored = session.host.sink.resolved(table).await?;
+    let is_replaceable = is_plain(&stored.spec) && stored.spec.max_delete_fraction.is_none();
+    Ok(is_replaceable && !matches!(change_of(session, &stored, layout)?, Change::Rows))
+}
+
 /// Returns a table's spec if it must stay as it is until the whole copy has been read.
-pub(super) async fn begin_atomic_copy(
+pub(crate) async fn begin_atomic_copy(
     session: &mut Session,
     table: &str,
     layout: &Layout,
@@ -110,7 +134,7 @@ pub(super) async fn begin_atomic_copy(
 }
 
 /// Returns the spec that the commit of a whole copy gives its table. A table with history is altered instead.
-pub(super) async fn end_atomic_copy(
+pub(crate) async fn end_atomic_copy(
     session: &mut Session,
     table: &str,
     layout: &Layout,
@@ -240,7 +264,11 @@ fn fixed_change(stored: &ResolvedSpec, layout: &Layout) -> Result<Option<String>
             continue;
         };
         let (name, from, to) = (&column.name, known.column.data_type()?, column.data_type()?);
-        let is_fixed = spec.keys.contains(name) || spec.partition_by.contains(name);
+        let widens = is_widened(spec)
+            && from.is_integer()
+            && to.is_integer()
+            && types::widens_to(&from, &to);
+        let is_fixed = (spec.keys.contains(name) && !widens) || spec.partition_by.contains(name);
         if (is_fixed && from != to) || (is_excluded(spec, name) && !types::widens_to(&from, &to)) {
             return Ok(Some(format!(
                 "the source changed the type of column {name}"
@@ -266,9 +294,23 @@ pub(super) async fn alter(
     renames: &[(String, String)],
     fills: &BTreeMap<String, String>,
 ) -> Result<Altered> {
-    let spec = sink.resolved(table).await?.spec;
+    let before = sink.resolved(table).await?;
+    let spec = before.spec.clone();
     let mut columns = columns_of(layout, &spec)?;
     for (column, field) in columns.iter_mut().zip(&layout.fields) {
+        let earlier = renames.iter().find(|(_, to)| to == field.name());
+        let known = before.column(renamed(
+            &spec,
+            earlier.map_or(field.name(), |(from, _)| from),
+        ));
+        let known = known.map(|own| own.column.data_type()).transpose()?;
+        if !is_widened(&spec) && known.is_some_and(|known| known != *field.data_type()) {
+            let recopy = Some("a column has a wider type");
+            return Ok(Altered {
+                recopy,
+                ..Altered::default()
+            });
+        }
         if let Some(text) = fills.get(field.name()) {
             column.default = json_value(field.data_type(), text);
             if column.default.is_none() {
@@ -315,7 +357,7 @@ async fn reconcile(sink: &Sink, table: &str, columns: Vec<ColumnSpec>) -> Result
     remove_columns(sink, table, &columns).await?;
     let message = format!(
         "it was widened, which enables the Delta reader feature typeWidening; delta-rs and Polars reject that. \
-         To copy the table again without it, run `tidegate table drop {table}`"
+         To copy the table again without it and without its history, run `tidegate table drop {table}`"
     );
     let widened = declare_columns(sink, table, columns, selected)
         .await?

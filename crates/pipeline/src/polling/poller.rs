@@ -86,6 +86,30 @@ fn fail(session: &mut Session, table: &str, error: Error) -> Result<()> {
     Ok(())
 }
 
+async fn delivery(
+    session: &mut Session,
+    table: &str,
+    source: &Source,
+    outcome: &Outcome,
+) -> Result<Delivery> {
+    let replacement = match outcome.replaces {
+        true => target::end_atomic_copy(session, table, source.layout()).await?,
+        false => None,
+    };
+    let files = outcome
+        .files
+        .iter()
+        .map(|file| SourceInput::Path(file.path.to_path_buf()));
+    Ok(Delivery {
+        files: files
+            .map(|input| source_file("poll", input, Some(FileFormat::Arrow)))
+            .collect(),
+        keys: source.layout().keys(),
+        replacement: replacement.map(Box::new),
+        ..Delivery::default()
+    })
+}
+
 impl Poller {
     pub(crate) async fn open(session: &mut Session, address: &Address) -> Result<Self> {
         let mut reader = session.options.stop.guard(Reader::open(address)).await?;
@@ -226,15 +250,27 @@ impl Poller {
         Ok(())
     }
 
-    /// Creates or alters the table for a first read of all rows, unless it has had one.
-    async fn prepare(&self, session: &mut Session, name: &str, clock: Clock) -> Result<()> {
+    /// Creates or alters the table for a first read of all rows, unless it has had one. Returns whether that read
+    /// replaces the table instead.
+    async fn prepare(&self, session: &mut Session, name: &str, clock: Clock) -> Result<bool> {
         let Some(source) = self.tables.get(name).map(|own| Arc::clone(&own.source)) else {
-            return Ok(());
+            return Ok(false);
         };
+        let is_unread = state(session, name).is_none_or(|own| own.position.is_none());
+        let replaces =
+            is_unread && target::needs_replacement(session, name, source.layout()).await?;
         if state(session, name).is_some() {
-            return session.ensure_table(name, &source.layout().keys()).await;
+            if !replaces {
+                session.ensure_table(name, &source.layout().keys()).await?;
+            }
+            return Ok(replaces);
         }
-        let (_, existed) = target::prepare(session, name, source.layout()).await?;
+        let existed = match replaces {
+            true => target::begin_atomic_copy(session, name, source.layout())
+                .await?
+                .is_some(),
+            false => target::prepare(session, name, source.layout()).await?.1,
+        };
         if clock.is_blind && source.column.is_some() {
             let message = "the account may not list open transactions, so one that lasts longer than poll.overlap is \
                 found only by the next reconciliation; to avoid that, grant it PROCESS";
@@ -242,7 +278,7 @@ impl Poller {
                 .warn(Some(name), Warning::new("TRANSACTIONS_HIDDEN", message))
                 .await?;
         }
-        let verb = if existed {
+        let verb = if existed && !replaces {
             "comparing it with"
         } else {
             "copying"
@@ -258,11 +294,11 @@ impl Poller {
             copy: (!existed && source.relation.has_ranges).then_some(copy),
             ..Polled::default()
         });
-        Ok(())
+        Ok(replaces)
     }
 
     async fn start(&mut self, session: &mut Session, name: &str, clock: Clock) -> Result<()> {
-        self.prepare(session, name, clock).await?;
+        let replaces = self.prepare(session, name, clock).await?;
         let Some((table, polled)) = self.tables.get_mut(name).zip(state(session, name)) else {
             return Ok(());
         };
@@ -288,6 +324,7 @@ impl Poller {
         let (extent, kind) = match &polled.copy {
             _ if table.running.contains_key(&Extent::Poll) => return Ok(()),
             Some(copy) if is_free(Extent::Full) => (Extent::Full, Kind::Copy(copy.cursor.clone())),
+            None if replaces && is_free(Extent::Full) => (Extent::Full, Kind::Replacement),
             None if is_overdue && is_free(Extent::Full) => (Extent::Full, Kind::Comparison),
             // A poll would clear the error of a failed comparison.
             _ if polled.position.is_none()
@@ -347,27 +384,23 @@ impl Poller {
             else {
                 continue;
             };
-            if let Some(outcome) = result.as_ref().ok().filter(|own| !own.files.is_empty()) {
-                let files = outcome
-                    .files
-                    .iter()
-                    .map(|file| SourceInput::Path(file.path.to_path_buf()));
-                let delivery = Delivery {
-                    files: files
-                        .map(|input| source_file("poll", input, Some(FileFormat::Arrow)))
-                        .collect(),
-                    keys: table.source.layout().keys(),
-                    ..Delivery::default()
-                };
-                deliveries.insert(name.clone(), delivery);
-            }
+            let result = match result {
+                Ok(outcome) if outcome.has_events() => {
+                    let delivery = delivery(session, name, &table.source, &outcome).await;
+                    delivery.map(|delivery| {
+                        deliveries.insert(name.clone(), delivery);
+                        outcome
+                    })
+                }
+                result => result,
+            };
             results.push((name.clone(), extent, result));
         }
         let (committed, has_results) = (session.commit(deliveries).await?, !results.is_empty());
         for (name, extent, result) in results {
             let outcome = match result {
                 Ok(outcome) => {
-                    Some(outcome).filter(|own| own.files.is_empty() || committed.contains(&name))
+                    Some(outcome).filter(|own| !own.has_events() || committed.contains(&name))
                 }
                 Err(error) => {
                     // A schema change may be the cause.

@@ -48,6 +48,14 @@ pub(super) struct Outcome {
     /// Of a copy that continues: the last key so far.
     pub(super) cursor: Option<Vec<String>>,
     pub(super) rows: u64,
+    /// Whether the files replace the table's definition and rows.
+    pub(super) replaces: bool,
+}
+
+impl Outcome {
+    pub(super) fn has_events(&self) -> bool {
+        self.replaces || !self.files.is_empty()
+    }
 }
 
 pub(super) enum Kind {
@@ -57,6 +65,8 @@ pub(super) enum Kind {
     Poll(Vec<u64>),
     /// Compares all rows with the table.
     Comparison,
+    /// Reads all rows for a table whose columns or key changed.
+    Replacement,
 }
 
 pub(super) struct Read {
@@ -126,6 +136,7 @@ impl Read {
             let _turn = acquire(&self.pool.full_reads).await?;
             match kind {
                 Kind::Copy(cursor) => self.copy(cursor, &results).await,
+                Kind::Replacement => Box::pin(self.replace()).await,
                 _ => Box::pin(self.compare()).await,
             }
         };

@@ -23,6 +23,19 @@ impl Read {
         })
     }
 
+    pub(super) async fn replace(&self) -> Result<Outcome> {
+        let (files, watermark) = self.export().await?;
+        let batches = files.iter().flat_map(Staged::batches);
+        let counts = batches.map(|rows| Ok(rows?.num_rows() as u64));
+        Ok(Outcome {
+            rows: counts.sum::<Result<_>>()?,
+            files,
+            watermark,
+            replaces: true,
+            ..Outcome::default()
+        })
+    }
+
     /// All rows of the source, and the watermark that precedes them if this is the first read.
     async fn export(&self) -> Result<(Vec<Staged>, Option<Watermark>)> {
         let (mut reader, permit) = self.pool.take().await?;

@@ -264,10 +264,16 @@ impl Table {
     }
 
     /// Gives each `numeric` column without a precision the precision and scale that `choose` returns for its name.
-    /// Returns the names of those that remain strings.
+    /// Returns the names of those that remain strings. Key columns are left out, because rounding could merge keys.
     pub fn choose_decimals(&mut self, choose: impl Fn(&str) -> Option<(u8, u8)>) -> Vec<String> {
-        let mut strings = Vec::new();
-        for column in self.shape.columns.iter_mut().chain(&mut self.omitted) {
+        let (mut strings, keys) = (Vec::new(), self.shape.layout().keys());
+        let is_unique = |number| {
+            self.unique_keys
+                .iter()
+                .any(|(_, key)| key.contains(&number))
+        };
+        let columns = self.shape.columns.iter_mut().chain(&mut self.omitted);
+        for column in columns.filter(|own| !keys.contains(&own.name) && !is_unique(own.number)) {
             if column.base.unwrap_or(column.type_oid) == shape::NUMERIC && column.modifier.is_none()
             {
                 column.modifier = choose(&column.name)

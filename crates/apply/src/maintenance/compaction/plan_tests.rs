@@ -230,7 +230,8 @@ fn runs_of_the_index_are_merged_in_a_job_of_their_own() {
         (false, 16)
     );
     assert_eq!(planned(CompactionScope::Young, &[]), (false, 16));
-    assert_eq!(planned(CompactionScope::Asked, &[]), (true, 16));
+    // Rewriting every file replaces all entries.
+    assert_eq!(planned(CompactionScope::Asked, &[]), (false, 16));
 }
 
 #[test]
