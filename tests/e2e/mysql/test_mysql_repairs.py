@@ -15,7 +15,8 @@ SHOP = """
         FOREIGN KEY (code) REFERENCES customers (code) ON DELETE SET NULL ON UPDATE CASCADE);
     INSERT INTO customers VALUES (1, 'a', NULL), (2, 'b', 1), (3, 'c', 2), (4, 'd', NULL), (5, 'e', NULL);
     INSERT INTO orders SELECT id * 10, id FROM customers; INSERT INTO items SELECT id, 1 FROM orders;
-    INSERT INTO notes SELECT `order`, `order`, line FROM items; INSERT INTO cards SELECT id, upper(code) FROM customers"""
+    INSERT INTO notes SELECT `order`, `order`, line FROM items;
+    INSERT INTO cards SELECT id, upper(code) FROM customers"""
 TABLES = ["customers", "orders", "items", "notes", "cards"]
 
 
@@ -71,18 +72,21 @@ def test_cascades_under_writes_a_schema_change_and_kills(db, eventually):
 def test_routine_work_needs_no_new_copy(db):
     db.sql("""
         CREATE TABLE days (id int, day date, PRIMARY KEY (id, day)) PARTITION BY RANGE (to_days(day)) (
-            PARTITION p1 VALUES LESS THAN (to_days('2024-01-02')), PARTITION p2 VALUES LESS THAN (to_days('2024-01-03')),
+            PARTITION p1 VALUES LESS THAN (to_days('2024-01-02')),
+            PARTITION p2 VALUES LESS THAN (to_days('2024-01-03')),
             PARTITION p3 VALUES LESS THAN MAXVALUE);
         CREATE TABLE regions (n int) PARTITION BY LIST (n) (PARTITION a VALUES IN (1, 2), PARTITION b VALUES IN (3));
         CREATE TABLE t (id int PRIMARY KEY, word varchar(9) CHARSET gb18030); CREATE TABLE sums (n int);
         CREATE TABLE `2024` (id int PRIMARY KEY); CREATE TABLE _t_gho LIKE t;
         INSERT INTO days VALUES (1, '2024-01-01'), (2, '2024-01-02'), (3, '2024-01-03');
-        INSERT INTO regions VALUES (1), (2), (2), (3); INSERT INTO t VALUES (1, '订单'); INSERT INTO `2024` VALUES (1)""")
+        INSERT INTO regions VALUES (1), (2), (2), (3);
+        INSERT INTO t VALUES (1, '订单'); INSERT INTO `2024` VALUES (1)""")
     db.sync()
     db.sql(f"""
         ALTER TABLE days DROP PARTITION p1; ALTER TABLE days TRUNCATE PARTITION p3;
         ALTER TABLE regions REORGANIZE PARTITION a INTO (PARTITION a VALUES IN (1)); TRUNCATE {db.name}.2024;
-        INSERT INTO t VALUES (2, '客户😀ß'); ALTER TABLE t ADD gift bool DEFAULT 1 NOT NULL; ALTER TABLE t ALTER gift DROP DEFAULT;
+        INSERT INTO t VALUES (2, '客户😀ß'); ALTER TABLE t ADD gift bool DEFAULT 1 NOT NULL;
+        ALTER TABLE t ALTER gift DROP DEFAULT;
         SET sql_mode = PAD_CHAR_TO_FULL_LENGTH; ALTER TABLE t ADD code char(5) DEFAULT 'ab'; OPTIMIZE TABLE t;
         SET binlog_format = STATEMENT; INSERT INTO sums SELECT count(*) FROM t""")
     db.sync()
@@ -118,7 +122,8 @@ def test_a_partition_without_a_key_that_is_filled_again_has_each_row_once(db):
 def test_a_cascade_that_the_catalog_never_showed(db):
     db.sql("""CREATE TABLE p (id int PRIMARY KEY); CREATE TABLE c (id int PRIMARY KEY, p int);
               CREATE TABLE g (id int PRIMARY KEY, c int, FOREIGN KEY (c) REFERENCES c (id) ON DELETE CASCADE);
-              INSERT INTO p VALUES (1), (2); INSERT INTO c VALUES (1, 1), (2, 2); INSERT INTO g VALUES (1, 1), (2, 2)""")
+              INSERT INTO p VALUES (1), (2); INSERT INTO c VALUES (1, 1), (2, 2);
+              INSERT INTO g VALUES (1, 1), (2, 2)""")
     db.sync()
     db.sql("""ALTER TABLE c ADD CONSTRAINT f FOREIGN KEY (p) REFERENCES p (id) ON DELETE CASCADE;
               DELETE FROM p WHERE id = 1; ALTER TABLE c DROP FOREIGN KEY f""")

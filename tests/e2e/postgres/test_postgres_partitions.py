@@ -58,7 +58,8 @@ def test_routine_work_reads_only_the_range_of_a_partition(db):
             INSERT INTO {table} SELECT p, id + 10 FROM {table}; DROP TABLE {table}1; TRUNCATE {table}3;
             INSERT INTO {table} SELECT p, id + 100 FROM {table}""")
     db.sql("ALTER TABLE by_number ADD flag int DEFAULT 7")
-    db.sql("CREATE TABLE plain (p int PRIMARY KEY) PARTITION BY RANGE (p); CREATE TABLE plain1 PARTITION OF plain DEFAULT")
+    db.sql("CREATE TABLE plain (p int PRIMARY KEY) PARTITION BY RANGE (p)")
+    db.sql("CREATE TABLE plain1 PARTITION OF plain DEFAULT")
     db.sql("INSERT INTO plain VALUES (1)")
     db.sync()
     db.sql("ALTER TABLE plain ADD flag int DEFAULT 7")

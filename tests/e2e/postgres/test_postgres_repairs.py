@@ -58,7 +58,8 @@ def test_readers_see_the_old_rows_until_a_new_copy_is_complete(db):
     db.sql("ALTER TABLE report ADD PRIMARY KEY (id)")
     db.pipeline(trigger="{interval: 100ms, max_events: 4}")
     db.sync()
-    db.sql("ALTER TABLE t ALTER v TYPE text; ALTER TABLE bag ADD w int; DROP TABLE report; CREATE TABLE report AS TABLE t")
+    db.sql("ALTER TABLE t ALTER v TYPE text; ALTER TABLE bag ADD w int")
+    db.sql("DROP TABLE report; CREATE TABLE report AS TABLE t")
     db.sync()
     db.cli.run("pipeline", "recopy", "shop", "--table", "shop.bag")
     db.sql("UPDATE t SET v = v || '0' WHERE id = 1")
@@ -94,7 +95,8 @@ def test_a_setting_makes_numeric_a_decimal(db):
 
 
 def test_names_stay_distinct_and_extensions_are_left_out(db):
-    db.sql("CREATE TABLE 订单 (id int PRIMARY KEY); CREATE TABLE 客户 (id int PRIMARY KEY); INSERT INTO 订单 VALUES (1)")
+    db.sql("CREATE TABLE 订单 (id int PRIMARY KEY); CREATE TABLE 客户 (id int PRIMARY KEY)")
+    db.sql("INSERT INTO 订单 VALUES (1)")
     db.admin("CREATE TABLE systems (id int); ALTER EXTENSION plpgsql ADD TABLE systems")
     db.sync()
     assert [table["name"] for table in db.cli.json("table", "list")] == ["shop.u5ba2u6237", "shop.u8ba2u5355"]
@@ -133,7 +135,8 @@ def test_it_refuses_to_become_a_synchronous_standby(db):
 
 
 def test_a_decimal_setting_rounds_values_but_no_key(db):
-    db.sql("CREATE TABLE t (id numeric PRIMARY KEY, n numeric); INSERT INTO t VALUES (7.001, 1 / 3.0), (7.002, 2 / 3.0)")
+    db.sql("CREATE TABLE t (id numeric PRIMARY KEY, n numeric)")
+    db.sql("INSERT INTO t VALUES (7.001, 1 / 3.0), (7.002, 2 / 3.0)")
     db.source = "{postgres: {url: 'env:PG_URL', numeric: {'*': 'decimal(10,2)'}}}"
     db.pipeline()
     db.sync()

@@ -190,11 +190,12 @@ impl<D: Database> Driver<'_, D> {
 
     /// Starts a table's copy, or resumes it.
     async fn start_copy(&mut self, table: &str, source: D::Table) -> Result<()> {
-        let is_new = self.copies.waiting.remove(table).is_some();
+        let is_new = self.copies.waiting.contains_key(table);
         let mirror = match is_new {
             true => Some(self.new_mirror(table, &source).await?),
             false => self.mirrors().get(table).cloned(),
         };
+        self.copies.waiting.remove(table);
         let Some((progress, mut mirror)) =
             mirror.and_then(|mirror| Some((mirror.copy.clone()?, mirror)))
         else {
@@ -250,6 +251,11 @@ impl<D: Database> Driver<'_, D> {
             self.target.warn(table, warning).await?;
         }
         let (start, time_ms) = (self.database.position(), self.target.now_ms());
+        // The stream has passed the activity that was read before the wait, but perhaps not a later one.
+        let waiting = self.copies.waiting.get(table).map(|own| &own.source);
+        let compared = self
+            .repairs
+            .begin_whole(table, waiting.unwrap_or(source), time_ms);
         Ok(Mirror {
             source: self.database.track(source),
             epoch: self.target.next_version(table),
@@ -269,7 +275,7 @@ impl<D: Database> Driver<'_, D> {
             is_altering: false,
             repair: None,
             comparing: None,
-            compared: self.repairs.begin_whole(table, source, time_ms),
+            compared,
         })
     }
 }

@@ -182,7 +182,7 @@ impl<D: Database> Driver<'_, D> {
             };
             match self.database.is_awaited(&mirror.source).await? {
                 true if mirror.is_copying() => {
-                    self.recopy(&table, "its copy blocked a schema change")
+                    self.recopy(&table, "its copy blocked a schema change");
                 }
                 true => self.interrupt_read(&table),
                 false => {}

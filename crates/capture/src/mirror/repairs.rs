@@ -30,7 +30,7 @@ pub(super) struct Repairs {
     began: BTreeMap<String, Duration>,
     /// Until when a table is not compared again.
     rests: BTreeMap<String, Duration>,
-    /// The tables that this run has begun to read whole.
+    /// The tables that this run has decided to read whole.
     read: BTreeSet<String>,
 }
 
@@ -76,18 +76,18 @@ impl<D: Database> Driver<'_, D> {
         let now = Compared { activity, time_ms };
         // A single run reads a table once, however busy it is.
         let is_read = options.once && self.repairs.read.contains(table);
-        let is_pending = mirror
-            .repair
-            .as_ref()
-            .is_some_and(|repair| repair.scope == Scope::Whole);
-        if is_read || is_pending || !is_due(last, now, source.rows(), options) {
+        if is_read || !is_due(last, now, source.rows(), options) {
             return Ok(());
         }
-        let (can_compare, until) = (self.target.profile(table).await?.can_compare, self.goal);
-        match self.mirror_mut(table) {
-            Some(mirror) if can_compare => mirror.doubt(Scope::Whole, until.max(mirror.next)),
-            Some(mirror) => mirror.compared = Some(now),
-            None => {}
+        let can_compare = self.target.profile(table).await?.can_compare;
+        // An insert that the stream delivered after the comparison would undo the row's later, unlogged update.
+        let until = self.database.mark().await?;
+        self.repairs.read.insert(table.to_owned());
+        if let Some(mirror) = self.mirror_mut(table) {
+            mirror.compared = Some(now);
+            if can_compare {
+                mirror.doubt(Scope::Whole, until);
+            }
         }
         if !can_compare && last.is_some_and(|last| last.activity < activity) {
             let message = "rows of the source were updated or deleted, which is not in the log without a replica \
@@ -231,13 +231,8 @@ impl<D: Database> Driver<'_, D> {
             .database
             .copy(source.clone(), plan, &mut tracking)
             .await?;
-        if is_whole {
-            mirror.compared = self
-                .repairs
-                .begin_whole(table, &source, self.target.now_ms());
-            if !layout.has_key {
-                mirror.source = tracking;
-            }
+        if is_whole && !layout.has_key {
+            mirror.source = tracking;
         }
         tracing::debug!(table, scope = ?repair.scope, start = %mirror.next, "started a comparison");
         mirror.comparing = Some(repair);

@@ -199,7 +199,7 @@ impl Table {
             };
             match index.iter().map(position).collect::<Option<Vec<_>>>() {
                 Some(key) if cell::<String>(&index[0], 4)? == "PRIMARY" => {
-                    (self.shape.key, self.shape.is_unordered) = (key, is_unordered)
+                    (self.shape.key, self.shape.is_unordered) = (key, is_unordered);
                 }
                 key => self.unique_keys.extend(key.map(|key| (key, is_unordered))),
             }

@@ -43,7 +43,7 @@ impl NewPartitions {
                     scopes.push(scope(known, *oid, false));
                 }
                 Some((_, again)) if again != attached => {
-                    scopes.extend([scope(known, *oid, true), scope(live, *oid, true)])
+                    scopes.extend([scope(known, *oid, true), scope(live, *oid, true)]);
                 }
                 Some((new, _)) if new != file => scopes.push(scope(live, *oid, false)),
                 Some(_) => {}

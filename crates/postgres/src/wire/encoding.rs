@@ -45,7 +45,7 @@ impl Transcoder {
         let line = line.strip_suffix(b"\n").filter(|line| !line.is_ascii())?;
         let cells = line
             .split(|byte| *byte == b'\t')
-            .map(|cell| self.text(cell).unwrap_or(INVALID_CELL.into()));
+            .map(|cell| self.text(cell).unwrap_or_else(|| INVALID_CELL.into()));
         Some((Vec::from_iter(cells).join("\t") + "\n").into_bytes())
     }
 

@@ -144,7 +144,7 @@ impl Connection {
                 None => {
                     Dialect::Postgres
                         .within(self.silence_max, self.fill())
-                        .await?
+                        .await?;
                 }
             }
         }

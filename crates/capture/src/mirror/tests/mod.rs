@@ -24,7 +24,7 @@ impl Background<Tables> for Idle {
     }
 
     async fn ready(&self, _: Duration) {
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     fn has_caught_up(&self, _: &Tables) -> bool {
