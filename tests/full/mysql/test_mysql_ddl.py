@@ -11,6 +11,8 @@ SHORTCUTS = [
     "DROP a, ADD c int DEFAULT 3",
     "MODIFY b text, MODIFY e enum('x','y','z')",
     "ADD INDEX (a), ALTER a SET DEFAULT 4",
+    "ADD c int DEFAULT 1; ALTER TABLE {t} ALTER c SET DEFAULT 2",
+    "PARTITION BY HASH (id) PARTITIONS 2; ALTER TABLE {t} TRUNCATE PARTITION p0",
 ]
 COPIES = [
     "ADD c int DEFAULT (id + 1)",
@@ -18,7 +20,6 @@ COPIES = [
     "ADD c varchar(9) DEFAULT 'why?'",
     "FORCE; SET time_zone = '+05:00'; ALTER TABLE {t} ADD c timestamp DEFAULT '2020-01-01 00:00:00'",
     "ADD c int AS (a + 1)",
-    "ADD c int DEFAULT 1; ALTER TABLE {t} ALTER c SET DEFAULT 2",
     "DROP a; ALTER TABLE {t} ADD a int",
     "MODIFY a tinyint; ALTER TABLE {t} MODIFY a int",
     "MODIFY a int NOT NULL",
@@ -29,7 +30,6 @@ COPIES = [
     "MODIFY d decimal(9,2)",
     "MODIFY id bigint",
     "DROP PRIMARY KEY",
-    "PARTITION BY HASH (id) PARTITIONS 2; ALTER TABLE {t} TRUNCATE PARTITION p0",
 ]
 
 
