@@ -28,7 +28,7 @@ pub struct MergePlan {
     pub settled: Settled,
     /// The purge horizon, as JSON (R-G4).
     pub horizon: Value,
-    /// The manifest of the index where it was made anew for the batch; tasks look keys up in it.
+    /// The manifest of the index, if it was rebuilt for the batch; tasks look keys up in it.
     pub rebuilt_index: Option<IndexManifest>,
 }
 

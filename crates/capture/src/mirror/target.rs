@@ -40,7 +40,7 @@ pub struct Lag {
     pub since_ms: Option<i64>,
 }
 
-/// Something that the user is told.
+/// A message for the user.
 #[derive(Clone, Copy, Debug)]
 pub enum News<'a> {
     /// A step of a long operation on a table.
