@@ -1,0 +1,101 @@
+"""The staged files of one table. A file's name contains its batch id, so any driver can ask whether it is in use."""
+
+import os
+import re
+import uuid
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import chain
+
+import pyarrow as pa
+from pyarrow import fs, parquet
+
+_FILE_NAME = re.compile(r"spark-[0-9a-f]{32}\.(.+)\.parquet")
+_ROW_GROUP_BYTES = 32 << 20
+
+
+@dataclass(frozen=True)
+class StagedFile:
+    name: str
+    batch_id: str
+    modified_seconds: float
+
+
+class Staging:
+    """The directory `PREFIX/TABLE` on a shared file system or S3."""
+
+    def __init__(self, prefix: str, table: str) -> None:
+        match = re.fullmatch(r"(?:file://|file:)?(/[^%*?]*)|s3a?://([\w.-]+(?:/[^%*?#]*)?)", prefix)
+        if not match:
+            raise ValueError("option staging: expected an absolute path or s3://BUCKET/PREFIX, without %, * or ?")
+        self._scheme = "file" if match[1] else "s3"
+        directory = re.sub(r"^\.|[^A-Za-z0-9._-]", lambda found: f"+{ord(found[0]):x}+", table)
+        self._path = f"{(match[1] or match[2]).rstrip('/')}/{directory}"
+
+    def url(self, name: str) -> str:
+        return f"{self._scheme}://{self._path}/{name}"
+
+    def write(self, batch_id: str, batches: Iterable[pa.RecordBatch]) -> str | None:
+        """Writes one task attempt's rows to a file of its own. Returns the name, or None if there are no rows."""
+        groups = _row_groups(batches)
+        first = next(groups, None)
+        if first is None:
+            return None
+        name = f"spark-{uuid.uuid4().hex}.{batch_id}.parquet"
+        if self._scheme == "file":
+            self._store.create_dir(self._path)
+        try:
+            with (
+                self._store.open_output_stream(f"{self._path}/{name}") as file,
+                parquet.ParquetWriter(file, first.schema, store_schema=False) as writer,
+            ):
+                for group in chain([first], groups):
+                    writer.write_table(group)
+        except Exception:
+            self.remove([name])
+            raise
+        return name
+
+    def files(self) -> list[StagedFile]:
+        """Lists the files that the connector wrote, and no others."""
+        return [
+            StagedFile(entry.base_name, match[1], entry.mtime_ns / 1e9)
+            for entry in self._store.get_file_info(fs.FileSelector(self._path, allow_not_found=True))
+            if entry.is_file and (match := _FILE_NAME.fullmatch(entry.base_name))
+        ]
+
+    def remove(self, names: Iterable[str]) -> None:
+        for name in names:
+            # Another driver may clean up concurrently.
+            with suppress(FileNotFoundError):
+                self._store.delete_file(f"{self._path}/{name}")
+
+    @cached_property
+    def _store(self) -> fs.FileSystem:
+        if self._scheme == "file":
+            return fs.LocalFileSystem()
+        endpoint = _variable("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
+        region = _variable("AWS_REGION", "AWS_DEFAULT_REGION")
+        if not region:
+            region = "us-east-1" if endpoint else fs.resolve_s3_region(self._path.partition("/")[0])
+        return fs.S3FileSystem(endpoint_override=endpoint, region=region)
+
+
+def _variable(*names: str) -> str | None:
+    return next(filter(None, map(os.environ.get, names)), None)
+
+
+def _row_groups(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.Table]:
+    """Spark's batches have 10,000 rows, which is too few for a row group."""
+    pending, pending_bytes = [], 0
+    for batch in batches:
+        if batch.num_rows:
+            pending.append(batch)
+            pending_bytes += batch.nbytes
+        if pending_bytes >= _ROW_GROUP_BYTES:
+            yield pa.Table.from_batches(pending)
+            pending, pending_bytes = [], 0
+    if pending:
+        yield pa.Table.from_batches(pending)
