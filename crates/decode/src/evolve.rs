@@ -11,7 +11,7 @@ mod tokens;
 mod warnings;
 
 use tidegate_change::spec::layout::ResolvedColumn;
-use tidegate_change::spec::{ColumnSpec, RESERVED, ResolvedSpec, SchemaEvolution};
+use tidegate_change::spec::{ColumnSpec, RESERVED, ResolvedSpec, SchemaEvolution, SourceFormat};
 use tidegate_change::{Code, Error, HIDDEN_PREFIX, Result, types};
 
 use crate::findings::{Findings, SeenField};
@@ -101,8 +101,28 @@ fn add_column(next: &mut ResolvedSpec, field: &SeenField, since: u32) -> Result<
         format: None,
     };
     check_type(next, &column)?;
+    inherit_lists(next, &column.name);
     next.columns.push(ResolvedColumn { column, since });
     Ok(())
+}
+
+/// A mirror's column that returns with another type is stored and tracked like the one that it succeeds.
+fn inherit_lists(next: &mut ResolvedSpec, name: &str) {
+    let is_mirror = next.spec.source.format == SourceFormat::Postgres;
+    let retired = crate::cdc::retired_column(next, name).filter(|_| is_mirror);
+    let Some(retired) = retired.map(str::to_owned) else {
+        return;
+    };
+    let lists = [
+        &mut next.spec.column_list,
+        &mut next.spec.track_history_column_list,
+        &mut next.spec.track_history_except_column_list,
+    ];
+    for list in lists.into_iter().flatten() {
+        if list.contains(&retired) && list.iter().all(|own| own != name) {
+            list.push(name.to_owned());
+        }
+    }
 }
 
 /// The name of a new column: as the spec spells it, if the spec mentions it.

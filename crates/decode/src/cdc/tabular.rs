@@ -87,6 +87,7 @@ impl Tabular {
         let controls = controls.collect::<Result<_>>()?;
         if source.format == SourceFormat::Postgres {
             captured::add_controls(&mut flat)?;
+            captured::release_retired_names(&mut flat);
         }
         let hex = match source.format {
             SourceFormat::SqlServerCdc => HexPlans::new(&flat)?,

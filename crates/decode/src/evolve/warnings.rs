@@ -37,9 +37,13 @@ impl Findings {
         let known: Vec<&str> = names
             .filter_map(|name| ColumnChange::follow(changes, name))
             .collect();
-        let (old, new): (Vec<_>, Vec<_>) = stored_columns(after)
+        let (old, mut new): (Vec<_>, Vec<_>) = stored_columns(after)
             .into_iter()
             .partition(|own| known.contains(&own.column.name.as_str()));
+        if after.spec.source.format == SourceFormat::Postgres {
+            // A mirror sends a new column together with all rows.
+            new.clear();
+        }
         warnings.extend(new.iter().map(|own| added(after, own)));
         let mut appeared: Vec<&str> = new.iter().map(|own| own.column.name.as_str()).collect();
         let is_frozen = after.spec.schema_evolution == SchemaEvolution::None;
