@@ -17,7 +17,7 @@ const ALTER_WAIT: Duration = Duration::from_secs(2);
 impl<D: Database> Driver<'_, D> {
     pub(super) async fn read_catalog(&mut self) -> Result<()> {
         let tables = self.database.read_tables(self.target).await?;
-        Box::pin(self.route(&tables)).await;
+        Box::pin(self.route(&tables)).await?;
         for table in Vec::from_iter(self.mirrors().keys().cloned()) {
             let followed = match self.sources.get(&table).cloned() {
                 Some(source) => Box::pin(self.follow(&table, &source)).await,
@@ -61,11 +61,14 @@ impl<D: Database> Driver<'_, D> {
         Ok(false)
     }
 
-    async fn route(&mut self, tables: &[D::Table]) {
+    async fn route(&mut self, tables: &[D::Table]) -> Result<()> {
         let names: Vec<String> = tables.iter().map(|table| table.layout().source).collect();
         let routes = self.target.route(&names);
         self.sources.clear();
-        for table in self.target.tables() {
+        let targets = self.target.tables();
+        let uncopied = &mut self.capture_mut().uncopied;
+        uncopied.retain(|table| targets.binary_search(table).is_ok());
+        for table in targets {
             let source = match routes.get(&table).map(Vec::as_slice) {
                 Some([only]) => D::adapt(self.target, &table, tables[*only].clone()).await,
                 Some([first, second, ..]) => {
@@ -80,10 +83,17 @@ impl<D: Database> Driver<'_, D> {
                 // Without a source, nothing is left that could fail.
                 _ if !self.mirrors().contains_key(&table) => {
                     self.target.succeed(&table);
+                    if self.capture().uncopied.contains(&table) {
+                        self.warn_of_missing(&table, "its source", false).await?;
+                        self.capture_mut().uncopied.remove(&table);
+                    }
                     continue;
                 }
                 _ => continue,
             };
+            if !self.mirrors().contains_key(&table) {
+                self.capture_mut().uncopied.insert(table.clone());
+            }
             match source {
                 Ok(source) => drop(self.sources.insert(table, source)),
                 Err(error) => {
@@ -94,6 +104,7 @@ impl<D: Database> Driver<'_, D> {
                 }
             }
         }
+        Ok(())
     }
 
     async fn follow(&mut self, table: &str, source: &D::Table) -> Result<()> {
@@ -221,12 +232,8 @@ impl<D: Database> Driver<'_, D> {
             return Ok(());
         };
         if mirror.gone.is_none() {
-            let message = format!(
-                "{} was dropped or renamed, or can no longer be mirrored; this table keeps its rows",
-                mirror.source.layout().source
-            );
-            self.target
-                .warn(table, Warning::new("SOURCE_TABLE_MISSING", message))
+            let source = mirror.source.layout().source;
+            self.warn_of_missing(table, &source, !mirror.is_copying())
                 .await?;
             let end = self.database.mark().await?;
             if let Some(mirror) = self.mirror_mut(table) {
@@ -235,7 +242,19 @@ impl<D: Database> Driver<'_, D> {
         }
         if mirror.is_copying() || mirror.gone.is_some_and(|end| end <= mirror.next) {
             self.forget(table);
+            self.capture_mut().uncopied.remove(table);
         }
         Ok(())
+    }
+
+    async fn warn_of_missing(&mut self, table: &str, source: &str, is_copied: bool) -> Result<()> {
+        let result = match is_copied {
+            true => "this table keeps its rows",
+            false => "its copy did not finish, so this table may lack rows or have outdated ones",
+        };
+        let message =
+            format!("{source} was dropped or renamed, or can no longer be mirrored; {result}");
+        let warning = Warning::new("SOURCE_TABLE_MISSING", message);
+        self.target.warn(table, warning).await
     }
 }

@@ -219,6 +219,7 @@ impl<D: Database> Driver<'_, D> {
         };
         let copy = self.database.copy(source, plan, &mut mirror.source).await?;
         tracing::debug!(table, phase = ?mirror.phase(), start = %progress.start, "started a copy");
+        self.capture_mut().uncopied.remove(table);
         self.capture_mut().tables.insert(table.to_owned(), mirror);
         self.reads.spawn(table, copy, progress.is_exact, None);
         Ok(())

@@ -304,7 +304,10 @@ impl<'a, D: Database> Driver<'a, D> {
         self.reads.cancel(table);
         self.alters.remove(table);
         self.cascades.forget(table);
-        self.capture_mut().tables.remove(table);
+        let capture = self.capture_mut();
+        if capture.tables.remove(table).is_some() {
+            capture.uncopied.insert(table.to_owned());
+        }
     }
 
     pub(super) fn recopy(&mut self, table: &str, reason: &str) {

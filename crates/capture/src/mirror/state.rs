@@ -1,6 +1,6 @@
 //! What the checkpoint holds about a database. If it is lost, every table is copied again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +16,9 @@ pub struct Capture<L, T> {
     pub position: Option<Lsn>,
     /// By target table. One without an entry waits for its copy.
     pub tables: BTreeMap<String, Mirror<T>>,
+    /// The tables that wait for a copy. One whose source disappears is incomplete.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) uncopied: BTreeSet<String>,
 }
 
 /// A target table that follows the stream.
@@ -104,6 +107,7 @@ impl<L: Default, T> Default for Capture<L, T> {
             log: L::default(),
             position: None,
             tables: BTreeMap::new(),
+            uncopied: BTreeSet::new(),
         }
     }
 }
@@ -134,8 +138,9 @@ impl<L, T> Capture<L, T> {
 
     /// Makes one table wait for a new copy, or all of them together with the stream.
     pub fn reset(&mut self, table: Option<&String>) {
-        self.tables
-            .retain(|own, _| table.is_some_and(|table| table != own));
+        let is_reset = |own: &String, _: &mut _| table.is_none_or(|table| table == own);
+        let reset = self.tables.extract_if(.., is_reset);
+        self.uncopied.extend(reset.map(|(name, _)| name));
         self.position.take_if(|_| table.is_none());
     }
 }
