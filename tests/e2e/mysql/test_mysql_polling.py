@@ -17,7 +17,8 @@ def configure(db, *entries, **trigger):
 def poll(db, *entries, **trigger):
     """Leaves the account only SELECT. Only a poll can find a change, unless an entry says otherwise."""
     db.sql(f"REVOKE ALL, GRANT OPTION FROM {db.name}; GRANT SELECT ON {db.name}.* TO {db.name}")
-    configure(db, *[{"poll": {"column": "at", "overlap": "1s"}} | own for own in entries or [{}]], **trigger)
+    default = {"poll": {"column": "at", "overlap": "1s", "count": False}}
+    configure(db, *[default | own for own in entries or [{}]], **trigger)
 
 
 @pytest.mark.parametrize("column", ["timestamp(6) DEFAULT now(6)", "datetime DEFAULT (now() - INTERVAL 8 HOUR)"])
@@ -57,6 +58,30 @@ def test_deletes_and_views_are_compared_under_a_case_insensitive_key(db):
         db.sql(change)
         db.sync()
         db.assert_mirrored("t", "totals")
+
+
+def test_a_replica_warns_once_and_a_count_finds_its_late_insert(db, cli):
+    db.sql(f"{TABLE.format('datetime DEFAULT now()')}; INSERT INTO t (id) VALUES (1), (2)")
+    poll(db, {"poll": {"column": "at"}})
+    db.sql("SET GLOBAL read_only = 1")
+    try:
+        assert "the source is a replica" in db.sync()
+        cli.run("table", "acknowledge", "shop.t")
+        for change in ["INSERT INTO t VALUES (3, 'late', now() - INTERVAL 1 HOUR)", "DELETE FROM t WHERE id = 1"]:
+            db.sql(change)
+            db.sync()
+            assert sorted(str(row["id"]) for row in cli.rows("shop.t")) == db.sql("SELECT id FROM t ORDER BY 1").split()
+    finally:
+        db.sql("SET GLOBAL read_only = 0")
+    assert db.warnings("shop.t") == []
+
+
+def test_verify_compares_a_kept_table_with_a_shadow_name(db, cli):
+    db.sql("CREATE TABLE _t_old (id int PRIMARY KEY); INSERT INTO _t_old VALUES (1)")
+    db.sync()
+    db.sql("CREATE TABLE t LIKE _t_old; INSERT INTO _t_old VALUES (2)")
+    results = cli.json("pipeline", "verify", "shop", "--table", "shop._t_old")
+    assert [(own["status"], own["equal"]) for own in results] == [("equal", 2)]
 
 
 def test_verify_finds_and_repairs_what_the_binlog_lacks(db, cli):

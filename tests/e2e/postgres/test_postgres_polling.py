@@ -17,7 +17,7 @@ def poll(db, *entries, **sections):
     if role not in db.cli.env["PG_URL"]:
         db.admin(f"CREATE ROLE {role} LOGIN PASSWORD 'p'; GRANT SELECT ON ALL TABLES IN SCHEMA public TO {role}")
         db.cli.env["PG_URL"] = db.server.url(db.name, f"{role}:p")
-    defaults = {"match": "t", "name": "shop.{table}", "poll": {"column": "at", "overlap": "0s"}}
+    defaults = {"match": "t", "name": "shop.{table}", "poll": {"column": "at", "overlap": "0s", "count": False}}
     spec = {"name": "shop", "source": {"postgres": {"url": "env:PG_URL"}}, "trigger": {"interval": "100ms"}}
     tables = [defaults | entry for entry in entries or [{}]]
     return db.cli.write("shop.yaml", json.dumps(spec | sections | {"tables": tables}))
@@ -138,6 +138,38 @@ def test_no_version_has_false_nulls_after_a_schema_change(db):
         assert len(rows) == 2 and all(None not in row.values() for row in rows)
 
 
+@pytest.mark.parametrize("scd_type", [1, 2])
+def test_a_type_change_keeps_the_delete_limit_and_publishes_no_nulls(db, scd_type):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t SELECT n, n FROM generate_series(1, 4) n")
+    entry = {"poll": {}, "stored_as_scd_type": scd_type}
+    poll(db, entry | {"max_delete_fraction": 0.3})
+    db.sync()
+    db.sql("ALTER TABLE t ALTER v TYPE text; DELETE FROM t WHERE id < 3; INSERT INTO t VALUES (5, 'e'), (6, 'f')")
+    assert "TOO_MANY_DELETES" in db.sync(code=1)
+    assert [row["v"] for row in db.cli.rows("shop.t")] == [1, 2, 3, 4]
+    poll(db, entry | {"max_delete_fraction": 0.5})
+    db.sync()
+    assert db.differences("t", "SELECT id, v FROM shop.t" + " WHERE __END_AT IS NULL" * (scd_type - 1)) == []
+    current = [row for rows in db.versions("t") for row in rows if row.get("__END_AT") is None]
+    assert all(row["v"] is not None for row in current if "v" in row)
+
+
+@pytest.mark.parametrize("scd_type", [1, 2])
+def test_a_count_finds_deletes_and_missed_rows_before_the_reconciliation(db, scd_type):
+    db.sql(f"{STAMPED}; INSERT INTO t SELECT generate_series(1, 5), 'a', '2001-01-01'")
+    poll(db, {"poll": {"column": "at"}, "stored_as_scd_type": scd_type})
+    current = "SELECT id, v, at FROM shop.t" + " WHERE __END_AT IS NULL" * (scd_type - 1)
+    db.sync()
+    for change in ["DELETE FROM t WHERE id = 1; INSERT INTO t VALUES (6)", "INSERT INTO t VALUES (7, 'b', NULL)"]:
+        db.sql(change)
+        db.sync()
+        assert db.differences("t", current) == []
+    # Only a comparison would find this update, and equal counts start none.
+    db.sql("UPDATE t SET v = 'hidden' WHERE id = 2; INSERT INTO t VALUES (8)")
+    db.sync()
+    assert {row["id"]: row["v"] for row in db.cli.json("sql", current) if row["id"] in (2, 8)} == {2: "a", 8: None}
+
+
 def test_invalid_settings_are_named(db, cli):
     db.sql(f"{STAMPED}; CREATE VIEW w AS TABLE t")
     for entry, message in [
@@ -176,7 +208,8 @@ def test_a_node_polls_beside_the_log_and_verifies_on_a_schedule(db, serve, free_
     http = f"127.0.0.1:{free_port()}"
     db.cli = node = serve("--http", http)
     node.env["PG_URL"] = db.url
-    file = db.pipeline("[{match: public.*, name: 'shop.{table}'}, {match: t, name: shop.t, poll: {column: at}}]")
+    polled = "{match: t, name: shop.t, poll: {column: at, count: false}}"
+    file = db.pipeline(f"[{{match: public.*, name: 'shop.{{table}}'}}, {polled}]")
     node.write("shop.yaml", (node.cwd / file).read_text() + "verify: {interval: 200ms}\n")
     node.run("pipeline", "create", "-f", file)
 

@@ -141,3 +141,38 @@ def test_a_decimal_setting_rounds_values_but_no_key(db):
     db.pipeline()
     db.sync()
     assert [(row["id"], float(row["n"])) for row in db.cli.rows("shop.t")] == [("7.001", 0.33), ("7.002", 0.67)]
+
+
+@pytest.mark.parametrize(
+    ("settings", "name"),
+    [("", "v"), ("column_list: [id, v], track_history_column_list: [v]", "v"), ("source: {columns: {v: w}}", "w")],
+)
+def test_no_version_of_a_history_has_false_nulls_after_a_type_change(db, settings, name):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 1), (2, 2)")
+    db.pipeline(f"[{{name: shop.t, stored_as_scd_type: 2, {settings}}}]")
+    db.sync()
+    for change in ["ALTER TABLE t ALTER v TYPE text", "ALTER TABLE t ALTER v TYPE numeric(4, 1) USING v::numeric"]:
+        db.sql(change)
+        db.sync()
+        assert db.differences("t", f"SELECT id, {name} AS v FROM shop.t WHERE __END_AT IS NULL") == []
+    db.sql("UPDATE t SET v = 7 WHERE id = 1")
+    db.sync()
+    versions = list(db.versions("t"))
+    assert all(row[name] is not None for rows in versions for row in rows if name in row and row["__END_AT"] is None)
+    assert sorted(row[name] for row in versions[-1] if row[name] is not None) == [1, 2, 7]
+    assert db.warnings("shop.t") == ["HISTORY_GAP"]
+
+
+@pytest.mark.parametrize("settings", ["", "stored_as_scd_type: 2"])
+def test_a_table_that_is_dropped_during_its_first_copy_is_reported_once(db, eventually, settings):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY)")
+    db.sql("INSERT INTO t SELECT generate_series(1, 5000)")
+    db.pipeline(f"[{{match: public.*, name: 'shop.{{table}}', {settings}}}]", "{interval: 100ms, max_events: 10}")
+    with db.running() as diagnostics:
+        eventually(lambda: "table shop.t: copied 20" in diagnostics())
+    db.sql("DROP TABLE t")
+    assert "its copy did not finish" in db.sync()
+    assert db.warnings("shop.t") == ["SOURCE_TABLE_MISSING"]
+    db.cli.run("table", "acknowledge", "shop.t")
+    db.sync()
+    assert db.warnings("shop.t") == []

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use arrow::array::{
     ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray, new_null_array,
 };
+use arrow::compute::cast;
 use arrow::datatypes::{Field, SchemaRef};
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use tidegate_capture::{CopyPlan, Layout, Ranges, Staged, StagedWriter};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::spec::ResolvedSpec;
@@ -22,10 +23,10 @@ use crate::staging::failed;
 use crate::verify::{Columns, explain_duplicate};
 
 /// The latest version of a table.
-pub(super) struct Stored {
+pub(crate) struct Stored {
     root: TableRoot,
     snapshot: Arc<TableSnapshot>,
-    pub(super) resolved: ResolvedSpec,
+    pub(crate) resolved: ResolvedSpec,
 }
 
 pub(crate) struct Corrector {
@@ -37,13 +38,26 @@ pub(crate) struct Corrector {
 }
 
 impl Stored {
-    pub(super) async fn open(host: &Host, table: &str) -> Result<Self> {
+    pub(crate) async fn open(host: &Host, table: &str) -> Result<Self> {
         let (snapshot, _) = host.sink.latest(table).await?;
         Ok(Self {
             root: host.sink.tables().reader().root(table)?,
             resolved: host.sink.resolved(table).await?,
             snapshot,
         })
+    }
+
+    /// The number of its live rows. Only a table with history or soft deletes is read for that.
+    pub(crate) async fn count(&self) -> Result<u64> {
+        if live_filter(&self.resolved)?.is_none() {
+            let files = self.snapshot.files.iter();
+            return files
+                .map(|file| Ok(file.num_records()?.saturating_sub(file.deleted_count())))
+                .sum();
+        }
+        let rows = self.rows(self.resolved.spec.keys.clone(), None)?;
+        let add = |sum, batch: RecordBatch| std::future::ready(Ok(sum + batch.num_rows() as u64));
+        rows.into_stream().try_fold(0, add).await
     }
 
     /// Its live rows, without the files that are outside the ranges.
@@ -141,6 +155,69 @@ impl Corrector {
                 .collect(),
             comparison,
         ))
+    }
+
+    /// The deletes of the keys that the source's rows lack, and their counts. The other columns may have any types.
+    /// If the source has another key, there are no deletes, and only the numbers of rows are compared.
+    pub(crate) async fn run_on_keys(
+        &self,
+        files: Arc<Vec<Staged>>,
+        source_rows: u64,
+    ) -> Result<(Option<Staged>, Comparison)> {
+        if !self.has_source_key()? {
+            let rows = self.stored.count().await?;
+            let comparison = Comparison {
+                equal: rows.min(source_rows),
+                extra: rows.saturating_sub(source_rows),
+                ..Comparison::default()
+            };
+            return Ok((None, comparison));
+        }
+        let (schema, keys) = (events::schema(&self.layout), self.layout.keys());
+        let source = Rows::new(Arc::clone(&schema), events::read_all(files)).select(&keys)?;
+        let wanted = Arc::clone(source.schema());
+        let widen = move |batch: Result<RecordBatch>| {
+            let batch = batch?;
+            let columns = batch.columns().iter().zip(wanted.fields());
+            let columns = columns.map(|(column, field)| cast(column, field.data_type()));
+            let columns = columns.collect::<Result<_, _>>().map_err(failed)?;
+            RecordBatch::try_new(Arc::clone(&wanted), columns).map_err(failed)
+        };
+        let stored = self.stored.rows(self.spec().keys.clone(), None)?;
+        let stored = Rows::new(Arc::clone(source.schema()), stored.into_stream().map(widen));
+        let join = Join {
+            keys: keys.len(),
+            columns: keys.len(),
+            memory: self.memory.clone(),
+            ..Join::default()
+        };
+        let mut deletes = StagedWriter::new(&self.plan.directory);
+        let mut correct = |correction| match correction {
+            Correction::Upsert(_) => Ok(()),
+            Correction::Delete(rows) => deletes.write(&self.deletes(&schema, rows.columns())?),
+        };
+        let comparison = join.run(stored, source, &mut correct).await;
+        Ok((deletes.finish()?, comparison.map_err(explain_duplicate)?))
+    }
+
+    /// Whether the table's key is the source's, apart from wider types.
+    fn has_source_key(&self) -> Result<bool> {
+        let (layout, spec) = (&self.layout, self.spec());
+        let keys = layout.keys();
+        if !layout.has_key || !keys.iter().map(|key| renamed(spec, key)).eq(&spec.keys) {
+            return Ok(false);
+        }
+        let fields = layout
+            .key_positions
+            .iter()
+            .filter_map(|at| layout.fields.get(*at));
+        for (field, key) in fields.zip(&spec.keys) {
+            let known = self.stored.resolved.require_column(key)?.data_type()?;
+            if !types::widens_to(&known, field.data_type()) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// The events that delete these keys.

@@ -25,7 +25,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_rpc::v1;
 
-pub(crate) use corrections::Corrector;
+pub(crate) use corrections::{Corrector, Stored};
 pub(crate) use reader::{Clock, Reader, Relation};
 pub(crate) use release::Release;
 pub(crate) use transform::Transform;

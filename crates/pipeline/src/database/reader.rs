@@ -52,6 +52,8 @@ pub(crate) struct Clock {
     pub(crate) writers: Option<(i64, i64)>,
     /// Whether open transactions cannot be seen at all.
     pub(crate) is_blind: bool,
+    /// Whether it is a MySQL replica, which knows nothing about the open transactions of its primary.
+    pub(crate) is_replica: bool,
 }
 
 /// A read in progress, which holds the connection.
@@ -110,7 +112,8 @@ impl Reader {
         }
         let [now, is_replica] = self.integers(MYSQL_NOW).await?;
         clock.now = now.unwrap_or_default();
-        if is_replica == Some(0) {
+        clock.is_replica = is_replica != Some(0);
+        if !clock.is_replica {
             clock.horizon = match self.integers(MYSQL_OLDEST).await {
                 Ok([oldest]) => Some(oldest.map_or(clock.now, |own| own.min(clock.now))),
                 Err(error) if error.code() == Code::PermissionDenied => {

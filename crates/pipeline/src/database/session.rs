@@ -50,6 +50,7 @@ impl Session {
                     self,
                     table,
                     &self.received(table, &delivered.layout).await?,
+                    !delivered.files.is_empty(),
                 )
                 .await?
             }

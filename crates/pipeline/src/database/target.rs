@@ -9,16 +9,22 @@ use tidegate_change::spec::{
 };
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, types};
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
+use tidegate_decode::{RETIRED, is_added_by_batch};
 use tidegate_server::Sink;
 
 use crate::session::Session;
 use crate::spec::invalid;
 
-/// Marks a column of a history table that the source no longer has. A number may follow.
-const RETIRED: &str = "__dropped";
+/// When a table gets the columns that it lacks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NewColumns {
+    Now,
+    /// The next batch has all rows and adds the columns itself, so that no version has them without values.
+    WithRows,
+}
 
 /// Whether a table holds nothing but the source's current rows.
-pub(super) fn is_plain(spec: &TableSpec) -> bool {
+pub(crate) fn is_plain(spec: &TableSpec) -> bool {
     spec.stored_as_scd_type == ScdType::One
         && !spec.is_soft_delete()
         && spec.mode != TableMode::InsertOnly
@@ -97,8 +103,7 @@ fn replaced_warning(change: &str) -> Warning {
     Warning::new("TABLE_RECREATED", message)
 }
 
-/// Whether a table's definition and rows are to be replaced in one commit, instead of altered and then compared. Only a
-/// comparison enforces `max_delete_fraction`.
+/// Whether a table's definition changes together with its rows, so that it must stay as it is until all are read.
 pub(crate) async fn needs_replacement(
     session: &Session,
     table: &str,
@@ -108,8 +113,10 @@ pub(crate) async fn needs_replacement(
         return Ok(false);
     }
     let stored = session.host.sink.resolved(table).await?;
-    let is_replaceable = is_plain(&stored.spec) && stored.spec.max_delete_fraction.is_none();
-    Ok(is_replaceable && !matches!(change_of(session, &stored, layout)?, Change::Rows))
+    Ok(!matches!(
+        change_of(session, &stored, layout)?,
+        Change::Rows
+    ))
 }
 
 /// Returns a table's spec if it must stay as it is until the whole copy has been read.
@@ -133,17 +140,26 @@ pub(crate) async fn begin_atomic_copy(
     Ok(Some(spec))
 }
 
-/// Returns the spec that the commit of a whole copy gives its table. A table with history is altered instead.
+/// Returns the spec that the commit of a whole copy gives its table. A table with history is altered instead, but
+/// gets new columns only with that commit, if it has events.
 pub(crate) async fn end_atomic_copy(
     session: &mut Session,
     table: &str,
     layout: &Layout,
+    has_events: bool,
 ) -> Result<Option<TableSpec>> {
     let stored = session.host.sink.resolved(table).await?;
     match change_of(session, &stored, layout)? {
         Change::Rows => Ok(None),
         _ if is_plain(&stored.spec) => replacing_spec(session, &stored, layout).map(Some),
-        _ => prepare(session, table, layout).await.map(|_| None),
+        _ => {
+            let new_columns = match has_events {
+                true => NewColumns::WithRows,
+                false => NewColumns::Now,
+            };
+            prepare_with(session, table, layout, new_columns).await?;
+            Ok(None)
+        }
     }
 }
 
@@ -204,6 +220,15 @@ pub(crate) async fn prepare(
     table: &str,
     layout: &Layout,
 ) -> Result<(TableSpec, bool)> {
+    prepare_with(session, table, layout, NewColumns::Now).await
+}
+
+async fn prepare_with(
+    session: &mut Session,
+    table: &str,
+    layout: &Layout,
+    new_columns: NewColumns,
+) -> Result<(TableSpec, bool)> {
     let (sink, mut replaced) = (session.host.sink.clone(), None);
     if session.stored(table).is_some()
         && let Change::Definition(change) =
@@ -218,7 +243,7 @@ pub(crate) async fn prepare(
         .ensure_table_with(table, &layout.keys(), |spec| with_columns(spec, layout))
         .await?;
     let spec = with_columns(sink.resolved(table).await?.spec, layout)?;
-    let mut warnings = reconcile(&sink, table, columns_of(layout, &spec)?).await?;
+    let mut warnings = reconcile(&sink, table, columns_of(layout, &spec)?, new_columns).await?;
     warnings.extend(replaced);
     if existed && spec.stored_as_scd_type == ScdType::Two {
         let message = "the table is copied again, so changes that it had not received yet are merged and dated at the copy";
@@ -334,7 +359,7 @@ pub(super) async fn alter(
             .await?;
         }
     }
-    let warnings = reconcile(sink, table, columns).await?;
+    let warnings = reconcile(sink, table, columns, NewColumns::Now).await?;
     Ok(Altered {
         recopy: None,
         warnings,
@@ -351,10 +376,19 @@ fn check_evolution(stored: &ResolvedSpec) -> Result<()> {
 }
 
 /// Removes the columns that the source lacks or has with an incompatible type, then adds and widens the others.
-async fn reconcile(sink: &Sink, table: &str, columns: Vec<ColumnSpec>) -> Result<Vec<Warning>> {
+async fn reconcile(
+    sink: &Sink,
+    table: &str,
+    mut columns: Vec<ColumnSpec>,
+    new_columns: NewColumns,
+) -> Result<Vec<Warning>> {
     check_names(&columns)?;
     let selected = sink.resolved(table).await?.spec.column_list;
     remove_columns(sink, table, &columns).await?;
+    if new_columns == NewColumns::WithRows {
+        let stored = sink.resolved(table).await?;
+        columns.retain(|own| !is_added_by_batch(&stored, &own.name));
+    }
     let message = format!(
         "it was widened, which enables the Delta reader feature typeWidening; delta-rs and Polars reject that. \
          To copy the table again without it and without its history, run `tidegate table drop {table}`"
@@ -406,6 +440,8 @@ async fn remove_columns(sink: &Sink, table: &str, columns: &[ColumnSpec]) -> Res
                 String::new()
             };
             spec.rename_column(name, &format!("{name}{RETIRED}{unique}"));
+            // The source's field must not follow them.
+            spec.source.columns.clone_from(&stored.spec.source.columns);
         }
     }
     if spec != stored.spec {

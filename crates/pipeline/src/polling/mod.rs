@@ -3,7 +3,9 @@
 //! - `poller` decides which reads are due, and commits what they found.
 //! - `watermark` decides where a poll starts, and `reads` runs it or the first copy.
 //! - `reconcile` compares all rows, which finds deletes and whatever polls cannot see.
+//! - `counts` compares the numbers of rows in between, which shows when that is needed early.
 
+mod counts;
 mod poller;
 mod reads;
 mod reconcile;
@@ -33,6 +35,9 @@ pub(crate) struct Polled {
     compared: Option<i64>,
     /// The database's time before the latest read. None until all rows have been read once.
     pub(crate) position: Option<i64>,
+    /// Whether the table was warned that a replica hides its primary's transactions.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_replica_warning: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -48,6 +53,7 @@ struct CopyProgress {
 #[derive(Debug)]
 pub(crate) struct Source {
     relation: Relation,
+    target: Target,
     poll: PollSpec,
     column: Option<Column>,
     transform: Option<Transform>,
@@ -87,6 +93,7 @@ impl Source {
             fingerprint: xxhash_rust::xxh3::xxh3_64(parts.to_string().as_bytes()),
             column: Column::of(&relation, &poll)?,
             relation,
+            target: target.clone(),
             poll,
             transform,
         })

@@ -15,6 +15,7 @@ use tidegate_decode::FileFormat;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::counts::{self, Count};
 use super::reads::{Kind, Outcome, Pool, Read};
 use super::watermark::micros;
 use super::{CopyProgress, Polled, Source};
@@ -54,6 +55,8 @@ struct Table {
     rests: BTreeMap<Extent, Duration>,
     /// The rows of the latest poll.
     digests: Vec<u64>,
+    /// When a poll counts the source's rows again.
+    count_due: Duration,
 }
 
 pub(crate) struct Poller {
@@ -93,7 +96,10 @@ async fn delivery(
     outcome: &Outcome,
 ) -> Result<Delivery> {
     let replacement = match outcome.replaces {
-        true => target::end_atomic_copy(session, table, source.layout()).await?,
+        true => {
+            target::end_atomic_copy(session, table, source.layout(), !outcome.files.is_empty())
+                .await?
+        }
         false => None,
     };
     let files = outcome
@@ -108,6 +114,91 @@ async fn delivery(
         replacement: replacement.map(Box::new),
         ..Delivery::default()
     })
+}
+
+/// A replica does not know the transactions that are open on its primary, and a count finds only their inserts.
+async fn warn_of_replica(session: &mut Session, table: &str) -> Result<()> {
+    if state(session, table).is_none_or(|own| own.has_replica_warning) {
+        return Ok(());
+    }
+    let message = "the source is a replica, which cannot list its primary's open transactions, so an update in one that \
+        lasts longer than poll.overlap is found only by the next reconciliation; poll the primary, or acknowledge this \
+        warning once poll.overlap covers the longest transaction";
+    session
+        .warn(Some(table), Warning::new("TRANSACTIONS_HIDDEN", message))
+        .await?;
+    if let Some(polled) = &mut session.progress(table).poll {
+        polled.has_replica_warning = true;
+    }
+    Ok(())
+}
+
+impl Table {
+    /// The read that is due, if any. `goal` is the time that a single run must reach.
+    fn next_read(
+        &mut self,
+        session: &Session,
+        name: &str,
+        clock: Clock,
+        goal: i64,
+        replaces: bool,
+    ) -> Option<(Extent, Kind)> {
+        let polled = state(session, name)?;
+        let (now, source) = (session.host.elapsed(), &self.source);
+        let is_free = |extent| {
+            !self.running.contains_key(&extent)
+                && (session.options.once
+                    || self.rests.get(&extent).is_none_or(|until| *until <= now))
+        };
+        let is_wanted = !session.options.once || polled.position < Some(goal);
+        let period = source
+            .column
+            .as_ref()
+            .map_or(0, |_| micros(source.poll.reconcile));
+        let is_overdue = polled
+            .compared
+            .is_none_or(|at| is_wanted && !(0..period).contains(&(clock.now - at)));
+        let has_failed = session
+            .checkpoint
+            .tables
+            .get(name)
+            .is_some_and(|own| own.error.is_some());
+        Some(match &polled.copy {
+            _ if self.running.contains_key(&Extent::Poll) => return None,
+            Some(copy) if is_free(Extent::Full) => (Extent::Full, Kind::Copy(copy.cursor.clone())),
+            None if replaces && is_free(Extent::Full) => (Extent::Full, Kind::Replacement),
+            None if is_overdue && is_free(Extent::Full) => (Extent::Full, Kind::Comparison),
+            // A poll would clear the error of a failed comparison.
+            _ if polled.position.is_none()
+                || source.column.is_none()
+                || (is_overdue && has_failed) =>
+            {
+                return None;
+            }
+            _ if is_wanted && is_free(Extent::Poll) => {
+                (Extent::Poll, Kind::Poll(std::mem::take(&mut self.digests)))
+            }
+            _ => return None,
+        })
+    }
+
+    /// Returns whether a committed poll's count shows that the table needs a comparison.
+    async fn check(&mut self, session: &Session, name: &str, count: Count) -> bool {
+        let (host, began) = (&session.host, session.host.elapsed());
+        let differs = async { counts::differs(host, name, &count.expected?).await }.await;
+        let now = host.elapsed();
+        self.count_due = now + counts::rest_after_count(count.duration + now.saturating_sub(began));
+        differs.unwrap_or_else(|error| {
+            // The next read of all rows sets it again.
+            self.count_due = Duration::MAX;
+            let text = format!(
+                "table {name}: failed to count its rows, so deletes wait for the next reconciliation: {error}; to \
+                 stop counting, set poll.count: false"
+            );
+            session.notify(Event::Notice(&text));
+            false
+        })
+    }
 }
 
 impl Poller {
@@ -240,6 +331,7 @@ impl Poller {
                     running: BTreeMap::new(),
                     rests: BTreeMap::new(),
                     digests: Vec::new(),
+                    count_due: Duration::ZERO,
                 },
             };
             self.tables.insert(name.clone(), table);
@@ -299,45 +391,35 @@ impl Poller {
 
     async fn start(&mut self, session: &mut Session, name: &str, clock: Clock) -> Result<()> {
         let replaces = self.prepare(session, name, clock).await?;
+        let has_column = self
+            .tables
+            .get(name)
+            .is_some_and(|own| own.source.column.is_some());
+        if has_column && clock.is_replica {
+            warn_of_replica(session, name).await?;
+        }
+        self.start_read(session, name, clock, replaces).await
+    }
+
+    async fn start_read(
+        &mut self,
+        session: &Session,
+        name: &str,
+        clock: Clock,
+        replaces: bool,
+    ) -> Result<()> {
         let Some((table, polled)) = self.tables.get_mut(name).zip(state(session, name)) else {
             return Ok(());
         };
+        let Some((extent, kind)) = table.next_read(session, name, clock, self.goal, replaces)
+        else {
+            return Ok(());
+        };
         let (now, source) = (session.host.elapsed(), &table.source);
-        let is_free = |extent| {
-            !table.running.contains_key(&extent)
-                && (session.options.once
-                    || table.rests.get(&extent).is_none_or(|until| *until <= now))
-        };
-        let is_wanted = !session.options.once || polled.position < Some(self.goal);
-        let period = source
-            .column
-            .as_ref()
-            .map_or(0, |_| micros(source.poll.reconcile));
-        let is_overdue = polled
-            .compared
-            .is_none_or(|at| is_wanted && !(0..period).contains(&(clock.now - at)));
-        let has_failed = session
-            .checkpoint
-            .tables
-            .get(name)
-            .is_some_and(|own| own.error.is_some());
-        let (extent, kind) = match &polled.copy {
-            _ if table.running.contains_key(&Extent::Poll) => return Ok(()),
-            Some(copy) if is_free(Extent::Full) => (Extent::Full, Kind::Copy(copy.cursor.clone())),
-            None if replaces && is_free(Extent::Full) => (Extent::Full, Kind::Replacement),
-            None if is_overdue && is_free(Extent::Full) => (Extent::Full, Kind::Comparison),
-            // A poll would clear the error of a failed comparison.
-            _ if polled.position.is_none()
-                || source.column.is_none()
-                || (is_overdue && has_failed) =>
-            {
-                return Ok(());
-            }
-            _ if is_wanted && is_free(Extent::Poll) => {
-                (Extent::Poll, Kind::Poll(std::mem::take(&mut table.digests)))
-            }
-            _ => return Ok(()),
-        };
+        let counts = extent == Extent::Poll
+            && !table.running.contains_key(&Extent::Full)
+            && (session.options.once || table.count_due <= now)
+            && source.is_countable(&session.host, name).await?;
         self.number += 1;
         let read = Read {
             host: session.host.clone(),
@@ -346,6 +428,7 @@ impl Poller {
             source: Arc::clone(source),
             watermark: polled.watermark,
             clock,
+            counts,
             // Versions never repeat, even after a restore.
             epoch: session
                 .stored(name)
@@ -398,7 +481,7 @@ impl Poller {
         }
         let (committed, has_results) = (session.commit(deliveries).await?, !results.is_empty());
         for (name, extent, result) in results {
-            let outcome = match result {
+            let mut outcome = match result {
                 Ok(outcome) => {
                     Some(outcome).filter(|own| !own.has_events() || committed.contains(&name))
                 }
@@ -408,6 +491,11 @@ impl Poller {
                     fail(session, &name, error).map(|()| None)?
                 }
             };
+            if let Some((outcome, table)) = outcome.as_mut().zip(self.tables.get_mut(&name))
+                && let Some(count) = outcome.count.take()
+            {
+                outcome.needs_comparison |= table.check(session, &name, count).await;
+            }
             self.finish(session, &name, extent, outcome);
         }
         Ok(has_results)
@@ -428,9 +516,8 @@ impl Poller {
         let Some(read) = table.running.remove(&extent) else {
             return;
         };
-        table
-            .rests
-            .insert(extent, now + now.saturating_sub(read.started_at));
+        let duration = now.saturating_sub(read.started_at);
+        table.rests.insert(extent, now + duration);
         let Some((outcome, polled)) = outcome.zip(session.progress(name).poll.as_mut()) else {
             return;
         };
@@ -452,6 +539,7 @@ impl Poller {
         if polled.copy.is_some() {
             table.running.insert(extent, read);
         } else if extent == Extent::Full {
+            table.count_due = now + counts::rest_after_read(duration);
             (polled.compared, polled.position) = (Some(began), polled.position.max(Some(began)));
             polled
                 .watermark

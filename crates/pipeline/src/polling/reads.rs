@@ -14,6 +14,7 @@ use tidegate_change::{Error, Result};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc};
 
 use super::Source;
+use super::counts::{self, Count};
 use super::watermark::Watermark;
 use crate::database::events;
 use crate::database::{Clock, Reader};
@@ -43,6 +44,8 @@ pub(super) struct Outcome {
     /// Where polls continue, if the read decides that.
     pub(super) watermark: Option<Watermark>,
     pub(super) needs_comparison: bool,
+    /// Of a poll that counted the source's rows.
+    pub(super) count: Option<Count>,
     /// Of a poll: the digests of its rows, sorted.
     pub(super) digests: Vec<u64>,
     /// Of a copy that continues: the last key so far.
@@ -78,6 +81,8 @@ pub(super) struct Read {
     pub(super) watermark: Option<Watermark>,
     /// From before the read.
     pub(super) clock: Clock,
+    /// Whether a poll also counts the source's rows.
+    pub(super) counts: bool,
     /// The first two members of the events' sequence.
     pub(super) epoch: i64,
     pub(super) number: i64,
@@ -238,36 +243,48 @@ impl Read {
             filter: Some(column.condition(&watermark)),
             ..self.plan()
         };
-        let (reader, files) = reader
+        let (mut reader, files) = reader
             .scan(&self.source.relation, plan)
             .await?
             .export()
             .await?;
+        let began = self.host.elapsed();
+        let counted = match self.counts {
+            true => Some(column.count(&mut reader, &watermark).await),
+            false => None,
+        };
+        let duration = self.host.elapsed().saturating_sub(began);
         self.pool.give_back(reader);
-        let (file, digests) = self.without_known(files, known).await?;
+        let (file, digests, polled) = self.without_known(files, known).await?;
+        let count = counted.map(|counted| Count {
+            expected: counted.map(|[total, recent]| counts::expected(polled, total, recent)),
+            duration,
+        });
         Ok(Outcome {
             files: self.transformed(Vec::from_iter(file), true).await?,
             needs_comparison: watermark.advance(column, &self.clock, maximum),
             watermark: Some(watermark),
+            count,
             digests,
             ..Outcome::default()
         })
     }
 
-    /// The rows that the previous poll did not return as they are now, and the digests of all.
+    /// The rows that the previous poll did not return as they are now, and the digests and number of all.
     async fn without_known(
         &self,
         files: Vec<Staged>,
         known: &[u64],
-    ) -> Result<(Option<Staged>, Vec<u64>)> {
+    ) -> Result<(Option<Staged>, Vec<u64>, u64)> {
         let fields = &self.source.relation.layout.fields;
         let types = fields
             .iter()
             .map(|own| SortField::new(own.data_type().clone()));
         let converter = RowConverter::new(types.collect()).map_err(failed)?;
         let (mut output, mut digests) = (StagedWriter::new(&self.directory), Vec::new());
-        let mut batches = events::read_all(Arc::new(files));
+        let (mut batches, mut count) = (events::read_all(Arc::new(files)), 0);
         while let Some(batch) = batches.try_next().await? {
+            count += batch.num_rows() as u64;
             let rows = converter
                 .convert_columns(&batch.columns()[..fields.len()])
                 .map_err(failed)?;
@@ -286,6 +303,6 @@ impl Read {
             tokio::task::yield_now().await;
         }
         digests.sort_unstable();
-        Ok((output.finish()?, digests))
+        Ok((output.finish()?, digests, count))
     }
 }

@@ -1,12 +1,14 @@
 //! Compares a polled table with all rows of its source, and turns the differences into events.
 
+use std::sync::Arc;
+
 use tidegate_capture::Staged;
-use tidegate_change::{Code, Error, Result, TableSpec};
+use tidegate_change::{Code, Error, Result};
 use tidegate_query::compare::Comparison;
 
 use super::reads::{Outcome, Read};
 use super::watermark::Watermark;
-use crate::database::Corrector;
+use crate::database::{Corrector, target};
 
 impl Read {
     pub(super) async fn compare(&self) -> Result<Outcome> {
@@ -14,7 +16,7 @@ impl Read {
         let corrector =
             Corrector::new(&self.host, &self.table, self.source.layout(), self.plan()).await?;
         let (files, comparison) = corrector.run(files).await?;
-        check_deletes(corrector.spec(), &comparison)?;
+        check_deletes(corrector.spec().max_delete_fraction, &comparison)?;
         Ok(Outcome {
             files,
             watermark,
@@ -27,13 +29,38 @@ impl Read {
         let (files, watermark) = self.export().await?;
         let batches = files.iter().flat_map(Staged::batches);
         let counts = batches.map(|rows| Ok(rows?.num_rows() as u64));
+        let rows = counts.sum::<Result<_>>()?;
         Ok(Outcome {
-            rows: counts.sum::<Result<_>>()?,
-            files,
+            files: self.with_deletes(files, rows).await?,
+            rows,
             watermark,
             replaces: true,
             ..Outcome::default()
         })
+    }
+
+    /// Enforces `max_delete_fraction` on a replacement. A table with history keeps its rows, so it needs the deletes.
+    async fn with_deletes(&self, files: Vec<Staged>, rows: u64) -> Result<Vec<Staged>> {
+        let layout = self.source.layout();
+        let corrector = Corrector::new(&self.host, &self.table, layout, self.plan()).await?;
+        // The table takes a changed setting only with its replacement.
+        let limit = self
+            .source
+            .target
+            .spec(None, &layout.keys())?
+            .max_delete_fraction;
+        let limit = limit.or(corrector.spec().max_delete_fraction);
+        let keeps_rows = !target::is_plain(corrector.spec());
+        if limit.is_none() && !keeps_rows {
+            return Ok(files);
+        }
+        let files = Arc::new(files);
+        let (deletes, comparison) = corrector.run_on_keys(Arc::clone(&files), rows).await?;
+        check_deletes(limit, &comparison)?;
+        let files = Arc::into_inner(files);
+        let mut files = files.ok_or_else(|| Error::internal("an export is still being read"))?;
+        files.extend(deletes.filter(|_| keeps_rows));
+        Ok(files)
     }
 
     /// All rows of the source, and the watermark that precedes them if this is the first read.
@@ -48,12 +75,12 @@ impl Read {
     }
 }
 
-fn check_deletes(spec: &TableSpec, comparison: &Comparison) -> Result<()> {
+fn check_deletes(limit: Option<f64>, comparison: &Comparison) -> Result<()> {
     let (deletes, rows) = (
         comparison.extra,
         comparison.extra + comparison.equal + comparison.different,
     );
-    match spec.max_delete_fraction {
+    match limit {
         Some(limit) if deletes as f64 > limit * rows as f64 => {
             let message = format!(
                 "the source lacks {deletes} of its {rows} rows, and max_delete_fraction is {limit}"

@@ -128,6 +128,18 @@ impl Column {
         }
     }
 
+    /// The number of all rows, and of those that the condition selects, in one snapshot.
+    pub(super) async fn count(
+        &self,
+        reader: &mut Reader,
+        watermark: &Watermark,
+    ) -> Result<[u64; 2]> {
+        let (table, condition) = (&self.table, self.condition(watermark));
+        let sql = format!("SELECT count(*), count(CASE WHEN {condition} THEN 1 END) FROM {table}");
+        let counts = reader.integers(&sql).await?;
+        Ok(counts.map(|count| count.unwrap_or_default().unsigned_abs()))
+    }
+
     /// The column's highest value, if the clock alone gives no sample. Future times do not count.
     pub(super) async fn maximum(&self, reader: &mut Reader, clock: &Clock) -> Result<Option<i64>> {
         let Self { table, name, .. } = self;
@@ -237,7 +249,7 @@ mod tests {
             now,
             horizon: Some(horizon),
             writers,
-            is_blind: false,
+            ..Clock::default()
         }
     }
 

@@ -21,6 +21,8 @@ pub(crate) struct PollSpec {
     /// How often the whole table is compared.
     #[serde(deserialize_with = "duration")]
     pub(crate) reconcile: Duration,
+    /// Whether rows are counted in between, to compare the table as soon as their numbers differ.
+    pub(crate) count: bool,
 }
 
 impl Default for PollSpec {
@@ -29,6 +31,7 @@ impl Default for PollSpec {
             column: None,
             overlap: Duration::from_secs(60),
             reconcile: Duration::from_secs(3600),
+            count: true,
         }
     }
 }
@@ -56,7 +59,7 @@ impl PollSpec {
         let poll: Self = yaml::read("poll", Code::InvalidSpec, &value.to_string())?;
         match &poll.column {
             None if !settings.is_empty() => Err(invalid(
-                "tables: poll: overlap and reconcile require column",
+                "tables: poll: overlap, reconcile and count require column",
             )
             .with_hint("without a column, trigger.interval sets how often the table is exported")),
             Some(_) if is_snapshot => Err(invalid(
