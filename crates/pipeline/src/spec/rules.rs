@@ -125,20 +125,28 @@ impl PipelineSpec {
         targets
     }
 
-    /// Lets these existing tables keep a name in which every character beyond ASCII is `_`.
+    /// Lets these existing tables keep a name in which every character beyond ASCII is `_`. Known sources stay.
     pub(crate) fn keeping_names(
         mut self,
         tables: impl IntoIterator<Item = (String, BTreeSet<String>)>,
     ) -> Self {
-        self.kept_names.extend(tables);
+        for (table, sources) in tables {
+            self.kept_names.entry(table).or_default().extend(sources);
+        }
         self
     }
 
     fn has_distinct_name(&self, rule: &Rule, source: &str) -> bool {
+        // A table with unknown sources belongs to the one that has no table under its distinct name.
+        let is_source = |sources: &BTreeSet<String>| match sources.is_empty() {
+            true => !self
+                .kept_names
+                .contains_key(&expand(&rule.name, source, true)),
+            false => sources.contains(source),
+        };
         self.reads_database()
             && !source.is_ascii()
-            && !(self.kept_names.get(&expand(&rule.name, source, false)))
-                .is_some_and(|sources| sources.is_empty() || sources.contains(source))
+            && !(self.kept_names.get(&expand(&rule.name, source, false))).is_some_and(is_source)
     }
 
     /// Whether an existing table has this source.

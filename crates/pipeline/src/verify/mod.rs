@@ -175,11 +175,10 @@ impl Verifier<'_> {
                 reason.to_owned(),
             ))
         };
+        let tables = self.mirrored.status().await?.tables.into_iter();
+        let names = tables.map(|own| (own.table, BTreeSet::new()));
+        let spec = self.spec.clone().keeping_names(names);
         let mut reader = Reader::open(address).await?;
-        let spec = self
-            .spec
-            .clone()
-            .keeping_names([(table.to_owned(), BTreeSet::new())]);
         let catalog = reader.catalog(&spec, |own| own.name == table).await;
         reader.close().await;
         let Some((target, relation)) = catalog?.relations.remove(table) else {
