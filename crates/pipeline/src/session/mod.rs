@@ -5,6 +5,7 @@
 mod commit;
 mod early_ddl;
 mod history;
+mod producer;
 mod targets;
 mod warnings;
 

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use tidegate_change::{Error, Result, TableSpec};
 
-use super::Session;
+use super::{Session, producer};
 use crate::routing::{altered_table, names_its_table};
-use crate::spec::Target;
+use crate::run::Event;
+use crate::spec::{Source, Target};
 
 impl Session {
     /// The target tables of a source table.
@@ -158,11 +159,17 @@ impl Session {
             .ok_or_else(|| Error::internal("unknown target table"))?;
         let (sink, digest) = (&self.host.sink, target.digest());
         if !self.stored.contains_key(table) {
-            Box::pin(
-                sink.tables()
-                    .create_table(complete(target.spec(None, source_keys)?)?),
-            )
-            .await?;
+            let spec = complete(target.spec(None, source_keys)?)?;
+            let omissions =
+                producer::omissions(&spec, matches!(self.spec.source, Source::Kafka(_)));
+            Box::pin(sink.tables().create_table(spec)).await?;
+            let is_first = self.checkpoint.tables.values().all(|own| own.id.is_none());
+            for text in omissions.into_iter().filter(|_| is_first) {
+                self.notify(Event::Notice(&format!(
+                    "pipeline {}: {text}",
+                    self.spec.name()
+                )));
+            }
             if let Some((id, state)) = sink.state().await?.table_named(table) {
                 self.stored
                     .insert(table.to_owned(), (id.clone(), Arc::clone(state)));
