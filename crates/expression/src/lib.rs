@@ -10,7 +10,7 @@
 //! - `overflow` has arithmetic fail where it would wrap.
 //!
 //! These steps are all of the legacy dialect. For Spark's, [`spark`] also supplies the syntax, the types and the
-//! functions; SQL statements use the same module.
+//! functions; SQL statements use the same module. `dialects` handles conditions that may be written in either.
 //!
 //! DataFusion then coerces types, folds constants and plans. Only the columns that the expression uses
 //! are planned, so that the width of a table costs nothing. Rules: R-D1 (a condition that is NULL is
@@ -18,6 +18,7 @@
 
 mod catalog;
 mod compiled;
+mod dialects;
 mod expansion;
 mod microseconds;
 mod names;
@@ -28,6 +29,7 @@ mod spec;
 mod type_words;
 
 pub use compiled::{Compiled, FailedRow, Verdicts};
+pub use dialects::{Ambiguity, spec_condition};
 pub use expansion::{expanded_size, inlined_size};
 pub use spec::check_conditions;
 pub use tidegate_change::{Error, Result};

@@ -5,7 +5,7 @@ use tidegate_change::spec::layout::pseudo_column_type;
 use tidegate_change::spec::{Dialect, PSEUDO_COLUMNS};
 use tidegate_change::{Code, Result, TableSpec};
 
-use crate::Compiled;
+use crate::{Compiled, dialects};
 
 /// Checks the conditions of a spec, so that a table is not created that refuses every batch.
 ///
@@ -35,23 +35,26 @@ pub fn check_conditions(spec: &TableSpec) -> Result<()> {
         ("apply_as_deletes", &spec.apply_as_deletes),
         ("apply_as_truncates", &spec.apply_as_truncates),
     ];
-    let conditions = conditions.into_iter();
-    let conditions =
-        conditions.filter_map(|(field, sql)| Some((field.to_owned(), spec.dialect, sql.as_ref()?)));
-    let rules = spec.expectations.iter();
-    let rules = rules.map(|rule| {
-        (
-            format!("expectation {}", rule.name),
-            Dialect::Spark,
-            &rule.expect,
-        )
-    });
-    for (field, dialect, sql) in conditions.chain(rules) {
-        match Compiled::condition_in(dialect, sql, &schema) {
-            Ok(_) => {}
-            Err(error) if error.code() == Code::UnknownColumn && !is_complete => {}
-            Err(error) => return Err(error.context(format!("table {}: {field}", spec.name))),
-        }
+    let check = |dialect, sql: &str| match Compiled::condition_in(dialect, sql, &schema) {
+        Err(error) if error.code() != Code::UnknownColumn || is_complete => Err(error),
+        _ => Ok(()),
+    };
+    let context = |field: &str| format!("table {}: {field}", spec.name);
+    for (field, sql) in conditions {
+        let Some(sql) = sql else { continue };
+        let checked = match dialects::is_assumed(spec) && spec.dialect == Dialect::Spark {
+            true => {
+                let quoted = dialects::quote_columns(sql, &schema);
+                check(Dialect::Spark, quoted.as_deref().unwrap_or(sql))
+                    .or_else(|error| check(Dialect::Legacy, sql).map_err(|_| error))
+            }
+            false => check(spec.dialect, sql),
+        };
+        checked.map_err(|error| error.context(context(field)))?;
+    }
+    for rule in &spec.expectations {
+        check(Dialect::Spark, &rule.expect)
+            .map_err(|error| error.context(context(&format!("expectation {}", rule.name))))?;
     }
     Ok(())
 }

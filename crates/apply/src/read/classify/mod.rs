@@ -28,7 +28,7 @@ use tidegate_change::source::{InvalidEvent, SourceBatch};
 use tidegate_change::spec::layout::{SequenceSource, pseudo_column_type};
 use tidegate_change::spec::{PSEUDO_COLUMNS, TableLayout, TableMode, TableSpec};
 use tidegate_change::{Error, ExpectationReport, Result, Warning, json};
-use tidegate_expression::Compiled;
+use tidegate_expression::{Ambiguity, Compiled, spec_condition};
 use tidegate_merge::{EventKind, PayloadColumn};
 
 use self::classes::{Class, Part};
@@ -79,6 +79,7 @@ pub(crate) struct Classifier {
     batch: batch_values::BatchValues,
     deletes: Option<Compiled>,
     truncates: Option<Compiled>,
+    ambiguities: Vec<Ambiguity>,
     rules: Vec<Rule>,
     resyncs: appended::Resyncs,
 }
@@ -92,7 +93,7 @@ impl Classifier {
         let nameable = source_schema(layout);
         let compile = |sql: &Option<String>| match sql {
             Some(sql) if spec.mode != TableMode::InsertOnly => {
-                Compiled::new_in(spec.dialect, sql, &nameable).map(Some)
+                spec_condition(spec, sql, &nameable).map(Some)
             }
             _ => Ok(None),
         };
@@ -113,6 +114,7 @@ impl Classifier {
             batch: batch_values::BatchValues::default(),
             deletes,
             truncates,
+            ambiguities: Ambiguity::of(spec, &nameable)?,
             rules,
             sequence_type: layout
                 .sequence_type
@@ -150,6 +152,10 @@ impl Classifier {
         checked
             .warnings
             .extend(self.empty_partitions(batch, &source, &classes));
+        let position = |row| format!("{} {}", batch.origin.file, batch.origin.place(row));
+        for ambiguity in &self.ambiguities {
+            checked.warnings.extend(ambiguity.check(&source, position)?);
+        }
 
         let picked = |wanted: fn(Class) -> bool| -> UInt32Array {
             (0u32..)
