@@ -92,6 +92,17 @@ impl Target {
         Ok(flow)
     }
 
+    /// The dialect of the table's conditions: the stored one, or else the declared one.
+    fn dialect(&self) -> Dialect {
+        let definition = self.definition.as_ref();
+        let declared = definition.and_then(|own| own.properties.get("tidegate.dialect"));
+        match (&self.stored, declared.map(String::as_str)) {
+            (Some(stored), _) => stored.spec.dialect,
+            (None, Some("legacy")) => Dialect::Legacy,
+            (None, _) => Dialect::Spark,
+        }
+    }
+
     /// The type of snapshot versions: the table's own, or else the declared type of `__START_AT`.
     pub(super) fn version_type(&self) -> Result<Option<DataType>> {
         if let Some(stored) = &self.stored {
@@ -202,10 +213,7 @@ impl Events {
             FlowKind::Changes => "cdc",
             FlowKind::Snapshots { .. } => "snapshot",
         };
-        let dialect = target
-            .stored
-            .as_ref()
-            .map_or(Dialect::Spark, |own| own.spec.dialect);
+        let dialect = target.dialect();
         let condition = |own: &Option<Fragment>| {
             own.as_ref().map(|own| match dialect {
                 Dialect::Spark => own.to_renamed_sql(event_name),

@@ -1,15 +1,18 @@
 """AUTO CDC flows, with the function names and arguments of Databricks."""
 
+import functools
 import os
 from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime
 from typing import Any, TypeAlias
 
-from . import _statements
+from . import _dialects, _statements
 from ._client import Client, SnapshotVersion
 from ._cluster import Cluster
+from ._dialects import Dialect
 from ._errors import TidegateError
-from ._statements import Constraint
+from ._results import TableInfo
+from ._statements import Constraint, Sql
 from ._upload import Data, Rows, StrPath
 
 NextSnapshot: TypeAlias = Callable[[Any], tuple[Data, SnapshotVersion] | None]
@@ -75,12 +78,18 @@ class FlowClient(Client):
         name: str | None = None,
         once: bool = False,
         depends_on: Sequence[str] | None = None,
+        dialect: Dialect | None = None,
     ) -> None:
         """Applies the change events of `source` to `target`, creating it if necessary, and returns when caught up.
 
         `source` is a table, a temporary view, a directory or URL, or a data frame. Calling it again is safe.
+
+        `dialect` is that of the two conditions. Without it, a double-quoted name of a column means that column, and
+        any other difference between the dialects raises the lasting warning `AMBIGUOUS_DIALECT`.
         """
         _reject(system_sequence_by=system_sequence_by, depends_on=depends_on)
+        if dialect not in (None, "spark", "legacy"):
+            raise TidegateError("INVALID_ARGUMENT", f"dialect: expected 'spark' or 'legacy', found {dialect!r}")
         sequence = _names("sequence_by", sequence_by)
         spec = {
             **_target(target, keys, stored_as_scd_type),
@@ -100,9 +109,9 @@ class FlowClient(Client):
         elif ignore_null_updates_except_column_list is not None:
             spec["ignore_null_updates"] = {"except": excluded} if excluded else True
         if isinstance(source, str | os.PathLike):
-            self._run_on_server(name or target, source, spec, once)
+            self._run_in_dialect(name or target, source, spec, once, dialect)
         else:
-            self._ensure_table(spec)
+            self._ensure_table(spec, dialect)
             self.apply(target, source)
 
     def create_auto_cdc_from_snapshot_flow(
@@ -135,7 +144,7 @@ class FlowClient(Client):
         latest = self.latest_snapshot_version(target)
         while (snapshot := source(latest)) is not None:
             data, version = snapshot
-            self._ensure_table(spec, snapshot_version_type=_version_type(version))
+            self._ensure_table(spec, None, snapshot_version_type=_version_type(version))
             before = self.describe(target).version
             # A repeated snapshot is a successful retry to the server, and would loop forever.
             if self.apply(target, data, snapshot_version=version).version <= before:
@@ -146,36 +155,77 @@ class FlowClient(Client):
     apply_changes = create_auto_cdc_flow
     apply_changes_from_snapshot = create_auto_cdc_from_snapshot_flow
 
-    def streaming_table_statement(self, name: str) -> str:
-        """Returns the SQL that declares a table with the options of `create_streaming_table`."""
-        declared = (options for own, options in self._streaming_tables.items() if own.lower() == name.lower())
-        return _statements.create_dataset("STREAMING TABLE", name, next(declared, {}))
+    def streaming_table_statement(self, name: str, properties: Mapping[str, str] | None = None) -> str:
+        """Returns the SQL that declares a table with the options of `create_streaming_table`, and more properties."""
+        options = next((found for own, found in self._streaming_tables.items() if own.lower() == name.lower()), {})
+        if properties:
+            options = options | {"table_properties": {**options.get("table_properties", {}), **properties}}
+        return _statements.create_dataset("STREAMING TABLE", name, options)
 
-    def _run_on_server(self, name: str, source: StrPath, spec: dict[str, Any], once: bool) -> None:
-        table = self.streaming_table_statement(spec["name"])
+    def _run_on_server(
+        self, name: str, source: StrPath, spec: dict[str, Any], once: bool, properties: dict[str, str] | None = None
+    ) -> None:
+        table = self.streaming_table_statement(spec["name"], properties)
         self.sql(f"{table};\n{_statements.create_flow(name, _statements.relation(source), spec, once)}")
 
-    def _ensure_table(self, spec: dict[str, Any], **on_create: str) -> None:
-        options = dict(self._streaming_tables.get(spec["name"], {}))
+    def _run_in_dialect(
+        self, name: str, source: StrPath, spec: dict[str, Any], once: bool, dialect: Dialect | None
+    ) -> None:
+        """SQL reads double quotes as strings, so the names among them are rewritten first."""
+        properties = _dialects.properties(spec, dialect)
+        if dialect:
+            spec = _dialects.rewritten(spec, _dialects.from_legacy) if dialect == "legacy" else spec
+            self._run_on_server(name, source, spec, once, properties | {"tidegate.dialect": dialect})
+            return
+        if isinstance(source, Sql):
+            # The flow of a Databricks pipeline file, whose conditions are always Spark's.
+            self._run_on_server(name, source, spec, once)
+            return
+        rows = _statements.relation(source)
+        query = f"DESCRIBE QUERY SELECT * FROM {rows if once else f'STREAM({rows})'}"
+        columns = functools.cache(lambda: self.sql(query)["col_name"].to_pylist())
+        quoted = _dialects.rewritten(spec, lambda text: _dialects.quote_columns(text, lambda own: own in columns()))
+        try:
+            self._run_on_server(name, source, quoted, once, properties)
+        except TidegateError as error:
+            if quoted == spec or error.code != "INVALID_ALTER" or "APPLY AS" not in error.message:
+                raise
+            # An existing table stored the name as a string, and its conditions cannot change.
+            self._run_on_server(name, source, spec, once, properties)
+
+    def _ensure_table(self, spec: dict[str, Any], dialect: Dialect | None, **on_create: str) -> None:
+        name = spec["name"]
+        options = dict(self._streaming_tables.get(name, {}))
         rules = [_expectation(rule) for rule in options.pop("constraints", ())]
         _reject(**{f"{option} with Python data as source": True for option in options if option not in _SPEC_FIELDS})
         declared = {_SPEC_FIELDS[option]: value for option, value in options.items()}
         declared |= {"expectations": rules} if rules else {}
-        self.create_table({**spec, **declared, "dialect": "spark", **on_create}, exist_ok=True)
-        stored = self.describe(spec["name"]).spec
+        properties = _dialects.properties(spec, dialect)
+        if (table := self._find_table(name)) is None:
+            settings = {"dialect": dialect or "spark", "properties": properties, **on_create}
+            self.create_table(spec | declared | settings, exist_ok=True)
+            table = self.describe(name)
         declared.pop("location", None)
+        declared |= {"dialect": dialect} if dialect and properties else {}
+        stored = {"dialect": "legacy", **table.spec}
         if changed := [field for field, value in (spec | declared).items() if stored.get(field) != value]:
-            message = f"table {spec['name']} already exists with different settings: {', '.join(changed)}"
+            message = f"table {name} already exists with different settings: {', '.join(changed)}"
             raise TidegateError("INVALID_ALTER", message, "use another target, or drop the table and reload it")
+        if missing := _dialects.missing_properties(table.spec, dialect, table.watermark is not None):
+            self.alter_table(name, table.spec | {"properties": table.spec.get("properties", {}) | missing})
 
-    def latest_snapshot_version(self, target: str) -> Any:
-        """Returns the version of the last snapshot that a table received, or None."""
+    def _find_table(self, name: str) -> TableInfo | None:
         try:
-            table = self.describe(target)
+            return self.describe(name)
         except TidegateError as error:
             if error.code == "TABLE_NOT_FOUND":
                 return None
             raise
+
+    def latest_snapshot_version(self, target: str) -> Any:
+        """Returns the version of the last snapshot that a table received, or None."""
+        if (table := self._find_table(target)) is None:
+            return None
         match table.spec.get("snapshot_version_type"), table.watermark:
             case "date", str(text):
                 return date.fromisoformat(text)
