@@ -51,22 +51,22 @@ pub struct BatchPage {
 }
 
 impl Client {
-    /// A client on the same connection that submits its batches as this snapshot of the source.
+    /// A client on the same connection that submits its batches as this snapshot of the source: a [`Snapshot`], or
+    /// that of a [`crate::flight::PutRequest`] with its scope.
     #[must_use]
-    pub fn with_snapshot(&self, snapshot: Snapshot) -> Self {
-        self.with_scoped_snapshot(snapshot, None)
+    pub fn with_snapshot(&self, snapshot: impl Into<tidegate_change::Snapshot>) -> Self {
+        let mut client = self.clone();
+        client.snapshot = Some(snapshot.into());
+        client
     }
 
     /// Like [`Self::with_snapshot`], but replaces only the rows for which the SQL condition `scope` holds.
     #[must_use]
     pub fn with_scoped_snapshot(&self, snapshot: Snapshot, scope: Option<String>) -> Self {
-        let mut client = self.clone();
-        client.snapshot = Some(tidegate_change::Snapshot {
-            version: snapshot.version,
-            position: snapshot.position,
+        self.with_snapshot(tidegate_change::Snapshot {
             scope,
-        });
-        client
+            ..snapshot.into()
+        })
     }
 
     /// Submits files that the nodes open themselves; answers as soon as the batch is taken, a dry run when it

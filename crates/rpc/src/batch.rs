@@ -50,9 +50,16 @@ impl Snapshot {
     }
 
     fn unscoped(&self) -> tidegate_change::Snapshot {
-        tidegate_change::Snapshot {
-            version: self.version.clone(),
-            position: self.position.clone(),
+        self.clone().into()
+    }
+}
+
+/// Converts to the snapshot of a [`crate::flight::PutRequest`], without a scope.
+impl From<Snapshot> for tidegate_change::Snapshot {
+    fn from(Snapshot { version, position }: Snapshot) -> Self {
+        Self {
+            version,
+            position,
             scope: None,
         }
     }
