@@ -49,7 +49,7 @@ impl Read {
             .target
             .spec(None, &layout.keys())?
             .max_delete_fraction;
-        let limit = limit.or(corrector.spec().max_delete_fraction);
+        let limit = limit.or_else(|| corrector.spec().max_delete_fraction);
         let keeps_rows = !target::is_plain(corrector.spec());
         if limit.is_none() && !keeps_rows {
             return Ok(files);
