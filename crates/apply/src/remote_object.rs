@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use tidegate_change::Result;
+use tidegate_decode::StreamLayout;
 
 use crate::work::{SourceFile, SourceInput};
 
@@ -27,6 +28,9 @@ pub struct ObjectVersion {
 pub trait RemoteObject: Debug + Send + Sync {
     /// What another node needs to read the same bytes.
     fn version(&self) -> &ObjectVersion;
+
+    /// The messages of an Arrow stream, on the node that wrote it. Finding them would take a request for each.
+    fn layout(&self) -> Option<&StreamLayout>;
 
     /// Starts the download in the background.
     fn prefetch(&self);

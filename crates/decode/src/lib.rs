@@ -44,8 +44,8 @@ pub use cdc::{
     is_change_file, is_load_file, is_transaction_file,
 };
 pub use chunk::parts::{
-    FileOutline, FilePart, HEAD_BYTES, NamedInput, TextCount, TextRange, count_text, footer_of,
-    open_part, outline,
+    FileOutline, FilePart, HEAD_BYTES, NamedInput, StreamLayout, TextCount, TextRange, count_text,
+    footer_of, open_part, outline,
 };
 pub use chunk::{Chunk, Chunks, open, open_path};
 pub use evolve::announced::compact_ddl;

@@ -12,6 +12,7 @@ use tidegate_decode::FileFormat;
 use crate::config::Sources;
 use crate::embedded::source::{SourceSet, expand};
 use crate::spool::Spool;
+use crate::spool::staging::{STAGED_SOURCE, StagedFiles};
 use crate::stores::{Address, RemoteStores};
 
 /// An address with the format of its files; told by content and name without it.
@@ -84,14 +85,18 @@ pub(crate) fn gate_of(sources: &Sources) -> SourceGate {
     Arc::new(move |path| confined(&path.to_string_lossy(), path, &directories))
 }
 
-/// The same for objects below the prefixes, which are downloaded to `directory`.
+/// The same for staged uploads and objects below the prefixes, which are downloaded to `directory`.
 pub(crate) fn object_gate_of(
     sources: &Sources,
     stores: &RemoteStores,
+    staged: StagedFiles,
     directory: &Path,
 ) -> ObjectGate {
     let (sources, stores, directory) = (sources.clone(), stores.clone(), directory.to_owned());
     Arc::new(move |version| {
+        if version.source == STAGED_SOURCE {
+            return staged.open(version, None, &directory);
+        }
         sources.confined(&version.source)?;
         stores.object(version, &directory)
     })

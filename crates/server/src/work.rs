@@ -31,6 +31,7 @@ use crate::config::{Config, NodeRole};
 use crate::embedded::OpenOptions;
 use crate::group::{Channels, LakeCheck, pause, within};
 use crate::lake::Lake;
+use crate::spool::staging::StagedFiles;
 use crate::threads::WorkThreads;
 
 /// Directory of what the memory of work for others does not hold.
@@ -84,11 +85,12 @@ impl NodeWork {
             endpoint.clone(),
             config.cluster.peers.clone(),
         );
+        let staged = StagedFiles::new(&stores, &options.stores)?;
         let worker = Worker::new(WorkerParts {
             stores,
             gates: Gates {
                 files: gate_of(&config.sources),
-                objects: object_gate_of(&config.sources, &options.stores, &spill),
+                objects: object_gate_of(&config.sources, &options.stores, staged, &spill),
             },
             links: Arc::clone(&links) as Arc<dyn WorkerLinks>,
             clock: Arc::clone(&options.clock),

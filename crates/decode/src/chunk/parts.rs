@@ -82,6 +82,24 @@ pub enum FileOutline {
     },
 }
 
+/// The messages of an Arrow stream.
+#[derive(Clone, Debug, Default)]
+pub struct StreamLayout {
+    /// The bytes of its schema.
+    pub schema: Vec<Range<u64>>,
+    /// The bytes and rows of each batch.
+    pub batches: Vec<(Range<u64>, u64)>,
+}
+
+impl StreamLayout {
+    /// The stream in parts of about `part_bytes`.
+    #[must_use]
+    pub fn outline(&self, part_bytes: u64) -> FileOutline {
+        let parts = grouped(&self.batches, part_bytes, &self.schema).into_iter();
+        FileOutline::Parts(parts.map(|(_, part)| part).collect())
+    }
+}
+
 /// A range of text whose records are counted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TextRange {
@@ -258,8 +276,7 @@ fn arrow_outline(file: &NamedInput<'_>, part_bytes: u64) -> Result<FileOutline> 
         }
         at = end;
     }
-    let parts = grouped(&batches, part_bytes, &schema).into_iter();
-    Ok(FileOutline::Parts(parts.map(|(_, part)| part).collect()))
+    Ok(StreamLayout { schema, batches }.outline(part_bytes))
 }
 
 /// Counts the records that end in a range of a file whose outline is text.

@@ -269,7 +269,7 @@ impl Config {
         if u32::try_from(limits.header_bytes.0).is_err() {
             return Err(invalid("limits.header_bytes", "must be below 4GiB"));
         }
-        if limits.put_bytes.0 > limits.spool_bytes.0 {
+        if limits.put_bytes.0 > limits.spool_bytes.0 && !self.is_clustered() {
             return Err(invalid(
                 "limits.put_bytes",
                 "must not exceed limits.spool_bytes",

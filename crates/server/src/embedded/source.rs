@@ -12,6 +12,7 @@ use tidegate_cluster::{JobKind, JobSize, Workers, with_pool};
 use tidegate_decode::FileFormat;
 
 use crate::embedded::glob;
+use crate::spool::upload::Upload;
 use crate::spool::{Spool, SpoolDirectory};
 use crate::stores::{self, Address, RemoteStores};
 
@@ -132,6 +133,7 @@ pub(crate) struct SourceSet {
     pub(crate) files: Vec<SourceFile>,
     spooled: Vec<PathBuf>,
     spool: Option<SpoolDirectory>,
+    _upload: Option<Upload>,
 }
 
 impl Drop for SourceSet {
@@ -149,6 +151,17 @@ impl SourceSet {
             files,
             spooled: Vec::new(),
             spool: Some(directory),
+            _upload: None,
+        }
+    }
+
+    /// The files of an upload.
+    pub(crate) fn uploaded(files: Vec<SourceFile>, upload: Upload) -> Self {
+        Self {
+            files,
+            spooled: Vec::new(),
+            spool: None,
+            _upload: Some(upload),
         }
     }
 

@@ -128,6 +128,7 @@ impl Put {
             (limits.flight_message_bytes.0, limits.put_silence.duration());
         let intake = Intake {
             spool: self.serving.spool.clone(),
+            staging: self.serving.staging.clone(),
             is_flat: !resolved.spec.source.format.has_envelope(),
             is_append: resolved.spec.mode == TableMode::Append,
             content: request.content,

@@ -3,12 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use object_store::ObjectStore;
 use object_store::path::Path;
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::error::storage;
 use tidegate_delta::{TableRoot, names};
 
 use super::{Lake, Place};
+use crate::stores::RemoteStores;
+use crate::stores::download::DOWNLOAD_POOL;
 
 impl Lake {
     /// The root of the lake.
@@ -18,6 +21,14 @@ impl Lake {
             Place::Remote { address, store, .. } => {
                 TableRoot::new(Arc::clone(store), address.path().clone())
             }
+        }
+    }
+
+    /// The lake's store, on the connections that downloads use.
+    pub(crate) fn download_store(&self, stores: &RemoteStores) -> Result<Arc<dyn ObjectStore>> {
+        match &self.place {
+            Place::Local { shared, .. } => Ok(Arc::clone(shared)),
+            Place::Remote { address, .. } => stores.open_pool(address, DOWNLOAD_POOL),
         }
     }
 

@@ -19,6 +19,7 @@ use crate::embedded::{Embedded, OpenOptions};
 use crate::group::{Admission, Channels, Elsewhere};
 use crate::monitoring::Health;
 use crate::spool::Spool;
+use crate::spool::staging::Staging;
 use crate::threads::WorkThreads;
 use crate::work::{LateWorkers, NodeWork, keeper_of};
 
@@ -39,6 +40,8 @@ pub(crate) struct Parts {
     pub(crate) batches: Batches,
     pub(crate) threads: Arc<WorkThreads>,
     pub(crate) spool: Spool,
+    /// Takes large uploads, in a cluster.
+    pub(crate) staging: Option<Arc<Staging>>,
     /// Turns of puts that are received.
     pub(crate) puts: Arc<Semaphore>,
     /// Turns of exports.
@@ -96,6 +99,10 @@ impl Serving {
                 &config.limits,
             )?,
             spool: Spool::new(embedded.spool(), config.limits.spool_bytes.0),
+            staging: config
+                .is_clustered()
+                .then(|| start_staging(&embedded, &config))
+                .transpose()?,
             puts: Arc::new(Semaphore::new(config.limits.puts)),
             exports: Arc::new(Semaphore::new(CONCURRENT_EXPORTS)),
             embedded,
@@ -136,6 +143,25 @@ pub(crate) struct ServedWork {
     pub(crate) own: NodeWork,
     /// Hears workers while the node leads.
     pub(crate) keeper: Arc<PlacementKeeper>,
+}
+
+/// Prepares to stage uploads, and deletes abandoned ones in the background.
+fn start_staging(embedded: &Embedded, config: &Config) -> Result<Arc<Staging>> {
+    let options = &embedded.options;
+    let process = (embedded.member().node(), options.random.next_u64());
+    let staging = Arc::new(Staging::new(
+        embedded.lake(),
+        &options.stores,
+        process,
+        config.limits.put_bytes.0,
+    )?);
+    let (sweeper, now_ms) = (Arc::clone(&staging), options.clock.now_ms());
+    tokio::spawn(async move {
+        if let Err(error) = sweeper.sweep(now_ms).await {
+            tracing::warn!(%error, "failed to delete abandoned uploads");
+        }
+    });
+    Ok(staging)
 }
 
 /// Opens a member of a group whose batches go to the workers of the cluster.

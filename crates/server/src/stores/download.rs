@@ -16,6 +16,7 @@ use object_store::{GetOptions, ObjectStore};
 use tempfile::{NamedTempFile, TempPath};
 use tidegate_apply::{ObjectVersion, RemoteObject};
 use tidegate_change::{Code, Error, Result};
+use tidegate_decode::StreamLayout;
 use tidegate_delta::error::storage;
 use tidegate_rpc::status::{causes_of, error_from};
 use tokio::runtime::Handle;
@@ -25,6 +26,8 @@ use tokio::task::JoinHandle;
 use super::{Address, RemoteStores};
 use crate::threads::WorkThreads;
 
+/// Names the connections of downloads.
+pub(crate) const DOWNLOAD_POOL: &str = "downloads";
 /// Bytes of one request.
 const RANGE_BYTES: usize = 8 << 20;
 /// Concurrent requests for one object.
@@ -38,6 +41,7 @@ struct Download {
     transfer: Arc<Transfer>,
     threads: Handle,
     task: OnceLock<JoinHandle<()>>,
+    layout: Option<StreamLayout>,
 }
 
 struct Transfer {
@@ -80,29 +84,48 @@ impl RemoteStores {
                 format!("object {} is not below {address}", version.key),
             ));
         }
-        let threads = THREADS
-            .get_or_init(WorkThreads::start)
-            .as_ref()
-            .map_err(copy_of)?
-            .handle();
-        let store = self.open_pool(&address, "downloads")?;
-        let transfer = Arc::new(Transfer {
-            store,
+        downloaded(
+            self.open_pool(&address, DOWNLOAD_POOL)?,
             version,
-            directory: directory.to_owned(),
-            copy: OnceLock::new(),
-        });
-        Ok(Arc::new(Download {
-            transfer,
-            threads,
-            task: OnceLock::new(),
-        }))
+            None,
+            directory,
+        )
     }
+}
+
+/// An object of a store that is downloaded to `directory` when it is first needed.
+pub(crate) fn downloaded(
+    store: Arc<dyn ObjectStore>,
+    version: ObjectVersion,
+    layout: Option<StreamLayout>,
+    directory: &Path,
+) -> Result<Arc<dyn RemoteObject>> {
+    let threads = THREADS
+        .get_or_init(WorkThreads::start)
+        .as_ref()
+        .map_err(copy_of)?
+        .handle();
+    let transfer = Arc::new(Transfer {
+        store,
+        version,
+        directory: directory.to_owned(),
+        copy: OnceLock::new(),
+    });
+    Ok(Arc::new(Download {
+        transfer,
+        threads,
+        task: OnceLock::new(),
+        layout,
+    }))
 }
 
 impl RemoteObject for Download {
     fn version(&self) -> &ObjectVersion {
         &self.transfer.version
+    }
+
+    fn layout(&self) -> Option<&StreamLayout> {
+        self.layout.as_ref()
     }
 
     fn prefetch(&self) {

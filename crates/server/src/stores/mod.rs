@@ -10,7 +10,7 @@
 mod address;
 mod aws_profile;
 mod cache;
-mod download;
+pub(crate) mod download;
 mod endpoint;
 mod metered;
 mod objects;

@@ -115,14 +115,18 @@ fn packed(units: impl Iterator<Item = TaskSource>, task_bytes: u64) -> Vec<Vec<T
     tasks
 }
 
-/// The outline of each source. This node reads those that only it has, instead of sending them.
+/// The outline of each source. This node outlines those that only it has, and the uploads that it staged.
 async fn outlines(
     job: &Job,
     spec: &Arc<ReadSpec>,
     sources: &[&TaskSource],
     part_bytes: u64,
 ) -> Result<Vec<FileOutline>> {
-    let is_here = |source: &TaskSource| matches!(source.access, Access::Served(_));
+    let is_here = |source: &TaskSource| match source.access {
+        Access::Served(_) => true,
+        Access::Object(_) => source.format == Some(tidegate_decode::FileFormat::Arrow),
+        Access::Shared(_) => false,
+    };
     let task = |source: &TaskSource| {
         Task::Outline(SplitTask {
             spec: Arc::clone(spec),

@@ -134,7 +134,11 @@ impl Runner {
     ) -> Called<Outcome> {
         let source = &task.source;
         if source.format == Some(FileFormat::Arrow) && matches!(source.access, Access::Object(_)) {
-            return Ok(Outcome::Outline(FileOutline::Whole));
+            let outline = self.open(source)?.and_then(|file| match file.input {
+                SourceInput::Object(object) => Some(object.layout()?.outline(task.asked)),
+                _ => None,
+            });
+            return Ok(Outcome::Outline(outline.unwrap_or(FileOutline::Whole)));
         }
         let tail = source.bytes.saturating_sub(8)..source.bytes;
         let ranges = [0..HEAD_BYTES.min(source.bytes), tail.clone()];

@@ -2,8 +2,6 @@
 //!
 //! Nested and uncommon types are spooled as Parquet, whose round trip normalizes them.
 
-use std::fs::File;
-use std::io::BufWriter;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -18,6 +16,8 @@ use parquet::file::properties::WriterProperties;
 use tidegate_change::types;
 use tidegate_decode::FileFormat;
 
+use crate::spool::upload::Upload;
+
 /// Rows of a Parquet row group.
 const ROW_GROUP_ROWS: usize = 128 << 10;
 /// Messages are joined and split to batches of one to two times this size, or of this many rows.
@@ -28,18 +28,18 @@ const WAITING_MAX: usize = 256;
 
 pub(super) enum ColumnFile {
     Arrow(Box<ArrowFile>),
-    Parquet(Box<ArrowWriter<File>>),
+    Parquet(Box<ArrowWriter<Upload>>),
 }
 
 pub(super) struct ArrowFile {
-    writer: StreamWriter<BufWriter<File>>,
+    writer: StreamWriter<Upload>,
     schema: SchemaRef,
     waiting: Vec<RecordBatch>,
     waiting_bytes: usize,
 }
 
 impl ColumnFile {
-    pub(super) fn new(file: File, schema: &SchemaRef) -> Result<Self> {
+    pub(super) fn new(file: Upload, schema: &SchemaRef) -> Result<Self> {
         let fields = schema.fields().iter().map(|field| {
             Some(Field::new(
                 field.name(),
@@ -49,7 +49,8 @@ impl ColumnFile {
         });
         if let Some(fields) = fields.collect::<Option<Vec<_>>>() {
             let schema = Arc::new(Schema::new(fields));
-            let writer = StreamWriter::try_new_buffered(file, &schema)?;
+            let writer = StreamWriter::try_new(file, &schema)?;
+            writer.get_ref().end_message(0);
             return Ok(Self::Arrow(Box::new(ArrowFile {
                 writer,
                 schema,
@@ -71,15 +72,11 @@ impl ColumnFile {
         )?)))
     }
 
-    /// Appends rows, and returns about how many bytes of disk they take.
-    pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<usize> {
+    /// Appends rows.
+    pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         match self {
             Self::Arrow(file) => file.write(batch),
-            Self::Parquet(writer) => {
-                let before = writer.bytes_written() + writer.in_progress_size();
-                writer.write(batch)?;
-                Ok((writer.bytes_written() + writer.in_progress_size()).saturating_sub(before))
-            }
+            Self::Parquet(writer) => Ok(writer.write(batch)?),
         }
     }
 
@@ -87,8 +84,7 @@ impl ColumnFile {
         match self {
             Self::Arrow(file) => {
                 file.flush()?;
-                file.writer.finish()?;
-                file.writer.flush().map(|()| FileFormat::Arrow)
+                file.writer.finish().map(|()| FileFormat::Arrow)
             }
             Self::Parquet(writer) => Ok(writer.finish().map(|_| FileFormat::Parquet)?),
         }
@@ -96,7 +92,7 @@ impl ColumnFile {
 }
 
 impl ArrowFile {
-    fn write(&mut self, batch: &RecordBatch) -> Result<usize> {
+    fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         let columns = batch.columns().iter().zip(self.schema.fields());
         let columns = columns
             .map(|(column, field)| cast(column, field.data_type()))
@@ -119,14 +115,19 @@ impl ArrowFile {
                 self.flush()?;
             }
         }
-        Ok(bytes)
+        Ok(())
     }
 
     fn flush(&mut self) -> Result<()> {
         self.waiting_bytes = 0;
         match std::mem::take(&mut self.waiting).as_slice() {
             [] => Ok(()),
-            waiting => self.writer.write(&concat_batches(&self.schema, waiting)?),
+            waiting => {
+                let batch = concat_batches(&self.schema, waiting)?;
+                self.writer.write(&batch)?;
+                self.writer.get_ref().end_message(batch.num_rows());
+                Ok(())
+            }
         }
     }
 }

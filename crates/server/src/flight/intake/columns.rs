@@ -1,7 +1,5 @@
 //! The source's columns as they are: digested and spooled to one file.
 
-use std::fs::File;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
@@ -10,15 +8,14 @@ use tidegate_change::{Code, Digest, Error, Result};
 
 use super::canonical::{append_values, type_tag};
 use super::column_file::ColumnFile;
-use super::{Content, Written, source_file, stream_name};
-use crate::spool::SpoolDirectory;
+use super::{Content, Written, stream_name};
+use crate::spool::upload::Upload;
 
 /// Begins every digest of columns, so that a change of what is hashed changes all of them.
 const DIGEST_CONTEXT: &str = "tidegate column digest 1";
 
 /// Columns on their way to a file.
 pub(super) struct Columns {
-    path: PathBuf,
     schema: SchemaRef,
     writer: ColumnFile,
     /// One a column: each is hashed down its rows, so that the cut into batches does not matter.
@@ -27,31 +24,29 @@ pub(super) struct Columns {
 }
 
 impl Columns {
-    pub(super) fn new(schema: &Schema, directory: PathBuf) -> Result<Self> {
-        let path = directory.join("columns");
-        let file = File::create(&path).map_err(|e| Error::io(path.display(), e))?;
+    pub(super) fn new(schema: &Schema, upload: Upload) -> Result<Self> {
+        upload.next_file()?;
         let schema: SchemaRef = Arc::new(plain(schema));
-        let writer = ColumnFile::new(file, &schema).map_err(|e| {
+        let writer = ColumnFile::new(upload, &schema).map_err(|e| {
             let message = "the upload has a column of an unsupported type";
             Error::new(Code::Unsupported, message).with_source(e)
         })?;
         let hasher = || blake3::Hasher::new_derive_key(DIGEST_CONTEXT);
         Ok(Self {
-            path,
             hashers: schema.fields().iter().map(|_| hasher()).collect(),
             schema,
             writer,
             rows_count: 0,
         })
     }
+}
 
-    fn failed(&self, error: arrow::error::ArrowError) -> Error {
-        Error::new(Code::Io, format!("failed to write {}", self.path.display())).with_source(error)
-    }
+fn write_failed(error: arrow::error::ArrowError) -> Error {
+    Error::new(Code::Io, "failed to write the uploaded columns").with_source(error)
 }
 
 impl Content for Columns {
-    fn write(&mut self, batch: &RecordBatch, spool: &mut SpoolDirectory) -> Result<()> {
+    fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         let columns = batch
             .columns()
             .iter()
@@ -68,15 +63,13 @@ impl Content for Columns {
             let message = "the uploaded columns do not match their schema";
             Error::new(Code::InvalidArgument, message).with_source(e)
         })?;
-        let written = self.writer.write(&batch);
-        spool.reserve(written.map_err(|e| self.failed(e))? as u64)?;
+        self.writer.write(&batch).map_err(write_failed)?;
         self.rows_count += batch.num_rows() as u64;
         Ok(())
     }
 
     fn finish(mut self: Box<Self>) -> Result<Written> {
-        let finished = self.writer.finish();
-        let format = finished.map_err(|e| self.failed(e))?;
+        let format = self.writer.finish().map_err(write_failed)?;
         let mut hasher = blake3::Hasher::new_derive_key(DIGEST_CONTEXT);
         hasher.update(&self.rows_count.to_le_bytes());
         for (field, column) in self.schema.fields().iter().zip(&self.hashers) {
@@ -86,9 +79,9 @@ impl Content for Columns {
             hasher.update(column.finalize().as_bytes());
         }
         let input_digest = Digest(*hasher.finalize().as_bytes());
-        let name = stream_name(input_digest);
         Ok(Written {
-            files: vec![source_file(&name, self.path, Some(format))],
+            names: vec![stream_name(input_digest)],
+            format: Some(format),
             input_digest,
         })
     }

@@ -1,7 +1,7 @@
 //! What a put holds, on its way to disk.
 //!
 //! The schema tells what comes: [`files`] in pieces, raw [`records`], or the source's [`columns`]. Each is
-//! written to the spool as files that are decoded like any others, and digested as it was sent: however a
+//! written as files that are decoded like any others, and digested as it was sent: however a
 //! caller cuts the same content into messages, it has the same digest.
 
 mod canonical;
@@ -11,7 +11,7 @@ mod files;
 pub(super) mod guard;
 mod records;
 
-use std::path::PathBuf;
+use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Schema};
@@ -19,13 +19,15 @@ use arrow_flight::FlightData;
 use arrow_flight::decode::{DecodedPayload, FlightDataDecoder};
 use arrow_flight::error::FlightError;
 use futures::{Stream, StreamExt};
-use tidegate_apply::work::{SourceFile, SourceInput};
+use tidegate_apply::work::SourceFile;
 use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_decode::FileFormat;
 use tidegate_rpc::flight::{CHUNK, FILE, FILE_NUMBER, PutContent};
 
 use crate::embedded::source::SourceSet;
-use crate::spool::{Spool, SpoolDirectory};
+use crate::spool::Spool;
+use crate::spool::staging::Staging;
+use crate::spool::upload::Upload;
 
 /// Columns of raw records.
 const RECORD_COLUMNS: [&str; 6] = ["value", "key", "topic", "partition", "offset", "headers"];
@@ -38,6 +40,8 @@ const NAME_DIGITS: usize = 16;
 #[derive(Debug)]
 pub(super) struct Intake {
     pub(super) spool: Spool,
+    /// Takes large uploads, in a cluster.
+    pub(super) staging: Option<Arc<Staging>>,
     /// Whether the table's source is a flat one: its columns may come as they are.
     pub(super) is_flat: bool,
     /// Whether rows are known by their place in the source (R-K7).
@@ -69,13 +73,14 @@ pub(super) struct Received {
 
 /// One kind of content, batch by batch.
 trait Content {
-    fn write(&mut self, batch: &RecordBatch, spool: &mut SpoolDirectory) -> Result<()>;
+    fn write(&mut self, batch: &RecordBatch) -> Result<()>;
     fn finish(self: Box<Self>) -> Result<Written>;
 }
 
 /// Files that were written.
 struct Written {
-    files: Vec<SourceFile>,
+    names: Vec<String>,
+    format: Option<FileFormat>,
     input_digest: Digest,
 }
 
@@ -88,7 +93,34 @@ impl Intake {
         self,
         messages: impl Stream<Item = FlightData> + Send + 'static,
     ) -> Result<Received> {
-        let mut spool = self.spool.open()?;
+        let upload = Upload::new(self.spool.open()?, self.staging.clone());
+        let written = self
+            .write(messages, &upload)
+            .map_err(|error| upload.take_failure().unwrap_or(error))?;
+        let file = |(name, input)| SourceFile {
+            name,
+            input,
+            format: written.format,
+            // Nobody else writes what came by stream.
+            stamp: None,
+        };
+        let files = written
+            .names
+            .into_iter()
+            .zip(upload.finish()?)
+            .map(file)
+            .collect();
+        Ok(Received {
+            sources: SourceSet::uploaded(files, upload),
+            input_digest: written.input_digest,
+        })
+    }
+
+    fn write(
+        &self,
+        messages: impl Stream<Item = FlightData> + Send + 'static,
+        upload: &Upload,
+    ) -> Result<Written> {
         let mut content: Option<Box<dyn Content>> = None;
         let mut rows_count = 0;
         let bytes_max = self.limits.batch_bytes_max;
@@ -103,12 +135,12 @@ impl Intake {
             match (message.map_err(unreadable)?.payload, &mut content) {
                 (DecodedPayload::None, _) => {}
                 (DecodedPayload::Schema(schema), None) => {
-                    content = Some(self.content(&schema, &spool)?);
+                    content = Some(self.content(&schema, upload.clone())?);
                 }
                 (DecodedPayload::RecordBatch(batch), Some(content)) => {
                     guard::check_batch(&batch, bytes_max)?;
                     rows_count += batch.num_rows() as u64;
-                    content.write(&batch, &mut spool)?;
+                    content.write(&batch)?;
                 }
                 (DecodedPayload::Schema(_), Some(_)) => return Err(invalid("two schemas")),
                 (DecodedPayload::RecordBatch(_), None) => return Err(invalid("no schema")),
@@ -119,21 +151,16 @@ impl Intake {
         if let Some(expected) = self.rows.filter(|expected| *expected != rows_count) {
             return Err(invalid(&format!("{rows_count} rows instead of {expected}")));
         }
-        let written = content.finish()?;
-        Ok(Received {
-            sources: SourceSet::spooled(written.files, spool),
-            input_digest: written.input_digest,
-        })
+        content.finish()
     }
 
-    fn content(&self, schema: &Schema, spool: &SpoolDirectory) -> Result<Box<dyn Content>> {
+    fn content(&self, schema: &Schema, upload: Upload) -> Result<Box<dyn Content>> {
         let count = columns_count(schema);
         if count > self.limits.columns_max {
             let message = format!("the put has {count} columns");
             return Err(Error::new(Code::ResourceExhausted, message)
                 .with_hint("limits.columns bounds them"));
         }
-        let directory = spool.path().to_owned();
         let kind = self.content.unwrap_or_else(|| kind_of(schema));
         if self.is_append && !matches!(kind, PutContent::Files) {
             // The place that tells rows apart is not kept by a put of single records or columns.
@@ -143,15 +170,15 @@ impl Intake {
         }
         match kind {
             PutContent::Files => {
-                let files = files::Files::new(schema, directory, self.format, self.limits)?;
+                let files = files::Files::new(schema, upload, self.format, self.limits)?;
                 Ok(Box::new(files))
             }
             PutContent::Records => {
-                let records = records::Records::new(schema, directory)?;
+                let records = records::Records::new(schema, upload)?;
                 Ok(Box::new(records))
             }
             PutContent::Columns if self.is_flat => {
-                Ok(Box::new(columns::Columns::new(schema, directory)?))
+                Ok(Box::new(columns::Columns::new(schema, upload)?))
             }
             PutContent::Columns => {
                 let message = "the table's source has an envelope, a put of its columns has none";
@@ -210,16 +237,6 @@ fn column(batch: &RecordBatch, name: &str, data_type: &DataType) -> Result<arrow
 fn stream_name(input_digest: Digest) -> String {
     let hex = input_digest.to_hex();
     format!("stream-{}", hex.get(..NAME_DIGITS).unwrap_or(&hex))
-}
-
-fn source_file(name: &str, path: PathBuf, format: Option<FileFormat>) -> SourceFile {
-    SourceFile {
-        name: name.to_owned(),
-        input: SourceInput::Path(path),
-        format,
-        // Nobody else writes what came by stream.
-        stamp: None,
-    }
 }
 
 fn invalid(what: &str) -> Error {

@@ -2,19 +2,15 @@
 //!
 //! They become lines as a dump tool would write them, and are decoded like such a dump.
 
-use std::fs::File;
-use std::io::{BufWriter, Write};
-use std::path::PathBuf;
-
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, Int64Type, Schema};
 use tidegate_change::json::{Encoder, write_string};
-use tidegate_change::{Digest, Error, Result};
+use tidegate_change::{Digest, Result};
 use tidegate_decode::FileFormat;
 
 use super::canonical::append_values;
-use super::{Content, RECORD_COLUMNS, Written, column, invalid, source_file, stream_name};
-use crate::spool::SpoolDirectory;
+use super::{Content, RECORD_COLUMNS, Written, column, invalid, stream_name};
+use crate::spool::upload::Upload;
 
 /// Begins every digest of records, so that a change of what is hashed changes all of them.
 const DIGEST_CONTEXT: &str = "tidegate record digest 1";
@@ -23,8 +19,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// Records as lines of one file.
 pub(super) struct Records {
-    path: PathBuf,
-    output: BufWriter<File>,
+    upload: Upload,
     /// The columns that the put has, of those that records may have.
     names: Vec<&'static str>,
     hasher: blake3::Hasher,
@@ -41,16 +36,14 @@ struct Parts {
 }
 
 impl Records {
-    pub(super) fn new(schema: &Schema, directory: PathBuf) -> Result<Self> {
+    pub(super) fn new(schema: &Schema, upload: Upload) -> Result<Self> {
         let has = |name: &str| schema.field_with_name(name).is_ok();
         if !has("value") {
             return Err(invalid("no column value"));
         }
-        let path = directory.join("records.jsonl");
-        let file = File::create(&path).map_err(|e| Error::io(path.display(), e))?;
+        upload.next_file()?;
         Ok(Self {
-            path,
-            output: BufWriter::new(file),
+            upload,
             names: RECORD_COLUMNS
                 .into_iter()
                 .filter(|name| has(name))
@@ -136,7 +129,7 @@ impl Parts {
 }
 
 impl Content for Records {
-    fn write(&mut self, batch: &RecordBatch, spool: &mut SpoolDirectory) -> Result<()> {
+    fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         let parts = self.parts(batch)?;
         let rows = batch.num_rows();
         self.digest(&parts, rows)?;
@@ -148,24 +141,20 @@ impl Content for Records {
         for row in 0..rows {
             parts.write(headers.as_ref(), row, &mut lines);
             if lines.len() >= CHUNK_BYTES || row + 1 == rows {
-                spool.reserve(lines.len() as u64)?;
-                let written = self.output.write_all(&lines);
-                written.map_err(|e| Error::io(self.path.display(), e))?;
+                self.upload.append(&lines)?;
                 lines.clear();
             }
         }
         Ok(())
     }
 
-    fn finish(mut self: Box<Self>) -> Result<Written> {
-        let flushed = self.output.flush();
-        flushed.map_err(|e| Error::io(self.path.display(), e))?;
+    fn finish(self: Box<Self>) -> Result<Written> {
         let mut hasher = self.hasher;
         hasher.update(self.names.join(",").as_bytes());
         let input_digest = Digest(*hasher.finalize().as_bytes());
-        let name = stream_name(input_digest);
         Ok(Written {
-            files: vec![source_file(&name, self.path, Some(FileFormat::Records))],
+            names: vec![stream_name(input_digest)],
+            format: Some(FileFormat::Records),
             input_digest,
         })
     }

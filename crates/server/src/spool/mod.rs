@@ -1,5 +1,8 @@
 //! Input that came by stream, on disk until its batch is done, and bounded.
 
+pub(crate) mod staging;
+pub(crate) mod upload;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -63,6 +66,13 @@ impl SpoolDirectory {
         &self.path
     }
 
+    /// Returns the room of this stream, whose files are gone.
+    fn release(&mut self) {
+        self.spool
+            .held
+            .fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
+    }
+
     /// Takes room for bytes that are about to be written.
     pub(crate) fn reserve(&mut self, bytes: u64) -> Result<()> {
         let held = self.spool.held.fetch_add(bytes, Ordering::Relaxed);
@@ -78,7 +88,7 @@ impl SpoolDirectory {
 
 impl Drop for SpoolDirectory {
     fn drop(&mut self) {
-        self.spool.held.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.release();
         if let Err(e) = fs::remove_dir_all(&self.path) {
             tracing::warn!(directory = %self.path.display(), error = %e, "failed to delete spooled input");
         }
