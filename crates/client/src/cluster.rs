@@ -59,6 +59,20 @@ impl Client {
         answer.await.map(drop)
     }
 
+    /// Activates the latest cluster protocol, after which no node can go back to an older release.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if a node is unreachable or runs an older release.
+    pub async fn upgrade_cluster(&self) -> Result<v1::UpgradeClusterResponse> {
+        let answer = self.call(Repeat::Always, |channel| async move {
+            let request = self.request(v1::UpgradeClusterRequest {});
+            ClusterServiceClient::new(channel)
+                .upgrade_cluster(request)
+                .await
+        });
+        Ok(answer.await?.into_inner())
+    }
+
     /// Takes all work from a worker.
     ///
     /// # Errors

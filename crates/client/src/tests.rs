@@ -64,6 +64,13 @@ impl ClusterService for Scripted {
         std::future::pending().await
     }
 
+    async fn upgrade_cluster(
+        &self,
+        _request: Request<v1::UpgradeClusterRequest>,
+    ) -> Result<Response<v1::UpgradeClusterResponse>, Status> {
+        Err(Status::unimplemented("upgrade"))
+    }
+
     async fn drain_node(
         &self,
         _request: Request<v1::DrainNodeRequest>,

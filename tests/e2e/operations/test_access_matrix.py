@@ -49,7 +49,7 @@ RPCS = [
     ("CancelBatch Optimize Vacuum Verify", TABLE, MAINTAIN),
     ("ReleaseTable AcknowledgeTableWarnings", TABLE, OPERATE),
     ("DropTable AdoptTable Restore", TABLE, ADMIN),
-    ("RecoverLake", b"", ADMIN),
+    ("RecoverLake UpgradeCluster", b"", ADMIN),
     ("ListPipelines GetPipeline ListPipelineEvents GetPipelineDefinition", b"", MONITOR),
     ("PausePipeline ResumePipeline", field(1, "absent"), OPERATE),
     ("CreatePipeline RunPipeline DiscoverPipeline DropPipeline SeekPipeline", field(1, "absent"), PIPELINES),

@@ -22,6 +22,8 @@ pub(crate) enum Noun {
     Remove(NodeArguments),
     /// Stop assigning work and pipelines to a node, so that it can be shut down.
     Drain(NodeArguments),
+    /// Finish a rolling upgrade: activate the latest cluster protocol. No node can go back afterwards.
+    Upgrade,
 }
 
 /// Arguments of `add`.
@@ -50,6 +52,7 @@ struct Status {
     applied_index: u64,
     placement_epoch: u64,
     program_version: String,
+    protocol: u32,
     nodes: Vec<Node>,
     problems: Vec<String>,
 }
@@ -61,6 +64,15 @@ struct Node {
     roles: Vec<String>,
     state: String,
     epoch: u64,
+    program_version: String,
+    protocol: u32,
+}
+
+/// What `upgrade` prints.
+#[derive(Debug, Serialize)]
+struct Upgraded {
+    previous_protocol: u32,
+    protocol: u32,
 }
 
 impl Status {
@@ -71,6 +83,8 @@ impl Status {
             roles: node.roles,
             state: node.state,
             epoch: node.epoch,
+            program_version: node.program_version,
+            protocol: node.protocol,
         };
         Self {
             cluster_id: answer.cluster_id,
@@ -80,6 +94,7 @@ impl Status {
             applied_index: answer.applied_index,
             placement_epoch: answer.placement_epoch,
             program_version: answer.program_version,
+            protocol: answer.protocol,
             nodes: answer.nodes.into_iter().map(node).collect(),
             problems: answer.problems,
         }
@@ -98,21 +113,32 @@ impl Status {
                 node.endpoint.clone(),
                 node.state.clone(),
                 roles,
+                node.program_version.clone(),
             ]
         };
-        let header = ["node_id", "endpoint", "state", "roles"].map(str::to_owned);
+        let header = ["node_id", "endpoint", "state", "roles", "version"].map(str::to_owned);
         let rows: Vec<_> = self.nodes.iter().map(row).collect();
         let health = if self.problems.is_empty() {
             "ready"
         } else {
             "not ready"
         };
+        let upgrade = match self.nodes.iter().map(|node| node.protocol).min() {
+            Some(latest) if latest > self.protocol => {
+                format!(
+                    "every node supports protocol {latest}; activate it with `tidegate cluster upgrade`\n"
+                )
+            }
+            _ => String::new(),
+        };
         format!(
-            "cluster {}: {health} (term {}, applied index {}, version {})\n\n{}",
+            "cluster {}: {health} (term {}, applied index {}, version {}, protocol {})\n{}\n{}",
             self.cluster_id,
             self.term,
             self.applied_index,
             self.program_version,
+            self.protocol,
+            upgrade,
             align(&header, &rows, &[])
         )
     }
@@ -158,6 +184,16 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
             client.remove_node(arguments.node_id).await?;
             context.say(&format!("removed {}", arguments.node_id));
             Ok(())
+        }
+        Noun::Upgrade => {
+            let done = client.upgrade_cluster().await?;
+            render::object(
+                context,
+                &Upgraded {
+                    previous_protocol: done.previous_protocol,
+                    protocol: done.protocol,
+                },
+            )
         }
         Noun::Drain(arguments) => {
             client.drain_node(arguments.node_id).await?;

@@ -12,6 +12,9 @@ pub struct Found {
     pub cluster: ClusterId,
     /// The id that attempts of this log carry.
     pub writer: WriterId,
+    /// The active protocol: the founder's latest.
+    #[serde(default = "super::upgrade::first_protocol")]
+    pub protocol: u32,
 }
 
 impl Found {
@@ -21,6 +24,7 @@ impl Found {
         }
         state.cluster = Some(self.cluster);
         state.writer = self.writer;
+        state.protocol = self.protocol;
         Ok(Outcome::Done)
     }
 }

@@ -34,6 +34,7 @@ pub mod replicated;
 mod standing;
 mod state;
 mod sync_foreign;
+mod upgrade;
 mod weight;
 
 use std::fmt;
@@ -71,6 +72,7 @@ pub use state::{
     Watermark,
 };
 pub use sync_foreign::SyncForeign;
+pub use upgrade::Upgrade;
 
 /// One change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,6 +120,19 @@ pub enum Entry {
     Drain(Drain),
     /// A coordinator stops or resumes taking pipelines.
     SetPresence(SetPresence),
+    /// The cluster activates a later protocol.
+    Upgrade(Upgrade),
+}
+
+impl Entry {
+    /// The protocol that this entry activates, if any.
+    pub(crate) fn activates(&self) -> Option<u32> {
+        match self {
+            Self::Found(command) => Some(command.protocol),
+            Self::Upgrade(command) => Some(command.protocol),
+            _ => None,
+        }
+    }
 }
 
 impl fmt::Display for Entry {
@@ -146,6 +161,7 @@ impl fmt::Display for Entry {
             Self::Adopt(command) => ("adopt", Some(&command.table)),
             Self::Place(_) => ("place", None),
             Self::Drain(_) => ("drain", None),
+            Self::Upgrade(_) => ("upgrade", None),
             Self::SetPresence(_) => ("set_presence", None),
         };
         match table {
@@ -200,6 +216,7 @@ pub fn apply(state: &mut State, index: u64, entry: &Entry) -> Outcome {
         Entry::Adopt(command) => command.apply(state, index),
         Entry::Place(command) => command.apply(state),
         Entry::Drain(command) => command.apply(state),
+        Entry::Upgrade(command) => Ok(command.apply(state)),
         Entry::SetPresence(command) => command.apply(state),
     };
     state.last_applied = index;

@@ -381,6 +381,9 @@ pub struct State {
     pub cluster: Option<ClusterId>,
     /// Random id of the group's log; part of every attempt id.
     pub writer: WriterId,
+    /// The active [protocol](crate::format::PROTOCOL).
+    #[serde(default = "super::upgrade::first_protocol")]
+    pub protocol: u32,
     /// Index of the newest entry in this state.
     pub last_applied: u64,
     /// Added to a log index to give an attempt number. It only rises.
@@ -414,6 +417,7 @@ impl State {
         Self {
             cluster: None,
             writer,
+            protocol: super::upgrade::first_protocol(),
             last_applied: 0,
             attempt_offset: 0,
             members: BTreeSet::new(),

@@ -9,6 +9,7 @@ use tidegate_change::{Code, Error, Result};
 
 use super::{Beat, PlacedWorker, Placement, Registry};
 use crate::consensus::Consensus;
+use crate::format::Release;
 use crate::metadata::{
     Absence, ClusterId, Drain, Entry, NodeId, Outcome, Place, Presence, SetPresence,
 };
@@ -34,6 +35,9 @@ pub trait MetadataView: Debug + Send + Sync {
 
     /// The group, once the node belongs to one.
     fn cluster(&self) -> Option<ClusterId>;
+
+    /// The active protocol.
+    fn protocol(&self) -> u32;
 }
 
 /// Keeps the placement.
@@ -43,6 +47,8 @@ pub struct PlacementKeeper {
     view: Arc<dyn MetadataView>,
     clock: Arc<dyn Clock>,
     registry: Mutex<Registry>,
+    /// What the workers run, as their heartbeats report.
+    releases: Mutex<BTreeMap<NodeId, Release>>,
 }
 
 impl PlacementKeeper {
@@ -58,6 +64,7 @@ impl PlacementKeeper {
             consensus,
             view,
             clock,
+            releases: Mutex::default(),
             registry: Mutex::new(Registry::new(dead_after_ns)),
         }
     }
@@ -72,6 +79,27 @@ impl PlacementKeeper {
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         self.view.cluster()
+    }
+
+    /// The active protocol.
+    #[must_use]
+    pub fn protocol(&self) -> u32 {
+        self.view.protocol()
+    }
+
+    /// Records what a worker runs.
+    pub fn note_release(&self, node: NodeId, release: Release) {
+        self.releases().insert(node, release);
+    }
+
+    /// What a worker runs; None unless it has reported to this leader.
+    #[must_use]
+    pub fn release_of(&self, node: NodeId) -> Option<Release> {
+        self.releases().get(&node).cloned()
+    }
+
+    fn releases(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, Release>> {
+        self.releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Hears a worker; returns the placement's epoch, which the worker must know before it works.
@@ -93,13 +121,17 @@ impl PlacementKeeper {
     pub async fn tick(&self) -> Result<u64> {
         if self.view.leader() != LeaderAt::Here {
             self.with_registry(|registry, _| registry.step_down());
+            self.releases().clear();
             return Ok(self.view.placement().epoch);
         }
         let current = self.view.placement();
         let wanted = self.with_registry(|registry, now_ns| registry.wanted(&current, now_ns));
         match wanted {
             None => Ok(current.epoch),
-            Some(workers) => self.propose(current.epoch, workers).await,
+            Some(workers) => {
+                self.releases().retain(|node, _| workers.contains_key(node));
+                self.propose(current.epoch, workers).await
+            }
         }
     }
 

@@ -26,6 +26,10 @@ impl MetadataView for Member {
         self.with_state(|state| state.placement.clone())
     }
 
+    fn protocol(&self) -> u32 {
+        Self::protocol(self)
+    }
+
     fn cluster(&self) -> Option<ClusterId> {
         Self::cluster(self)
     }

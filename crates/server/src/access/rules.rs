@@ -89,6 +89,7 @@ fn api_rule(service: &str, method: &str) -> Option<Rule> {
         ("PipelineService", "DropPipeline" | "SeekPipeline") => ADMIN,
 
         ("ClusterService", "GetClusterStatus") => Requires(Monitor),
+        ("ClusterService", "UpgradeCluster") => Requires(Admin),
         ("ClusterService", "DrainNode") => Node(Operate),
         ("ClusterService", "AddNode" | "RemoveNode") => Node(Admin),
         _ => return None,

@@ -157,6 +157,8 @@ impl Embedded {
         if embedded.options.probe_lake {
             embedded.require_own_lake().await?;
         }
+        // There is no other node to wait for.
+        embedded.member.upgrade().await?;
         embedded.coordinator.recover().await?;
         embedded.write_catalog()?;
         Ok(embedded)

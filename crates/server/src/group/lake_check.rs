@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tidegate_change::{Code, Error, Random, Result};
-use tidegate_cluster::format::check_peer;
+use tidegate_cluster::format::{Protocols, check_active};
 use tidegate_cluster::metadata::NodeId;
 use tidegate_cluster::metadata::replicated::GroupStatus;
 use tidegate_rpc::internal::group_service_client::GroupServiceClient;
@@ -61,7 +61,8 @@ impl LakeCheck {
     /// Asks the peers once and returns whether the lake is confirmed. A worker has no `group`.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` if the cluster has another lake, or has another protocol and this node is new.
+    /// `INVALID_ARGUMENT` if the cluster has another lake, or has an older protocol and this node is new.
+    /// `UNSUPPORTED` if it has a later one.
     pub(super) async fn run(
         &mut self,
         group: Option<&GroupStatus>,
@@ -121,8 +122,13 @@ impl LakeCheck {
             {
                 continue;
             }
+            // A node that was down during `cluster upgrade` learns of it only here.
+            check_active(peer.protocol_min)?;
             match (
-                check_peer(&endpoint, peer.protocol),
+                Protocols::OWN.check_peer(
+                    &endpoint,
+                    Protocols::received(peer.protocol_min, peer.protocol),
+                ),
                 peer.sees_probe,
                 peer.is_lake_confirmed,
             ) {

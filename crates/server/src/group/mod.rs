@@ -22,6 +22,7 @@ mod reach;
 mod service;
 mod step;
 mod steward;
+pub(crate) mod upgrade;
 
 pub(crate) use self::admission::Admission;
 pub(crate) use self::channels::Channels;

@@ -1,7 +1,7 @@
 //! The messages of joining: `tidegate.internal.v1.GroupService`.
 
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::format::{PROTOCOL, check_peer};
+use tidegate_cluster::format::{Protocols, Release};
 use tidegate_cluster::metadata::{ClusterId, NodeId};
 use tidegate_rpc::internal::group_service_client::GroupServiceClient;
 use tidegate_rpc::internal::group_service_server::{GroupService, GroupServiceServer};
@@ -53,7 +53,9 @@ impl GroupService for GroupEndpoint {
         let status = member.status();
         let cluster = member.cluster().map(|cluster| cluster.to_string());
         Ok(Response::new(IdentifyResponse {
-            protocol: PROTOCOL,
+            protocol: Protocols::OWN.max,
+            protocol_min: member.protocol(),
+            program_version: Release::own().version,
             sees_probe,
             is_lake_confirmed: self.lake.is_confirmed(),
             node_id: member.node().0,
@@ -67,7 +69,8 @@ impl GroupService for GroupEndpoint {
             .peers
             .require_at(request.extensions(), &request.get_ref().endpoint);
         at.map_err(|e| status_of(&e))?;
-        let candidate = candidate_of(request.into_inner()).map_err(|e| status_of(&e))?;
+        let candidate = candidate_of(request.into_inner(), self.admission.member().protocol())
+            .map_err(|e| status_of(&e))?;
         match self.admission.admit(candidate).await {
             Ok(cluster) => Ok(Response::new(JoinResponse {
                 cluster_id: cluster.to_string(),
@@ -81,7 +84,7 @@ impl GroupService for GroupEndpoint {
     }
 }
 
-fn candidate_of(request: JoinRequest) -> Result<Candidate> {
+fn candidate_of(request: JoinRequest, active: u32) -> Result<Candidate> {
     let cluster = match request.cluster_id.as_str() {
         "" => None,
         text => Some(text.parse()?),
@@ -90,7 +93,8 @@ fn candidate_of(request: JoinRequest) -> Result<Candidate> {
         let message = "a join request needs a node id and an endpoint";
         return Err(Error::new(Code::InvalidArgument, message));
     }
-    check_peer(&request.endpoint, request.protocol)?;
+    let theirs = Protocols::received(request.protocol_min, request.protocol);
+    Protocols::from_active(active).check_peer(&request.endpoint, theirs)?;
     Ok(Candidate {
         node: NodeId(request.node_id),
         cluster,
@@ -112,6 +116,19 @@ pub(super) async fn identify(channel: Channel) -> Result<(Answer, Option<String>
     Ok((Answer { node, cluster }, leader))
 }
 
+/// Asks a metadata node what it runs; None if it fails to respond.
+pub(crate) async fn release_at(channel: Channel) -> Option<Release> {
+    let response = GroupServiceClient::new(channel)
+        .identify(IdentifyRequest::default())
+        .await
+        .ok()?
+        .into_inner();
+    Some(Release {
+        version: response.program_version,
+        protocol: response.protocol,
+    })
+}
+
 /// What became of asking to join.
 pub(super) enum Joined {
     /// The node is a voter.
@@ -127,7 +144,8 @@ pub(super) async fn join(channel: Channel, candidate: &Candidate) -> Joined {
     let mut client = GroupServiceClient::new(channel);
     let cluster = candidate.cluster.map(|cluster| cluster.to_string());
     let request = JoinRequest {
-        protocol: PROTOCOL,
+        protocol: Protocols::OWN.max,
+        protocol_min: Protocols::OWN.min,
         node_id: candidate.node.0,
         cluster_id: cluster.unwrap_or_default(),
         endpoint: candidate.endpoint.clone(),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::format::PROTOCOL;
 use tidegate_cluster::metadata::replicated::{GroupStatus, MemberStatus};
 use tidegate_cluster::metadata::{Absence, NodeId, Role, State};
 use tidegate_cluster::placement::Placement;
@@ -14,12 +15,17 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::deadline;
+use crate::group::upgrade;
 use crate::group::{Elsewhere, is_forwarded};
 use crate::monitoring::probes::has_quorum;
 use crate::node::Serving;
 
 /// How long the leader may take to say which nodes live.
 const ASK_LEADER: Duration = Duration::from_secs(1);
+
+/// How long a node may take to report its release: for a status, within [`ASK_LEADER`], and for an upgrade.
+const STATUS_RELEASE_TIMEOUT: Duration = Duration::from_millis(300);
+const UPGRADE_RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The cluster over gRPC.
 #[derive(Clone, Debug)]
@@ -61,6 +67,7 @@ impl ClusterApi {
             node_id: status.node.0,
             program_version: env!("CARGO_PKG_VERSION").to_owned(),
             problems: Vec::new(),
+            protocol: state.protocol,
         }
     }
 
@@ -71,6 +78,7 @@ impl ClusterApi {
     ) -> v1::GetClusterStatusResponse {
         let mut status = self.status();
         if is_forwarded(metadata) {
+            self.add_releases(&mut status.nodes).await;
             return status;
         }
         let mut readiness = self.serving.health.readiness().await;
@@ -83,10 +91,44 @@ impl ClusterApi {
             .into_iter()
             .map(str::to_owned)
             .collect();
-        if let Some(nodes) = self.nodes_by_leader(metadata).await {
-            status.nodes = nodes;
+        match self.nodes_by_leader(metadata).await {
+            Some(nodes) => status.nodes = nodes,
+            None => self.add_releases(&mut status.nodes).await,
         }
         status
+    }
+
+    async fn add_releases(&self, nodes: &mut [v1::Node]) {
+        let mut releases = upgrade::releases(&self.serving, STATUS_RELEASE_TIMEOUT).await;
+        for node in nodes {
+            if let Some(release) = releases.remove(&NodeId(node.node_id)).flatten() {
+                (node.program_version, node.protocol) = (release.version, release.protocol);
+            }
+        }
+    }
+
+    /// Activates this build's protocol; returns the one before.
+    async fn upgrade(&self) -> Result<u32> {
+        let member = self.serving.embedded.member();
+        if !member.status().leads() {
+            return Err(Error::new(
+                Code::NotLeader,
+                "this node does not lead the cluster",
+            ));
+        }
+        let previous = self.serving.embedded.coordinator.state().await?.protocol;
+        if previous < PROTOCOL {
+            upgrade::check_upgrade(
+                &upgrade::releases(&self.serving, UPGRADE_RELEASE_TIMEOUT).await,
+            )?;
+            member.upgrade().await?;
+            tracing::info!(
+                previous,
+                protocol = PROTOCOL,
+                "activated a cluster protocol"
+            );
+        }
+        Ok(previous)
     }
 
     /// The nodes as the leader sees them, which is the only one to know who lives.
@@ -145,6 +187,7 @@ fn node_of(
         roles,
         state: life.to_owned(),
         epoch: epoch.copied().unwrap_or_default(),
+        ..v1::Node::default()
     }
 }
 
@@ -236,6 +279,21 @@ impl ClusterService for ClusterApi {
         };
         let removed = deadline::bounded(request.metadata(), work).await;
         self.changed(removed, v1::RemoveNodeResponse {})
+    }
+
+    async fn upgrade_cluster(
+        &self,
+        request: Request<v1::UpgradeClusterRequest>,
+    ) -> Result<Response<v1::UpgradeClusterResponse>, Status> {
+        let previous = deadline::bounded(request.metadata(), self.upgrade()).await;
+        let previous_protocol = *previous.as_ref().unwrap_or(&0);
+        self.changed(
+            previous.map(drop),
+            v1::UpgradeClusterResponse {
+                previous_protocol,
+                protocol: PROTOCOL,
+            },
+        )
     }
 
     async fn drain_node(

@@ -110,8 +110,11 @@ impl SimulatedLog {
             known: Arc::default(),
         };
         let cluster = ClusterId(u64::from(writer.0));
-        log.inner()
-            .apply(&Entry::Found(Found { cluster, writer }))?;
+        log.inner().apply(&Entry::Found(Found {
+            cluster,
+            writer,
+            protocol: tidegate_cluster::format::PROTOCOL,
+        }))?;
         Ok(log)
     }
 

@@ -94,6 +94,7 @@ impl Member {
             Arc::clone(&options.transport),
             identity.node,
             Arc::clone(&cluster),
+            state_machine.published(),
         );
         let (published, failure) = (state_machine.published(), store.failure_cell());
         let raft = Raft::new(identity.node, config, links.clone(), log, state_machine)
@@ -177,8 +178,12 @@ impl Member {
         };
         let bits = random.next_u64();
         let writer = WriterId(u32::try_from(bits >> 32).unwrap_or_default());
-        self.propose(Entry::Found(Found { cluster, writer }))
-            .await?;
+        self.propose(Entry::Found(Found {
+            cluster,
+            writer,
+            protocol: crate::format::PROTOCOL,
+        }))
+        .await?;
         Ok(())
     }
 
@@ -220,6 +225,25 @@ impl Member {
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         self.cluster.get().copied()
+    }
+
+    /// The active protocol, as far as this member knows.
+    #[must_use]
+    pub fn protocol(&self) -> u32 {
+        self.with_state(|state| state.protocol)
+    }
+
+    /// Activates this build's latest protocol. The caller has checked that every node supports it.
+    ///
+    /// # Errors
+    /// As [`Consensus::propose`].
+    pub async fn upgrade(&self) -> Result<()> {
+        let protocol = crate::format::PROTOCOL;
+        if self.protocol() < protocol {
+            self.propose(Entry::Upgrade(crate::metadata::Upgrade { protocol }))
+                .await?;
+        }
+        Ok(())
     }
 
     /// Where messages of other members go.

@@ -12,6 +12,7 @@ use tonic::{Request, Response, Status};
 
 use super::client::GrpcLinks;
 use super::messages::{seat_from, seat_to};
+use crate::format::{Protocols, Release};
 use crate::metadata::ClusterId;
 use crate::placement::{Beat, LeaderAt, PlacementKeeper, Seat};
 
@@ -66,7 +67,17 @@ impl PlacementService for PlacementEndpoint {
             LeaderAt::Nowhere => return Err(not_leader(None)),
         }
         let seat = seat_from(request.seat).map_err(|e| status_of(&e))?;
-        crate::format::check_peer(&seat.endpoint, request.protocol).map_err(|e| status_of(&e))?;
+        let theirs = Protocols::received(request.protocol_min, request.protocol);
+        Protocols::from_active(self.keeper.protocol())
+            .check_peer(&seat.endpoint, theirs)
+            .map_err(|e| status_of(&e))?;
+        self.keeper.note_release(
+            seat.node,
+            Release {
+                version: request.program_version,
+                protocol: request.protocol,
+            },
+        );
         let beat = Beat {
             node: seat.node,
             incarnation: seat.incarnation,
@@ -128,7 +139,9 @@ impl BeatClient {
         let channel = self.links.channel(&endpoint);
         let channel = channel.map_err(super::CallError::into_error)?;
         let request = HeartbeatRequest {
-            protocol: crate::format::PROTOCOL,
+            protocol: Protocols::OWN.max,
+            protocol_min: Protocols::OWN.min,
+            program_version: Release::own().version,
             cluster_id: self.cluster.clone(),
             seat: Some(seat_to(&self.seat)),
             is_draining,

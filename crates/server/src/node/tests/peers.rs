@@ -117,6 +117,7 @@ async fn a_node_takes_no_place_at_the_address_of_another() {
     let join = async |endpoint: &str| {
         let request = JoinRequest {
             protocol: tidegate_cluster::format::PROTOCOL,
+            protocol_min: tidegate_cluster::format::PROTOCOL_MIN,
             node_id: 7,
             // Of another cluster, so that it is not taken in where its certificate is right.
             cluster_id: "00000000000000aa".into(),

@@ -4,8 +4,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidegate_change::{Error, Result};
 
-/// Formats 2 and 3 only add fields and entries, so earlier values are read as they are.
-const FORMAT: u8 = 3;
+/// Formats 2 to 4 only add fields and entries, so earlier values are read as they are.
+/// Later changes are gated by the active protocol, so that a node can go back until the cluster is upgraded.
+const FORMAT: u8 = 4;
 const HEADER_BYTES: usize = 5;
 
 /// The stored form of a value.

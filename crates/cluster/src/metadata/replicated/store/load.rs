@@ -56,6 +56,7 @@ impl Loaded {
         let marks: LogMarks = frame::decode("the marks", &marks)?;
         let head = raw.head.ok_or_else(|| missing("its state"))?;
         let head: StateHead = frame::decode("the state", &head)?;
+        crate::format::check_active(head.protocol)?;
         let entries = decode_entries(&marks, raw.entries)?;
         let stored = decode_tables(raw.tables)?;
         let sum = stored
@@ -112,6 +113,7 @@ fn decode_entries(marks: &LogMarks, raw: Vec<(u64, Vec<u8>)>) -> Result<Vec<(Raf
                 "metadata log: expected entry {next}, found {index}"
             )));
         }
+        entry_protocol(&entry).map_or(Ok(()), crate::format::check_active)?;
         next += 1;
         entries.push((entry, bytes.len()));
     }
@@ -122,6 +124,14 @@ fn decode_entries(marks: &LogMarks, raw: Vec<(u64, Vec<u8>)>) -> Result<Vec<(Raf
         )));
     }
     Ok(entries)
+}
+
+/// The protocol that an entry activates, if any.
+pub(super) fn entry_protocol(entry: &RaftEntry) -> Option<u32> {
+    match &entry.payload {
+        openraft::EntryPayload::Normal(entry) => entry.activates(),
+        _ => None,
+    }
 }
 
 /// The entry of a stored form, which must be the one of that index.

@@ -160,6 +160,11 @@ impl RaftStateMachine<Types> for StateMachine {
         Strm: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
         let entries: Vec<_> = entries.try_collect().await?;
+        let activated = entries
+            .iter()
+            .filter_map(|(entry, _)| super::load::entry_protocol(entry));
+        crate::format::check_active(activated.max().unwrap_or_default())
+            .map_err(io::Error::other)?;
         let outcomes = self.published.apply(entries.iter().map(|(entry, _)| entry));
         // ORDER: whoever hears of an outcome finds it in the state.
         for ((_, responder), outcome) in entries.into_iter().zip(outcomes) {

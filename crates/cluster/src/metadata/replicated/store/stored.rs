@@ -90,6 +90,8 @@ impl Default for AppliedState {
 pub(crate) struct StateHead {
     cluster: Option<ClusterId>,
     writer: WriterId,
+    #[serde(default = "crate::metadata::upgrade::first_protocol")]
+    pub(crate) protocol: u32,
     last_applied: u64,
     #[serde(default)]
     attempt_offset: u64,
@@ -117,6 +119,7 @@ impl StateHead {
         Self {
             cluster: state.cluster,
             writer: state.writer,
+            protocol: state.protocol,
             last_applied: state.last_applied,
             attempt_offset: state.attempt_offset,
             members: state.members.clone(),
@@ -141,6 +144,7 @@ impl StateHead {
         tables: BTreeMap<TableId, Arc<TableState>>,
         tables_sum: u64,
     ) -> Result<AppliedState> {
+        crate::format::check_active(self.protocol)?;
         if self.tables_count != tables.len() as u64 || self.tables_sum != tables_sum {
             return Err(Error::corrupt(format!(
                 "the metadata state has a checksum mismatch (found {} tables, expected {})",
@@ -155,6 +159,7 @@ impl StateHead {
         let state = State {
             cluster: self.cluster,
             writer: self.writer,
+            protocol: self.protocol,
             last_applied: self.last_applied,
             attempt_offset: self.attempt_offset,
             members: self.members,

@@ -168,6 +168,7 @@ async fn messages_for_somebody_else_are_refused() {
         cluster: member.cluster().unwrap(),
         from: group.member(1).node(),
         to: member.node(),
+        protocol: crate::format::PROTOCOL,
     };
     let wrong = [
         Address {

@@ -65,6 +65,7 @@ async fn a_removed_node_never_comes_back() {
         cluster: group.member(leader).cluster().unwrap(),
         from: id,
         to: group.member(leader).node(),
+        protocol: crate::format::PROTOCOL,
     };
     let entry = bytes::Bytes::from(serde_json::to_vec(&grant(9)).unwrap());
     for request in [Request::Propose(entry), Request::ReadIndex] {
@@ -137,6 +138,7 @@ async fn a_node_that_is_told_its_group_joins_no_other() {
         cluster: group.member(0).cluster().unwrap(),
         from: group.member(0).node(),
         to: member.node(),
+        protocol: crate::format::PROTOCOL,
     };
     let refused = member.inbox().answer(address, Request::ReadIndex).await;
     assert_eq!(refused.unwrap_err().error.code(), Code::InvalidArgument);

@@ -159,6 +159,7 @@ async fn refusals_and_silence_are_told_apart() {
         cluster: leader.member.cluster().unwrap(),
         from: leader.member.node(),
         to: id,
+        protocol: crate::format::PROTOCOL,
     };
     let transport = GrpcTransport::new(GrpcOptions::default());
     let call = async |address, peer: &Peer| transport.call(address, peer, Request::ReadIndex).await;

@@ -22,6 +22,7 @@ use tidegate_change::Error;
 use super::snapshot_stream::{SnapshotHeader, chunks_of};
 use super::{Address, CallError, Request, Response, Transport, from_bytes, to_bytes};
 use crate::metadata::replicated::store::AppliedState;
+use crate::metadata::replicated::store::Published;
 use crate::metadata::replicated::types::{Peer, Snapshot, Types, Vote};
 use crate::metadata::{ClusterId, NodeId};
 
@@ -36,6 +37,7 @@ pub(crate) struct Links {
     me: NodeId,
     /// Set before the first message goes out: a member without a group has nobody to talk to.
     cluster: Arc<OnceLock<ClusterId>>,
+    published: Arc<Published>,
 }
 
 impl Links {
@@ -43,11 +45,13 @@ impl Links {
         transport: Arc<dyn Transport>,
         me: NodeId,
         cluster: Arc<OnceLock<ClusterId>>,
+        published: Arc<Published>,
     ) -> Self {
         Self {
             transport,
             me,
             cluster,
+            published,
         }
     }
 
@@ -69,6 +73,7 @@ impl Links {
             cluster: *cluster,
             from: self.me,
             to,
+            protocol: self.published.with(|state| state.protocol),
         })
     }
 }

@@ -40,6 +40,8 @@ pub struct Address {
     pub from: NodeId,
     /// Whom the sender believes to call.
     pub to: NodeId,
+    /// The active protocol, as far as the sender knows. A receiver that does not support it rejects the message.
+    pub protocol: u32,
 }
 
 /// A message that wants an answer.

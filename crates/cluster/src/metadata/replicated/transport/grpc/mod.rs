@@ -8,6 +8,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_rpc::internal;
 
 use super::Address;
+use crate::format::Protocols;
 use crate::metadata::NodeId;
 
 pub use self::client::{GrpcOptions, GrpcTransport, TlsDialer};
@@ -15,8 +16,9 @@ pub use self::service::{PeerService, peer_service};
 
 fn to_proto(address: Address) -> internal::Address {
     internal::Address {
-        // Nodes of protocol 1 would ignore a new field, but they reject this suffix.
-        cluster_id: format!("{}/{}", address.cluster, crate::format::PROTOCOL),
+        // Nodes of protocol 1 would ignore a new field, but they reject this suffix. Raft messages use only the active
+        // protocol, so it stands for the sender's range.
+        cluster_id: format!("{}/{}", address.cluster, address.protocol),
         from_node_id: address.from.0,
         to_node_id: address.to.0,
     }
@@ -31,10 +33,15 @@ fn from_proto(address: Option<internal::Address>) -> Result<Address> {
         .cluster_id
         .split_once('/')
         .unwrap_or((&address.cluster_id, "1"));
-    crate::format::check_peer(address.from_node_id, protocol.parse().unwrap_or_default())?;
+    let protocol = protocol.parse().unwrap_or_default();
+    Protocols::OWN.check_peer(
+        address.from_node_id,
+        Protocols::received(protocol, protocol),
+    )?;
     Ok(Address {
         cluster: cluster.parse()?,
         from: NodeId(address.from_node_id),
         to: NodeId(address.to_node_id),
+        protocol,
     })
 }
