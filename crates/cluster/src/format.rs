@@ -10,7 +10,7 @@ use tidegate_delta::TableSnapshot;
 ///
 /// A cluster has one active protocol, in its Raft state. A new entry, field of an entry, task or stored format needs a new
 /// protocol and a [`Feature`], because an older member would silently drop what it does not know.
-pub const PROTOCOL: u32 = 5;
+pub const PROTOCOL: u32 = 6;
 /// The oldest protocol that this build can run. It is also the active one of a directory that records none.
 pub const PROTOCOL_MIN: u32 = 5;
 /// The latest table format that this build writes to. Tables without [`TABLE_DOMAIN`] have format 1.
@@ -110,6 +110,17 @@ pub struct Feature {
 }
 
 impl Feature {
+    /// Jobs in the replicated state.
+    pub const JOBS: Self = Self {
+        name: "jobs",
+        protocol: 6,
+    };
+    /// A pipeline's state is stored for each of its tables.
+    pub const PIPELINE_PARTS: Self = Self {
+        name: "pipelines with more than 2 MiB of state",
+        protocol: 6,
+    };
+
     /// Whether a cluster with this active protocol has it.
     #[must_use]
     pub fn is_in(self, active: u32) -> bool {
