@@ -35,6 +35,8 @@ extraVolumeMounts: []
 
 meta:
   replicas: 3
+  # Pods with a lower ordinal keep their release during an upgrade. 0 replaces all, one at a time.
+  partition: 0
   # Holds the Raft log, uploads and spill files.
   storage: {size: 50Gi, storageClass: ""}
   resources:
@@ -46,8 +48,9 @@ meta:
   affinity: {}
 
 worker:
-  # With 0, the metadata nodes also do the workers' job.
+  # With 0, the metadata nodes also do the workers' job. With 1, batches can fail while it restarts.
   replicas: 2
+  partition: 0
   # Holds the node id and spill files.
   storage: {size: 50Gi, storageClass: ""}
   resources:

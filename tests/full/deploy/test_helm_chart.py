@@ -74,6 +74,18 @@ def test_the_pods_form_a_cluster(size, render, repo, cli, free_port, eventually)
     Rehearsal(machines, credentials, cli, free_port, eventually).check()
 
 
+@pytest.mark.parametrize("partition", [0, 3])
+def test_an_upgrade_replaces_one_pod_at_a_time_and_does_not_finalize(partition, render):
+    manifests = render({"meta": {"partition": partition}} if partition else {})
+    for name, held in {"tidegate-meta": partition, "tidegate-worker": 0}.items():
+        spec = manifests["StatefulSet", name]["spec"]
+        assert spec["updateStrategy"] == {"type": "RollingUpdate", "rollingUpdate": {"partition": held}}
+        assert spec["minReadySeconds"] > 0
+        assert spec["template"]["spec"]["containers"][0]["readinessProbe"]["httpGet"]["path"] == "/readyz"
+        assert manifests["PodDisruptionBudget", name]["spec"]["maxUnavailable"] == 1
+    assert not {"Job", "Pod"} & {kind for kind, _ in manifests}, "a hook could finalize the upgrade"
+
+
 def test_values_reach_the_configuration(render, cli):
     manifests = render(
         {

@@ -13,8 +13,13 @@ metadata:
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ $nodes.replicas }}
-  # A cluster forms only when all metadata nodes are up. Updates still restart one pod at a time.
+  # A cluster forms only when all metadata nodes are up.
   podManagementPolicy: Parallel
+  # An update replaces one pod at a time, and waits until it has been ready for minReadySeconds.
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate:
+      partition: {{ int $nodes.partition }}
   minReadySeconds: 10
   selector:
     matchLabels: {{- toYaml $selector | nindent 6 }}
