@@ -5,7 +5,7 @@ from transcript import follow
 
 WALKTHROUGHS = [["README.md", "docs/table-format.md"], ["docs/getting-started.md"], ["docs/python.md"]]
 WALKTHROUGHS += [["docs/warnings.md"], ["docs/expectations.md"], ["docs/python-pipelines.md"]]
-WALKTHROUGHS += [["docs/open-tables.md"]]
+WALKTHROUGHS += [["docs/open-tables.md"], ["docs/jobs.md"]]
 
 
 @pytest.mark.parametrize("pages", WALKTHROUGHS, ids="+".join)
