@@ -1,9 +1,12 @@
 """A cluster stages an upload in the lake when it does not fit in the coordinator's spool."""
 
+import subprocess
+
 import duckdb
 import pyarrow.parquet as pq
 import pytest
 import tidegate
+from werkzeug import Response
 
 ROWS = 30_000
 COLUMNS = {"id": "long", "seq": "long", "value": "string"}
@@ -27,7 +30,7 @@ def test_uploads_beyond_the_spool_are_applied_and_then_deleted(request, cli, ser
     lake = "s3://landing/lake" if bucket else cli.cwd / "lake"
 
     def staged():
-        return list(bucket.objects.filter(Prefix="lake/.uploads/") if bucket else lake.glob(".uploads/*"))
+        return list(bucket.objects.filter(Prefix="lake/.uploads/") if bucket else lake.glob(".uploads/*/*"))
 
     port = free_port()
     config = cli.write("node.yaml", "limits: {spool_bytes: 256KiB}\ncluster: {bytes_per_worker: 1KiB}\n")
@@ -66,3 +69,43 @@ def test_uploads_beyond_the_spool_are_applied_and_then_deleted(request, cli, ser
     cli.write("broken.parquet", b"x" * 1_000_000)
     assert "broken.parquet" in node.fails("apply", "t", "broken.parquet")
     eventually(lambda: not staged())
+
+
+def start_alone(cli, serve, port, lake):
+    config = cli.write("node.yaml", "limits: {spool_bytes: 256KiB}\n")
+    return serve("--config", config, "--peers", f"http://127.0.0.1:{port}", "--lake", lake, port=port)
+
+
+def large_text(megabytes):
+    return b"id,seq,value\n" + (b"1,1," + b"x" * 995 + b"\n") * (megabytes * 1_000)
+
+
+def test_a_restart_deletes_the_upload_that_a_kill_interrupted(binary, cli, serve, free_port, eventually):
+    port, lake = free_port(), cli.cwd / "lake"
+    node = start_alone(cli, serve, port, lake)
+    eventually(lambda: node.run("table", "list", code=None).returncode == 0)
+    node.create(SPEC)
+    command = [binary, "apply", "t", "-", "--format", "csv", "--endpoint", node.endpoint]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.DEVNULL, env=node.env) as client:
+        client.stdin.write(large_text(32))
+        client.stdin.flush()
+        eventually(lambda: list(lake.glob(".uploads/*/*")))
+        node.process.kill()
+        node.process.wait()
+        client.kill()
+    start_alone(cli, serve, port, lake)
+    eventually(lambda: not list(lake.glob(".uploads/*")))
+
+
+def test_a_failed_last_part_aborts_the_multipart_upload(aws, s3, cli, serve, free_port, eventually):
+    def deny_second_part(request, forward):
+        is_denied = "/.uploads/" in request.path and request.args.get("partNumber") == "2"
+        response = forward()
+        return Response("<Error><Code>AccessDenied</Code></Error>", 403) if is_denied else response
+
+    node = start_alone(cli, serve, free_port(), "s3://landing/lake")
+    eventually(lambda: node.run("table", "list", code=None).returncode == 0)
+    node.create(SPEC)
+    aws.intercept = deny_second_part
+    assert "PERMISSION_DENIED" in node.fails("apply", "t", cli.write("large.csv", large_text(28)))
+    eventually(lambda: not list(s3.multipart_uploads.all()))

@@ -6,15 +6,13 @@ use std::io::{self, BufWriter, Read, Write};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use object_store::buffered;
 use object_store::path::Path as StorePath;
 use tidegate_apply::{ObjectVersion, SourceInput};
 use tidegate_change::{Error, Result};
 use tidegate_decode::StreamLayout;
-use tokio::io::AsyncWriteExt;
 
 use super::SpoolDirectory;
-use super::staging::{STAGED_SOURCE, Staging};
+use super::staging::{STAGED_SOURCE, StagedWriter, Staging};
 
 /// The size up to which an upload stays in the spool, which costs no requests.
 const SPOOLED_BYTES_MAX: u64 = 1 << 30;
@@ -52,7 +50,7 @@ enum Location {
 #[derive(Debug)]
 enum Output {
     Spool(BufWriter<File>),
-    Lake(Box<buffered::BufWriter>, Arc<Staging>),
+    Lake(Box<StagedWriter>, Arc<Staging>),
 }
 
 fn write_failed(error: io::Error) -> Error {
@@ -155,9 +153,9 @@ impl State {
         self.close()?;
         let (location, output) = match self.staging.as_ref().filter(|_| self.is_staged) {
             Some(staging) => {
-                let (key, writer) = staging.create();
+                let writer = staging.create();
                 (
-                    Location::Lake(key),
+                    Location::Lake(writer.path.clone()),
                     Output::Lake(Box::new(writer), Arc::clone(staging)),
                 )
             }
@@ -194,19 +192,20 @@ impl State {
         };
         file.bytes += bytes.len() as u64;
         match output {
-            Output::Spool(writer) => writer.write_all(bytes),
-            Output::Lake(writer, staging) => staging.runtime.block_on(writer.write_all(bytes)),
+            Output::Spool(writer) => writer.write_all(bytes).map_err(write_failed),
+            Output::Lake(writer, staging) => staging.runtime.block_on(writer.write(bytes)),
         }
-        .map_err(write_failed)
     }
 
+    /// A writer that fails is kept, so that it is aborted with the upload.
     fn close(&mut self) -> Result<()> {
-        match self.output.take() {
-            None => Ok(()),
-            Some(Output::Spool(mut writer)) => writer.flush(),
-            Some(Output::Lake(mut writer, staging)) => staging.runtime.block_on(writer.shutdown()),
+        match &mut self.output {
+            None => {}
+            Some(Output::Spool(writer)) => writer.flush().map_err(write_failed)?,
+            Some(Output::Lake(writer, staging)) => staging.runtime.block_on(writer.finish())?,
         }
-        .map_err(write_failed)
+        self.output = None;
+        Ok(())
     }
 
     /// Moves all files to the lake. The last stays open.
