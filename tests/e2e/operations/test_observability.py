@@ -27,7 +27,8 @@ def test_every_health_signal_reports_a_lost_quorum(rig, eventually):
     *voters, worker = rig.cluster(voters=2, workers=1)
     follower, leader = sorted(voters, key=lambda node: rig.metrics(node)["tidegate_raft_is_leader"])
     assert grpc_health(rig, leader) == SERVING
-    assert leader.run("cluster", "status").stdout.splitlines()[2].split() == ["node_id", "endpoint", "state", "roles"]
+    header = leader.run("cluster", "status").stdout.splitlines()[2]
+    assert header.split() == ["node_id", "endpoint", "state", "roles", "version"]
     kill(follower)
     for node in (leader, worker):
         eventually(lambda node=node: rig.fetch(node, "/readyz") == (503, "no quorum\n"))
