@@ -6,7 +6,8 @@ use std::{env, fs};
 
 use prost::Message;
 
-const FILES: [&str; 8] = [
+const FILES: [&str; 9] = [
+    "tidegate/v1/job.proto",
     "tidegate/v1/pipeline.proto",
     "tidegate/v1/batch.proto",
     "tidegate/v1/table.proto",

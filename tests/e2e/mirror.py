@@ -77,6 +77,52 @@ class Mirror:
     def warnings(self, table):
         return [warning["code"] for warning in self.cli.json("table", "describe", table)["warnings"]]
 
+    def total(self, versions):
+        """The sum of `balance` over the tables in a result of `pipeline versions`, as delta-rs reads it."""
+        tables = (deltalake.DeltaTable(own["location"], version=own["version"]) for own in versions)
+        queries = (deltalake.QueryBuilder().register("t", table) for table in tables)
+        return sum(sum(query.execute("SELECT balance FROM t").read_all()["balance"].to_pylist()) for query in queries)
+
+    def assert_transfers_are_whole(self, eventually):
+        """Reads versions under concurrent transfers among three tables, through two kills. Returns the last."""
+        for table in "abc":
+            self.sql(f"CREATE TABLE {table} (id int PRIMARY KEY, balance int); INSERT INTO {table} VALUES (1, 100)")
+        self.pipeline(trigger="{interval: 20ms}")
+
+        def transfer(rng):
+            (first, second), amount = sorted(rng.sample("abc", 2)), rng.randrange(-50, 50)
+            return f"UPDATE {first} SET balance = balance - {amount}; UPDATE {second} SET balance = balance + {amount}"
+
+        def write():
+            rng = random.Random(SEED)
+            while not stop.is_set():
+                self.sql("".join(f"BEGIN; {transfer(rng)}; COMMIT;" for _ in range(2)))
+
+        def advances(count):
+            done = self.cli.run("pipeline", "versions", "shop", "-o", "json", code=None)
+            if done.returncode == 0:
+                versions = json.loads(done.stdout)
+                assert [(own["table"], own["exact"]) for own in versions] == [(f"shop.{t}", True) for t in "abc"]
+                assert self.total(versions) == 300
+                assert versions[0]["position"] >= max(positions, default=0)
+                positions.add(versions[0]["position"])
+            return len(positions) >= count
+
+        stop, positions, writer = threading.Event(), set(), threading.Thread(target=write)
+        writer.start()
+        try:
+            for count in (4, 8):
+                with self.running():
+                    eventually(lambda count=count: advances(count))
+        finally:
+            stop.set()
+            writer.join()
+        self.sql("UPDATE a SET balance = balance + 1")
+        with self.running():
+            versions = self.cli.json("pipeline", "versions", "shop", "--wait")
+        assert self.total(versions) == 301
+        return versions
+
     def kill_and_restart(self, rounds):
         """Kills the pipeline at random times. In every third round the database crashes or shuts down under it."""
         rng = random.Random(SEED)

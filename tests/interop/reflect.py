@@ -74,8 +74,8 @@ def write(directory, name, events):
 
 
 def told(message):
-    """What a message says: messages of two nodes have types of their own."""
-    return json_format.MessageToDict(message)
+    """What a message says: messages of two nodes have types of their own. A replay has no job."""
+    return {name: value for name, value in json_format.MessageToDict(message).items() if name != "jobId"}
 
 
 class Node:

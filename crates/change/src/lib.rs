@@ -28,6 +28,7 @@ pub mod outcome;
 pub mod position;
 pub mod row_digest;
 pub mod sequence;
+pub mod shared_map;
 mod snapshot;
 pub mod source;
 pub mod spec;
@@ -44,6 +45,7 @@ pub use outcome::{
     AttemptId, BatchId, BatchResult, Counters, Digest, ExpectationCounts, ExpectationReport,
     TableVersion, WriterId,
 };
+pub use shared_map::SharedMap;
 pub use snapshot::Snapshot;
 pub use source::SourceBatch;
 pub use spec::TableSpec;

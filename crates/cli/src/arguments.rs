@@ -166,6 +166,9 @@ pub(crate) enum Command {
     /// List, show, wait for and cancel batches.
     #[command(subcommand)]
     Batch(batch::Noun),
+    /// List, show, wait for and cancel the jobs of a cluster.
+    #[command(subcommand)]
+    Job(crate::commands::job::Noun),
     /// Run a server node.
     Serve(serve::Arguments),
     /// Show and change the members of a cluster.

@@ -87,6 +87,7 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
             }
             Command::Pipeline(noun) => Box::pin(commands::pipeline::run(context, noun)).await,
             Command::Batch(noun) => commands::batch::run(context, noun).await,
+            Command::Job(noun) => commands::job::run(context, noun).await,
             Command::Cluster(noun) => commands::cluster::run(context, noun).await,
             Command::Config(noun) => commands::config::run(context, noun),
             Command::Token(arguments) => commands::token::run(context, arguments),

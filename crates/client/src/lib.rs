@@ -2,7 +2,7 @@
 //!
 //! - [`Client`]: the connection, and what happens when it fails: calls that may be repeated are, with pauses
 //!   that grow; a node that does not lead says who does, and the call goes there.
-//! - `tables`, `batches`, `maintenance`, `cluster`: calls by service; `put`: local files sent up; `rows`: rows and changes as
+//! - `tables`, `batches`, `jobs`, `maintenance`, `cluster`: calls by service; `put`: local files sent up; `rows`: rows and changes as
 //!   Arrow batches.
 //!
 //! A batch may always be submitted again: its id makes it the same batch.
@@ -12,6 +12,7 @@ mod client;
 mod cluster;
 mod connection;
 mod handshake;
+mod jobs;
 mod maintenance;
 mod options;
 mod pause;
@@ -36,6 +37,7 @@ pub use sql::SqlResult;
 pub use tables::{TablePage, VersionPage};
 pub use tidegate_rpc::batch::{Snapshot, json_from, result_from, version_from};
 pub use tidegate_rpc::flight;
+pub use tidegate_rpc::job::state_word as job_state_word;
 pub use tidegate_rpc::sql::SqlTicket;
 pub use tidegate_rpc::time::timestamp_ms;
 pub use tidegate_rpc::v1;

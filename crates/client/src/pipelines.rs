@@ -1,11 +1,17 @@
 //! Pipelines.
 
+use std::time::Duration;
+
 use tidegate_change::Result;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::pipeline_service_client::PipelineServiceClient;
 
 use crate::client::Client;
+use crate::pause::{pause, within};
 use crate::repeat::Repeat;
+
+/// The time between two requests while waiting for a mirror.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Client {
     /// Stores and starts a pipeline.
@@ -80,6 +86,64 @@ impl Client {
             service.get_pipeline_definition(self.request(message)).await
         });
         Ok(response.await?.into_inner().spec)
+    }
+
+    /// Returns each table's version after the last complete batch. They are not `ready` before `min_position`.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`, or `UNSUPPORTED` for a position in a source that has no log.
+    pub async fn get_pipeline_versions(
+        &self,
+        name: &str,
+        min_position: Option<i64>,
+    ) -> Result<v1::PipelineVersions> {
+        let response = self.call(Repeat::Always, |channel| async move {
+            let message = v1::GetPipelineVersionsRequest {
+                name: name.to_owned(),
+                min_position,
+            };
+            let mut service = PipelineServiceClient::new(channel);
+            service.get_pipeline_versions(self.request(message)).await
+        });
+        Ok(response.await?.into_inner())
+    }
+
+    /// Returns the end of the log in a mirror's database.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`, `UNSUPPORTED` if the source is not a database, or an error of the database.
+    pub async fn get_source_position(&self, name: &str) -> Result<i64> {
+        let response = self.call(Repeat::Always, |channel| async move {
+            let message = v1::GetSourcePositionRequest {
+                name: name.to_owned(),
+            };
+            let mut service = PipelineServiceClient::new(channel);
+            service.get_source_position(self.request(message)).await
+        });
+        Ok(response.await?.into_inner().position)
+    }
+
+    /// Waits until a mirror has every transaction that committed before this call, and returns its versions.
+    ///
+    /// # Errors
+    /// `TIMED_OUT`, and those of [`Self::get_source_position`].
+    pub async fn wait_for_pipeline(
+        &self,
+        name: &str,
+        timeout: Duration,
+    ) -> Result<v1::PipelineVersions> {
+        let position = Some(self.get_source_position(name).await?);
+        let mut versions = self.get_pipeline_versions(name, position).await?;
+        let polling = async {
+            while !versions.ready {
+                pause(POLL_INTERVAL).await;
+                versions = self.get_pipeline_versions(name, position).await?;
+            }
+            Ok(())
+        };
+        let outcome = within(Some(timeout), polling).await;
+        outcome.unwrap_or_else(|| Err(versions.error(name, Some(timeout))))?;
+        Ok(versions)
     }
 
     /// Pauses a pipeline.

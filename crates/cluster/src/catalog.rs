@@ -1,15 +1,17 @@
-//! The catalog file: where readers, which take no lock, find the tables of a directory.
+//! The catalog file: where readers, which take no lock, find the tables of a directory. It is a [journal].
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::{Error, Result, WriterId};
+use tidegate_change::{Error, Result, SharedMap, WriterId};
 use tidegate_delta::store::{Step, StepHook, StepKind};
 
-use crate::metadata::{State, TableId, TableStatus};
+use crate::journal::{self, Journal};
+use crate::metadata::{State, TableId, TableState, TableStatus};
 
 const FORMAT: u32 = 1;
 const CATALOG_FILE: &str = "catalog.json";
@@ -37,20 +39,94 @@ pub struct Catalog {
     pub tables: Vec<CatalogTable>,
 }
 
+/// Some tables by name; none for one that was dropped.
+type Changes = BTreeMap<String, Option<CatalogTable>>;
+
+/// Keeps the catalog of a metadata directory current.
+#[derive(Debug, Default)]
+pub struct CatalogWriter {
+    journal: Journal,
+    /// The tables as the file has them; none if that is unknown.
+    written: Option<SharedMap<TableId, Arc<TableState>>>,
+}
+
+impl CatalogWriter {
+    /// Writes the tables that have changed, durably.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub fn write(
+        &mut self,
+        directory: &Path,
+        state: &State,
+        hook: Option<&Arc<dyn StepHook>>,
+    ) -> Result<()> {
+        let path = directory.join(CATALOG_FILE);
+        let is_current = match self.written.take() {
+            Some(written) => (self.append(&path, &changes(&written, state), hook))
+                .map_err(|e| Error::io(path.display(), e))?,
+            // A damaged catalog is replaced like an old one.
+            None => Catalog::read(directory).ok().flatten() == Some(Catalog::of(state)),
+        };
+        if !is_current {
+            let bytes = Catalog::of(state).write(directory, hook)?;
+            self.journal.note_replaced(bytes);
+        }
+        self.written = Some(state.tables.clone());
+        Ok(())
+    }
+
+    /// Returns false if the file must be replaced instead.
+    fn append(
+        &mut self,
+        path: &Path,
+        changes: &Changes,
+        hook: Option<&Arc<dyn StepHook>>,
+    ) -> io::Result<bool> {
+        if changes.is_empty() {
+            return Ok(true);
+        }
+        match self.journal.append(path, changes)? {
+            Some(file) => step(hook, StepKind::Sync, path, 0, || file.sync_all()).map(|()| true),
+            None => Ok(false),
+        }
+    }
+}
+
+fn changes(written: &SharedMap<TableId, Arc<TableState>>, state: &State) -> Changes {
+    let mut changes = Changes::new();
+    for (id, old, new) in written.diff(&state.tables) {
+        let [old, new] = [old, new].map(|table| CatalogTable::of(id, table?));
+        if let Some(old) = old.as_ref().filter(|old| Some(*old) != new.as_ref()) {
+            // Another table may have taken its name.
+            changes.entry(old.name.clone()).or_default();
+        }
+        if let Some(new) = new.filter(|new| Some(new) != old.as_ref()) {
+            changes.insert(new.name.clone(), Some(new));
+        }
+    }
+    changes
+}
+
+impl CatalogTable {
+    /// None unless the table has a version, and is not being dropped.
+    #[must_use]
+    pub fn of(id: &TableId, table: &TableState) -> Option<Self> {
+        let is_dropping = matches!(table.status, TableStatus::Dropping { .. });
+        (table.head.is_some() && !is_dropping).then(|| Self {
+            name: table.name.clone(),
+            id: id.clone(),
+            location: table.location.clone(),
+        })
+    }
+}
+
 impl Catalog {
     /// The tables of a state that have a version.
     #[must_use]
     pub fn of(state: &State) -> Self {
-        let tables = state.names.iter().filter_map(|(name, id)| {
-            let table = state.tables.get(id)?;
-            let visible =
-                table.head.is_some() && !matches!(table.status, TableStatus::Dropping { .. });
-            visible.then(|| CatalogTable {
-                name: name.clone(),
-                id: id.clone(),
-                location: table.location.clone(),
-            })
-        });
+        let ids = state.names.values();
+        let tables = ids.filter_map(|id| CatalogTable::of(id, state.tables.get(id)?));
         Self {
             format: FORMAT,
             writer: state.writer,
@@ -75,17 +151,18 @@ impl Catalog {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(Error::io(path.display(), e)),
         };
-        let catalog: Self = serde_json::from_slice(&bytes)
+        let (mut catalog, changes): (Self, Vec<Changes>) = journal::parse(&bytes)
             .map_err(|e| Error::corrupt(format!("catalog {}", path.display())).with_source(e))?;
         crate::format::check_stored(path.display(), catalog.format, FORMAT)?;
+        let tables = catalog.tables.into_iter();
+        let mut tables: Changes = tables.map(|own| (own.name.clone(), Some(own))).collect();
+        tables.extend(changes.into_iter().flatten());
+        catalog.tables = tables.into_values().flatten().collect();
         Ok(Some(catalog))
     }
 
-    /// Replaces the catalog of a metadata directory, durably.
-    ///
-    /// # Errors
-    /// An I/O error.
-    pub fn write(&self, directory: &Path, hook: Option<&Arc<dyn StepHook>>) -> Result<()> {
+    /// Replaces the catalog of a metadata directory, durably. Returns its size.
+    fn write(&self, directory: &Path, hook: Option<&Arc<dyn StepHook>>) -> Result<usize> {
         let (path, new) = (
             directory.join(CATALOG_FILE),
             directory.join(NEW_CATALOG_FILE),
@@ -109,7 +186,8 @@ impl Catalog {
                 File::open(directory)?.sync_all()
             })
         };
-        run().map_err(|e| Error::io(path.display(), e))
+        run().map_err(|e| Error::io(path.display(), e))?;
+        Ok(bytes.len())
     }
 }
 

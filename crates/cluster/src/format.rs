@@ -115,6 +115,11 @@ impl Feature {
         name: "jobs",
         protocol: 6,
     };
+    /// A pipeline's checkpoint has the version of each table after the last complete batch.
+    pub const PIPELINE_VERSIONS: Self = Self {
+        name: "pipeline versions",
+        protocol: 6,
+    };
     /// A pipeline's state is stored for each of its tables.
     pub const PIPELINE_PARTS: Self = Self {
         name: "pipelines with more than 2 MiB of state",

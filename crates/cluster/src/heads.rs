@@ -1,6 +1,6 @@
 //! The heads file: the newest versions that were acknowledged, which a reader must not miss.
 //!
-//! It is replaced after each commit and not synced, since it only adds a check to reading: after a crash of
+//! It is a [journal](crate::journal) that is updated after each commit and not synced, since it only adds a check to reading: after a crash of
 //! the machine it may be old or unreadable, and then asks for less. A version never leaves a table's log, so
 //! an old head holds for ever.
 
@@ -8,12 +8,14 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::{Digest, Error, Result, TableVersion};
+use tidegate_change::{Digest, Error, Result, SharedMap, TableVersion};
 use tidegate_delta::DeltaLog;
 
-use crate::metadata::{State, TableId};
+use crate::journal::{self, Journal};
+use crate::metadata::{State, TableId, TableState};
 
 const HEADS_FILE: &str = "heads.json";
 const NEW_HEADS_FILE: &str = "heads.json.new";
@@ -28,24 +30,55 @@ pub struct Head {
 }
 
 /// Heads by table.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heads(BTreeMap<TableId, Head>);
 
-impl Heads {
-    /// The heads of a state.
-    #[must_use]
-    pub fn of(state: &State) -> Self {
-        let heads = state.tables.iter().filter_map(|(id, table)| {
-            let head = Head {
-                version: table.head?,
-                digest: table.head_digest?,
-            };
-            Some((id.clone(), head))
-        });
-        Self(heads.collect())
+/// The new heads of some tables; none for one that was dropped.
+type Changes = BTreeMap<TableId, Option<Head>>;
+
+/// Keeps the heads file of a metadata directory current.
+#[derive(Debug, Default)]
+pub struct HeadsWriter {
+    journal: Journal,
+    /// The tables as the file has them; none if that is unknown.
+    written: Option<SharedMap<TableId, Arc<TableState>>>,
+}
+
+impl HeadsWriter {
+    /// Writes the heads that have changed.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub fn write(&mut self, directory: &Path, state: &State) -> Result<()> {
+        let written = self.update(directory, state);
+        written.map_err(|e| Error::io(directory.join(HEADS_FILE).display(), e))?;
+        self.written = Some(state.tables.clone());
+        Ok(())
     }
 
+    fn update(&mut self, directory: &Path, state: &State) -> io::Result<()> {
+        let (path, new) = (directory.join(HEADS_FILE), directory.join(NEW_HEADS_FILE));
+        if let Some(written) = self.written.take() {
+            let head = |table: Option<&Arc<TableState>>| Head::of(table?);
+            let changes: Changes = (written.diff(&state.tables))
+                .filter(|(_, old, new)| head(*old) != head(*new))
+                .map(|(id, _, new)| (id.clone(), head(new)))
+                .collect();
+            if changes.is_empty() || self.journal.append(&path, &changes)?.is_some() {
+                return Ok(());
+            }
+        }
+        let heads = state.tables.iter();
+        let heads = heads.filter_map(|(id, table)| Some((id, Head::of(table)?)));
+        let bytes = serde_json::to_vec(&BTreeMap::from_iter(heads))?;
+        fs::write(&new, &bytes)?;
+        fs::rename(&new, &path)?;
+        self.journal.note_replaced(bytes.len());
+        Ok(())
+    }
+}
+
+impl Heads {
     /// The head of a table, if it is known.
     #[must_use]
     pub fn get(&self, id: &TableId) -> Option<Head> {
@@ -59,7 +92,7 @@ impl Heads {
         let read = match fs::read(&path) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Self::default(),
             Err(e) => Err(Error::io(path.display(), e)),
-            Ok(bytes) => serde_json::from_slice(&bytes)
+            Ok(bytes) => Self::parse(&bytes)
                 .map_err(|e| Error::corrupt(path.display().to_string()).with_source(e)),
         };
         read.unwrap_or_else(|error| {
@@ -68,21 +101,24 @@ impl Heads {
         })
     }
 
-    /// Replaces the heads of a metadata directory.
-    ///
-    /// # Errors
-    /// An I/O error.
-    pub fn write(&self, directory: &Path) -> Result<()> {
-        let (path, new) = (directory.join(HEADS_FILE), directory.join(NEW_HEADS_FILE));
-        let bytes = serde_json::to_vec(self)
-            .map_err(|e| Error::internal("the heads cannot be written").with_source(e))?;
-        fs::write(&new, bytes)
-            .and_then(|()| fs::rename(&new, &path))
-            .map_err(|e| Error::io(path.display(), e))
+    fn parse(bytes: &[u8]) -> serde_json::Result<Self> {
+        let (mut heads, changes): (Changes, Vec<Changes>) = journal::parse(bytes)?;
+        heads.extend(changes.into_iter().flatten());
+        let heads = heads.into_iter().filter_map(|(id, own)| Some((id, own?)));
+        Ok(Self(heads.collect()))
     }
 }
 
 impl Head {
+    /// The head of a table, if it is known.
+    #[must_use]
+    pub fn of(table: &TableState) -> Option<Self> {
+        Some(Self {
+            version: table.head?,
+            digest: table.head_digest?,
+        })
+    }
+
     /// Compares a table's log with the head that was acknowledged.
     ///
     /// # Errors

@@ -16,6 +16,7 @@ pub mod consensus;
 pub mod coordinator;
 pub mod format;
 pub mod heads;
+pub mod journal;
 pub mod metadata;
 pub mod placement;
 pub mod remote;
@@ -27,7 +28,7 @@ pub use cancellation::Cancellation;
 pub use consensus::{Applied, Consensus};
 pub use coordinator::{
     BatchRequest, Compacted, CompactionJob, ConflictCounts, Coordinator, CoordinatorOptions,
-    CoordinatorParts, Restored, VacuumReport,
+    CoordinatorParts, JobRun, Restored, VacuumReport,
 };
 pub use remote::RemoteWorkers;
 pub use workers::{JobKind, JobSize, LocalWorkers, Stores, Workers, with_pool};

@@ -8,6 +8,14 @@ use tidegate_change::{Result, Warning};
 use crate::{Table, TableCopy, conditions, table_problems, table_warnings};
 
 impl SourceTable for Table {
+    fn name(&self) -> String {
+        self.shape.source()
+    }
+
+    fn log_key(&self) -> u64 {
+        log_key(&self.shape.database, &self.shape.name)
+    }
+
     fn layout(&self) -> Layout {
         self.shape.layout()
     }
@@ -44,6 +52,12 @@ impl SourceTable for Table {
         let direct = self.watches.iter().filter(|watch| watch.is_direct);
         direct.map(|watch| watch.reference.clone()).collect()
     }
+}
+
+/// Identifies a table in the binlog, whether or not the server ignores the case of names.
+pub(crate) fn log_key(database: &str, table: &str) -> u64 {
+    let name = [database, table].map(str::to_lowercase).join(".");
+    xxhash_rust::xxh3::xxh3_64(name.as_bytes())
 }
 
 #[async_trait]

@@ -5,16 +5,18 @@
 //! slot must be dropped by hand.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidegate_capture::Scope;
-use tidegate_change::{Digest, Error, LastingWarnings, Result};
+use tidegate_change::{Digest, Error, LastingWarnings, Result, SharedMap};
 use tidegate_cluster::metadata::TableId;
 
 use crate::database::{mysql, postgres};
 use crate::polling::Polled;
 use crate::report::Failure;
 use crate::verify::Verification;
+use crate::versions::{Completed, CompletedTable};
 
 pub(crate) use tidegate_capture::mirror::Lag;
 
@@ -24,8 +26,8 @@ pub(crate) struct Checkpoint {
     /// A description of the source.
     pub(crate) source: String,
     /// Every source table seen so far, including those that no entry matches.
-    pub(crate) sources: BTreeSet<String>,
-    pub(crate) tables: BTreeMap<String, TableProgress>,
+    pub(crate) sources: Arc<BTreeSet<String>>,
+    pub(crate) tables: SharedMap<String, TableProgress>,
     pub(crate) topics: BTreeMap<String, TopicProgress>,
     #[serde(skip_serializing_if = "postgres::Capture::is_unused")]
     pub(crate) postgres: postgres::Capture,
@@ -48,6 +50,12 @@ pub(crate) struct Checkpoint {
     /// The topic names and patterns that were reported because they select nothing.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) missing_topics: BTreeSet<String>,
+    /// The last batch that all tables completed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) completed: Option<Completed>,
+    /// Why the batches since then are not complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) obstacle: Option<String>,
     /// An error that belongs to no single table.
     pub(crate) error: Option<Failure>,
 }
@@ -78,6 +86,9 @@ pub(crate) struct TableProgress {
     pub(crate) poll: Option<Polled>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) verification: Option<Verification>,
+    /// The table after the last complete batch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) completed: Option<CompletedTable>,
     pub(crate) lag: Lag,
     pub(crate) error: Option<Failure>,
 }
@@ -145,6 +156,7 @@ impl PartitionProgress {
 }
 
 impl Checkpoint {
+    /// Parses a checkpoint without its parts; see [`Self::of`].
     pub(crate) fn parse(json: &str) -> Result<Self> {
         if json.is_empty() {
             return Ok(Self::default());
@@ -168,9 +180,9 @@ impl Checkpoint {
     pub(crate) fn request_comparison(&mut self, table: &str) {
         if let Some(polled) = self.tables.get_mut(table).and_then(|own| own.poll.as_mut()) {
             polled.request_comparison();
-        } else if let Some(mirror) = self.postgres.tables.get_mut(table) {
+        } else if let Some(mirror) = self.postgres.wake(table) {
             mirror.doubt(Scope::Whole, mirror.next);
-        } else if let Some(mirror) = self.mysql.tables.get_mut(table) {
+        } else if let Some(mirror) = self.mysql.wake(table) {
             mirror.doubt(Scope::Whole, mirror.next);
         }
     }
@@ -186,8 +198,18 @@ impl Checkpoint {
             .or_else(|| self.mysql.reached(table))
     }
 
-    pub(crate) fn to_json(&self) -> Result<String> {
-        serde_json::to_string(self)
-            .map_err(|e| Error::internal("failed to serialize a checkpoint").with_source(e))
+    /// The lag of a table.
+    pub(crate) fn lag(&self, table: &str) -> Lag {
+        let idle = self
+            .postgres
+            .lag_of(table)
+            .or_else(|| self.mysql.lag_of(table));
+        idle.or_else(|| Some(self.tables.get(table)?.lag))
+            .unwrap_or_default()
+    }
+
+    /// Whether its tables follow the log of a database.
+    pub(crate) fn follows_log(&self) -> bool {
+        !self.postgres.is_unused() || !self.mysql.is_unused()
     }
 }

@@ -21,6 +21,24 @@ pub(crate) fn failures(checkpoint: &Checkpoint) -> Failures {
         .collect()
 }
 
+/// The errors of a checkpoint, from those of an earlier one.
+pub(crate) fn failures_after(
+    mut failures: Failures,
+    earlier: &Checkpoint,
+    now: &Checkpoint,
+) -> Failures {
+    let tables = earlier.tables.diff(&now.tables);
+    let errors =
+        tables.map(|(name, _, own)| (Some(name.clone()), own.and_then(|own| own.error.as_ref())));
+    for (subject, error) in errors.chain([(None, now.error.as_ref())]) {
+        match error {
+            Some(error) => failures.insert(subject, error.clone()),
+            None => failures.remove(&subject),
+        };
+    }
+    failures
+}
+
 /// Something that a client requested.
 pub(crate) fn requested(now_ms: i64, kind: Kind, message: &str, by: Option<&str>) -> PipelineEvent {
     PipelineEvent {

@@ -7,6 +7,7 @@
 //! - `polling` reads a database without its log, and `verify` compares tables with it.
 //! - `checkpoint` is the pipeline's own progress, and `history` its events. `status`, `report` and `local` present
 //!   them.
+//! - `parts` divides the checkpoint by table, and `versions` reads the versions of the last complete batch from it.
 //! - `node` places and runs stored pipelines on a cluster, and `watch` measures their lag while they are paused.
 
 mod activity;
@@ -23,6 +24,7 @@ mod local;
 mod log;
 mod manage;
 mod node;
+mod parts;
 mod polling;
 mod report;
 mod routing;
@@ -33,6 +35,7 @@ mod spec;
 mod staging;
 mod status;
 mod verify;
+mod versions;
 mod warnings;
 mod watch;
 
@@ -49,4 +52,5 @@ pub use run::{Event, Observer, RunOptions, run, run_once};
 pub use seek::seek;
 pub use spec::{MirrorFile, PipelineSpec};
 pub use verify::{Mirrored, Verified, Verifier};
+pub use versions::{local_versions, wait_for_local};
 pub use warnings::{acknowledge, add_table_warnings};

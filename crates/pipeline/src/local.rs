@@ -4,18 +4,23 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use serde_json::value::RawValue;
 use tidegate_change::{Error, Result};
-use tidegate_cluster::metadata::{PipelineHistory, PipelineRecord};
+use tidegate_cluster::journal::{self, Journal};
+use tidegate_cluster::metadata::{PartChanges, PipelineHistory, PipelineRecord};
 use tidegate_rpc::v1;
 
 use crate::checkpoint::Checkpoint;
 use crate::host::Host;
+use crate::parts::Parts;
 use crate::spec::PipelineSpec;
 use crate::status::{Status, not_found};
 use crate::{definition, history};
 
 const DIRECTORY: &str = "pipelines";
+/// A journal: the head of a checkpoint, and then its saves.
 const CHECKPOINT: &str = "json";
 const HISTORY: &str = "history";
 const DEFINITION: &str = "spec";
@@ -39,7 +44,7 @@ fn read(data: &Path, name: &str, extension: &str) -> Result<String> {
     Ok(if_exists(&path, fs::read_to_string(&path))?.unwrap_or_default())
 }
 
-fn write(host: &Host, name: &str, extension: &str, text: &str) -> Result<()> {
+fn write(host: &Host, name: &str, extension: &str, text: impl AsRef<[u8]>) -> Result<()> {
     let data = host.sink.tables().directory();
     let (new, path) = (path(data, name, "new"), path(data, name, extension));
     fs::create_dir_all(data.join(DIRECTORY))
@@ -54,25 +59,93 @@ pub(crate) fn mark_running(host: &Host, spec: &PipelineSpec) -> Result<Option<Fi
         return Ok(None);
     }
     let file = definition::without_secrets(&spec.json)?;
-    write(host, spec.name(), DEFINITION, &file.to_string())?;
+    write(host, spec.name(), DEFINITION, file.to_string())?;
     let path = path(host.sink.tables().directory(), spec.name(), LOCK);
     File::create(&path)
         .and_then(|file| file.lock_shared().map(|()| Some(file)))
         .map_err(|e| Error::io(path.display(), e))
 }
 
-/// In embedded mode, publishes the saved checkpoint and, if it has new events, the history.
-pub(crate) fn publish(host: &Host, name: &str, has_events: bool) -> Result<()> {
-    let record = host.sink.local_state().pipelines.get(name).cloned();
-    let Some(record) = record.filter(|_| host.is_embedded) else {
-        return Ok(());
-    };
-    if has_events {
-        let json = serde_json::to_string(&record.history)
-            .map_err(|e| Error::internal("failed to serialize pipeline events").with_source(e))?;
-        write(host, name, HISTORY, &json)?;
+/// One save in the checkpoint's file.
+#[derive(Serialize, Deserialize)]
+struct Save {
+    head: String,
+    parts: PartChanges,
+}
+
+/// What a process has published of a pipeline.
+#[derive(Default)]
+pub(crate) struct StatusFiles {
+    journal: Journal,
+    parts: Parts,
+}
+
+impl StatusFiles {
+    /// In embedded mode, publishes the saved checkpoint and, if it has new events, the history.
+    pub(crate) fn publish(&mut self, host: &Host, name: &str, has_events: bool) -> Result<()> {
+        let record = host.sink.local_state().pipelines.get(name).cloned();
+        let Some(record) = record.filter(|_| host.is_embedded) else {
+            return Ok(());
+        };
+        let failed = |e| Error::internal("failed to serialize a pipeline's status").with_source(e);
+        if has_events {
+            write(
+                host,
+                name,
+                HISTORY,
+                serde_json::to_vec(&record.history).map_err(failed)?,
+            )?;
+        }
+        let since = |earlier: &Parts| Save {
+            head: record.checkpoint.clone(),
+            parts: (earlier.diff(record.parts.saved()))
+                .map(|(name, _, text)| (name.clone(), text.cloned().unwrap_or_default()))
+                .collect(),
+        };
+        let path = path(host.sink.tables().directory(), name, CHECKPOINT);
+        let appended = self.journal.append(&path, &since(&self.parts));
+        if appended
+            .map_err(|e| Error::io(path.display(), e))?
+            .is_none()
+        {
+            let mut bytes = record.checkpoint.clone().into_bytes();
+            if !record.parts.saved().is_empty() {
+                bytes.extend(journal::line(&since(&Parts::new())).map_err(failed)?);
+            }
+            write(host, name, CHECKPOINT, &bytes)?;
+            self.journal.note_replaced(bytes.len());
+        }
+        self.parts = record.parts.saved().clone();
+        Ok(())
     }
-    write(host, name, CHECKPOINT, &record.checkpoint)
+}
+
+/// The head and the parts of a pipeline's published checkpoint. The head is empty before the first save.
+pub(crate) fn read_checkpoint(data: &Path, name: &str) -> Result<(String, Parts)> {
+    let path = path(data, name, CHECKPOINT);
+    let bytes = if_exists(&path, fs::read(&path))?.unwrap_or_default();
+    if bytes.is_empty() {
+        return Ok(Default::default());
+    }
+    let (first, saves): (Box<RawValue>, Vec<Save>) = journal::parse(&bytes)
+        .map_err(|e| Error::corrupt("invalid pipeline checkpoint").with_source(e))?;
+    let (mut head, mut parts) = (first.get().to_owned(), Parts::new());
+    for save in saves {
+        head = save.head;
+        for (name, text) in save.parts {
+            match text.is_empty() {
+                true => drop(parts.remove(&name)),
+                false => drop(parts.insert(name, text)),
+            }
+        }
+    }
+    Ok((head, parts))
+}
+
+pub(crate) fn is_running(data: &Path, name: &str) -> Result<bool> {
+    let lock = path(data, name, LOCK);
+    let file = if_exists(&lock, File::open(&lock))?;
+    Ok(file.is_some_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock))))
 }
 
 pub(crate) fn withdraw(data: &Path, name: &str) -> Result<()> {
@@ -102,7 +175,7 @@ fn names(data: &Path) -> Result<Vec<String>> {
     Ok(names)
 }
 
-fn require_known(data: &Path, name: &str) -> Result<()> {
+pub(crate) fn require_known(data: &Path, name: &str) -> Result<()> {
     let is_known = names(data)?.iter().any(|known| known == name);
     is_known.then_some(()).ok_or_else(|| not_found(name))
 }
@@ -122,17 +195,19 @@ fn read_history(data: &Path, name: &str) -> Result<PipelineHistory> {
 pub fn local_pipelines(data: &Path, now_ms: i64) -> Result<Vec<v1::Pipeline>> {
     let mut pipelines = Vec::new();
     for name in names(data)? {
-        let lock = path(data, &name, LOCK);
-        let file = if_exists(&lock, File::open(&lock))?;
-        let is_running =
-            file.is_some_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)));
-        let json = read(data, &name, CHECKPOINT)?;
+        let is_running = is_running(data, &name)?;
+        let (json, parts) = read_checkpoint(data, &name)?;
         let idle = match is_running {
             true => json.is_empty().then_some("starting"),
             false => Some("stopped"),
         };
         let history = read_history(data, &name)?;
-        let status = Status::new(&name, Checkpoint::parse(&json)?, &history, idle);
+        let status = Status::new(
+            &name,
+            Checkpoint::parse(&json)?.with_parts(&parts)?,
+            &history,
+            idle,
+        );
         pipelines.push(status.detailed(now_ms));
     }
     Ok(pipelines)

@@ -52,7 +52,7 @@ impl<'a> Status<'a> {
     }
 
     pub(crate) fn of_record(name: &'a str, record: &'a PipelineRecord) -> Result<Self> {
-        let mut checkpoint = Checkpoint::parse(&record.checkpoint)?;
+        let mut checkpoint = Checkpoint::of(record)?;
         if let Some(event) = &record.failure {
             checkpoint.error = Some(Failure::from(event.as_ref()));
         }
@@ -141,7 +141,7 @@ impl<'a> Status<'a> {
     }
 
     fn table(&self, name: &str, progress: &TableProgress, now_ms: i64) -> v1::PipelineTable {
-        let lag = progress.lag;
+        let lag = self.checkpoint.lag(name);
         v1::PipelineTable {
             table: name.to_owned(),
             lag_events: lag.events.filter(|_| self.is_measured),

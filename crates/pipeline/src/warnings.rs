@@ -1,13 +1,14 @@
 //! Shows and acknowledges the lasting warnings of a pipeline and its tables.
 
 use tidegate_change::{Code, Error, LastingWarning, LastingWarnings, Result};
-use tidegate_cluster::metadata::{PipelineChange, PipelineRecord};
+use tidegate_cluster::metadata::{PartChanges, PipelineChange, PipelineRecord};
 use tidegate_rpc::v1;
 use tidegate_rpc::warning::convert_warnings;
 
 use crate::checkpoint::Checkpoint;
 use crate::host::Host;
-use crate::{local, status};
+use crate::local::StatusFiles;
+use crate::status;
 
 /// A new owner can claim the pipeline between the fence and the save.
 const TRIES_MAX: usize = 8;
@@ -46,10 +47,20 @@ async fn try_acknowledge(host: &Host, name: &str, codes: &[String]) -> Result<Ve
     }
     let mut checkpoint = Checkpoint::parse(&fenced.checkpoint)?;
     let acknowledged = checkpoint.warnings.acknowledge(codes);
-    let (epoch, checkpoint) = (fenced.epoch, checkpoint.to_json()?);
-    let save = PipelineChange::Save { epoch, checkpoint };
+    let save = match fenced.parts.saved().is_empty() {
+        true => PipelineChange::Save {
+            epoch: fenced.epoch,
+            checkpoint: checkpoint.whole_json()?,
+        },
+        false => PipelineChange::SaveParts {
+            epoch: fenced.epoch,
+            revision: fenced.parts.revision(),
+            parts: PartChanges::new(),
+            checkpoint: Some(checkpoint.head_json()?),
+        },
+    };
     host.sink.change(name, save).await?;
-    local::publish(host, name, false)?;
+    StatusFiles::default().publish(host, name, false)?;
     Ok(acknowledged)
 }
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidegate_change::{Digest, Result};
-use tidegate_cluster::metadata::{PipelineChange, PipelineRecord};
+use tidegate_change::Result;
+use tidegate_cluster::metadata::{PartChanges, PipelineChange, PipelineRecord};
 
-use crate::checkpoint::Checkpoint;
+use crate::checkpoint::{Checkpoint, Lag};
 use crate::host::{Host, sleep};
 use crate::kafka::Kafka;
 use crate::log::{Log, measure_lag};
@@ -17,7 +17,7 @@ use crate::{database, delta, files};
 
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// The wait is at least this many times as long as the measurement, which lists every file of a directory.
-const REST_FACTOR: u32 = 10;
+const REST_FACTOR: u32 = 30;
 const REST_MAX: Duration = Duration::from_secs(5 * 60);
 
 struct Watcher<'a> {
@@ -52,30 +52,47 @@ pub(crate) async fn watch(host: &Host, spec: &PipelineSpec) {
 
 impl Watcher<'_> {
     async fn update(&mut self, record: &PipelineRecord) -> Result<()> {
-        let name = self.spec.name();
-        let checkpoint = match self.measure(record).await {
-            Ok(checkpoint) => Some(checkpoint.to_json()?),
+        let (name, measured) = (self.spec.name(), self.measure(record).await);
+        let change = |checkpoint, parts| {
+            let basis = record.basis();
+            self.host.sink.change(
+                name,
+                PipelineChange::Measure {
+                    basis,
+                    checkpoint,
+                    parts,
+                },
+            )
+        };
+        let (saved, measured) = match measured {
+            Ok((saved, measured)) if record.is_measured && saved == measured => return Ok(()),
+            Ok(checkpoints) => checkpoints,
+            Err(_) if !record.is_measured => return Ok(()),
             Err(error) => {
-                if record.is_measured {
-                    tracing::warn!(pipeline = name, %error, "failed to measure the lag of a paused pipeline");
-                }
-                None
+                tracing::warn!(pipeline = name, %error, "failed to measure the lag of a paused pipeline");
+                return change(None, PartChanges::new()).await.map(drop);
             }
         };
-        if checkpoint.as_ref() == record.is_measured.then_some(&record.checkpoint) {
-            return Ok(());
+        if record.parts.saved().is_empty() {
+            return change(Some(measured.whole_json()?), PartChanges::new())
+                .await
+                .map(drop);
         }
-        let basis = Digest::of(record.checkpoint.as_bytes());
-        let change = PipelineChange::Measure { basis, checkpoint };
-        self.host.sink.change(name, change).await.map(drop)
+        let mut pieces = measured.pieces(&measured.changed_parts(&saved))?;
+        let last = pieces.pop().unwrap_or_default();
+        // The head is part of the basis, so it changes last.
+        for piece in pieces {
+            change(Some(record.checkpoint.clone()), piece).await?;
+        }
+        change(Some(measured.head_json()?), last).await.map(drop)
     }
 
-    /// The record's checkpoint, changed only in its lag.
-    async fn measure(&mut self, record: &PipelineRecord) -> Result<Checkpoint> {
+    /// The record's checkpoint, and the same with the current lag.
+    async fn measure(&mut self, record: &PipelineRecord) -> Result<(Checkpoint, Checkpoint)> {
         let (host, spec) = (self.host, self.spec);
         let mut session = Session::of(host.clone(), spec.clone(), RunOptions::default(), record)?;
         session.is_read_only = true;
-        let mut checkpoint = Checkpoint::parse(&record.checkpoint)?;
+        let mut checkpoint = session.saved().clone();
         match &spec.source {
             Source::Unspecified => return Err(Source::missing()),
             Source::Files(paths) => Box::pin(files::measure(&mut session, paths)).await?,
@@ -95,18 +112,31 @@ impl Watcher<'_> {
                 checkpoint.topics = std::mem::take(&mut session.checkpoint.topics);
             }
         }
-        let measured = &session.checkpoint.tables;
-        for (name, table) in &mut checkpoint.tables {
-            let Some(mut lag) = measured.get(name).map(|own| own.lag) else {
-                continue;
-            };
+        let update = |known: &mut Lag, mut lag: Lag| {
             if lag.pending > 0 {
                 // Without reading a record, its age is known only from when it was first seen.
-                let earlier = table.lag.since_ms.filter(|_| table.lag.pending > 0);
+                let earlier = known.since_ms.filter(|_| known.pending > 0);
                 lag.since_ms = lag.since_ms.or(earlier).or_else(|| Some(host.now_ms()));
             }
-            table.lag = lag;
+            *known = lag;
+        };
+        let measured = &session.checkpoint;
+        for (name, table) in checkpoint.tables.iter_mut() {
+            if let Some(own) = measured.tables.get(name) {
+                update(&mut table.lag, own.lag);
+            }
         }
-        Ok(checkpoint)
+        for (known, lag) in [
+            (
+                &mut checkpoint.postgres.idle_lag,
+                measured.postgres.idle_lag,
+            ),
+            (&mut checkpoint.mysql.idle_lag, measured.mysql.idle_lag),
+        ] {
+            if let Some((known, lag)) = known.as_mut().zip(lag) {
+                update(known, lag);
+            }
+        }
+        Ok((session.saved().clone(), checkpoint))
     }
 }

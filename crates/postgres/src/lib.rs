@@ -17,6 +17,7 @@ mod source;
 mod visibility;
 mod wire;
 
+pub use catalog::cache::Descriptions;
 pub use catalog::ddl::{Former, Verdict, compare};
 pub use catalog::partitions::NewPartitions;
 pub use catalog::preflight::{Preflight, table_problems, table_warnings};

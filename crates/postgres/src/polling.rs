@@ -35,8 +35,9 @@ impl Table {
     /// `SOURCE_NOT_READY` if the role cannot read all its rows.
     pub fn prepare_polling(&mut self) -> Result<()> {
         Problem::check(&read_problems(self, false))?;
-        self.shape.columns.append(&mut self.omitted);
-        self.shape.columns.sort_by_key(|own| own.number);
+        let columns = std::sync::Arc::make_mut(&mut self.shape.columns);
+        columns.append(&mut self.omitted);
+        columns.sort_by_key(|own| own.number);
         self.shape.identity = match self.indexed_key.is_empty() {
             true => Identity::Full,
             false => Identity::Key(self.indexed_key.clone()),

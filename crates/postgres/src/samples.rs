@@ -39,7 +39,7 @@ pub(crate) fn table(identity: Identity) -> Table {
             is_partitioned: false,
             identity,
             primary_key: None,
-            columns: vec![column(1, "id"), column(2, "v")],
+            columns: vec![column(1, "id"), column(2, "v")].into(),
             last_number: 2,
             files: BTreeMap::from([(OID, (1, 0))]),
             membership: Some(1),

@@ -8,6 +8,14 @@ use tidegate_change::{Result, Warning};
 use crate::{Identity, Table, TableCopy, table_problems, table_warnings};
 
 impl SourceTable for Table {
+    fn name(&self) -> String {
+        self.shape.source()
+    }
+
+    fn log_key(&self) -> u64 {
+        self.shape.oid.into()
+    }
+
     fn layout(&self) -> Layout {
         self.shape.layout()
     }

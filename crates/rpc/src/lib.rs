@@ -10,7 +10,9 @@
 
 pub mod batch;
 pub mod flight;
+pub mod job;
 pub mod peers;
+mod pipeline;
 pub mod sql;
 pub mod status;
 pub mod time;

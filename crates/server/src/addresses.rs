@@ -27,6 +27,40 @@ pub(crate) struct Places<'a> {
 }
 
 impl Sources {
+    /// Rejects the location of an export unless it is within these places. It need not exist yet.
+    pub(crate) fn allow_export(&self, url: &str) -> Result<()> {
+        let allowed = match url.strip_prefix("file://").map(Path::new) {
+            Some(path) => {
+                let is_plain = path.is_absolute()
+                    && path
+                        .components()
+                        .all(|part| part != std::path::Component::ParentDir);
+                let existing = path
+                    .ancestors()
+                    .find(|path| path.symlink_metadata().is_ok());
+                existing.is_some_and(|existing| {
+                    is_plain && confined(url, existing, &self.directories).is_ok()
+                })
+            }
+            None if Address::is_one(url) => {
+                Address::parse(url).map(|_| self.confined(url).is_ok())?
+            }
+            None => {
+                let message = format!(
+                    "location {url}: expected a URL, such as file:///path or s3://bucket/prefix"
+                );
+                return Err(Error::new(Code::InvalidArgument, message));
+            }
+        };
+        if allowed {
+            return Ok(());
+        }
+        let message = format!("location {url} is outside the allowed export locations");
+        Err(Error::new(Code::PermissionDenied, message).with_hint(
+            "add it to exports.directories or exports.prefixes in the configuration of the nodes",
+        ))
+    }
+
     /// The address, if it lies below a configured prefix.
     pub(crate) fn confined(&self, url: &str) -> Result<Address> {
         let address = Address::parse(url)?;

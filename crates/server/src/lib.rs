@@ -23,6 +23,7 @@ pub mod extension;
 mod flight;
 mod group;
 mod http;
+mod jobs;
 mod lake;
 pub mod memory;
 mod monitoring;

@@ -138,7 +138,7 @@ async fn rejects(reader: &Reader, ticket: &RejectsTicket) -> Result<Rows> {
     Ok(rows.limited(ticket.limit))
 }
 
-fn version_from(what: &str, version: i64) -> Result<TableVersion> {
+pub(crate) fn version_from(what: &str, version: i64) -> Result<TableVersion> {
     u64::try_from(version).map(TableVersion).map_err(|_| {
         let message = format!("{what}: expected a version number of 0 or more, found {version}");
         Error::new(Code::InvalidVersion, message)

@@ -163,6 +163,23 @@ def http_stub(respond):
             server.shutdown()
 
 
+@contextlib.contextmanager
+def held_downloads(aws):
+    """Keeps batches that read from the bucket `landing` running."""
+    release = threading.Event()
+
+    def hold(request, forward):
+        if request.method == "GET" and request.path.startswith("/landing/"):
+            release.wait(300)
+        return forward()
+
+    aws.intercept = hold
+    try:
+        yield
+    finally:
+        release.set()
+
+
 def start_pipeline(node, landing, **fields):
     """Feeds the tables `landed.NAME` from the directories `NAME` under `landing`. `fields` replace the file's."""
     defaults = {field: value for field, value in spec("", on_invalid="fail").items() if field != "name"}

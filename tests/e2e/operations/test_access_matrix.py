@@ -47,10 +47,15 @@ RPCS = [
     ("CreateTable", field(1, json.dumps(spec("shop.new"))), WRITE),
     ("CreateTable", field(1, json.dumps(spec("shop.placed", location="hr.future"))), ADMIN),
     ("CancelBatch Optimize Vacuum Verify", TABLE, MAINTAIN),
+    ("StartJob", TABLE + field(3, b""), MAINTAIN),
+    ("StartJob", TABLE + field(6, b""), MAINTAIN & READ),
+    ("StartJob", TABLE + field(7, b""), WRITE),
+    ("GetJob ListJobs CancelJob", b"", SIGNED_IN),
     ("ReleaseTable AcknowledgeTableWarnings", TABLE, OPERATE),
     ("DropTable AdoptTable Restore", TABLE, ADMIN),
     ("RecoverLake UpgradeCluster", b"", ADMIN),
     ("ListPipelines GetPipeline ListPipelineEvents GetPipelineDefinition", b"", MONITOR),
+    ("GetPipelineVersions GetSourcePosition", b"", MONITOR),
     ("PausePipeline ResumePipeline", field(1, "absent"), OPERATE),
     ("CreatePipeline RunPipeline DiscoverPipeline DropPipeline SeekPipeline", field(1, "absent"), PIPELINES),
     ("AcknowledgePipelineWarnings", field(1, "absent"), OPERATE),
@@ -81,7 +86,8 @@ ROUTES = [
     ("/ /favicon.ico /assets/{name} /healthz /readyz", PUBLIC),
     ("/metrics /api/nodes /api/pipelines /api/pipeline", MONITOR),
     ("/api/pipeline/pause /api/pipeline/resume /api/pipeline/acknowledge /api/table/acknowledge", OPERATE),
-    ("/api/session /api/attention /api/tables", SIGNED_IN),
+    ("/api/session /api/attention /api/tables /api/jobs", SIGNED_IN),
+    ("/api/job/cancel", MAINTAIN),
     ("/api/table /api/history", INSPECT),
     ("/api/changes /api/rejects /api/sql", READ),
     ("/unlisted", set()),
@@ -146,14 +152,15 @@ def test_every_route_admits_exactly_its_roles_and_leaks_no_secret(rig, repo):
     start_pipeline(node, landing)
     node.create(spec("shop.orders"))
     node.apply("shop.orders", [EVENT])
+    node.run("verify", "shop.orders", "--no-wait", "--job-id", "check")
     routes = {path: allowed for paths, allowed in ROUTES for path in paths.split()}
     served = re.findall(r'\(\s*"(/[^"]*)",', (repo / "crates/server/src/http/mod.rs").read_text())
     assert {*served, "/unlisted"} == set(routes)
     texts = []
     for path, allowed in routes.items():
         body = {"sql": "SELECT * FROM shop.orders"} if path == "/api/sql" else None
-        body = {"codes": []} if allowed is OPERATE else body
-        url = path.format(name="app.js") + "?table=shop.orders&pipeline=landing"
+        body = {"codes": []} if allowed is OPERATE or path == "/api/job/cancel" else body
+        url = path.format(name="app.js") + "?table=shop.orders&pipeline=landing&job=check"
         for caller, token in CALLERS.items():
             code, text = rig.fetch(node, url, token, body)
             assert code == (200 if caller in allowed else 403 if caller in SIGNED_IN else 401), (path, caller, text)

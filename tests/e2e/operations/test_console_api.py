@@ -4,9 +4,11 @@ import csv
 import io
 import json
 import subprocess
+from urllib.parse import urlencode
 
 import pytest
-from operations_rig import EVENT, TOKENS, Rig, spec, start_pipeline
+import tidegate
+from operations_rig import EVENT, TOKENS, Rig, held_downloads, spec, start_pipeline
 from pyarrow import parquet
 
 
@@ -92,9 +94,9 @@ def test_a_warned_table_is_acknowledged_only_from_the_consoles_origin(rig):
     assert [rig.metrics(node)[series % outcome] for outcome in ("passed", "failed")] == [2, 1]
 
     def post(path, headers):
-        return rig.fetch(node, f"/api/{path}?table=orders&pipeline=p", None, {"codes": []}, headers)[0]
+        return rig.fetch(node, f"/api/{path}?table=orders&pipeline=p&job=j", None, {"codes": []}, headers)[0]
 
-    for path in ("table/acknowledge", "pipeline/acknowledge", "pipeline/pause", "pipeline/resume"):
+    for path in ("table/acknowledge", "pipeline/acknowledge", "pipeline/pause", "pipeline/resume", "job/cancel"):
         for headers in [
             {"content-type": "text/plain"},
             {"content-type": "application/x-www-form-urlencoded"},
@@ -107,3 +109,41 @@ def test_a_warned_table_is_acknowledged_only_from_the_consoles_origin(rig):
     assert states(rig, node) == {"orders": "warned"}
     assert post("table/acknowledge", {"origin": node.http, "sec-fetch-site": "same-origin"}) == 200
     assert states(rig, node) == {"orders": "active"}
+
+
+def test_jobs_are_listed_by_role_and_an_operator_cancels_one(rig, aws, s3, eventually):
+    s3.put_object(Key="held.jsonl", Body=json.dumps(EVENT))
+    bad = rig.cli.write("in/bad.jsonl", [EVENT | {"id": None}])
+    node = rig.node(auth=rig.auth, sources={"directories": [bad.parent], "prefixes": ["s3://landing/"]})
+    for table in ("shop.orders", "hr.items"):
+        node.create(spec(table, on_invalid="fail"))
+
+    def cancel(job_id, caller):
+        code, text = rig.fetch(node, f"/api/job/cancel?{urlencode({'job': job_id})}", TOKENS[caller], {})
+        return code, json.loads(text)
+
+    with tidegate.connect(node.endpoint, token=TOKENS["admin"]) as lake, held_downloads(aws):
+        held = lake.submit("shop.orders", "s3://landing/held.jsonl", "held").job_id
+        lake.start_verify("shop.orders", job_id="a&b/c").wait()
+        with pytest.raises(tidegate.TidegateError, match="NULL_KEY"):
+            lake.apply("hr.items", bad.as_uri())
+        eventually(lambda: get(rig, node, "jobs")["jobs"][0]["progress"])
+
+        running, failed, verified = get(rig, node, "jobs", "operator")["jobs"]
+        expected = {"job_id": held, "table": "shop.orders", "kind": "batch", "state": "running", "batch_id": "held"}
+        expected |= {"node_id": str(lake.cluster_status().node_id), "takeovers": 0, "finished_ms": None, "error": None}
+        assert running.items() >= (expected | {"can_cancel": True}).items()
+        counts = {"events_read", "bytes_read", "bytes_total", "buckets_merged", "buckets_total"}
+        assert running["progress"].keys() == {"phase", *counts}
+        assert (failed["state"], failed["error"]["code"], failed["progress"]) == ("failed", "NULL_KEY", None)
+        assert (verified["kind"], verified["state"], verified["batch_id"]) == ("verify", "succeeded", None)
+        assert running["submitted_ms"] <= verified["submitted_ms"] <= verified["finished_ms"]
+
+        assert [job["job_id"] for job in get(rig, node, "jobs?table=hr.items")["jobs"]] == [failed["job_id"]]
+        visible = [(job["job_id"], job["can_cancel"]) for job in get(rig, node, "jobs", "reader")["jobs"]]
+        assert visible == [(held, False), ("a&b/c", False)]
+        assert get(rig, node, "jobs?table=hr.items", "reader")["jobs"] == []
+        assert [cancel(held, caller)[0] for caller in ("reader", "monitor")] == [403, 403]
+        assert cancel("absent", "operator")[0] == 404
+        assert cancel("a&b/c", "operator")[1]["state"] == "succeeded"
+        assert cancel(held, "operator")[1]["state"] == lake.job(held).state == "cancelled"

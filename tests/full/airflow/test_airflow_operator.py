@@ -1,18 +1,13 @@
 """Airflow retries a task, and one table version results."""
 
 import json
-import os
 import re
-import secrets
-import signal
-import sqlite3
 import subprocess
 import sys
-from contextlib import ExitStack, closing
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from airflow_rig import running_airflow
 
 
 @pytest.fixture(autouse=True)
@@ -27,32 +22,10 @@ def node(serve, tmp_path):
 
 
 @pytest.fixture
-def airflow(node, airflow_home, monkeypatch, free_port, eventually):
-    """Starts the API server, scheduler and triggerer. Returns a function that queries their database."""
-    port = free_port()
-    settings = {
-        "API__HOST": "127.0.0.1",
-        "API__PORT": str(port),
-        "API__BASE_URL": f"http://127.0.0.1:{port}",
-        "API_AUTH__JWT_SECRET": secrets.token_hex(32),
-        "CORE__DAGS_FOLDER": str(Path(__file__).parent / "dags"),
-        "CORE__LOAD_EXAMPLES": "false",
-        "CORE__PARALLELISM": "1",
-    }
-    for name, value in settings.items():
-        monkeypatch.setenv(f"AIRFLOW__{name}", value)
+def airflow(request, node, monkeypatch):
     monkeypatch.setenv("AIRFLOW_CONN_TIDEGATE_DEFAULT", json.dumps({"conn_type": "generic", "host": node.endpoint}))
-    subprocess.run(["airflow", "db", "migrate"], check=True)
-    subprocess.run(["airflow", "dags", "reserialize"], check=True)
-    with ExitStack() as stack:
-        for command in [["api-server"], ["scheduler", "--skip-serve-logs"], ["triggerer", "--skip-serve-logs"]]:
-            log = stack.enter_context((airflow_home / f"{command[0]}.log").open("w"))
-            process = subprocess.Popen(["airflow", *command], stdout=log, stderr=log, start_new_session=True)
-            stack.enter_context(process)
-            stack.callback(os.killpg, process.pid, signal.SIGKILL)
-        eventually(lambda: "startup complete" in (airflow_home / "api-server.log").read_text(), 300)
-        database = stack.enter_context(closing(sqlite3.connect(airflow_home / "airflow.db", timeout=60)))
-        yield lambda query: database.execute(query).fetchall()
+    with running_airflow(request, "retried.py") as query:
+        yield query
 
 
 @pytest.mark.timeout(900)

@@ -8,8 +8,9 @@ import subprocess
 from pathlib import Path
 
 import pytest
+import tidegate
 from confluent_kafka import Producer
-from operations_rig import EVENT, TOKENS, Rig, http_stub, kill, spec, start_pipeline
+from operations_rig import EVENT, TOKENS, Rig, held_downloads, http_stub, kill, spec, start_pipeline
 from playwright.sync_api import expect, sync_playwright
 
 MARKUP = "<img src=x onerror=alert(1)><b>bold</b>"
@@ -20,7 +21,7 @@ expect.set_options(timeout=60_000)
 
 @pytest.fixture
 def page():
-    """Fails the test on a script error, a dialog, or a request that leaves the machine."""
+    """Fails the test on a script error, an alert, or a request that leaves the machine."""
     problems, requests = [], []
     with sync_playwright() as playwright:
         flags = ["--disable-gpu", "--disable-quic", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
@@ -28,7 +29,7 @@ def page():
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags)
         page = browser.new_page(viewport=WINDOW)
         page.on("pageerror", lambda error: problems.append(error))
-        page.on("dialog", lambda dialog: problems.append(dialog.message))
+        page.on("dialog", lambda dialog: dialog.type != "confirm" and problems.append(dialog.message))
         page.on("console", lambda message: "Content Security" in message.text and problems.append(message.text))
         page.on("request", lambda request: requests.append(request.url))
         yield page
@@ -201,3 +202,38 @@ def test_the_demo_is_live(cli, page, free_port, eventually):
         finally:
             process.terminate()
     assert process.returncode == 0
+
+
+def test_an_operator_follows_and_cancels_a_job(request, aws, s3, page):
+    rig = Rig(request)
+    s3.put_object(Key="held.jsonl", Body=json.dumps(EVENT))
+    bad = rig.cli.write("in/bad.jsonl", [EVENT | {"id": None}])
+    node = rig.node(auth=rig.auth, sources={"directories": [bad.parent], "prefixes": ["s3://landing/"]})
+    for table in ("shop.orders", "shop.items"):
+        node.create(spec(table, on_invalid="fail"))
+    answers = [False, True]
+    page.on("dialog", lambda dialog: dialog.accept() if answers.pop(0) else dialog.dismiss())
+    state = page.locator("tbody tr").first.locator(".badge")
+
+    with tidegate.connect(node.endpoint, token=TOKENS["admin"]) as lake, held_downloads(aws):
+        page.goto(f"{node.http}/#/jobs")
+        sign_in(page, TOKENS["reader"])
+        check(page, "no-jobs", "No recent jobs")
+        lake.start_verify("shop.items", job_id=MARKUP).wait()
+        lake.submit("shop.items", bad.as_uri(), "bad")
+        job = lake.job(lake.submit("shop.orders", "s3://landing/held.jsonl", "held").job_id)
+        check(page, "jobs-reader", MARKUP, "NULL_KEY", job.id, "0 events", str(lake.cluster_status().node_id))
+        expect(page.locator("main button")).to_have_count(0)
+
+        press(page, "Sign out")
+        sign_in(page, TOKENS["operator"])
+        check(page, "jobs", "Cancel")
+        press(page, "Cancel")
+        assert (answers, job.refresh().state) == ([True], "running")
+        page.locator("tbody").get_by_role("link", name="shop.orders").click()
+        expect(page.locator("tbody tr")).to_have_count(1)
+        expect(state).to_have_text("running")
+        check(page, "table-jobs", job.id)
+        press(page, "Cancel")
+        expect(state).to_have_text("cancelled")
+        assert job.refresh().state == "cancelled"

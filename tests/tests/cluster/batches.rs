@@ -175,7 +175,6 @@ fn a_batch_that_one_node_runs_is_waited_for_by_the_others() -> Result<()> {
     let (own, other) = (address(1)?, address(2)?);
     let [first, second, third] = [cluster.client(0)?, cluster.client(1)?, cluster.client(2)?];
     ensure!(submit(&first, &own, "b")?.is_none(), "it is not taken");
-    // Others hear of it when it has an attempt.
     let mut looks_left = LOOKS_MAX;
     while standing(&second, "b")?.is_none() {
         ensure!(looks_left > 0, "the others never hear of it");
@@ -191,30 +190,21 @@ fn a_batch_that_one_node_runs_is_waited_for_by_the_others() -> Result<()> {
         code.as_deref() == Some("BATCH_CONTENT_MISMATCH"),
         "{code:?}"
     );
-    // The second node waits: it would tell of its own work otherwise.
+    // Every node reports the one job.
     for _ in 0..LOOKS_MAX {
         let told = standing(&second, "b")?.context("it is forgotten")?;
-        let (state, phase) = (member(&told, "state"), member(&told, "phase"));
-        if state != "running" {
+        if member(&told, "state") != "running" {
             let known = standing(&first, "b")?.context("the first node forgot it")?;
             ensure!(told == known, "{told} instead of {known}");
             ensure!(told.get("version") == Some(&json!(1)), "{told}");
             return Ok(());
-        }
-        if phase != "queue" {
-            // Once the first has ended, the second looks up the answer itself.
-            let known = standing(&first, "b")?.context("the first node forgot it")?;
-            ensure!(
-                member(&known, "state") != "running",
-                "the second node works: {told}"
-            );
         }
         std::thread::sleep(LOOK);
     }
     bail!("it does not end\n{}", cluster.logs())
 }
 
-/// A node that dies and is back at once is never missed, but what it ran is lost.
+/// A node that dies and is back at once is never missed, but its job is taken over without a new submission.
 #[test]
 fn a_batch_of_a_node_that_started_anew_does_not_run_for_ever() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
@@ -232,17 +222,9 @@ fn a_batch_of_a_node_that_started_anew_does_not_run_for_ever() -> Result<()> {
     }
     cluster.kill(0)?;
     cluster.launch(0)?;
-    let mut looks_left = LOOKS_MAX;
-    while let Some(told) = standing(&second, "b")? {
-        ensure!(
-            looks_left > 0 && member(&told, "state") == "running",
-            "{told}"
-        );
-        looks_left -= 1;
-        std::thread::sleep(LOOK);
-    }
-    ensure!(submit(&second, &address, "b")?.is_none(), "it is not taken");
     second.run(&["batch", "wait", TABLE, "b"])?;
+    let told = standing(&second, "b")?.context("it is forgotten")?;
+    ensure!(told.get("version") == Some(&json!(1)), "{told}");
     Ok(())
 }
 

@@ -35,6 +35,22 @@ pub struct BatchProgress {
     pub buckets_total: u32,
 }
 
+impl BatchProgress {
+    /// This report, with the totals of the phases that it has left behind.
+    #[must_use]
+    pub fn after(mut self, earlier: &Self) -> Self {
+        if self.phase != BatchPhase::Reading {
+            self.bytes_total = self.bytes_total.or(earlier.bytes_total);
+            self.bytes_read = self.bytes_total.unwrap_or(earlier.bytes_read);
+        }
+        if self.phase == BatchPhase::Committing {
+            (self.buckets_merged, self.buckets_total) =
+                (earlier.buckets_total, earlier.buckets_total);
+        }
+        self
+    }
+}
+
 /// Sees how far a batch is. Called often and from any thread, so that it must not block.
 pub trait BatchObserver: Debug + Send + Sync {
     /// Takes note.

@@ -74,10 +74,10 @@ impl Probe {
 }
 
 impl Cascades {
-    pub(super) fn after_restart<T>(mirrors: &BTreeMap<String, Mirror<T>>) -> Self {
-        let positions = mirrors
-            .iter()
-            .map(|(table, mirror)| (table.clone(), mirror.complete));
+    pub(super) fn after_restart<'a, T: 'a>(
+        mirrors: impl Iterator<Item = (&'a String, &'a Mirror<T>)>,
+    ) -> Self {
+        let positions = mirrors.map(|(table, mirror)| (table.clone(), mirror.complete));
         Self {
             blind_until: positions.collect(),
             ..Self::default()
@@ -389,7 +389,8 @@ impl<D: Database> Driver<'_, D> {
         let names: BTreeMap<&String, String> = self
             .sources
             .iter()
-            .map(|(table, source)| (table, source.layout().source))
+            .filter(|(table, _)| shares.contains_key(*table))
+            .map(|(table, source)| (table, source.name()))
             .collect();
         let mut count = None;
         while count.replace(doubted.len()) != Some(doubted.len()) {
@@ -423,7 +424,7 @@ impl<D: Database> Driver<'_, D> {
         let until = self.database.mark().await?;
         let (mut waiting, mut seen) = (vec![table.to_owned()], BTreeSet::new());
         while let Some(table) = waiting.pop() {
-            let source = self.sources.get(&table).map(|own| own.layout().source);
+            let source = self.sources.get(&table).map(SourceTable::name);
             if let Some(source) = source.filter(|_| seen.insert(table.clone())) {
                 waiting.extend(
                     self.children_of(&source)

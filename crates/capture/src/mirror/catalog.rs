@@ -17,8 +17,10 @@ const ALTER_WAIT: Duration = Duration::from_secs(2);
 impl<D: Database> Driver<'_, D> {
     pub(super) async fn read_catalog(&mut self) -> Result<()> {
         let tables = self.database.read_tables(self.target).await?;
-        Box::pin(self.route(&tables)).await?;
-        for table in Vec::from_iter(self.mirrors().keys().cloned()) {
+        Box::pin(self.route(tables)).await?;
+        for table in Vec::from_iter(self.capture().iter().map(|(table, _)| table.clone())) {
+            let was_idle = !self.mirrors().contains_key(&table);
+            self.capture_mut().wake(&table);
             let followed = match self.sources.get(&table).cloned() {
                 Some(source) => Box::pin(self.follow(&table, &source)).await,
                 None => self.retire(&table).await,
@@ -27,6 +29,9 @@ impl<D: Database> Driver<'_, D> {
                 // Its stored definition may be out of date, so the stream cannot be read by it.
                 self.forget(&table);
                 self.fail(&table, error).await?;
+            }
+            if was_idle {
+                self.rest(&table);
             }
         }
         Ok(())
@@ -45,9 +50,9 @@ impl<D: Database> Driver<'_, D> {
         }
         let sources: Vec<_> = known.iter().map(|(_, source)| *source).collect();
         let live = self.database.describe(self.target, &sources).await?;
+        let live: BTreeMap<_, _> = live.into_iter().map(|now| (now.name(), now)).collect();
         for (table, source) in known {
-            let name = source.layout().source;
-            let Some(now) = live.iter().find(|now| now.layout().source == name) else {
+            let Some(now) = live.get(&source.name()) else {
                 return Ok(true);
             };
             // Reading the whole catalog reports the error.
@@ -61,14 +66,16 @@ impl<D: Database> Driver<'_, D> {
         Ok(false)
     }
 
-    async fn route(&mut self, tables: &[D::Table]) -> Result<()> {
-        let names: Vec<String> = tables.iter().map(|table| table.layout().source).collect();
+    async fn route(&mut self, tables: Vec<D::Table>) -> Result<()> {
+        let names: Vec<String> = tables.iter().map(SourceTable::name).collect();
         let routes = self.target.route(&names);
         self.sources.clear();
+        self.lookup.rejected.clear();
         let targets = self.target.tables();
         let uncopied = &mut self.capture_mut().uncopied;
-        uncopied.retain(|table| targets.binary_search(table).is_ok());
+        uncopied.retain(|table, ()| targets.binary_search(table).is_ok());
         for table in targets {
+            self.want_copy(&table);
             let source = match routes.get(&table).map(Vec::as_slice) {
                 Some([only]) => D::adapt(self.target, &table, tables[*only].clone()).await,
                 Some([first, second, ..]) => {
@@ -81,9 +88,9 @@ impl<D: Database> Driver<'_, D> {
                     ))
                 }
                 // Without a source, nothing is left that could fail.
-                _ if !self.mirrors().contains_key(&table) => {
+                _ if self.capture().get(&table).is_none() => {
                     self.target.succeed(&table);
-                    if self.capture().uncopied.contains(&table) {
+                    if self.capture().uncopied.contains_key(&table) {
                         self.warn_of_missing(&table, "its source", false).await?;
                         self.capture_mut().uncopied.remove(&table);
                     }
@@ -91,8 +98,8 @@ impl<D: Database> Driver<'_, D> {
                 }
                 _ => continue,
             };
-            if !self.mirrors().contains_key(&table) {
-                self.capture_mut().uncopied.insert(table.clone());
+            if self.capture().get(&table).is_none() {
+                self.capture_mut().uncopied.insert(table.clone(), ());
             }
             match source {
                 Ok(source) => drop(self.sources.insert(table, source)),
@@ -101,9 +108,11 @@ impl<D: Database> Driver<'_, D> {
                     if self.target.is_due(&table) {
                         self.target.fail(&table, &error);
                     }
+                    self.lookup.rejected.insert(table);
                 }
             }
         }
+        self.index_sources();
         Ok(())
     }
 

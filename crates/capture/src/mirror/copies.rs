@@ -4,7 +4,7 @@
 //! published; a barrier waits for the transactions that may have written to it before; the stream passes the end of the
 //! log after that; and the transactions that it delivered meanwhile become visible. The copy starts at its position then.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidegate_change::Result;
@@ -31,13 +31,18 @@ const SOURCE_WARNINGS: [&str; 4] = [
 struct Waiting<T> {
     /// Any change to it restarts the wait, so that all events after the copy's start have these columns.
     source: T,
-    barrier: u64,
-    /// The end of the log after the barrier had passed.
-    until: Option<Lsn>,
+    /// Its entry in [`Copies::barriers`].
+    round: usize,
+    /// What it will add to the checkpoint.
+    bytes: usize,
 }
 
 pub(super) struct Copies<T> {
+    /// The tables without a mirror that may have to begin a wait, or begin it again.
+    wanted: BTreeSet<String>,
     waiting: BTreeMap<String, Waiting<T>>,
+    /// The barriers that tables wait for, in the order of raising, each with the end of the log after it had passed.
+    barriers: Vec<(u64, Option<Lsn>)>,
     /// When the last barrier was raised, and whether the wait for it was reported.
     raised: (Duration, bool),
 }
@@ -45,7 +50,9 @@ pub(super) struct Copies<T> {
 impl<T> Default for Copies<T> {
     fn default() -> Self {
         Self {
+            wanted: BTreeSet::new(),
             waiting: BTreeMap::new(),
+            barriers: Vec::new(),
             raised: (Duration::ZERO, false),
         }
     }
@@ -54,6 +61,9 @@ impl<T> Default for Copies<T> {
 impl<T> Copies<T> {
     pub(super) fn cancel(&mut self, table: &str) {
         self.waiting.remove(table);
+        if self.waiting.is_empty() {
+            self.barriers.clear();
+        }
     }
 
     pub(super) fn has_waiting(&self) -> bool {
@@ -71,71 +81,114 @@ impl<T> Copies<T> {
 
     /// The positions that copies wait for.
     pub(super) fn awaited(&self) -> impl Iterator<Item = Lsn> {
-        self.waiting.values().filter_map(|waiting| waiting.until)
+        self.barriers.iter().filter_map(|(_, until)| *until)
     }
 }
 
 impl<D: Database> Driver<'_, D> {
+    /// Has a table copied if it has a source and no mirror.
+    pub(super) fn want_copy(&mut self, table: &str) {
+        if self.capture().get(table).is_none() {
+            self.copies.wanted.insert(table.to_owned());
+            self.unmeasured.insert(table.to_owned());
+        }
+    }
+
+    /// The tables whose copy has yet to start. A name may repeat.
+    pub(super) fn unstarted(&self) -> impl Iterator<Item = &String> {
+        let tables = self.copies.waiting.keys().chain(&self.copies.wanted);
+        tables.filter(|table| self.sources.contains_key(*table) && self.target.follows_log(table))
+    }
+
     /// Moves each table that needs a copy towards it. Returns whether any copy started.
     pub(super) async fn advance_copies(&mut self) -> Result<bool> {
-        let (target, sources) = (&self.target, &self.sources);
-        let is_wanted = |table: &String| sources.contains_key(table) && target.is_due(table);
-        self.copies.waiting.retain(|table, _| is_wanted(table));
-        let tables: Vec<_> = sources
-            .keys()
-            .filter(|table| is_wanted(table))
-            .cloned()
-            .collect();
-        self.publish(&tables).await?;
+        self.publish().await?;
         let may_start = self.pass_barriers().await?;
-        let mut has_started = false;
-        for table in &tables {
-            if !self.reads.has_room() {
-                break;
-            }
-            let until = self
-                .copies
-                .waiting
-                .get(table)
-                .and_then(|waiting| waiting.until);
-            let is_ready = may_start && until.is_some_and(|at| at <= self.database.position());
-            let is_paused = !self.reads.is_running(table)
-                && self.mirrors().get(table).is_some_and(Mirror::is_copying);
-            let Some(source) = self.sources.get(table).filter(|_| is_ready || is_paused) else {
-                continue;
-            };
+        let (mut has_started, mut failed) = (false, BTreeSet::new());
+        while self.reads.has_room()
+            && let Some((table, source)) = self.next_copy(may_start, &failed)
+        {
             has_started = true;
-            if let Err(error) = Box::pin(self.start_copy(table, source.clone())).await {
-                self.interrupt_read(table);
-                self.fail(table, error).await?;
+            if let Err(error) = Box::pin(self.start_copy(&table, source)).await {
+                self.interrupt_read(&table);
+                self.fail(&table, error).await?;
+                failed.insert(table);
             }
         }
         Ok(has_started)
     }
 
-    /// Publishes the tables that need a copy, and raises a barrier for them.
-    async fn publish(&mut self, tables: &[String]) -> Result<()> {
-        let (mut new, mut has_published) = (Vec::new(), false);
-        for table in tables {
-            let waiting = self
-                .copies
-                .waiting
-                .get(table)
-                .map(|waiting| &waiting.source);
-            let Some(source) = self.sources.get(table).filter(|source| {
-                !self.mirrors().contains_key(table)
-                    && !waiting.is_some_and(|known| known.has_shape_of(source))
-            }) else {
+    /// A copy that can resume, or else one that can start.
+    fn next_copy(&self, may_start: bool, failed: &BTreeSet<String>) -> Option<(String, D::Table)> {
+        let is_paused = |(table, mirror): &(&String, &Mirror<D::Tracking>)| {
+            mirror.is_copying() && !self.reads.is_running(table)
+        };
+        let has_passed = |(_, until): &(u64, Option<Lsn>)| {
+            until.is_some_and(|at| at <= self.database.position())
+        };
+        let barriers = &self.copies.barriers;
+        let may_start = may_start && barriers.iter().any(has_passed);
+        let waiting = self.copies.waiting.iter().take_while(|_| may_start);
+        let ready = waiting.filter(|(_, own)| barriers.get(own.round).is_some_and(has_passed));
+        let paused = self
+            .mirrors()
+            .iter()
+            .filter(is_paused)
+            .map(|(table, _)| table);
+        paused
+            .chain(ready.map(|(table, _)| table))
+            .filter(|table| self.target.is_due(table) && !failed.contains(*table))
+            .find_map(|table| Some((table.clone(), self.sources.get(table)?.clone())))
+    }
+
+    /// Takes the wanted tables that must begin a wait now. One that has failed stays wanted.
+    fn take_wanted(&mut self) -> Vec<(String, D::Table)> {
+        let mut due = Vec::new();
+        for table in std::mem::take(&mut self.copies.wanted) {
+            let source = self
+                .sources
+                .get(&table)
+                .filter(|_| self.capture().get(&table).is_none());
+            let known = self.copies.waiting.get(&table).map(|own| &own.source);
+            if known
+                .zip(source)
+                .is_some_and(|(known, source)| known.has_shape_of(source))
+            {
                 continue;
-            };
-            let mut outcome = Problem::check(&source.problems());
+            }
+            self.copies.cancel(&table);
+            match source {
+                Some(source) if self.target.is_due(&table) => due.push((table, source.clone())),
+                Some(_) => drop(self.copies.wanted.insert(table)),
+                None => {}
+            }
+        }
+        due
+    }
+
+    /// Publishes the tables that need a copy, and raises a barrier for them.
+    async fn publish(&mut self) -> Result<()> {
+        let due = self.take_wanted();
+        if due.is_empty() {
+            return Ok(());
+        }
+        let mut reserved: usize = self.copies.waiting.values().map(|own| own.bytes).sum();
+        let (mut new, mut has_published) = (Vec::new(), false);
+        for (table, source) in due {
+            let bytes = D::tracked_bytes(&source);
+            let mut outcome = Problem::check(&source.problems())
+                .and_then(|()| self.target.check_room(&table, reserved + bytes));
             if outcome.is_ok() {
-                let published = self.database.publish(source).await;
+                let published = self.database.publish(&source).await;
                 outcome = published.map(|is_new| has_published |= is_new);
             }
+            self.want_copy(&table);
             match outcome {
-                Ok(()) => new.push(table),
-                Err(error) => self.fail(table, error).await?,
+                Ok(()) => {
+                    reserved += bytes;
+                    new.push((table, bytes));
+                }
+                Err(error) => self.fail(&table, error).await?,
             }
         }
         if new.is_empty() {
@@ -144,48 +197,63 @@ impl<D: Database> Driver<'_, D> {
         if has_published {
             Box::pin(self.read_catalog()).await?;
         }
-        let barrier = self.database.raise_barrier().await?;
+        let (barrier, round) = (
+            self.database.raise_barrier().await?,
+            self.copies.barriers.len(),
+        );
+        self.copies.barriers.push((barrier, None));
         self.copies.raised = (self.target.elapsed(), false);
-        for table in new {
+        for (table, bytes) in new {
             if let Some(source) = self
                 .sources
-                .get(table)
-                .filter(|source| source.is_published())
+                .get(&table)
+                .filter(|own| own.is_published())
+                .cloned()
             {
-                let waiting = Waiting {
-                    source: source.clone(),
-                    barrier,
-                    until: None,
-                };
-                self.copies.waiting.insert(table.clone(), waiting);
+                self.copies.waiting.insert(
+                    table,
+                    Waiting {
+                        source,
+                        round,
+                        bytes,
+                    },
+                );
             }
         }
+        // The second reading may have changed or removed the source of a table that was waiting already.
+        let due = self.take_wanted();
+        self.copies
+            .wanted
+            .extend(due.into_iter().map(|(table, _)| table));
         Ok(())
     }
 
     /// Notes the barriers that have passed. Returns whether every streamed transaction is visible.
     async fn pass_barriers(&mut self) -> Result<bool> {
         let (copies, database) = (&mut self.copies, &mut self.database);
-        let mut held: Vec<_> = copies.waiting.values_mut().collect();
-        held.retain(|waiting| waiting.until.is_none());
+        if !copies.has_waiting() {
+            return Ok(false);
+        }
+        let mut held: Vec<_> = copies.barriers.iter_mut().collect();
+        held.retain(|(_, until)| until.is_none());
         if !held.is_empty() {
             let horizon = database.horizon().await?;
             let (passed, blocked): (Vec<_>, Vec<_>) = held
                 .into_iter()
-                .partition(|waiting| waiting.barrier < horizon);
+                .partition(|(barrier, _)| *barrier < horizon);
             if !passed.is_empty() {
-                let until = Some(database.mark().await?);
-                passed.into_iter().for_each(|waiting| waiting.until = until);
+                let end = Some(database.mark().await?);
+                passed.into_iter().for_each(|(_, until)| *until = end);
             }
             let is_slow = self.target.elapsed() > copies.raised.0 + SLOW_WAIT;
-            if let Some(first) = blocked.first().filter(|_| is_slow && !copies.raised.1) {
-                let blockers = database.blockers(first.barrier).await?;
+            if let Some((barrier, _)) = blocked.first().filter(|_| is_slow && !copies.raised.1) {
+                let blockers = database.blockers(*barrier).await?;
                 let text = format!("a copy waits for open transactions to end: {blockers}");
                 self.target.report(News::Notice(&text));
                 copies.raised.1 = true;
             }
         }
-        Ok(copies.has_waiting() && database.is_visible().await?)
+        database.is_visible().await
     }
 
     /// Starts a table's copy, or resumes it.
@@ -195,7 +263,7 @@ impl<D: Database> Driver<'_, D> {
             true => Some(self.new_mirror(table, &source).await?),
             false => self.mirrors().get(table).cloned(),
         };
-        self.copies.waiting.remove(table);
+        self.copies.cancel(table);
         let Some((progress, mut mirror)) =
             mirror.and_then(|mirror| Some((mirror.copy.clone()?, mirror)))
         else {
@@ -206,7 +274,7 @@ impl<D: Database> Driver<'_, D> {
         } else {
             "resuming the copy of"
         };
-        let message = format!("{verb} {}", source.layout().source);
+        let message = format!("{verb} {}", source.name());
         self.target.report(News::Progress(table, &message));
         let plan = CopyPlan {
             start: progress.start,

@@ -1,6 +1,6 @@
 //! The loop: cut the stream, read the catalog, commit, start reads, save, confirm.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tempfile::TempDir;
@@ -9,17 +9,18 @@ use tokio::task::JoinSet;
 
 use super::cascades::Cascades;
 use super::copies::Copies;
+use super::idle::Lookup;
 use super::reads::Reads;
 use super::repairs::Repairs;
 use super::source::{Database, SourceTable, Span};
 use super::state::{Capture, Mirror};
-use super::target::{Altered, Background, Lag, News, Target};
+use super::target::{Altered, Background, Lag, News, Refreshed, Target};
 use crate::{Lsn, sleep};
 
 /// How often the catalog is read, and an idle position is confirmed.
 const CATALOG_INTERVAL: Duration = Duration::from_secs(5);
 /// With many tables, the interval is this many times as long as the reading, up to a limit.
-const CATALOG_REST_FACTOR: u32 = 30;
+const CATALOG_REST_FACTOR: u32 = 100;
 const CATALOG_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// How often the loop runs while tables are read or altered in the background.
 const WORK_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,6 +36,9 @@ pub(super) struct Driver<'a, D: Database> {
     pub(super) alters: BTreeMap<String, JoinSet<Result<Altered>>>,
     /// The source of each target table, as of the last reading of the catalog.
     pub(super) sources: BTreeMap<String, D::Table>,
+    pub(super) lookup: Lookup,
+    /// The tables without a mirror whose lag may have changed.
+    pub(super) unmeasured: BTreeSet<String>,
     /// The position that a single run must reach.
     pub(super) goal: Lsn,
     /// The end of the log when the run began. A single run leaves later doubts to the next, or it might never end.
@@ -60,7 +64,9 @@ pub async fn run<D: Database>(
 
 impl<'a, D: Database> Driver<'a, D> {
     async fn start(target: &'a mut D::Target, address: D::Address) -> Result<Self> {
-        Self::refresh(target).await?;
+        let all = D::capture(target).iter().map(|(table, _)| table.clone());
+        let all = all.collect();
+        Self::refresh(target, all).await?;
         let scratch = target.scratch()?;
         let mut database = D::open(target, address, scratch.path()).await?;
         let start = database.mark().await?;
@@ -68,7 +74,7 @@ impl<'a, D: Database> Driver<'a, D> {
             goal: start,
             start,
             started_at: target.elapsed(),
-            cascades: Cascades::after_restart(&D::capture(target).tables),
+            cascades: Cascades::after_restart(D::capture(target).iter()),
             target,
             database,
             copies: Copies::default(),
@@ -76,6 +82,8 @@ impl<'a, D: Database> Driver<'a, D> {
             repairs: Repairs::default(),
             alters: BTreeMap::new(),
             sources: BTreeMap::new(),
+            lookup: Lookup::default(),
+            unmeasured: BTreeSet::new(),
             scratch,
             catalog_due: Duration::ZERO,
         };
@@ -92,27 +100,49 @@ impl<'a, D: Database> Driver<'a, D> {
     }
 
     /// Brings the checkpoint in line with the tables, which may be ahead of it, or have been dropped or restored.
-    async fn refresh(target: &mut D::Target) -> Result<()> {
-        let rewound = target.refresh().await?;
-        let tables = target.tables();
-        let mut mirrors = std::mem::take(&mut D::capture_mut(target).tables);
-        for (name, _) in mirrors.extract_if(.., |name, _| tables.binary_search(name).is_err()) {
-            if !target.is_selected(&name) {
+    /// It checks `tables` and those that have changed, and returns those that it no longer follows.
+    async fn refresh(target: &mut D::Target, mut tables: BTreeSet<String>) -> Result<Vec<String>> {
+        let Refreshed { rewound, changed } = target.refresh().await?;
+        tables.extend(changed.into_iter().chain(rewound.iter().cloned()));
+        let (mut removed, mut ahead) = (Vec::new(), Vec::new());
+        for name in tables {
+            let capture = D::capture(target);
+            let Some(mirror) = capture.get(&name) else {
+                continue;
+            };
+            let stored = |position: String| Lsn(target.position(&name, &position).unwrap_or(0));
+            let (next, complete) = (stored(mirror.next_name()), stored(mirror.complete_name()));
+            if !target.follows_log(&name) || rewound.contains(&name) {
+                removed.push(name);
+            } else if capture.tables.contains_key(&name)
+                || Some(next) > capture.position
+                || complete > mirror.complete
+            {
+                ahead.push((name, next, complete));
+            }
+        }
+        for name in &removed {
+            D::capture_mut(target).remove(name);
+            if !target.is_selected(name) {
                 let text =
                     format!("table {name} is no longer selected, so it is no longer updated");
                 target.report(News::Notice(&text));
             }
         }
-        mirrors.retain(|name, _| !rewound.contains(name));
-        for (name, mirror) in &mut mirrors {
-            let stored = |position: String| Lsn(target.position(name, &position).unwrap_or(0));
-            mirror.complete = mirror.complete.max(stored(mirror.complete_name()));
-            mirror.advance(stored(mirror.next_name()));
-        }
         let capture = D::capture_mut(target);
-        let furthest = mirrors.values().map(|mirror| mirror.next).max();
-        (capture.position, capture.tables) = (capture.position.max(furthest), mirrors);
-        Ok(())
+        let furthest = ahead.iter().map(|(_, next, _)| *next).max();
+        if furthest > capture.position {
+            // ORDER: idle tables would move with the position, past changes that they may lack.
+            capture.wake_all();
+            capture.position = furthest;
+        }
+        for (name, next, complete) in ahead {
+            if let Some(mirror) = capture.wake(&name) {
+                mirror.complete = mirror.complete.max(complete);
+                mirror.advance(next);
+            }
+        }
+        Ok(removed)
     }
 
     /// Commits one batch. Returns whether a single run is complete.
@@ -123,33 +153,43 @@ impl<'a, D: Database> Driver<'a, D> {
             span = self.database.cut() => span?,
         };
         let (began, once) = (self.target.elapsed(), self.target.options().once);
-        Self::refresh(self.target).await?;
+        for table in Self::refresh(self.target, BTreeSet::new()).await? {
+            self.want_copy(&table);
+        }
         self.yield_locks().await?;
         let has_altered = self.finish_alters().await?;
         let chunks = self.take_chunks(span).await?;
         // After the spool and the chunks were read, so that it shows all DDL that they reflect.
-        let reads_catalog = span.has_ddl
-            || self.catalog_due <= began
+        let reads_catalog = self.catalog_due <= began
             || (once && !self.copies.has_waiting() && self.reads.is_empty())
+            || self.has_new_ddl(span).await?
             || self.have_changed(chunks.keys()).await?;
         tracing::debug!(start = %span.start, end = %span.end, chunks = chunks.len(), reads_catalog, "cut the log");
         if reads_catalog {
+            let reading = self.target.elapsed();
             Box::pin(self.read_catalog()).await?;
-            let rest = self.target.elapsed().saturating_sub(began) * CATALOG_REST_FACTOR;
+            let rest = self.target.elapsed().saturating_sub(reading) * CATALOG_REST_FACTOR;
             self.catalog_due = began + rest.clamp(CATALOG_INTERVAL, CATALOG_INTERVAL_MAX);
         }
+        self.wake_touched();
         let capture = self.capture_mut();
+        let has_moved = capture.position < Some(span.end);
         capture.position = capture.position.max(Some(span.end));
         self.database.record(self.target).await?;
-        let has_news =
-            reads_catalog || has_altered || !chunks.is_empty() || span.times_ms.is_some();
+        let has_news = reads_catalog
+            || has_moved
+            || has_altered
+            || !chunks.is_empty()
+            || span.times_ms.is_some();
         Box::pin(self.commit(span, chunks)).await?;
         self.release_positions();
         let has_started =
             Box::pin(self.advance_copies()).await? | Box::pin(self.advance_repairs()).await?;
         let has_polled = background.step(self.target).await?;
         let is_complete = once && self.has_caught_up() && background.has_caught_up(self.target);
-        if has_news || has_started || has_polled || is_complete {
+        self.rest_all();
+        let level = self.level();
+        if self.target.note_level(level) || has_news || has_started || has_polled || is_complete {
             self.measure(span);
             self.target.save().await?;
             tracing::debug!(position = %self.capture().needed(), "confirming the log");
@@ -202,13 +242,10 @@ impl<'a, D: Database> Driver<'a, D> {
     }
 
     fn has_caught_up(&self) -> bool {
-        let is_current = |table: &String| match self.mirrors().get(table) {
-            Some(mirror) => mirror.has_reached(self.goal, self.start),
-            None => !self.sources.contains_key(table),
-        };
-        let mut tables = self.target.tables().into_iter();
-        self.capture().position >= Some(self.goal)
-            && tables.all(|table| is_current(&table) || !self.target.is_due(&table))
+        let active = self.mirrors().iter();
+        let behind = active.filter(|(_, mirror)| !mirror.has_reached(self.goal, self.start));
+        let mut behind = behind.map(|(table, _)| table).chain(self.unstarted());
+        self.capture().position >= Some(self.goal) && behind.all(|table| !self.target.is_due(table))
     }
 
     /// There is one reader, so the stream goes back for a table that is behind, and forward if that fails again.
@@ -230,7 +267,12 @@ impl<'a, D: Database> Driver<'a, D> {
             return Ok(());
         };
         tracing::debug!(from = %current, to = %wanted, "moving the stream");
+        let active = Vec::from_iter(self.mirrors().keys().cloned());
         self.database.seek(self.target, wanted).await?;
+        // The log may no longer have what some of them need.
+        for table in active {
+            self.want_copy(&table);
+        }
         self.started_at = now;
         Ok(())
     }
@@ -253,7 +295,19 @@ impl<'a, D: Database> Driver<'a, D> {
         let (first_ms, last_ms) = span.times_ms.unwrap_or((now_ms, now_ms));
         let end = D::end(&self.capture().log).max(span.end);
         let has_backlog = span.is_full || end.since(span.end) > D::DISTANCES.backlog_min;
-        for table in self.target.tables() {
+        let backlog = Lag {
+            pending: end
+                .since(self.capture().position.unwrap_or_default())
+                .max(1),
+            events: None,
+            since_ms: Some(last_ms),
+        };
+        self.capture_mut().idle_lag = Some(if has_backlog { backlog } else { Lag::NONE });
+        let mut tables = std::mem::take(&mut self.unmeasured);
+        tables.retain(|table| self.capture().get(table).is_none());
+        tables.extend(self.mirrors().keys().cloned());
+        tables.retain(|table| self.target.follows_log(table));
+        for table in tables {
             let rows = self.sources.get(&table).map(SourceTable::rows);
             let earlier = self.target.lag(&table).since_ms;
             let (pending, events, since_ms) = match self.mirrors().get(&table) {
@@ -290,12 +344,13 @@ impl<'a, D: Database> Driver<'a, D> {
         D::capture_mut(self.target)
     }
 
+    /// The active tables.
     pub(super) fn mirrors(&self) -> &BTreeMap<String, Mirror<D::Tracking>> {
         &self.capture().tables
     }
 
     pub(super) fn mirror_mut(&mut self, table: &str) -> Option<&mut Mirror<D::Tracking>> {
-        self.capture_mut().tables.get_mut(table)
+        self.capture_mut().wake(table)
     }
 
     /// Stops following a table. If its source exists, it waits for a new copy.
@@ -305,9 +360,10 @@ impl<'a, D: Database> Driver<'a, D> {
         self.alters.remove(table);
         self.cascades.forget(table);
         let capture = self.capture_mut();
-        if capture.tables.remove(table).is_some() {
-            capture.uncopied.insert(table.to_owned());
+        if capture.remove(table) {
+            capture.uncopied.insert(table.to_owned(), ());
         }
+        self.want_copy(table);
     }
 
     pub(super) fn recopy(&mut self, table: &str, reason: &str) {
@@ -321,7 +377,7 @@ impl<'a, D: Database> Driver<'a, D> {
         self.copies.cancel(table);
         self.reads.cancel(table);
         let Some(mirror) = self.mirror_mut(table) else {
-            return;
+            return self.want_copy(table);
         };
         if let Some(repair) = mirror.comparing.take() {
             mirror.add_repair(repair);

@@ -3,6 +3,7 @@
 //! - `source` is what this needs from a database, and `target` from the tables and their pipeline.
 //! - `driver` is the loop, and `batch` commits one spool together with the rows that were read.
 //! - `catalog` follows the source's tables and their DDL, and `state` is the progress in the checkpoint.
+//! - `idle` sets aside the tables that have no work, so that a batch costs only as much as the tables that it changes.
 //! - `copies` starts copies, and `reads` runs them in the background.
 //! - Where the log lacks a change, rows are read again: `cascades` reads the children of changed parents within the
 //!   batch, and `repairs` compares ranges or whole tables in the background.
@@ -15,6 +16,7 @@ mod cascades;
 mod catalog;
 mod copies;
 mod driver;
+mod idle;
 mod reads;
 mod repairs;
 mod source;
@@ -25,7 +27,8 @@ mod tests;
 
 pub use driver::run;
 pub use source::{Database, Distances, Followed, SourceTable, Span, TableCopy, Tracking, Verdict};
-pub use state::{Capture, Mirror, Phase};
+pub use state::{Capture, CapturePart, Mirror, Phase};
 pub use target::{
-    Altered, Background, Comparer, Delivery, Lag, News, Options, Prepared, Profile, Target,
+    Altered, Background, Comparer, Delivery, Lag, Level, News, Options, Prepared, Profile,
+    Refreshed, Target,
 };

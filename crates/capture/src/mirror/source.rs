@@ -69,6 +69,10 @@ pub struct Distances {
 
 /// A source table as the catalog shows it.
 pub trait SourceTable: Clone + Send + Sync {
+    /// Its name, as `match` sees it.
+    fn name(&self) -> String;
+    /// Identifies it in [`Database::touched`]. Tables may share a key.
+    fn log_key(&self) -> u64;
     /// The columns and the key of its target.
     fn layout(&self) -> Layout;
 
@@ -118,6 +122,10 @@ pub trait Tracking: Clone + Debug + Send + Sync + 'static {
 
     /// Forgets what only changes before `next` needed. `is_settled` if the stream has passed the end of its last read.
     fn advance(&mut self, next: Lsn, is_settled: bool);
+    /// Prepares for a time in which the stream passes without it. Returns false if it waits for a position.
+    fn rest(&mut self) -> bool;
+    /// Ends that time. Nothing before `next` has concerned it.
+    fn resume(&mut self, _next: Lsn) {}
 }
 
 /// A read in progress, on its own connection.
@@ -138,7 +146,7 @@ pub trait Database: Send + Sync + Sized {
     /// How it is reached.
     type Address: Send;
     /// What the checkpoint holds about the log.
-    type Log: Send + Sync + 'static;
+    type Log: Clone + Send + Sync + 'static;
     /// What the checkpoint holds about a table.
     type Tracking: Tracking;
     /// A table of its catalog.
@@ -148,6 +156,8 @@ pub trait Database: Send + Sync + Sized {
 
     /// The scale of its positions.
     const DISTANCES: Distances;
+    /// Whether [`Span::has_ddl`] may concern any table, instead of only those that the spool changes.
+    const LOGS_STATEMENTS: bool;
 
     /// Its part of the checkpoint.
     fn capture(target: &Self::Target) -> &Capture<Self::Log, Self::Tracking>;
@@ -186,6 +196,8 @@ pub trait Database: Send + Sync + Sized {
     /// Takes what has arrived as the latest spool.
     async fn cut(&mut self) -> Result<Span>;
 
+    /// The keys of the tables whose rows the latest spool changes; none if it may change any table.
+    fn touched(&self) -> Option<BTreeSet<u64>>;
     /// Notes the latest spool in the checkpoint, before any table commits it.
     async fn record(&mut self, target: &mut Self::Target) -> Result<()>;
 
@@ -250,6 +262,8 @@ pub trait Database: Send + Sync + Sized {
     /// Whether queries see every transaction that was streamed. It may wait a moment.
     async fn is_visible(&mut self) -> Result<bool>;
 
+    /// About how many bytes the checkpoint needs to track a source.
+    fn tracked_bytes(source: &Self::Table) -> usize;
     /// What to track for a new copy that starts at the stream's position.
     fn track(&self, source: &Self::Table) -> Self::Tracking;
 

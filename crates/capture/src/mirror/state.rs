@@ -1,10 +1,12 @@
 //! What the checkpoint holds about a database. If it is lost, every table is copied again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tidegate_change::{SharedMap, shared_map};
 
 use super::source::Tracking;
+use super::target::Lag;
 use crate::{Lsn, Scope};
 
 /// The progress of a mirror, with what its kind of database keeps about the log and about each table.
@@ -14,11 +16,32 @@ pub struct Capture<L, T> {
     pub log: L,
     /// How far the stream has been read; none until it was started.
     pub position: Option<Lsn>,
-    /// By target table. One without an entry waits for its copy.
+    /// The active tables, by name. A target that is neither active nor idle waits for its copy.
     pub tables: BTreeMap<String, Mirror<T>>,
+    /// The tables that have every change before `position`, and no other work. Their own `next` is not kept current.
+    #[serde(skip, default = "SharedMap::new")]
+    pub(super) idle: SharedMap<String, Mirror<T>>,
+    /// The lag of all idle tables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle_lag: Option<Lag>,
     /// The tables that wait for a copy. One whose source disappears is incomplete.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) uncopied: BTreeSet<String>,
+    #[serde(
+        default,
+        with = "shared_map::names",
+        skip_serializing_if = "SharedMap::is_empty"
+    )]
+    pub(super) uncopied: SharedMap<String, ()>,
+}
+
+/// What a [`Capture`] holds about one table.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct CapturePart<T> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mirror: Option<Mirror<T>>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_idle: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_uncopied: bool,
 }
 
 /// A target table that follows the stream.
@@ -107,7 +130,9 @@ impl<L: Default, T> Default for Capture<L, T> {
             log: L::default(),
             position: None,
             tables: BTreeMap::new(),
-            uncopied: BTreeSet::new(),
+            idle: SharedMap::new(),
+            idle_lag: None,
+            uncopied: SharedMap::new(),
         }
     }
 }
@@ -120,8 +145,31 @@ impl<L: Default + PartialEq, T> Capture<L, T> {
 }
 
 impl<L, T> Capture<L, T> {
+    /// An active or idle table.
+    pub(super) fn get(&self, table: &str) -> Option<&Mirror<T>> {
+        self.tables.get(table).or_else(|| self.idle.get(table))
+    }
+
+    /// The active and the idle tables.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &Mirror<T>)> {
+        self.tables.iter().chain(&self.idle)
+    }
+
+    /// Whether the log has all changes of a table; none unless the table follows it.
+    pub fn is_logged(&self, table: &str) -> Option<bool> {
+        self.get(table).map(|mirror| mirror.compared.is_none())
+    }
+
+    /// The lag of a table, if it is idle.
+    pub fn lag_of(&self, table: &str) -> Option<Lag> {
+        self.idle_lag.filter(|_| self.idle.contains_key(table))
+    }
+
     /// Up to where a table has every change, once it is copied. Rows that were read later may be ahead of that.
     pub fn reached(&self, table: &str) -> Option<i64> {
+        if self.idle.contains_key(table) {
+            return self.position.map(|position| position.0);
+        }
         let mirror = self.tables.get(table)?;
         let repairs = mirror.repair.iter().chain(&mirror.comparing);
         let reached = repairs
@@ -135,13 +183,111 @@ impl<L, T> Capture<L, T> {
         let tables = self.tables.values().map(|mirror| mirror.next);
         tables.chain(self.position).min().unwrap_or_default()
     }
+}
 
+impl<L: Clone, T: Tracking> Capture<L, T> {
     /// Makes one table wait for a new copy, or all of them together with the stream.
     pub fn reset(&mut self, table: Option<&String>) {
-        let is_reset = |own: &String, _: &mut _| table.is_none_or(|table| table == own);
-        let reset = self.tables.extract_if(.., is_reset);
-        self.uncopied.extend(reset.map(|(name, _)| name));
+        let tables = match table {
+            Some(table) => vec![table.clone()],
+            None => self.iter().map(|(name, _)| name.clone()).collect(),
+        };
+        for table in tables {
+            if self.remove(&table) {
+                self.uncopied.insert(table, ());
+            }
+        }
         self.position.take_if(|_| table.is_none());
+    }
+
+    /// Returns whether the table was active or idle.
+    pub(super) fn remove(&mut self, table: &str) -> bool {
+        self.tables.remove(table).is_some() || self.idle.remove(table).is_some()
+    }
+
+    /// Makes a table active if it is idle, and returns it.
+    pub fn wake(&mut self, table: &str) -> Option<&mut Mirror<T>> {
+        if let Some(mut mirror) = self.idle.remove(table) {
+            mirror.next = self.position.unwrap_or_default();
+            mirror.source.resume(mirror.next);
+            self.tables.insert(table.to_owned(), mirror);
+        }
+        self.tables.get_mut(table)
+    }
+
+    /// Makes all tables active.
+    pub fn wake_all(&mut self) {
+        for table in self.idle.clone().keys() {
+            self.wake(table);
+        }
+    }
+
+    /// Makes a table idle, unless it is behind or has other work. Returns whether it did.
+    ///
+    /// An idle table holds no position that moves with the stream, so waking it in vain leaves nothing to save.
+    pub(super) fn rest(&mut self, table: &str) -> bool {
+        let is_done = |mirror: &mut Mirror<T>| {
+            Some(mirror.next) == self.position
+                && mirror.phase() == Phase::Following
+                && !mirror.is_in_doubt()
+                && mirror.gone.is_none()
+                && mirror.source.rest()
+        };
+        if !self.tables.get_mut(table).is_some_and(is_done) {
+            return false;
+        }
+        let Some((name, mut mirror)) = self.tables.remove_entry(table) else {
+            return false;
+        };
+        mirror.next = mirror.complete;
+        self.idle.insert(name, mirror)
+    }
+
+    /// What it holds apart from its tables.
+    #[must_use]
+    pub fn head(&self) -> Self {
+        Self {
+            log: self.log.clone(),
+            position: self.position,
+            tables: BTreeMap::new(),
+            idle: SharedMap::new(),
+            idle_lag: self.idle_lag,
+            uncopied: SharedMap::new(),
+        }
+    }
+
+    /// What it holds about a table, if anything.
+    pub fn part(&self, table: &str) -> Option<CapturePart<T>> {
+        let part = CapturePart {
+            mirror: self.get(table).cloned(),
+            is_idle: self.idle.contains_key(table),
+            is_uncopied: self.uncopied.contains_key(table),
+        };
+        (part.mirror.is_some() || part.is_uncopied).then_some(part)
+    }
+
+    /// Adds a table to a [`Self::head`].
+    pub fn add_part(&mut self, table: &str, part: CapturePart<T>) {
+        if part.is_uncopied {
+            self.uncopied.insert(table.to_owned(), ());
+        }
+        match part.mirror {
+            Some(mirror) if part.is_idle => drop(self.idle.insert(table.to_owned(), mirror)),
+            Some(mirror) => drop(self.tables.insert(table.to_owned(), mirror)),
+            None => {}
+        }
+    }
+
+    /// The tables whose parts differ from those of an earlier state. A name may repeat.
+    pub fn changed<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a String>
+    where
+        T: PartialEq,
+    {
+        let active = self.tables.keys().chain(earlier.tables.keys());
+        active
+            .filter(|name| self.tables.get(*name) != earlier.tables.get(*name))
+            .chain(earlier.idle.diff(&self.idle).map(|(name, ..)| name))
+            .chain(earlier.uncopied.diff(&self.uncopied).map(|(name, ..)| name))
     }
 }
 

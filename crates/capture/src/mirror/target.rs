@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tidegate_change::{Error, Result, Warning};
 
-use crate::{CopyPlan, Layout, Ranges, Staged};
+use crate::{CopyPlan, Layout, Lsn, Ranges, Staged};
 
 /// How a pipeline runs.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +38,33 @@ pub struct Lag {
     pub events: Option<u64>,
     /// When the oldest of them was produced.
     pub since_ms: Option<i64>,
+}
+
+impl Lag {
+    /// That of a table that has every change.
+    pub const NONE: Self = Self {
+        pending: 0,
+        events: Some(0),
+        since_ms: None,
+    };
+}
+
+/// What has happened to the tables since the last refresh.
+#[derive(Debug, Default)]
+pub struct Refreshed {
+    /// Those that were dropped, restored, or added to the pipeline file.
+    pub rewound: BTreeSet<String>,
+    /// Those that may have other positions, or may no longer follow the log.
+    pub changed: BTreeSet<String>,
+}
+
+/// Whether the tables agree with each other after a batch.
+#[derive(Clone, Debug)]
+pub enum Level {
+    /// Each has exactly the transactions before this position.
+    Reached(Lsn),
+    /// They do not, for this reason.
+    Blocked(String),
 }
 
 /// A message for the user.
@@ -121,12 +148,17 @@ pub trait Target: Send + Sync {
     /// `IO`.
     fn scratch(&self) -> Result<TempDir>;
 
-    /// Reads the tables' positions. Returns the tables that were dropped, restored, or added to the pipeline file.
-    async fn refresh(&mut self) -> Result<Vec<String>>;
-
+    /// Reads the tables' positions.
+    async fn refresh(&mut self) -> Result<Refreshed>;
     /// Saves the checkpoint.
     async fn save(&mut self) -> Result<()>;
-
+    /// Records the tables' versions if they agree, or else why not. Returns whether that changed the checkpoint.
+    fn note_level(&mut self, level: Level) -> bool;
+    /// Checks that the checkpoint has room for a new table, which with other new ones needs so many bytes.
+    ///
+    /// # Errors
+    /// `RESOURCE_EXHAUSTED`.
+    fn check_room(&self, table: &str, bytes: usize) -> Result<()>;
     /// Tells the user.
     fn report(&mut self, news: News<'_>);
 
@@ -139,6 +171,8 @@ pub trait Target: Send + Sync {
     /// The tables that follow the log, in order.
     fn tables(&self) -> Vec<String>;
 
+    /// Whether a table is one of [`Self::tables`].
+    fn follows_log(&self, table: &str) -> bool;
     /// Whether the pipeline writes a table in any way.
     fn is_selected(&self, table: &str) -> bool;
 

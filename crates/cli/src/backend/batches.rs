@@ -37,8 +37,11 @@ pub(crate) enum BatchStatus {
 }
 
 impl BatchStatus {
-    pub(super) fn running(table: &str, batch_id: &str) -> Self {
-        Self::Incomplete(BatchProgress::running(table, batch_id))
+    pub(super) fn running(table: &str, batch_id: &str, job_id: Option<String>) -> Self {
+        Self::Incomplete(BatchProgress {
+            job_id,
+            ..BatchProgress::running(table, batch_id)
+        })
     }
 
     pub(crate) fn of(mut batch: v1::Batch) -> Result<Self> {
@@ -60,6 +63,8 @@ pub(crate) struct BatchProgress {
     batch_id: String,
     state: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
+    job_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     phase: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     events_read: Option<u64>,
@@ -75,6 +80,7 @@ impl BatchProgress {
             table: table.to_owned(),
             batch_id: batch_id.to_owned(),
             state: word(BatchState::Running),
+            job_id: None,
             phase: None,
             events_read: None,
             code: None,
@@ -86,6 +92,7 @@ impl BatchProgress {
         let (progress, error) = (batch.progress.as_ref(), batch.error.as_ref());
         Self {
             state: word(batch.state()),
+            job_id: Some(batch.job_id.clone()).filter(|id| !id.is_empty()),
             phase: progress.map(|progress| progress.phase.clone()),
             events_read: progress.map(|progress| progress.events_read_count),
             code: error.map(|error| error.code.clone()),

@@ -18,6 +18,7 @@ use tidegate_server::{
 pub(crate) use batches::{Applied, ApplyRequest, BatchLine, BatchStatus};
 pub(crate) use local::Local;
 pub(crate) use remote::Remote;
+pub(crate) use remote::responses::{check_of, optimized_of, report_of};
 
 /// Operations that work the same way locally and against a cluster.
 #[async_trait(?Send)]

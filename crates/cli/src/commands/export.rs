@@ -3,7 +3,10 @@
 use clap::Args;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_client::flight::ExportRequest;
+use tidegate_client::v1;
+use tidegate_client::v1::start_job_request::Work;
 
+use super::job::Detach;
 use super::read::signed_version;
 use crate::context::Context;
 use crate::render;
@@ -18,6 +21,8 @@ pub(crate) struct Arguments {
     /// The version to export; defaults to the latest.
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     version: Option<String>,
+    #[command(flatten)]
+    detach: Detach,
 }
 
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
@@ -33,6 +38,18 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
         }
         None => backend.describe_table(table).await?.version,
     };
+    if arguments.detach.no_wait {
+        let version = arguments
+            .version
+            .as_ref()
+            .map(|text| signed_version("--version", text))
+            .transpose()?;
+        let work = Work::Export(v1::ExportJob {
+            location: arguments.location,
+            version,
+        });
+        return arguments.detach.start(context, table, work).await;
+    }
     let options = context.open_options();
     let request = ExportRequest {
         table: table.clone(),

@@ -2,7 +2,10 @@
 
 use clap::Args;
 use tidegate_change::{Code, Result};
+use tidegate_client::v1;
+use tidegate_client::v1::start_job_request::Work;
 
+use super::job::Detach;
 use crate::context::Context;
 use crate::render;
 
@@ -14,6 +17,8 @@ pub(crate) struct OptimizeArguments {
     /// Rewrite all files, including large files without deleted rows.
     #[arg(long)]
     full: bool,
+    #[command(flatten)]
+    detach: Detach,
 }
 
 /// Arguments of `vacuum`.
@@ -22,8 +27,10 @@ pub(crate) struct VacuumArguments {
     /// Table name.
     table: String,
     /// List the files that would be deleted, without deleting them.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "no_wait")]
     dry_run: bool,
+    #[command(flatten)]
+    detach: Detach,
 }
 
 /// Arguments of `verify`.
@@ -35,21 +42,35 @@ pub(crate) struct VerifyArguments {
     #[arg(long)]
     index: bool,
     /// Compare the rows with a dump of the source, and list missing, extra and different keys.
-    #[arg(long, value_name = "SOURCE", num_args = 1..)]
+    #[arg(long, value_name = "SOURCE", num_args = 1.., conflicts_with = "no_wait")]
     against: Vec<String>,
     /// Maximum number of differences that --against lists; all are counted.
     #[arg(long, value_name = "N", default_value_t = 100, requires = "against")]
     limit: usize,
+    #[command(flatten)]
+    detach: Detach,
 }
 
 pub(crate) async fn optimize(context: &Context, arguments: OptimizeArguments) -> Result<()> {
     let (table, full) = (arguments.table, arguments.full);
+    if arguments.detach.no_wait {
+        return arguments
+            .detach
+            .start(context, &table, Work::Optimize(v1::OptimizeJob { full }))
+            .await;
+    }
     let done = context.backend().optimize(&table, full).await?;
     render::object(context, &done)
 }
 
 pub(crate) async fn vacuum(context: &Context, arguments: VacuumArguments) -> Result<()> {
     let (table, dry_run) = (arguments.table, arguments.dry_run);
+    if arguments.detach.no_wait {
+        return arguments
+            .detach
+            .start(context, &table, Work::Vacuum(v1::VacuumJob {}))
+            .await;
+    }
     let report = context.backend().vacuum(&table, dry_run).await?;
     if report.has_more {
         context.say("more files have expired; run vacuum again");
@@ -59,6 +80,18 @@ pub(crate) async fn vacuum(context: &Context, arguments: VacuumArguments) -> Res
 
 pub(crate) async fn verify(context: &Context, arguments: VerifyArguments) -> Result<()> {
     let table = &arguments.table;
+    if arguments.detach.no_wait {
+        return arguments
+            .detach
+            .start(
+                context,
+                table,
+                Work::Verify(v1::VerifyJob {
+                    index: arguments.index,
+                }),
+            )
+            .await;
+    }
     let has_dump = !arguments.against.is_empty();
     let compare = || {
         Box::pin(super::compare::run(

@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 use tidegate_change::spec::{ColumnSpec, ResolvedSpec};
 use tidegate_change::text::time::write_timestamp;
 use tidegate_change::{BatchId, Code, Error, Result, TableSpec, TableVersion};
+use tidegate_client::v1;
+use tidegate_client::v1::start_job_request::Work;
 use tidegate_server::HistoryLine;
 
 use super::{connect, warnings};
@@ -84,6 +86,8 @@ pub(crate) struct AlterArguments {
     #[arg(long, num_args = 2, value_names = ["NAME", "VALUE"], group = "change", action = ArgAction::Set)]
     #[arg(allow_negative_numbers = true)]
     set_default: Vec<String>,
+    #[command(flatten)]
+    detach: super::job::Detach,
 }
 
 /// Arguments of `drop`.
@@ -160,7 +164,7 @@ impl VersionLine {
     }
 }
 
-fn timestamp(ms: i64) -> String {
+pub(super) fn timestamp(ms: i64) -> String {
     let mut text = Vec::new();
     write_timestamp(ms.saturating_mul(1000), true, &mut text);
     String::from_utf8_lossy(&text).into_owned()
@@ -189,17 +193,17 @@ async fn new_epoch(context: &Context, table: &str) -> Result<TableVersion> {
     backend.alter_table(table, spec, &text).await
 }
 
-async fn alter(context: &Context, arguments: &AlterArguments) -> Result<TableVersion> {
+/// The spec that the arguments ask for, and its text.
+async fn new_spec(context: &Context, arguments: &AlterArguments) -> Result<(TableSpec, String)> {
     let (backend, table) = (context.backend(), &arguments.table);
-    let (spec, text) = match &arguments.file {
+    Ok(match &arguments.file {
         Some(file) => read_spec_text(file)?,
         None => {
             let spec = changed_spec(&backend.describe_table(table).await?.spec, arguments)?;
             let text = spec.to_json()?;
             (spec, text)
         }
-    };
-    backend.alter_table(table, spec, &text).await
+    })
 }
 
 /// The stored spec with the change to one column that the flags ask for.
@@ -236,7 +240,15 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
             (spec.name.clone(), backend.create_table(spec, &text).await?)
         }
         Noun::Alter(arguments) => {
-            let version = alter(context, &arguments).await?;
+            let (spec, text) = new_spec(context, &arguments).await?;
+            if arguments.detach.no_wait {
+                let work = Work::Alter(v1::AlterJob { spec: text });
+                return arguments
+                    .detach
+                    .start(context, &arguments.table, work)
+                    .await;
+            }
+            let version = backend.alter_table(&arguments.table, spec, &text).await?;
             (arguments.table, version)
         }
         Noun::NewEpoch(NameArguments { table }) => {

@@ -308,7 +308,11 @@ impl Coordinator {
             kind: JobKind::Background,
         };
         let rewriting = with_pool(&*self.parts.workers, size, |pool| job::compact(&work, pool));
-        match turn.cancellation.guard(rewriting).await {
+        match turn
+            .cancellation
+            .guard(super::JobRun::guard(rewriting))
+            .await
+        {
             Ok(rewritten) => Ok(Some(CompactionJob {
                 id,
                 root,

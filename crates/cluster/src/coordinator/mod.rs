@@ -10,6 +10,7 @@
 //! - `right`: the epoch under which it works, and proposals whose answer was lost.
 //! - `recover`, `take_over`, `clean_up`: what dead coordinators left; `removal`: the files of a dropped table;
 //!   `hold`: whether a place is still the table's.
+//! - `jobs`: long work that another coordinator can take over.
 //! - `vacuum`: what no version inside retention needs.
 //! - `adopt`: the state of a table from its log alone; `catch_up`: the same for stale metadata.
 //! - `submit_all`: batches of several tables, decided together; `watermark`: a check of every batch.
@@ -35,6 +36,7 @@ mod execution;
 mod foreign;
 mod hold;
 mod integration;
+mod jobs;
 mod marks;
 mod observer;
 mod publish;
@@ -77,6 +79,7 @@ use crate::workers::{Stores, Workers};
 
 pub use compaction::{Compacted, CompactionJob};
 pub use integration::ConflictCounts;
+pub use jobs::JobRun;
 pub use observer::CommitObserver;
 pub use replay::CommittedBatch;
 pub use restore::{Restored, is_undone, restore_versions};
@@ -251,6 +254,7 @@ impl Coordinator {
             kind,
             batches,
             proposed_ms,
+            job: JobRun::current().map(|run| run.job),
             number_min: u64::try_from(proposed_ms).unwrap_or_default(),
         }))
     }

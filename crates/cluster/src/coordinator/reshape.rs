@@ -84,7 +84,8 @@ impl Coordinator {
                 kind: JobKind::Foreground,
             };
             let run = |pool| job::reshape(reshape, &work, &self.options.limits, pool);
-            let (mut actions, own) = with_pool(&*self.parts.workers, size, run).await?;
+            let (mut actions, own) =
+                super::JobRun::guard(with_pool(&*self.parts.workers, size, run)).await?;
             warnings.extend(own.into_vec());
             let time_ms = self.commit_time(table);
             actions.extend(super::warnings::of_batch(snapshot, warnings, &[], time_ms)?);

@@ -38,6 +38,24 @@ impl Coordinator {
         Ok(epoch)
     }
 
+    /// The epoch, or a new one if the leader has revoked it.
+    pub(super) async fn live_epoch(&self) -> Result<Epoch> {
+        let epoch = self.epoch().await?;
+        if self.state().await?.is_current(&epoch) {
+            return Ok(epoch);
+        }
+        self.forget_epoch(epoch).await;
+        self.epoch().await
+    }
+
+    async fn forget_epoch(&self, dead: Epoch) {
+        let mut held = self.right.0.lock().await;
+        // Work on another table may have got the next one already.
+        if *held == Some(dead) {
+            *held = None;
+        }
+    }
+
     /// Readies a table for another try of the same work, where the error says no more than that an answer
     /// was lost, or the epoch; false for any other error, and where the table cannot be readied: then the error
     /// itself is what the caller must hear. The caller holds the table's lock, so that no open attempt of this
@@ -58,11 +76,7 @@ impl Coordinator {
         let state = self.state().await?;
         if !state.is_current(&epoch) {
             // Whoever took it for dead closes what it had open.
-            let mut held = self.right.0.lock().await;
-            // Work on another table may have got the next one already.
-            if *held == Some(epoch) {
-                *held = None;
-            }
+            self.forget_epoch(epoch).await;
             return Ok(true);
         }
         if let Some(table) = state.tables.get(id) {

@@ -4,6 +4,7 @@
 //! - A coordinator works under the epoch that it was granted. A newer grant of the same node kills it: the
 //!   node's own, when it starts again; or the leader's in its name, when the node is gone and left work.
 //! - What is open under a dead epoch is aborted: `Prepare` refuses it for ever, so its files may go.
+//! - A job whose owner is dead is claimed by any coordinator.
 //! - What is prepared is published, whoever prepared it: only the slot decides. Its own coordinator does so
 //!   at once; the leader where that one is gone, or where it stands still.
 //! - A drop, and a table without a version, belong to the coordinator that stands as their owner, until its
@@ -48,6 +49,9 @@ impl Watch {
     fn duties(&mut self, state: &State, gone: &dyn Fn(NodeId) -> bool) -> Duties {
         let mut duties = Duties::default();
         self.seen.retain(|id, _| state.tables.contains_key(id));
+        let owners = state.jobs.unfinished().filter_map(|job| job.owner);
+        let lost_owners = owners.filter(|epoch| state.is_current(epoch) && gone(epoch.node));
+        duties.revoked.extend(lost_owners.map(|epoch| epoch.node));
         for (id, table) in &state.tables {
             if is_settled(table) {
                 self.seen.remove(id);
@@ -202,6 +206,7 @@ mod tests {
         let mut table = TableState::unborn("t".into(), "t".into(), 1);
         table.head = Some(TableVersion(0));
         let attempt = Attempt {
+            job: None,
             epoch: epoch(1, opened_under),
             kind: CommitKind::Batch,
             batches: Vec::new(),

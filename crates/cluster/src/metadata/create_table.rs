@@ -45,6 +45,9 @@ pub(super) fn register(
     }
     state.require_free(id, &table.name, &table.location)?;
     state.names.insert(table.name.clone(), id.clone());
+    state
+        .locations
+        .insert(table.location.clone(), table.name.clone());
     state.tables.insert(id.clone(), Arc::new(table));
     Ok(Outcome::Done)
 }

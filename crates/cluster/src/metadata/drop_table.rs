@@ -55,7 +55,8 @@ impl DropTable {
                 if !is_dropping {
                     return Err(Refusal::Busy);
                 }
-                let name = table.name.clone();
+                let (name, location) = (table.name.clone(), table.location.clone());
+                state.locations.remove(&location);
                 state.names.remove(&name);
                 state.tables.remove(&self.table);
             }

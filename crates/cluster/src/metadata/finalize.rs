@@ -30,7 +30,9 @@ impl Finalize {
         table.require_pending(self.version, self.attempt)?;
         let table = state.table_mut(&self.table)?;
         if let Some(pending) = table.pending.take() {
+            let (attempt, time_ms) = (pending.opened.attempt.clone(), pending.time_ms);
             finish(table, *pending);
+            super::jobs::note_commit(state, &attempt, self.version, time_ms);
         }
         Ok(Outcome::Finalized)
     }

@@ -19,11 +19,13 @@ mod finalize;
 mod found;
 mod gc_floor;
 mod grant;
+mod jobs;
 pub mod limits;
 mod log_progress;
 mod open_attempt;
 mod pipeline;
 mod pipeline_history;
+mod pipeline_parts;
 mod place;
 mod prepare;
 mod presence;
@@ -54,10 +56,14 @@ pub(crate) use finalize::remember;
 pub use found::Found;
 pub use gc_floor::{GcFloor, Vacuumed};
 pub use grant::Grant;
+pub use jobs::{
+    Job, JobChange, JobFailure, JobNumber, JobOutcome, JobRequest, JobType, Jobs, WORK_BYTES_MAX,
+};
 pub use log_progress::LogProgress;
 pub use open_attempt::OpenAttempt;
 pub use pipeline::{ChangePipeline, PIPELINE_PREFIX, PipelineChange, PipelineRecord};
 pub use pipeline_history::{PipelineEvent, PipelineEventKind, PipelineHistory};
+pub use pipeline_parts::{PartChanges, PipelineParts};
 pub use place::{Drain, Place};
 pub use prepare::{OffsetRange, Prepare, PreparePart};
 pub use presence::{Absence, Presence, SetPresence};
@@ -122,6 +128,8 @@ pub enum Entry {
     SetPresence(SetPresence),
     /// The cluster activates a later protocol.
     Upgrade(Upgrade),
+    /// A job changes. Needs [`Feature::JOBS`](crate::format::Feature::JOBS).
+    Job(JobChange),
 }
 
 impl Entry {
@@ -162,6 +170,7 @@ impl fmt::Display for Entry {
             Self::Place(_) => ("place", None),
             Self::Drain(_) => ("drain", None),
             Self::Upgrade(_) => ("upgrade", None),
+            Self::Job(_) => ("job", None),
             Self::SetPresence(_) => ("set_presence", None),
         };
         match table {
@@ -187,6 +196,8 @@ pub enum Outcome {
     Rebased(TableVersion),
     /// The attempt is closed.
     Aborted,
+    /// The job that stands for a submission.
+    Job(JobNumber),
     /// The command took effect.
     Done,
     /// A check failed; nothing changed.
@@ -217,6 +228,7 @@ pub fn apply(state: &mut State, index: u64, entry: &Entry) -> Outcome {
         Entry::Place(command) => command.apply(state),
         Entry::Drain(command) => command.apply(state),
         Entry::Upgrade(command) => Ok(command.apply(state)),
+        Entry::Job(command) => command.apply(state, index),
         Entry::SetPresence(command) => command.apply(state),
     };
     state.last_applied = index;

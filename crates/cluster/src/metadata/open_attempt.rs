@@ -24,6 +24,9 @@ pub struct OpenAttempt {
     /// from a backup repeats log indexes.
     #[serde(default)]
     pub number_min: u64,
+    /// The job that it belongs to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<super::JobNumber>,
 }
 
 impl OpenAttempt {
@@ -31,6 +34,7 @@ impl OpenAttempt {
         if !state.is_current(&self.epoch) {
             return Err(Refusal::EpochDead);
         }
+        state.jobs.check_owner(self.job, &self.epoch)?;
         let table = state.table(&self.table)?;
         table.require_writable(self.kind)?;
         if table.attempts.len() >= OPEN_ATTEMPTS_MAX {
@@ -48,6 +52,7 @@ impl OpenAttempt {
             kind: self.kind,
             batches: self.batches.clone(),
             opened_ms: self.proposed_ms,
+            job: self.job,
         };
         state.skip_attempts(index, self.number_min);
         let number = state.attempt_number(index);

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::Digest;
+use tidegate_change::{Digest, SharedMap};
 
 use super::pipeline_history::{PipelineEvent, PipelineEventKind, PipelineHistory};
+use super::pipeline_parts::{PartChanges, PipelineParts};
 use super::{Attempt, Epoch, NodeId, Outcome, PreparePart, Refusal, Role, State};
 
 /// Prefix of the producer names and offset names that pipelines use.
 pub const PIPELINE_PREFIX: &str = "tidegate.pipeline.";
-/// Most bytes of all definitions and checkpoints together; they travel in one snapshot message.
-const TOTAL_BYTES_MAX: usize = 2 << 20;
 
 /// The replicated record of one pipeline.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -26,6 +25,9 @@ pub struct PipelineRecord {
     pub epoch: u64,
     /// The owner's progress and status, opaque to the state machine.
     pub checkpoint: String,
+    /// What the checkpoint holds for each table. It is empty before protocol 6.
+    #[serde(default, skip_serializing_if = "PipelineParts::is_unused")]
+    pub parts: PipelineParts,
     /// The node that should run it. It differs from the owner during a move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assigned: Option<NodeId>,
@@ -85,10 +87,13 @@ pub enum PipelineChange {
     },
     /// Updates the lag of a paused pipeline.
     Measure {
-        /// Digest of the checkpoint that was measured, which must be unchanged.
+        /// [`PipelineRecord::basis`] of the checkpoint that was measured, which must be unchanged.
         basis: Digest,
         /// That checkpoint with the new lag; none if the source is unreachable.
         checkpoint: Option<String>,
+        /// Its parts with a new lag. Needs protocol 6.
+        #[serde(default, skip_serializing_if = "PartChanges::is_empty")]
+        parts: PartChanges,
     },
     /// Makes a change, and records events if it is accepted.
     WithEvents {
@@ -97,7 +102,18 @@ pub enum PipelineChange {
         /// The events.
         events: Vec<PipelineEvent>,
     },
-    /// Replaces the checkpoint.
+    /// One entry of a save that changes parts. Needs protocol 6.
+    SaveParts {
+        /// The owner's epoch.
+        epoch: u64,
+        /// The same for all entries of a save, and higher for each later save.
+        revision: u64,
+        /// Some of the changes.
+        parts: PartChanges,
+        /// The rest of the new checkpoint, in the last entry.
+        checkpoint: Option<String>,
+    },
+    /// Replaces a checkpoint that has no parts.
     Save {
         /// The owner's epoch.
         epoch: u64,
@@ -129,6 +145,7 @@ impl PipelineChange {
             | Self::SetLoad(_)
             | Self::Fail { .. }
             | Self::Measure { .. }
+            | Self::SaveParts { .. }
             | Self::Save { .. } => false,
             Self::WithEvents { change, .. } => change.fences(),
         }
@@ -145,6 +162,9 @@ pub struct ChangePipeline {
 }
 
 impl PipelineRecord {
+    /// Most bytes of all definitions and checkpoints, without their parts; they travel in one snapshot message.
+    pub const TOTAL_BYTES_MAX: usize = 2 << 20;
+
     /// Digest of the stored definition.
     #[must_use]
     pub fn digest(&self) -> Option<Digest> {
@@ -152,7 +172,18 @@ impl PipelineRecord {
         Some(Digest::of(text.as_bytes()))
     }
 
-    fn bytes(&self, name: &str) -> usize {
+    /// Identifies the last save.
+    #[must_use]
+    pub fn basis(&self) -> Digest {
+        match self.parts.revision() {
+            0 => Digest::of(self.checkpoint.as_bytes()),
+            revision => Digest::of(format!("{revision} {}", self.checkpoint).as_bytes()),
+        }
+    }
+
+    /// What it counts towards [`Self::TOTAL_BYTES_MAX`].
+    #[must_use]
+    pub fn bytes(&self, name: &str) -> usize {
         name.len() + self.definition.as_ref().map_or(0, String::len) + self.checkpoint.len()
     }
 
@@ -192,37 +223,61 @@ impl PipelineRecord {
             PipelineChange::SetLoad(load) => self.load = Some(*load),
             PipelineChange::Fail { epoch, event } => {
                 require(*epoch == self.epoch)?;
-                Arc::make_mut(&mut self.history).push(event);
-                let since = self
-                    .failure
-                    .as_ref()
-                    .map_or(event.time_ms, |old| old.time_ms);
-                self.failure = Some(Arc::new(PipelineEvent {
-                    time_ms: since,
-                    ..(**event).clone()
-                }));
+                self.fail(event);
             }
-            PipelineChange::Measure { basis, checkpoint } => {
-                require(self.is_paused && *basis == Digest::of(self.checkpoint.as_bytes()))?;
+            PipelineChange::Measure {
+                basis,
+                checkpoint,
+                parts,
+            } => {
+                require(self.is_paused && *basis == self.basis())?;
                 self.is_measured = checkpoint.is_some();
-                if let Some(checkpoint) = checkpoint {
-                    self.checkpoint.clone_from(checkpoint);
-                }
+                self.checkpoint = checkpoint.as_ref().unwrap_or(&self.checkpoint).clone();
+                self.parts.write(parts);
             }
             PipelineChange::WithEvents { change, events } => {
                 self.change(change)?;
                 events.iter().for_each(|event| self.record(event));
             }
-            PipelineChange::Save { epoch, checkpoint } => {
+            PipelineChange::SaveParts {
+                epoch,
+                revision,
+                parts,
+                checkpoint,
+            } => {
                 require(*epoch == self.epoch)?;
-                self.checkpoint.clone_from(checkpoint);
-                self.failure = None;
+                self.save_parts(*revision, parts, checkpoint.as_ref())?;
+            }
+            PipelineChange::Save { epoch, checkpoint } => {
+                require(*epoch == self.epoch && self.parts.saved.is_empty())?;
+                (self.checkpoint, self.failure) = (checkpoint.clone(), None);
             }
         }
-        if !self.is_paused {
-            self.pause = None;
+        self.pause.take_if(|_| !self.is_paused);
+        Ok(())
+    }
+
+    fn save_parts(
+        &mut self,
+        revision: u64,
+        parts: &PartChanges,
+        checkpoint: Option<&String>,
+    ) -> Result<(), Refusal> {
+        self.parts.stage(revision, parts)?;
+        if let Some(checkpoint) = checkpoint {
+            self.parts.commit();
+            (self.checkpoint, self.failure) = (checkpoint.clone(), None);
         }
         Ok(())
+    }
+
+    fn fail(&mut self, event: &PipelineEvent) {
+        Arc::make_mut(&mut self.history).push(event);
+        let time_ms = self.failure.as_deref().unwrap_or(event).time_ms;
+        self.failure = Some(Arc::new(PipelineEvent {
+            time_ms,
+            ..event.clone()
+        }));
     }
 
     fn record(&mut self, event: &PipelineEvent) {
@@ -254,12 +309,15 @@ impl ChangePipeline {
                 | PipelineChange::Undefine
                 | PipelineChange::Claim { .. },
             ) => PipelineRecord::default(),
-            (None, PipelineChange::Save { .. }) => return Err(Refusal::ProducerDead),
+            (None, PipelineChange::Save { .. } | PipelineChange::SaveParts { .. }) => {
+                return Err(Refusal::ProducerDead);
+            }
             (None, _) => return Err(Refusal::PipelineUnknown),
         };
         record.change(&self.change)?;
         if change.fences() {
             (record.owner, record.is_measured) = (None, false);
+            record.parts.staged = SharedMap::new();
             record.epoch = index.max(record.epoch.max(self.table_epoch(state)).saturating_add(1));
         }
         let mut outcome = Outcome::Done;
@@ -275,8 +333,12 @@ impl ChangePipeline {
             .pipelines
             .iter()
             .filter(|(name, _)| **name != self.name);
-        let bytes: usize = others.map(|(name, other)| other.bytes(name)).sum();
-        if bytes + record.bytes(&self.name) > TOTAL_BYTES_MAX {
+        let all = others
+            .map(|(name, other)| (name, other.as_ref()))
+            .chain([(&self.name, &record)]);
+        PipelineParts::require_room(all.clone().map(|(_, own)| own.parts.bytes()).sum())?;
+        let bytes: usize = all.map(|(name, own)| own.bytes(name)).sum();
+        if bytes > PipelineRecord::TOTAL_BYTES_MAX {
             let what = "bytes of pipeline definitions and checkpoints".into();
             return Err(Refusal::Limit { what });
         }

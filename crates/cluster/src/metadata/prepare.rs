@@ -88,6 +88,7 @@ impl PreparePart {
         if !state.is_current(&attempt.epoch) && !is_on(Mutant::NoAttemptFence) {
             return Err(Refusal::EpochDead);
         }
+        state.jobs.check_owner(attempt.job, &attempt.epoch)?;
         if proposed_ms.saturating_sub(attempt.opened_ms) > ATTEMPT_AGE_MS_MAX {
             return Err(Refusal::AttemptTooOld);
         }

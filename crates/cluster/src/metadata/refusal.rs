@@ -90,6 +90,10 @@ pub enum Refusal {
     PipelineUnknown,
     /// A stored pipeline has that name.
     PipelineExists,
+    /// The job was cancelled, or has finished otherwise.
+    JobFinished,
+    /// The job has another owner.
+    JobMoved,
     /// A bound of the state.
     Limit {
         /// What there would be too much of.
@@ -123,6 +127,8 @@ impl Refusal {
             Self::BatchMismatch { .. } => Code::BatchContentMismatch,
             Self::AlreadyApplied => Code::AlreadyApplied,
             Self::BatchExpired => Code::BatchIdExpired,
+            Self::JobFinished => Code::Cancelled,
+            Self::JobMoved => Code::Fenced,
             Self::EpochDead | Self::ProducerDead | Self::AttemptNotOpen | Self::AttemptTooOld => {
                 Code::Fenced
             }
@@ -183,6 +189,8 @@ impl Refusal {
             Self::WatermarkLower => "the batch would lower the watermark".into(),
             Self::TimeNotRising => "the commit time would not increase".into(),
             Self::Quarantined { reason } => format!("is quarantined: {reason}"),
+            Self::JobFinished => "the job was cancelled or has finished".into(),
+            Self::JobMoved => "another coordinator has the job".into(),
             Self::Busy => "another operation is in progress".into(),
             Self::PlacementMoved { epoch } => format!("the placement has epoch {epoch}"),
             Self::WorkerUnknown => "the node is not a worker".into(),

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::{AttemptId, BatchId, Code, Digest, Error, TableVersion, WriterId};
+use tidegate_change::{AttemptId, BatchId, Code, Digest, Error, SharedMap, TableVersion, WriterId};
 
 use super::gc_floor::Vacuumed;
 use super::log_progress::LogProgress;
@@ -189,6 +189,9 @@ pub struct Attempt {
     pub batches: Vec<BatchKey>,
     /// Proposed time of opening, milliseconds.
     pub opened_ms: i64,
+    /// The job that it belongs to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<super::JobNumber>,
 }
 
 /// An attempt with its log index.
@@ -405,9 +408,14 @@ pub struct State {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pipelines: BTreeMap<String, Arc<PipelineRecord>>,
     /// Tables by id.
-    pub tables: BTreeMap<TableId, Arc<TableState>>,
+    pub tables: SharedMap<TableId, Arc<TableState>>,
     /// Ids by name.
-    pub names: BTreeMap<String, TableId>,
+    pub names: SharedMap<String, TableId>,
+    /// Names by location.
+    pub locations: SharedMap<String, String>,
+    /// Unfinished and recently finished jobs.
+    #[serde(default, skip_serializing_if = "super::Jobs::is_empty")]
+    pub jobs: Arc<super::Jobs>,
 }
 
 impl State {
@@ -426,8 +434,10 @@ impl State {
             placement: Placement::default(),
             absent: BTreeMap::new(),
             pipelines: BTreeMap::new(),
-            tables: BTreeMap::new(),
-            names: BTreeMap::new(),
+            tables: SharedMap::new(),
+            names: SharedMap::new(),
+            locations: SharedMap::new(),
+            jobs: Arc::default(),
         }
     }
 
@@ -512,25 +522,17 @@ impl State {
         if self.names.contains_key(name) || self.tables.contains_key(id) {
             return Err(Refusal::TableExists);
         }
-        match self
-            .tables
-            .values()
-            .find(|table| overlap(&table.location, location))
-        {
+        let ends = location.match_indices('/').map(|(at, _)| at);
+        let mut outer = ends.chain([location.len()]).map(|end| &location[..end]);
+        let within = format!("{location}/");
+        let inner = self.locations.iter_from(&within).next();
+        let inner = inner.filter(|(other, _)| other.starts_with(&within));
+        let outer = outer.find_map(|other| self.locations.get(other));
+        match outer.or_else(|| inner.map(|(_, name)| name)) {
             None => Ok(()),
             Some(other) => Err(Refusal::LocationTaken {
-                other: other.name.clone(),
+                other: other.clone(),
             }),
         }
     }
-}
-
-/// Whether one place lies in the other.
-fn overlap(a: &str, b: &str) -> bool {
-    let within = |inner: &str, outer: &str| {
-        inner
-            .strip_prefix(outer)
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    within(a, b) || within(b, a)
 }

@@ -77,6 +77,7 @@ impl Machine {
 
     fn open(&mut self, kind: CommitKind, batches: Vec<BatchKey>) -> Result<u64, Refusal> {
         let entry = OpenAttempt {
+            job: None,
             number_min: 0,
             table: table(),
             epoch: self.epoch,
@@ -368,6 +369,7 @@ fn a_decision_over_tables_is_all_or_none() {
     }));
     let a = m.open(CommitKind::Batch, vec![batch(1, 1)]).unwrap();
     let entry = OpenAttempt {
+        job: None,
         number_min: 0,
         table: other.clone(),
         epoch: m.epoch,

@@ -13,7 +13,7 @@ use super::world::{
     table_id,
 };
 
-type Successors = Vec<(String, World)>;
+pub(crate) type Successors = Vec<(String, World)>;
 
 fn time_of(slot: usize) -> i64 {
     10 * (i64::try_from(slot).unwrap() + 1)
@@ -35,12 +35,13 @@ impl World {
             self.collect(table, mutant, &mut next);
             self.write_foreign(table, &mut next);
         }
+        self.change_job(&mut next);
         self.deliver(&mut next);
         self.acknowledge(limits, &mut next);
         next
     }
 
-    fn step(&self, name: String, next: &mut Successors, change: impl FnOnce(&mut Self)) {
+    pub(crate) fn step(&self, name: String, next: &mut Successors, change: impl FnOnce(&mut Self)) {
         let mut world = self.clone();
         change(&mut world);
         next.push((name, world));
@@ -102,6 +103,7 @@ impl World {
             let mut parts = Vec::new();
             for table in tables {
                 let entry = OpenAttempt {
+                    job: world.job_of(batch),
                     number_min: 0,
                     table: table_id(table),
                     epoch: world.coordinators[c].epoch,
@@ -114,8 +116,10 @@ impl World {
                     proposed_ms: 0,
                 };
                 let outcome = world.propose(&Entry::OpenAttempt(entry));
-                let Outcome::AttemptOpened(attempt) = outcome else {
-                    panic!("{outcome:?}")
+                let attempt = match outcome {
+                    Outcome::AttemptOpened(attempt) => attempt,
+                    Outcome::Refused(Refusal::JobFinished | Refusal::JobMoved) => return,
+                    other => panic!("{other:?}"),
                 };
                 world.opened.push(batch);
                 parts.push(Part {
@@ -421,6 +425,7 @@ impl World {
     fn reopen(&mut self, c: usize, parts: &[Part]) {
         for part in parts {
             let attempt = tidegate_cluster::metadata::Attempt {
+                job: None,
                 epoch: self.coordinators[c].epoch,
                 kind: CommitKind::Batch,
                 batches: self

@@ -9,6 +9,8 @@
 #[cfg(test)]
 mod actions;
 #[cfg(test)]
+mod jobs;
+#[cfg(test)]
 mod world;
 
 use std::collections::{HashSet, VecDeque};
@@ -124,6 +126,18 @@ fn the_rules_hold_when_staged_files_are_lost() {
             losses: 1,
             crashes: 0,
             attempts: 2,
+            ..Limits::SMALL
+        },
+    );
+}
+
+#[test]
+fn a_job_commits_once_or_never_if_it_was_cancelled() {
+    require_safe(
+        "job",
+        &Limits {
+            job: true,
+            slots: 2,
             ..Limits::SMALL
         },
     );

@@ -19,6 +19,8 @@ pub(crate) struct Limits {
     pub(crate) foreign: u8,
     pub(crate) losses: u8,
     pub(crate) maintenance: bool,
+    /// Whether batch 0 is a job.
+    pub(crate) job: bool,
 }
 
 impl Limits {
@@ -31,6 +33,7 @@ impl Limits {
         foreign: 1,
         losses: 0,
         maintenance: false,
+        job: false,
     };
 }
 
@@ -191,7 +194,7 @@ impl World {
             apply(&mut state, 10, &Entry::CreateTable(create));
         }
         state.last_applied = 0;
-        Self {
+        let mut world = Self {
             state,
             slots: vec![vec![None; limits.slots]; limits.tables],
             coordinators,
@@ -204,7 +207,11 @@ impl World {
             crashes: limits.crashes,
             foreign: limits.foreign,
             losses: limits.losses,
+        };
+        if limits.job {
+            world.submit_job();
         }
+        world
     }
 
     pub(crate) fn table(&self, table: usize) -> &TableState {
@@ -216,6 +223,7 @@ impl World {
         let index = match entry {
             Entry::OpenAttempt(_) => FIRST_ATTEMPT + self.opened.len() as u64,
             Entry::Grant(_) => 20 + u64::from(self.crashes),
+            Entry::Job(_) => crate::jobs::JOB.0,
             _ => u64::MAX,
         };
         let outcome = apply(&mut self.state, index, entry);
@@ -285,6 +293,6 @@ impl World {
                 }
             }
         }
-        None
+        self.broken_job_invariant()
     }
 }

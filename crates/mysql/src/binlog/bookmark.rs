@@ -49,6 +49,12 @@ impl Bookmark {
         position(&self.executed)
     }
 
+    /// The transactions before it, as MySQL prints a GTID set.
+    #[must_use]
+    pub fn gtids(&self) -> String {
+        self.executed.to_string()
+    }
+
     /// The transactions that the server need not send.
     pub(super) fn skipped(&self, history: &History) -> GtidSet {
         let skipped = self.executed.without(&self.prepared);

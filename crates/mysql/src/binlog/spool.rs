@@ -3,7 +3,7 @@
 //! The rows of an XA transaction are logged when it is prepared. They are held in a file of their own, and enter the
 //! spool at the position of its commit.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 
 use tidegate_capture::{Lsn, SpoolFile, Stamp};
@@ -13,6 +13,8 @@ use super::bookmark::{Bookmark, diverged};
 use super::events::{self, HEADER_BYTES, TYPE_AT};
 use super::gtid::{Gtid, GtidSet};
 use crate::catalog::statement::{Action, Effect, Scope, Statement};
+use crate::rows::table_map::table_name;
+use crate::source::log_key;
 use crate::wire::{Fields, malformed};
 
 /// The spool's own kinds of message, which no event has.
@@ -32,12 +34,26 @@ pub struct Spool {
     pub end: Bookmark,
     /// When its first and last transactions committed, in milliseconds; none if it is empty.
     pub times_ms: Option<(i64, i64)>,
+    /// The keys of the tables in its table maps.
+    tables: BTreeSet<u64>,
     /// What its statements do to tables, in order.
     pub effects: Vec<Effect>,
     /// Whether it has a statement that may change the catalog or a table.
     pub has_statements: bool,
     /// Whether it reached its size limit.
     pub is_full: bool,
+}
+
+impl Spool {
+    /// The keys of the tables whose rows it changes; none if it truncates tables.
+    #[must_use]
+    pub fn touched(&self) -> Option<BTreeSet<u64>> {
+        let truncates = self
+            .effects
+            .iter()
+            .any(|own| own.action == Action::Truncate);
+        (!truncates).then(|| self.tables.clone())
+    }
 }
 
 /// A message of a spool.
@@ -235,7 +251,13 @@ impl Spooler {
             Some(Transaction {
                 is_repeat: true, ..
             }) => Ok(()),
-            Some(_) => self.spool.file.push(message, &self.directory),
+            Some(_) => {
+                if let Message::Event(events::TABLE_MAP, mut body) = Message::parse(message)? {
+                    let (_id, (database, table)) = (body.uint(6)?, table_name(&mut body)?);
+                    self.spool.tables.insert(log_key(database, table));
+                }
+                self.spool.file.push(message, &self.directory)
+            }
             None => self.transaction().map(drop),
         }
     }

@@ -6,7 +6,7 @@ pub(crate) mod copy;
 mod json;
 mod parents;
 mod stored;
-mod table_map;
+pub(crate) mod table_map;
 #[cfg(test)]
 mod tests;
 mod value;

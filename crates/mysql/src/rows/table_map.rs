@@ -18,7 +18,7 @@ pub(super) struct TableMap {
 }
 
 /// Takes the database and the table from the body of a table map, after the table's id.
-pub(super) fn table_name<'a>(fields: &mut Fields<'a>) -> Result<(&'a str, &'a str)> {
+pub(crate) fn table_name<'a>(fields: &mut Fields<'a>) -> Result<(&'a str, &'a str)> {
     fields.uint(2)?;
     let (database, _, table, _) = (
         fields.counted(1)?,

@@ -38,16 +38,31 @@ use crate::checkpoint::Checkpoint;
 use crate::discover::Inventory;
 use crate::history;
 use crate::host::Host;
-use crate::polling;
 use crate::session::Session;
 use crate::spec::{DatabaseSpec, PipelineSpec, invalid};
+use crate::{parts, polling};
 
 /// The target of a seek that copies tables again.
 pub const RECOPY: &str = "copy";
 
+/// About what the checkpoint holds for a mirrored table, apart from names and its source's definition.
+const PROGRESS_BYTES: usize = 550;
+
 fn no_match() -> Error {
     invalid("no entry in `tables` matches a table of the database")
         .with_hint("`match` applies to schema.table, as in public.orders or public.*; in MySQL, to database.table")
+}
+
+/// Checks that the state of the cluster has room for a mirror of all these tables.
+fn check_room<D: Database>(host: &Host, spec: &PipelineSpec, sources: &[D::Table]) -> Result<()> {
+    let bytes = |source: &D::Table| {
+        let (name, tracked) = (source.name(), D::tracked_bytes(source));
+        let targets = spec.targets(&name).into_iter();
+        let sizes = targets.map(|own| tracked + PROGRESS_BYTES + own.name.len() + 2 * name.len());
+        sizes.sum::<usize>()
+    };
+    let (state, bytes) = (host.sink.local_state(), sources.iter().map(bytes).sum());
+    parts::check_room(&state, Some(spec.name()), bytes)
 }
 
 /// Mirrors the database until the run is stopped or, in a single run, has caught up.
@@ -87,7 +102,7 @@ pub(crate) async fn inventory(
     source: &DatabaseSpec,
 ) -> Result<Inventory> {
     let record = host.sink.state().await?.pipelines.get(spec.name()).cloned();
-    let checkpoint = Checkpoint::parse(&record.unwrap_or_default().checkpoint)?;
+    let checkpoint = Checkpoint::of(&record.unwrap_or_default())?;
     let spec = &spec.clone().keeping_names(checkpoint.created_tables());
     let address = source.address()?;
     let mut inventory = Inventory::default();
@@ -123,9 +138,14 @@ pub(crate) async fn inventory(
     match source.dialect {
         Dialect::Postgres => {
             let found = postgres::survey(&address, spec, &checkpoint.postgres).await?;
+            check_room::<Postgres>(host, spec, &found.0)?;
             list(host, spec, found, inventory).await
         }
-        Dialect::Mysql => list(host, spec, mysql::survey(&address, spec).await?, inventory).await,
+        Dialect::Mysql => {
+            let found = mysql::survey(&address, spec).await?;
+            check_room::<Mysql>(host, spec, &found.0)?;
+            list(host, spec, found, inventory).await
+        }
     }
 }
 
@@ -192,6 +212,11 @@ fn set_lags<D: Database<Target = Session>>(session: &mut Session) {
             (table.lag.pending, table.lag.events) = (pending, None);
         }
     }
+    let capture = D::capture_mut(session);
+    let pending = D::end(&capture.log).since(capture.position.unwrap_or_default());
+    if let Some(lag) = &mut capture.idle_lag {
+        (lag.pending, lag.events) = (pending, None);
+    }
 }
 
 /// Marks one table to be copied again, or all of them together with the stream.
@@ -229,6 +254,11 @@ pub(crate) fn recopy(
     {
         (progress.poll, progress.verification) = (None, None);
     }
+    // A new stream may have other positions.
+    session
+        .checkpoint
+        .completed
+        .take_if(|_| request.table.is_none());
     session.checkpoint.postgres.reset(request.table.as_ref());
     session.checkpoint.mysql.reset(request.table.as_ref());
     let (now_ms, message) = (session.host.now_ms(), "a new copy was requested");

@@ -19,6 +19,7 @@ use tidegate_mysql::{
 };
 
 use crate::host::{blocking, sleep};
+use crate::parts::json_bytes;
 use crate::run::Event;
 use crate::session::Session;
 use crate::spec::PipelineSpec;
@@ -160,7 +161,7 @@ pub(super) async fn measure(address: &Address, capture: &mut Capture) -> Result<
 
 impl Log {
     /// The last bookmark that is not after a position.
-    fn bookmark(&self, position: Lsn) -> Bookmark {
+    pub(crate) fn bookmark(&self, position: Lsn) -> Bookmark {
         let earlier = self
             .bookmarks
             .iter()
@@ -183,6 +184,7 @@ async fn begin(
     if tables.is_empty() {
         return Err(super::no_match());
     }
+    super::check_room::<Mysql>(&session.host, &session.spec, &tables)?;
     if let Some(warning) = preflight.warning() {
         session.notify(Event::Notice(&warning));
     }
@@ -291,6 +293,8 @@ impl Database for Mysql {
         retry_per_second: 10_000,
     };
 
+    const LOGS_STATEMENTS: bool = true;
+
     fn capture(session: &Session) -> &Capture {
         &session.checkpoint.mysql
     }
@@ -376,6 +380,10 @@ impl Database for Mysql {
             has_ddl: self.spool.has_statements,
             is_full: self.spool.is_full,
         })
+    }
+
+    fn touched(&self) -> Option<BTreeSet<u64>> {
+        self.spool.touched()
     }
 
     async fn record(&mut self, session: &mut Session) -> Result<()> {
@@ -543,6 +551,10 @@ impl Database for Mysql {
         Ok(false)
     }
 
+    fn tracked_bytes(source: &Table) -> usize {
+        json_bytes(&(&source.shape, &source.partitions))
+    }
+
     fn track(&self, source: &Table) -> Tracked {
         Tracked {
             shape: source.shape.clone(),
@@ -632,5 +644,19 @@ impl Tracking for Tracked {
     fn advance(&mut self, next: Lsn, _: bool) {
         self.former.take_if(|former| former.is_over(next));
         self.snapshot.take_if(|snapshot| *snapshot <= next);
+    }
+
+    /// Idle tables are compared with each statement too, so `examined` moves with the stream.
+    fn rest(&mut self) -> bool {
+        let awaited = self.snapshot.or(self.unexplained).or(self.recreated);
+        let is_done = awaited.is_none() && self.former.is_none();
+        if is_done {
+            self.examined = Lsn::default();
+        }
+        is_done
+    }
+
+    fn resume(&mut self, next: Lsn) {
+        self.examined = next;
     }
 }

@@ -11,11 +11,13 @@ use tidegate_capture::mirror::{
 use tidegate_capture::{Address, Changes, CopyPlan, Layout, Lsn, PROMPT_SILENCE_MAX, Problem};
 use tidegate_change::Result;
 use tidegate_postgres::{
-    self as pg, Anchor, Barrier, Connection, Former, Moves, NewPartitions, Preflight, Relations,
-    Retention, Route, Shape, Slot, Snapshot, Spool, Stream, Table, table_problems, table_warnings,
+    self as pg, Anchor, Barrier, Connection, Descriptions, Former, Moves, NewPartitions, Preflight,
+    Relations, Retention, Route, Shape, Slot, Snapshot, Spool, Stream, Table, table_problems,
+    table_warnings,
 };
 
 use crate::host::blocking;
+use crate::parts::json_bytes;
 use crate::run::Event;
 use crate::session::Session;
 use crate::spec::PipelineSpec;
@@ -59,6 +61,7 @@ pub(super) struct Postgres {
     stream: Stream,
     spool: Spool,
     relations: Relations,
+    descriptions: Descriptions,
     /// Streamed transactions that may not be visible yet.
     unseen: Vec<u32>,
     /// The tables that were published since the catalog was read.
@@ -66,10 +69,11 @@ pub(super) struct Postgres {
 }
 
 /// The tables that the pipeline file selects, and the names of the others.
-pub(crate) async fn select(
+async fn select(
     connection: &mut Connection,
     spec: &PipelineSpec,
     slot: &Slot,
+    known: &mut Descriptions,
 ) -> Result<(Vec<Table>, Vec<String>)> {
     let (mut oids, mut others) = (Vec::new(), Vec::new());
     for (oid, name) in pg::list(connection).await? {
@@ -78,7 +82,8 @@ pub(crate) async fn select(
             false => oids.push(oid),
         }
     }
-    let mut tables = pg::describe(connection, slot, &oids).await?;
+    let mut tables = known.describe(connection, slot, &oids).await?;
+    tables.sort_by_cached_key(|table| table.shape.source());
     // A pattern means the application's tables. One that is mirrored already stays.
     let is_foreign = |table: &mut Table| {
         table.is_of_extension && !table.is_published() && !spec.names_table(&table.shape.source())
@@ -178,7 +183,13 @@ pub(super) async fn survey(
 ) -> Result<(Vec<Table>, Vec<String>)> {
     let mut connection = Connection::open(address).await?;
     let preflight = Preflight::read(&mut connection).await?;
-    let (mut tables, others) = select(&mut connection, spec, &capture.log.slot).await?;
+    let (mut tables, others) = select(
+        &mut connection,
+        spec,
+        &capture.log.slot,
+        &mut Descriptions::default(),
+    )
+    .await?;
     connection.close().await;
     check(&preflight, capture, &tables)?;
     tables.retain(Table::is_logged);
@@ -221,11 +232,19 @@ async fn create_slot(session: &mut Session, connection: &mut Connection) -> Resu
         capture.log.slot.remove(connection).await?;
     }
     let preflight = Preflight::read(connection).await?;
-    let (tables, _) = select(connection, &session.spec, &capture.log.slot).await?;
+    let (tables, _) = select(
+        connection,
+        &session.spec,
+        &capture.log.slot,
+        &mut Descriptions::default(),
+    )
+    .await?;
     check(&preflight, capture, &tables)?;
     if tables.is_empty() {
         return Err(super::no_match());
     }
+    super::check_room::<Postgres>(&session.host, &session.spec, &tables)?;
+    drop(tables);
     if capture.log.slot.name.is_empty() {
         let unique = session.host.sink.options().random.next_u64() as u32;
         capture.log.slot = Slot::new(session.spec.name(), unique);
@@ -303,6 +322,8 @@ impl Database for Postgres {
         retry_per_second: 4 << 20,
     };
 
+    const LOGS_STATEMENTS: bool = false;
+
     fn capture(session: &Session) -> &Capture {
         &session.checkpoint.postgres
     }
@@ -344,6 +365,7 @@ impl Database for Postgres {
             stream,
             spool: Spool::default(),
             relations: Relations::default(),
+            descriptions: Descriptions::default(),
             unseen: Vec::new(),
             published: BTreeSet::new(),
         })
@@ -391,6 +413,10 @@ impl Database for Postgres {
             has_ddl: self.spool.has_relations,
             is_full: self.spool.is_full,
         })
+    }
+
+    fn touched(&self) -> Option<BTreeSet<u64>> {
+        Some(self.spool.tables.iter().copied().map(u64::from).collect())
     }
 
     async fn record(&mut self, session: &mut Session) -> Result<()> {
@@ -445,7 +471,13 @@ impl Database for Postgres {
         capture.log.retention = Some(self.slot.check(connection, capture.needed()).await?);
         Problem::check(&Preflight::read(connection).await?.problems(false))?;
         pg::forget_visible(connection, &mut self.unseen).await?;
-        let (tables, others) = select(connection, &session.spec, &self.slot).await?;
+        let (tables, others) = select(
+            connection,
+            &session.spec,
+            &self.slot,
+            &mut self.descriptions,
+        )
+        .await?;
         let (mut tables, skipped): (Vec<_>, Vec<_>) =
             tables.into_iter().partition(Table::is_logged);
         let oids: Vec<u32> = tables.iter().map(|table| table.shape.oid).collect();
@@ -536,6 +568,10 @@ impl Database for Postgres {
         pg::await_visible(&mut self.connection, &mut self.unseen).await
     }
 
+    fn tracked_bytes(source: &Table) -> usize {
+        json_bytes(&source.shape)
+    }
+
     fn track(&self, source: &Table) -> Tracked {
         Tracked {
             shape: source.shape.clone(),
@@ -574,5 +610,9 @@ impl Tracking for Tracked {
         self.former.take_if(|former| former.until <= next);
         self.new_partitions.take_if(|new| new.until <= next);
         self.snapshot.take_if(|_| is_settled);
+    }
+
+    fn rest(&mut self) -> bool {
+        self.former.is_none() && self.new_partitions.is_none() && self.snapshot.is_none()
     }
 }

@@ -12,7 +12,9 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use tempfile::TempDir;
 use tidegate_apply::SourceInput;
-use tidegate_capture::mirror::{self, Altered, Comparer, Lag, News, Options, Prepared, Profile};
+use tidegate_capture::mirror::{
+    self, Altered, Comparer, Lag, Level, News, Options, Prepared, Profile, Refreshed,
+};
 use tidegate_capture::{CopyPlan, Layout, Ranges, Staged};
 use tidegate_change::spec::{OnInvalid, OnTruncate, OnUnrepresentable, ScdType, TableMode};
 use tidegate_change::{Code, Error, Result, Warning};
@@ -22,6 +24,7 @@ use tidegate_decode::FileFormat;
 use super::corrections::{Corrector, Stored};
 use super::transform::Transform;
 use super::{events, target};
+use crate::parts;
 use crate::run::Event;
 use crate::session::{Delivery, Session};
 use crate::staging::failed;
@@ -110,8 +113,23 @@ impl mirror::Target for Session {
         self.host.scratch()
     }
 
-    async fn refresh(&mut self) -> Result<Vec<String>> {
-        Self::refresh(self).await
+    async fn refresh(&mut self) -> Result<Refreshed> {
+        Ok(Refreshed {
+            rewound: BTreeSet::from_iter(Self::refresh(self).await?),
+            changed: std::mem::take(&mut self.checked),
+        })
+    }
+
+    fn note_level(&mut self, level: Level) -> bool {
+        Self::note_level(self, level)
+    }
+
+    /// A table that exists has been admitted before.
+    fn check_room(&self, table: &str, bytes: usize) -> Result<()> {
+        match self.stored(table) {
+            Some(_) => Ok(()),
+            None => parts::check_room(&self.host.sink.local_state(), None, bytes),
+        }
     }
 
     async fn save(&mut self) -> Result<()> {
@@ -147,6 +165,10 @@ impl mirror::Target for Session {
 
     fn tables(&self) -> Vec<String> {
         self.logged_tables()
+    }
+
+    fn follows_log(&self, table: &str) -> bool {
+        self.target(table).is_some_and(|own| own.poll.is_none())
     }
 
     fn is_selected(&self, table: &str) -> bool {

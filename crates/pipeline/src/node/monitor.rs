@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tidegate_change::{LastingWarning, Result};
-use tidegate_cluster::metadata::{PipelineEvent, PipelineRecord};
+use tidegate_cluster::metadata::{PipelineEvent, PipelineRecord, State};
 use tidegate_rpc::time::timestamp_ms;
 use tidegate_rpc::v1;
 use tidegate_rpc::warning::convert_warnings;
@@ -21,6 +21,8 @@ use crate::status::{Status, not_found, stored};
 use crate::{definition, manage, warnings};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// A sample parses all checkpoints, so the interval is added again for each such amount of them.
+const INTERVAL_BYTES: usize = 1 << 20;
 
 pub(super) struct Monitor {
     host: Host,
@@ -39,7 +41,13 @@ impl Monitor {
     /// Samples the lag of all pipelines, wherever they run, until the future is dropped.
     pub(super) async fn sample(self: Arc<Self>) {
         loop {
-            sleep(SAMPLE_INTERVAL).await;
+            let sizes = |state: Arc<State>| {
+                stored(&state)
+                    .map(|(_, own)| own.parts.bytes())
+                    .sum::<usize>()
+            };
+            let intervals = 1 + sizes(self.host.sink.local_state()) / INTERVAL_BYTES;
+            sleep(SAMPLE_INTERVAL * intervals as u32).await;
             self.sample_once();
         }
     }

@@ -14,6 +14,7 @@ use tidegate_cluster::placement::{Availability, PipelineDemand, pipeline_moves};
 use tidegate_server::extension::NodeHandle;
 
 use crate::host::{Host, sleep};
+use crate::parts::table_names;
 use crate::status::stored;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -119,5 +120,6 @@ fn targets(record: &PipelineRecord) -> BTreeSet<String> {
     named
         .filter(|name| !name.contains('{'))
         .chain(checkpoint.tables.into_keys())
+        .chain(table_names(record.parts.saved()).map(str::to_owned))
         .collect()
 }

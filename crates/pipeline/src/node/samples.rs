@@ -8,6 +8,8 @@ use tidegate_server::extension::LagSample;
 const RECENT_MS: i64 = 10 * 60_000;
 /// Older samples are reduced to the maximum of each such period.
 const PERIOD_MS: i64 = 5 * 60_000;
+/// Of a run of periods with the same lag, one is kept in this time.
+const RUN_MS: i64 = 3_600_000;
 const KEPT_MS: i64 = 24 * 3_600_000;
 
 #[derive(Debug, Default)]
@@ -35,7 +37,10 @@ impl Samples {
                         period.lag_seconds = old.lag_seconds;
                     }
                 }
-                _ => self.older.push_back(old),
+                _ => {
+                    thin(&mut self.older);
+                    self.older.push_back(old);
+                }
             }
         }
     }
@@ -43,6 +48,18 @@ impl Samples {
     /// Oldest first.
     pub(super) fn to_vec(&self) -> Vec<LagSample> {
         self.older.iter().chain(&self.recent).copied().collect()
+    }
+}
+
+/// Removes the period before the last if both its neighbours have the same lag, so that an idle table takes little memory.
+fn thin(periods: &mut VecDeque<LagSample>) {
+    let lag = |own: &LagSample| (own.lag_events, own.lag_seconds);
+    let mut latest = periods.iter().rev();
+    if let (Some(last), Some(middle), Some(first)) = (latest.next(), latest.next(), latest.next())
+        && [lag(first), lag(last)] == [lag(middle); 2]
+        && last.time_ms - first.time_ms <= RUN_MS
+    {
+        periods.remove(periods.len() - 2);
     }
 }
 
@@ -61,7 +78,7 @@ mod tests {
             });
         }
         let kept = samples.to_vec();
-        assert!((288..300).contains(&kept.len()), "{}", kept.len());
+        assert!((24..48).contains(&kept.len()), "{}", kept.len());
         assert!(kept.is_sorted_by_key(|sample| sample.time_ms));
         let peaks = kept.iter().filter(|sample| sample.lag_events == Some(7));
         assert_eq!(

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use tidegate_change::{Code, Error, LastingWarnings, Result};
+use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PipelineRecord, State};
 use tidegate_rpc::status::status_of;
 use tidegate_rpc::v1;
@@ -13,10 +14,13 @@ use tidegate_server::access::Caller;
 use tidegate_server::extension::NodeHandle;
 use tonic::{Request, Response, Status};
 
+use crate::checkpoint::Checkpoint;
 use crate::host::Host;
+use crate::report::Failure;
 use crate::run::{RunOptions, run};
 use crate::spec::PipelineSpec;
-use crate::{definition, discover, history, manage, status, warnings};
+use crate::versions::{Saved, failing, source_position};
+use crate::{definition, discover, history, local, manage, status, warnings};
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -57,6 +61,26 @@ impl PipelineApi {
     async fn status(&self, name: &str) -> Result<v1::Pipeline> {
         let record = self.record(name).await?;
         Ok(status::Status::of_record(name, &record)?.detailed(self.host.now_ms()))
+    }
+
+    async fn versions(
+        &self,
+        name: &str,
+        min_position: Option<i64>,
+    ) -> Result<v1::PipelineVersions> {
+        let record = self.record(name).await?;
+        Feature::PIPELINE_VERSIONS.require(self.host.sink.local_state().protocol)?;
+        let failure = record
+            .failure
+            .as_deref()
+            .map(|own| failing(&Failure::from(own)));
+        let saved = Saved {
+            name,
+            head: Checkpoint::parse(&record.checkpoint)?,
+            parts: record.parts.saved(),
+            idle: failure.or_else(|| record.is_paused.then(|| "it is paused".to_owned())),
+        };
+        saved.versions(|| Ok(self.host.sink.tables().reader()), min_position)
     }
 
     async fn set_paused(
@@ -125,6 +149,27 @@ impl PipelineService for PipelineApi {
         reply(file.map(|file| v1::GetPipelineDefinitionResponse {
             spec: file.to_string(),
         }))
+    }
+
+    async fn get_pipeline_versions(
+        &self,
+        request: Request<v1::GetPipelineVersionsRequest>,
+    ) -> Reply<v1::PipelineVersions> {
+        let request = request.get_ref();
+        reply(self.versions(&request.name, request.min_position).await)
+    }
+
+    async fn get_source_position(
+        &self,
+        request: Request<v1::GetSourcePositionRequest>,
+    ) -> Reply<v1::GetSourcePositionResponse> {
+        let name = &request.get_ref().name;
+        let position = async {
+            let spec = local::spec_of(&self.host, name, &*self.record(name).await?)?;
+            let position = Box::pin(source_position(&spec)).await?;
+            Ok(v1::GetSourcePositionResponse { position })
+        };
+        reply(position.await)
     }
 
     async fn acknowledge_pipeline_warnings(

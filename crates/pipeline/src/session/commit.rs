@@ -15,6 +15,9 @@ use crate::report::TableReport;
 use crate::run::Event;
 use crate::staging;
 
+/// Most tables that one Raft entry decides. A batch of more tables takes several entries.
+const TABLES_MAX: usize = 1_000;
+
 /// What one table receives in a batch.
 #[derive(Debug, Default)]
 pub(crate) struct Delivery {
@@ -70,7 +73,11 @@ impl Session {
         }
         let tables: Vec<_> = batches.iter().map(|batch| batch.table.clone()).collect();
         let mut results = Vec::new();
-        let outcomes = self.host.sink.commit(batches, &self.options.stop).await;
+        let mut outcomes = Vec::new();
+        while !batches.is_empty() {
+            let some = batches.drain(..batches.len().min(TABLES_MAX)).collect();
+            outcomes.extend(self.host.sink.commit(some, &self.options.stop).await);
+        }
         for (table, result) in tables.into_iter().zip(outcomes) {
             match result {
                 Ok(result) => {

@@ -18,6 +18,8 @@ pub(super) struct Journal {
     pub(super) failures: Failures,
     /// Each table's columns when they were last compared; none if it did not exist.
     schemas: BTreeMap<String, Option<ResolvedSpec>>,
+    /// The tables that may have a batch that no checkpoint has reported.
+    pub(super) unexamined: BTreeSet<String>,
     /// The tables that may have been altered since.
     touched: BTreeSet<String>,
     /// Each table's last schema event from earlier runs, which a comparison after a crash may find again.
@@ -109,8 +111,9 @@ impl Session {
 
     /// Notes the schema changes since the last call, or since the last checkpoint of a run that crashed.
     pub(super) async fn note_schema_changes(&mut self) {
-        for table in self.tables() {
-            let is_unreported = !self.journal.schemas.contains_key(&table)
+        for table in std::mem::take(&mut self.journal.unexamined) {
+            let is_unreported = self.targets.contains_key(&table)
+                && !self.journal.schemas.contains_key(&table)
                 && self.version_before_crash(&table).is_some();
             if is_unreported && let Err(error) = Box::pin(self.watch_schema(&table)).await {
                 tracing::warn!(table, %error, "failed to check a table for unreported schema changes");

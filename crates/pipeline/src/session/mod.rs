@@ -3,31 +3,35 @@
 //! A source repeats four steps: [`Session::refresh`], read, [`Session::commit`], [`Session::save`].
 
 mod commit;
+mod completion;
 mod early_ddl;
 mod history;
 mod producer;
+mod saving;
 mod targets;
 mod warnings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, SharedMap};
 use tidegate_cluster::metadata::{
     Outcome, PIPELINE_PREFIX, PipelineChange, PipelineRecord, TableId, TableState,
 };
 
 pub(crate) use commit::Delivery;
 
+use self::completion::Basis;
 use self::history::{Journal, claim_event};
+use self::saving::Saving;
 use crate::checkpoint::{Checkpoint, TableProgress};
-use crate::history::{error_changes, failures, recovery};
 use crate::host::{Host, backoff, sleep};
+use crate::local::StatusFiles;
+use crate::manage;
 use crate::report::{Failure, Report, TableReport};
 use crate::run::{Event, RunOptions};
 use crate::spec::{PipelineSpec, Target};
-use crate::{local, manage};
 
 /// The position that every commit compares and advances.
 const BATCH: &str = "batch";
@@ -43,6 +47,12 @@ pub(crate) struct Session {
     epoch: u64,
     /// All tables, as of the last refresh.
     stored: BTreeMap<String, (TableId, Arc<TableState>)>,
+    /// The tables of the state that `stored` was last updated from.
+    seen: SharedMap<TableId, Arc<TableState>>,
+    /// The tables that the next refresh must check, even if their state is unchanged.
+    unchecked: BTreeSet<String>,
+    /// The tables that refreshes have checked, until a mirror takes them.
+    pub(crate) checked: BTreeSet<String>,
     /// Target names by source table.
     routes: BTreeMap<String, Vec<String>>,
     targets: BTreeMap<String, Target>,
@@ -54,6 +64,8 @@ pub(crate) struct Session {
     /// The number of source tables when the `match` patterns were last checked.
     matched_sources: Option<usize>,
     journal: Journal,
+    saving: Saving,
+    basis: Basis,
     /// Whether the record shows a failure, which the next checkpoint clears.
     has_failed: bool,
     /// Whether the source has saved since it was started. Its first save precedes any batch.
@@ -72,7 +84,7 @@ impl Session {
             return Err(Error::internal("a pipeline claim returned no epoch"));
         };
         if has_events {
-            local::publish(&host, spec.name(), true)?;
+            StatusFiles::default().publish(&host, spec.name(), true)?;
         }
         let state = host.sink.state().await?;
         let record = state.pipelines.get(spec.name());
@@ -90,7 +102,7 @@ impl Session {
         options: RunOptions,
         record: &PipelineRecord,
     ) -> Result<Self> {
-        let saved = Checkpoint::parse(&record.checkpoint)?;
+        let saved = Checkpoint::of(record)?;
         let mut session = Self {
             host,
             spec: spec.keeping_names(saved.created_tables()),
@@ -98,11 +110,16 @@ impl Session {
             checkpoint: Checkpoint::default(),
             is_read_only: false,
             journal: Journal::of(record, &saved),
+            saving: Saving::of(record, &saved),
+            basis: Basis::default(),
             has_failed: false,
             has_saved: false,
             saved,
             epoch: record.epoch,
             stored: BTreeMap::new(),
+            seen: SharedMap::new(),
+            unchecked: BTreeSet::new(),
+            checked: BTreeSet::new(),
             routes: BTreeMap::new(),
             targets: BTreeMap::new(),
             collisions: BTreeMap::new(),
@@ -121,7 +138,7 @@ impl Session {
             error: None,
             ..self.saved.clone()
         };
-        self.matched_sources = None;
+        (self.matched_sources, self.basis) = (None, Basis::default());
         self.routes.clear();
         self.targets.clear();
     }
@@ -140,15 +157,26 @@ impl Session {
             );
             return Err(Error::new(Code::Fenced, message));
         }
-        let born = state
-            .tables
-            .iter()
-            .filter(|(_, table)| table.head.is_some());
-        self.stored = born
-            .map(|(id, table)| (table.name.clone(), (id.clone(), Arc::clone(table))))
-            .collect();
+        let written = self.seen.diff(&state.tables);
+        let written = written.filter_map(|(_, old, new)| Some(new.or(old)?.name.clone()));
+        self.unchecked.extend(written);
+        self.seen = state.tables.clone();
         let mut rewound = self.route_known_sources();
-        for table in self.tables() {
+        for table in std::mem::take(&mut self.unchecked) {
+            match state
+                .table_named(&table)
+                .filter(|(_, own)| own.head.is_some())
+            {
+                Some((id, own)) => self
+                    .stored
+                    .insert(table.clone(), (id.clone(), Arc::clone(own))),
+                None => self.stored.remove(&table),
+            };
+            self.checked.insert(table.clone());
+            if !self.targets.contains_key(&table) {
+                continue;
+            }
+            self.journal.unexamined.insert(table.clone());
             let id = self.stored.get(&table).map(|(id, _)| id.clone());
             let batch = self.position(&table, BATCH).unwrap_or(0);
             let progress = self.progress(&table);
@@ -159,43 +187,6 @@ impl Session {
             (progress.id, progress.batch) = (id, batch);
         }
         Ok(rewound)
-    }
-
-    /// Saves the checkpoint if it changed, or there are new events.
-    pub(crate) async fn save(&mut self) -> Result<()> {
-        if self.is_read_only {
-            return Ok(());
-        }
-        self.options.activity.note_trigger();
-        self.check_matches();
-        self.note_schema_changes().await;
-        let has_recovered = std::mem::replace(&mut self.has_saved, true) && self.has_failed;
-        let has_news = has_recovered
-            || !self.journal.unsaved.is_empty()
-            || self.journal.failures != failures(&self.checkpoint);
-        if self.checkpoint == self.saved && !has_news {
-            return Ok(());
-        }
-        self.store(self.checkpoint.clone()).await
-    }
-
-    async fn store(&mut self, saved: Checkpoint) -> Result<()> {
-        if self.is_read_only {
-            return Ok(());
-        }
-        let (now_ms, failures) = (self.host.now_ms(), failures(&saved));
-        let mut events = self.journal.unsaved.clone();
-        events.extend(error_changes(now_ms, &self.journal.failures, &failures));
-        if self.has_failed && saved.error.is_none() {
-            events.push(recovery(now_ms, None));
-        }
-        let has_events = !events.is_empty();
-        let (epoch, checkpoint) = (self.epoch, saved.to_json()?);
-        let change = PipelineChange::Save { epoch, checkpoint }.with(events);
-        self.host.sink.change(self.spec.name(), change).await?;
-        self.journal.unsaved.clear();
-        (self.saved, self.journal.failures, self.has_failed) = (saved, failures, false);
-        local::publish(&self.host, self.spec.name(), has_events)
     }
 
     /// Records an error that interrupted the source, and returns to the saved checkpoint.
@@ -212,6 +203,11 @@ impl Session {
         }
         self.has_saved = false;
         self.roll_back();
+    }
+
+    /// The checkpoint as it was last saved.
+    pub(crate) fn saved(&self) -> &Checkpoint {
+        &self.saved
     }
 
     /// Whether the last saved status has no pipeline error.
@@ -255,7 +251,7 @@ impl Session {
     }
 
     pub(crate) fn progress(&mut self, table: &str) -> &mut TableProgress {
-        self.checkpoint.tables.entry(table.to_owned()).or_default()
+        self.checkpoint.tables.get_or_default(table)
     }
 
     pub(crate) fn stored(&self, table: &str) -> Option<&TableState> {

@@ -26,7 +26,9 @@ impl Session {
         if let Some(tables) = self.routes.get(source) {
             return tables.clone();
         }
-        self.checkpoint.sources.insert(source.to_owned());
+        if !self.checkpoint.sources.contains(source) {
+            Arc::make_mut(&mut self.checkpoint.sources).insert(source.to_owned());
+        }
         let mut tables = Vec::new();
         for target in self.spec.targets(source) {
             let name = target.name.clone();
@@ -39,6 +41,7 @@ impl Session {
                 Some(known) if names_its_table(self.spec.format) => known.merge_sources(),
                 Some(_) => {}
             }
+            self.unchecked.insert(name.clone());
             tables.push(name);
         }
         self.routes.insert(source.to_owned(), tables.clone());
@@ -55,8 +58,8 @@ impl Session {
             .tables
             .values_mut()
             .for_each(|table| table.sources.clear());
-        for source in self.checkpoint.sources.clone() {
-            self.route(&source);
+        for source in Arc::clone(&self.checkpoint.sources).iter() {
+            self.route(source);
         }
         self.checkpoint
             .tables
@@ -85,9 +88,10 @@ impl Session {
         let kept = self.checkpoint.sources.iter().filter(|own| is_kept(own));
         let kept: BTreeSet<_> = kept.cloned().collect();
         if kept.len() < self.checkpoint.sources.len() {
-            self.checkpoint.sources = kept;
+            self.checkpoint.sources = Arc::new(kept);
             self.routes.clear();
-            self.targets.clear();
+            self.unchecked
+                .extend(std::mem::take(&mut self.targets).into_keys());
             self.collisions.clear();
             self.route_known_sources();
         }
@@ -132,6 +136,7 @@ impl Session {
     /// Notes that the source dropped its own target, so that it is created again without a rewind.
     pub(crate) fn forget_table(&mut self, table: &str) {
         self.stored.remove(table);
+        self.unchecked.insert(table.to_owned());
         let progress = self.progress(table);
         (progress.id, progress.batch) = (None, 0);
     }
@@ -170,6 +175,7 @@ impl Session {
                     self.spec.name()
                 )));
             }
+            self.unchecked.insert(table.to_owned());
             if let Some((id, state)) = sink.state().await?.table_named(table) {
                 self.stored
                     .insert(table.to_owned(), (id.clone(), Arc::clone(state)));

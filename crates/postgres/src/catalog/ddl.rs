@@ -50,6 +50,9 @@ fn find(shape: &Shape, number: i16) -> Option<&Column> {
 #[must_use]
 pub fn compare(known: &Shape, former: Option<&Former>, table: &Table) -> Verdict {
     let live = &table.shape;
+    if known == live {
+        return Verdict::Same;
+    }
     if let Some(reason) = table_doubt(known, live).or_else(|| column_doubt(known, table)) {
         return Verdict::Recopy(reason);
     }
@@ -68,7 +71,7 @@ pub fn compare(known: &Shape, former: Option<&Former>, table: &Table) -> Verdict
         return Verdict::Recopy("columns were both added and dropped".to_owned());
     }
     let (mut renames, mut fills) = (Vec::new(), BTreeMap::new());
-    for column in &live.columns {
+    for column in live.columns.iter() {
         let old = find(known, column.number);
         let mut others = known.columns.iter().filter(|own| Some(*own) != old);
         if others.any(|own| own.name.eq_ignore_ascii_case(&column.name)) {

@@ -1,3 +1,5 @@
+use std::sync::Arc;
+
 use super::*;
 use crate::replication::pgoutput::SentColumn;
 use crate::samples::{Dice, column, table};
@@ -11,12 +13,14 @@ fn alter(table: &mut Table, dice: &mut Dice) {
     match dice.below(3) {
         0 if is_free => {
             shape.last_number += 1;
-            shape.columns.push(column(shape.last_number, name));
+            Arc::make_mut(&mut shape.columns).push(column(shape.last_number, name));
             let value = shape.last_number.to_string();
             table.missing.insert(shape.last_number, Some(value));
         }
-        1 if position > 0 => drop(shape.columns.remove(position)),
-        2 if is_free && position > 0 => shape.columns[position].name = name.to_owned(),
+        1 if position > 0 => drop(Arc::make_mut(&mut shape.columns).remove(position)),
+        2 if is_free && position > 0 => {
+            Arc::make_mut(&mut shape.columns)[position].name = name.to_owned()
+        }
         _ => {}
     }
 }
@@ -77,7 +81,7 @@ fn a_new_file_means_new_values_only_if_a_column_was_altered() {
     let mut live = known.clone();
     live.shape.files.values_mut().for_each(|file| file.0 += 1);
     assert_eq!(compare(&known.shape, None, &live), Verdict::Same);
-    live.shape.columns[1].version += 1;
+    Arc::make_mut(&mut live.shape.columns)[1].version += 1;
     let reason = "column v may have been rewritten".to_owned();
     assert_eq!(compare(&known.shape, None, &live), Verdict::Recopy(reason));
 }

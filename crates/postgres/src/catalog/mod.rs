@@ -1,11 +1,13 @@
 //! Reads the definitions of tables. The log has no DDL, so a change is found by comparing them.
 
+pub(crate) mod cache;
 pub(crate) mod ddl;
 pub(crate) mod partitions;
 pub(crate) mod preflight;
 pub(crate) mod shape;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::Deserialize;
 use tidegate_capture::{array_elements, source_name};
@@ -15,6 +17,9 @@ use crate::Slot;
 use crate::wire::{Connection, cell, literal};
 use preflight::Access;
 use shape::{Column, Identity, Shape};
+
+/// The tables that one query describes, which bounds the size of its result.
+const DESCRIBED_MAX: usize = 500;
 
 /// A source table as it is now.
 #[derive(Clone, Debug)]
@@ -191,7 +196,7 @@ impl Description {
                 is_partitioned: self.is_partitioned,
                 identity,
                 primary_key,
-                columns: kept.into_iter().map(|own| own.column).collect(),
+                columns: Arc::new(kept.iter().map(|own| own.column.clone()).collect()),
                 last_number: self.last_number,
                 files: self.files,
                 membership: membership.and_then(|(_, oid)| *oid),
@@ -266,16 +271,23 @@ impl Table {
     /// Gives each `numeric` column without a precision the precision and scale that `choose` returns for its name.
     /// Returns the names of those that remain strings. Key columns are left out, because rounding could merge keys.
     pub fn choose_decimals(&mut self, choose: impl Fn(&str) -> Option<(u8, u8)>) -> Vec<String> {
+        let is_open = |own: &Column| {
+            own.base.unwrap_or(own.type_oid) == shape::NUMERIC && own.modifier.is_none()
+        };
+        if !self.shape.columns.iter().chain(&self.omitted).any(is_open) {
+            return Vec::new();
+        }
         let (mut strings, keys) = (Vec::new(), self.shape.layout().keys());
         let is_unique = |number| {
             self.unique_keys
                 .iter()
                 .any(|(_, key)| key.contains(&number))
         };
-        let columns = self.shape.columns.iter_mut().chain(&mut self.omitted);
+        let columns = Arc::make_mut(&mut self.shape.columns)
+            .iter_mut()
+            .chain(&mut self.omitted);
         for column in columns.filter(|own| !keys.contains(&own.name) && !is_unique(own.number)) {
-            if column.base.unwrap_or(column.type_oid) == shape::NUMERIC && column.modifier.is_none()
-            {
+            if is_open(column) {
                 column.modifier = choose(&column.name)
                     .map(|(precision, scale)| (i32::from(precision) << 16 | i32::from(scale)) + 4);
                 strings.extend(column.modifier.is_none().then(|| column.name.clone()));
@@ -316,13 +328,17 @@ pub async fn describe(
     slot: &Slot,
     oids: &[u32],
 ) -> Result<Vec<Table>> {
-    let oids: Vec<_> = oids.iter().map(u32::to_string).collect();
     let publications = slot.publications().map(|name| literal(&name));
-    let sql = include_str!("tables.sql")
-        .replace("{tables}", &format!("'{{{}}}'::oid[]", oids.join(",")))
-        .replace("{publications}", &publications.join(", "));
-    let found: Vec<Description> = connection.objects(&sql).await?;
-    Ok(found.into_iter().map(|own| own.into_table(slot)).collect())
+    let mut tables = Vec::with_capacity(oids.len());
+    for oids in oids.chunks(DESCRIBED_MAX) {
+        let oids: Vec<_> = oids.iter().map(u32::to_string).collect();
+        let sql = include_str!("tables.sql")
+            .replace("{tables}", &format!("'{{{}}}'::oid[]", oids.join(",")))
+            .replace("{publications}", &publications.join(", "));
+        let found: Vec<Description> = connection.objects(&sql).await?;
+        tables.extend(found.into_iter().map(|own| own.into_table(slot)));
+    }
+    Ok(tables)
 }
 
 /// Whether a session waits for an exclusive lock on a table or one of its partitions. All later queries wait behind it.

@@ -1,6 +1,7 @@
 //! What is stored about a source table, and the Delta types of its columns.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use serde::{Deserialize, Serialize};
@@ -60,8 +61,8 @@ pub struct Shape {
     /// Under `REPLICA IDENTITY FULL`: the OID of the primary key. The log does not show whether it was missing for a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) primary_key: Option<u32>,
-    /// The published columns, in order.
-    pub(crate) columns: Vec<Column>,
+    /// The published columns, in order. The copies of a shape share them.
+    pub(crate) columns: Arc<Vec<Column>>,
     /// The highest column number so far.
     pub(crate) last_number: i16,
     /// By OID of the table or of each partition: its file, which a rewrite replaces, and a number that changes

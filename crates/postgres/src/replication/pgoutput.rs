@@ -1,5 +1,7 @@
 //! The messages of the `pgoutput` plugin, protocol version 1, which has only committed transactions.
 
+use std::collections::BTreeSet;
+
 use tidegate_capture::{Cell, Lsn};
 use tidegate_change::Result;
 
@@ -73,6 +75,20 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Message<'_>> {
         true => Ok(message),
         false => Err(malformed("message length")),
     }
+}
+
+/// Adds the tables whose rows a message changes, without parsing those rows.
+pub(crate) fn add_tables(bytes: &[u8], tables: &mut BTreeSet<u32>) -> Result<()> {
+    let mut fields = Fields(bytes);
+    let count = match fields.u8()? {
+        b'I' | b'U' | b'D' => 1,
+        b'T' => (fields.u32()?, fields.u8()?).0,
+        _ => 0,
+    };
+    for _ in 0..count {
+        tables.insert(fields.u32()?);
+    }
+    Ok(())
 }
 
 fn relation(fields: &mut Fields<'_>) -> Result<Relation> {

@@ -1,5 +1,6 @@
 //! A pipeline's objects in the database, and the checks that its log continues where the pipeline stopped.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -183,8 +184,9 @@ impl Slot {
              FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid WHERE pubname IN ({})",
             self.publications().map(|name| literal(&name)).join(", ")
         );
+        let kept = BTreeSet::from_iter(kept);
         for row in connection.query(&sql).await? {
-            if !kept.contains(&cell(&row, 0)?) {
+            if !kept.contains(&cell::<u32>(&row, 0)?) {
                 connection.query(&cell::<String>(&row, 1)?).await?;
             }
         }

@@ -1,5 +1,6 @@
 //! Receives the stream in the background and spools it to disk, so that a transaction may exceed memory.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ pub struct Spool {
     /// Where the next spool starts.
     pub end: Lsn,
     pub(super) transactions: Vec<Transaction>,
+    /// The OIDs of the tables whose rows it changes.
+    pub tables: BTreeSet<u32>,
     /// Whether it describes a table, as it does before the first change after any DDL.
     pub has_relations: bool,
     /// Whether it reached its size limit.
@@ -288,6 +291,7 @@ impl Receiver {
             (Some(b'B'), true) | (_, false) => return Err(malformed("transaction")),
             (tag, true) => {
                 spool.has_relations |= tag == Some(&b'R');
+                pgoutput::add_tables(fields.0, &mut spool.tables)?;
                 self.changes_left = self.changes_left.saturating_sub(1);
                 let converted = self
                     .connection

@@ -4,10 +4,30 @@ use std::sync::Arc;
 
 use tidegate_change::{Code, Error};
 
+use tidegate_cluster::metadata::{Job, JobOutcome};
+
 use super::caller::Caller;
 use crate::batches::{BatchRecord, BatchStatus};
+use crate::node::Serving;
 
 impl Caller {
+    /// Records the result of a job when it finishes, or `UNAVAILABLE` if this node stops first.
+    pub(crate) fn conclude_with_job(&self, serving: &Serving, job: &Arc<Job>) {
+        let (detached, serving, job) = (self.detach(), serving.clone(), Arc::clone(job));
+        tokio::spawn(async move {
+            let error = match crate::jobs::status::finished(&serving, &job)
+                .await
+                .outcome()
+            {
+                None => Some(Serving::stopping()),
+                Some(JobOutcome::Failed(failure)) => Some(failure.to_error()),
+                Some(JobOutcome::Cancelled) => Some(Error::new(Code::Cancelled, "cancelled")),
+                Some(_) => None,
+            };
+            detached.conclude(error.as_ref());
+        });
+    }
+
     /// Records the result of a batch when it ends. A client may hang up as soon as its batch is accepted, so the
     /// status of the call does not show whether the batch committed.
     pub(crate) fn conclude_with_batch(&self, record: &Arc<BatchRecord>) {

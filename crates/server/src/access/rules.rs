@@ -74,6 +74,8 @@ fn api_rule(service: &str, method: &str) -> Option<Rule> {
         ("BatchService", "CancelBatch") => MAINTAIN,
 
         ("MaintenanceService", "Optimize" | "Vacuum" | "Verify") => MAINTAIN,
+        ("JobService", "StartJob") => Custom(start_job),
+        ("JobService", "GetJob" | "ListJobs" | "CancelJob") => Authenticated,
         ("MaintenanceService", "ExplainKey") => READ,
         ("MaintenanceService", "ReplayRejects") => WRITE,
         ("MaintenanceService", "Restore") => ADMIN,
@@ -82,6 +84,7 @@ fn api_rule(service: &str, method: &str) -> Option<Rule> {
         ("PipelineService", "AcknowledgePipelineWarnings") => OPERATE,
         ("PipelineService", "ListPipelines" | "GetPipeline") => Requires(Monitor),
         ("PipelineService", "ListPipelineEvents" | "GetPipelineDefinition") => Requires(Monitor),
+        ("PipelineService", "GetPipelineVersions" | "GetSourcePosition") => Requires(Monitor),
         ("PipelineService", "PausePipeline" | "ResumePipeline") => OPERATE,
         ("PipelineService", "CreatePipeline" | "RunPipeline" | "DiscoverPipeline") => {
             Custom(pipeline_file)
@@ -109,6 +112,7 @@ pub(super) fn http_rule(path: &str) -> Option<Rule> {
             Pipeline(Operate)
         }
         "/api/table/acknowledge" => OPERATE,
+        "/api/jobs" | "/api/job/cancel" => Authenticated,
         "/api/session" | "/api/attention" | "/api/tables" | "/api/sql" => Authenticated,
         _ if path.starts_with(crate::http::iceberg::PREFIX) => Authenticated,
         "/api/table" | "/api/history" => INSPECT,
@@ -126,6 +130,20 @@ fn create_table(caller: &Caller, message: &[u8]) -> Result<()> {
         Err(_) if caller.allows(Admin) => Ok(()),
         Err(error) => Err(error),
     }
+}
+
+/// A job needs what the RPC for the same work needs. An export also copies rows.
+fn start_job(caller: &Caller, message: &[u8]) -> Result<()> {
+    use tidegate_rpc::v1::start_job_request::Work;
+    let tidegate_rpc::v1::StartJobRequest { table, work, .. } = first_field(message)?;
+    if let Some(Work::Export(_)) = work {
+        caller.require(Read(&table))?;
+    }
+    caller.require(if let Some(Work::Alter(_)) = work {
+        Write(&table)
+    } else {
+        Maintain(&table)
+    })
 }
 
 /// A pipeline reads the node's secrets and writes any table. The handler reports an invalid file.

@@ -31,6 +31,8 @@ pub(crate) struct Runner {
     pub(crate) node: NodeId,
     /// Whether the attempt is prepared: it goes on without the node.
     pub(crate) is_prepared: bool,
+    /// Whether the attempt belongs to a job.
+    pub(crate) is_job: bool,
     /// The batch's content.
     input_digest: Digest,
 }
@@ -44,6 +46,7 @@ impl Runner {
             Some(Self {
                 node: attempt.epoch.node,
                 is_prepared,
+                is_job: attempt.job.is_some(),
                 input_digest: key.input_digest,
             })
         };

@@ -18,8 +18,8 @@ mod run;
 mod tracked;
 
 pub(crate) use joined::Runner;
-pub(crate) use peers::status_on_peers;
+pub(crate) use peers::{cancel_on_peers, status_on_peers};
 pub(crate) use record::{BatchRecord, BatchStatus};
 pub(crate) use records::Records;
-pub(crate) use run::Batches;
+pub(crate) use run::{Batches, unknown};
 pub(crate) use tracked::Tracked;

@@ -43,3 +43,30 @@ pub(crate) async fn status_on_peers(
         )
     }))
 }
+
+/// Cancels a batch on the other metadata nodes, and waits for those that respond. Their status is read afterwards.
+pub(crate) async fn cancel_on_peers(
+    elsewhere: &Elsewhere,
+    asked: &v1::CancelBatchRequest,
+    metadata: &MetadataMap,
+    timeout: Duration,
+) -> Result<()> {
+    if is_forwarded(metadata) {
+        return Ok(());
+    }
+    let mut calls = Vec::new();
+    for member in elsewhere.admission.member().status().members {
+        if let Some(channel) = elsewhere.node(member.node)? {
+            let request = Elsewhere::passed_on(metadata, asked.clone());
+            calls.push(async move {
+                within(
+                    timeout,
+                    BatchServiceClient::new(channel).cancel_batch(request),
+                )
+                .await
+            });
+        }
+    }
+    futures::future::join_all(calls).await;
+    Ok(())
+}

@@ -29,6 +29,14 @@ impl BatchStatus {
         !matches!(self, Self::Queued | Self::Running(_))
     }
 
+    /// When it failed or was cancelled, milliseconds.
+    pub(crate) fn failed_ms(&self) -> Option<i64> {
+        match self {
+            Self::Failed(_, ms) | Self::Cancelled(ms) => Some(*ms),
+            _ => None,
+        }
+    }
+
     /// The status of a batch that ended.
     pub(super) fn of(outcome: Result<BatchResult>, now_ms: i64) -> Self {
         match outcome {
@@ -48,6 +56,8 @@ pub(crate) struct BatchRecord {
     pub(crate) batch_id: BatchId,
     pub(crate) input_digest: Digest,
     pub(crate) cancellation: Cancellation,
+    /// Whether it is a run of a job, whose status is in the replicated state.
+    pub(crate) is_job: bool,
     status: watch::Sender<BatchStatus>,
 }
 
@@ -59,6 +69,7 @@ impl BatchRecord {
             batch_id: request.key.id.clone(),
             input_digest: request.key.input_digest,
             cancellation: request.cancellation.clone(),
+            is_job: tidegate_cluster::JobRun::current().is_some(),
             status: watch::Sender::new(BatchStatus::Queued),
         }
     }
@@ -104,8 +115,11 @@ impl BatchRecord {
 impl BatchObserver for BatchRecord {
     fn observe(&self, progress: BatchProgress) {
         self.status.send_if_modified(|status| match status {
-            BatchStatus::Running(known) if *known == progress => false,
-            BatchStatus::Queued | BatchStatus::Running(_) => {
+            BatchStatus::Running(known) => {
+                let progress = progress.after(known);
+                std::mem::replace(known, progress) != progress
+            }
+            BatchStatus::Queued => {
                 *status = BatchStatus::Running(progress);
                 true
             }

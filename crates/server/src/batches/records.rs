@@ -56,10 +56,7 @@ impl Records {
             record.check_content(new.input_digest)?;
             return Ok(Taken::Running(Arc::clone(record)));
         }
-        if known.running_count >= running_max {
-            let message = format!("the queue is full ({} batches)", known.running_count);
-            return Err(Error::new(Code::ResourceExhausted, message));
-        }
+        require_room(known.running_count, running_max)?;
         let record = Arc::new(new);
         if let Some(earlier) = known.by_key.insert(key, Arc::clone(&record)) {
             // A batch that keeps failing must not displace the records of others.
@@ -93,6 +90,16 @@ impl Records {
     pub(super) fn all(&self) -> Vec<Arc<BatchRecord>> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.by_key.values().map(Arc::clone).collect()
+    }
+}
+
+pub(super) fn require_room(queued: usize, queued_max: usize) -> Result<()> {
+    match queued < queued_max {
+        true => Ok(()),
+        false => Err(Error::new(
+            Code::ResourceExhausted,
+            format!("the queue is full ({queued} batches)"),
+        )),
     }
 }
 

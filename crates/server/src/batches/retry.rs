@@ -27,8 +27,7 @@ impl Embedded {
 
     /// The digest of a submission: that of the committed batch with its id, if only file names differ.
     pub(crate) async fn digest_of(&self, submission: &Submission) -> Result<Digest> {
-        let snapshot = submission.options.snapshot.as_ref();
-        let complete = |files| snapshot.map_or(files, |snapshot| snapshot.digest(files));
+        let complete = |files| submission.options.with_snapshot(files);
         let (sent, files) = (complete(submission.input_digest), &submission.sources.files);
         let Some(id) = submission.options.named_id() else {
             return Ok(sent);

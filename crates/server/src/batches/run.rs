@@ -65,14 +65,28 @@ impl Batches {
         }
         let entrance = &self.0.embedded.entrance;
         entrance.require_open()?;
-        let joins = self.0.joins(&batch, &table).await?;
-        match entrance.records.take(record, self.0.queued_max)? {
+        // A job was admitted at its submission, and an attempt on another node is that of its earlier owner.
+        let joins = !record.is_job && self.0.joins(&batch, &table).await?;
+        let queued_max = if record.is_job {
+            usize::MAX
+        } else {
+            self.0.queued_max
+        };
+        match entrance.records.take(record, queued_max)? {
             Taken::Running(record) => Ok(record),
             Taken::New(record) => {
                 self.start(Arc::clone(&record), batch, joins);
                 Ok(record)
             }
         }
+    }
+
+    /// Rejects a batch behind so many others.
+    ///
+    /// # Errors
+    /// `RESOURCE_EXHAUSTED`.
+    pub(crate) fn require_room(&self, queued: usize) -> Result<()> {
+        super::records::require_room(queued, self.0.queued_max)
     }
 
     /// Executes and counts a batch, and commits nothing.
@@ -128,12 +142,16 @@ impl Batches {
         let inner = Arc::clone(&self.0);
         let key = batch.request.key.clone();
         batch.request.observer = Some(Arc::clone(&record) as Arc<dyn BatchObserver>);
-        let runs = Arc::clone(&inner);
+        let (runs, job) = (Arc::clone(&inner), tidegate_cluster::JobRun::current());
         let running = self.0.threads.spawn(async move {
             if joins && let Some(answer) = runs.joined(&batch).await? {
                 return Ok(answer);
             }
-            runs.embedded.run(&batch).await
+            let run = Box::pin(runs.embedded.run(&batch));
+            match job {
+                Some(job) => job.scope(run).await,
+                None => run.await,
+            }
         });
         // Not counted as work of its own: it only tells what the work came to.
         drop(self.0.threads.spawn(async move {
@@ -221,7 +239,10 @@ fn is_before_commit(error: &Error) -> bool {
 }
 
 /// The error of a batch that is in the table, or may be soon: nobody may take it for one that left nothing.
-pub(super) fn unknown(error: Error) -> Error {
+pub(crate) fn unknown(error: Error) -> Error {
+    if error.code() == Code::OutcomeUnknown && error.hint().is_some() {
+        return error;
+    }
     Error::new(Code::OutcomeUnknown, error.to_string())
         .with_hint("the batch may have committed or may still commit; retry it to get its result")
         .with_source(error)

@@ -59,6 +59,8 @@ pub struct Config {
     pub keep_alive: KeepAlive,
     /// Places whose files batches may name.
     pub sources: Sources,
+    /// Places that export jobs may write to.
+    pub exports: Sources,
     /// Encryption.
     pub tls: Tls,
     /// Authentication and the audit log.
@@ -87,6 +89,7 @@ impl Default for Config {
             limits: Limits::default(),
             keep_alive: KeepAlive::default(),
             sources: Sources::default(),
+            exports: Sources::default(),
             tls: Tls::default(),
             auth: Auth::default(),
             http: Http::default(),
@@ -284,6 +287,9 @@ impl Config {
         }
         for prefix in &self.sources.prefixes {
             Address::parse(prefix).map_err(|e| e.context("sources.prefixes"))?;
+        }
+        for prefix in &self.exports.prefixes {
+            Address::parse(prefix).map_err(|e| e.context("exports.prefixes"))?;
         }
         match &self.advertise {
             Some(text) if !text.starts_with("http://") && !text.starts_with("https://") => {

@@ -40,6 +40,13 @@ pub struct ApplyOptions {
 }
 
 impl ApplyOptions {
+    /// The digest of a batch whose files have this one.
+    pub(crate) fn with_snapshot(&self, files: Digest) -> Digest {
+        self.snapshot
+            .as_ref()
+            .map_or(files, |snapshot| snapshot.digest(files))
+    }
+
     /// The batch id, unless it is derived from the content.
     pub(crate) fn named_id(&self) -> Option<BatchId> {
         let numbered = |sequence: &ProducerSequence| {
@@ -135,8 +142,7 @@ impl Embedded {
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what is wrong with the options.
     pub(crate) async fn identify(&self, submission: Submission) -> Result<IdentifiedBatch> {
-        check_offsets(&submission.offsets)?;
-        check_sequence(&submission.options)?;
+        check_options(&submission.options, &submission.offsets)?;
         // What anybody was told before this call counts for the batch: from here on this member knows it.
         let (table_id, _) = self.coordinator.table_named(&submission.table).await?;
         let input_digest = self.digest_of(&submission).await?;
@@ -183,15 +189,13 @@ impl Embedded {
 
     /// The given id, or one by which the same place in a sequence, or the same content on the same table, is
     /// the same batch.
-    fn batch_id(&self, id: &TableId, input: Digest, options: &ApplyOptions) -> Result<BatchId> {
+    pub(crate) fn batch_id(
+        &self,
+        id: &TableId,
+        input: Digest,
+        options: &ApplyOptions,
+    ) -> Result<BatchId> {
         match options.named_id() {
-            Some(_) if options.force => Err(Error::new(
-                Code::InvalidArgument,
-                "force cannot be used with a batch id, because it generates a new one",
-            )),
-            Some(given) if given.0.is_empty() => {
-                Err(Error::new(Code::InvalidArgument, "the batch id is empty"))
-            }
             Some(given) => Ok(given),
             None => {
                 let nonce = options.force.then(|| self.options.random.next_u64());
@@ -204,6 +208,23 @@ impl Embedded {
             }
         }
     }
+}
+
+/// Rejects what is wrong with a batch whatever its sources and its table are.
+pub(crate) fn check_options(
+    options: &ApplyOptions,
+    offsets: &BTreeMap<String, OffsetRange>,
+) -> Result<()> {
+    check_offsets(offsets)?;
+    check_sequence(options)?;
+    let message = match options.named_id() {
+        Some(_) if options.force => {
+            "force cannot be used with a batch id, because it generates a new one"
+        }
+        Some(given) if given.0.is_empty() => "the batch id is empty",
+        _ => return Ok(()),
+    };
+    Err(Error::new(Code::InvalidArgument, message))
 }
 
 /// Refuses a place in a sequence that names no source, or that is to be taken twice.

@@ -22,8 +22,8 @@ use tidegate_apply::Limits;
 use tidegate_change::clock::{Clock, Random, SystemClock, SystemRandom};
 use tidegate_change::spec::TableSpec;
 use tidegate_change::{Error, LastingWarning, Result, TableVersion, Warning};
-use tidegate_cluster::catalog::Catalog;
-use tidegate_cluster::heads::Heads;
+use tidegate_cluster::catalog::CatalogWriter;
+use tidegate_cluster::heads::HeadsWriter;
 use tidegate_cluster::metadata::replicated::{Member, MemberOptions};
 use tidegate_cluster::{
     ConflictCounts, Consensus, Coordinator, CoordinatorOptions, CoordinatorParts, LocalWorkers,
@@ -129,8 +129,8 @@ pub struct Embedded {
     member: Arc<Member>,
     /// Whether no other node writes: then readers find the tables by files beside the log.
     is_alone: bool,
-    /// Held while one of those files is replaced, so that the latest state is written last.
-    publishing: Mutex<()>,
+    /// Held while one of those files is written, so that the latest state is written last.
+    publishing: Mutex<(HeadsWriter, CatalogWriter)>,
     pub(crate) coordinator: Coordinator,
     pub(crate) options: OpenOptions,
     /// Input of batches that has to lie on this machine.
@@ -369,7 +369,7 @@ impl Embedded {
     pub fn reader(&self) -> Reader {
         Reader::new(
             self.lake.clone(),
-            &self.member.state(),
+            self.member.state(),
             self.memory.queries(),
         )
     }
@@ -380,11 +380,7 @@ impl Embedded {
     /// When the group cannot tell.
     pub(crate) async fn current_reader(&self) -> Result<Reader> {
         let state = self.coordinator.state().await?;
-        Ok(Reader::new(
-            self.lake.clone(),
-            &state,
-            self.memory.queries(),
-        ))
+        Ok(Reader::new(self.lake.clone(), state, self.memory.queries()))
     }
 
     /// Where temporary files go.
@@ -401,33 +397,29 @@ impl Embedded {
         if !self.is_alone {
             return;
         }
-        let _turn = self
+        let mut writers = self
             .publishing
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let heads = Heads::of(&self.member.state());
-        if let Err(error) = heads.write(&self.directory.join(RAFT_DIRECTORY)) {
+        let raft = self.directory.join(RAFT_DIRECTORY);
+        if let Err(error) = writers.0.write(&raft, &self.member.state()) {
             tracing::warn!(%error, "failed to record the latest table versions");
         }
     }
 
-    /// Replaces the catalog where it differs from the state.
+    /// Updates the catalog where it differs from the state.
     fn write_catalog(&self) -> Result<()> {
         if !self.is_alone {
             return Ok(());
         }
         self.note_heads();
-        let _turn = self
+        let mut writers = self
             .publishing
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let raft = self.directory.join(RAFT_DIRECTORY);
-        let catalog = Catalog::of(&self.member.state());
-        // A damaged catalog is replaced like an old one.
-        if Catalog::read(&raft).ok().flatten().as_ref() == Some(&catalog) {
-            return Ok(());
-        }
-        catalog.write(&raft, self.options.step_hook.as_ref())
+        let hook = self.options.step_hook.as_ref();
+        writers.1.write(&raft, &self.member.state(), hook)
     }
 
     /// Temporary files of a dead process are of no use to anybody.

@@ -1,14 +1,15 @@
 //! Reading without a lock: tables are found by the catalog file, versions in their own logs.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use tidegate_change::clock::{Clock, SystemClock};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_cluster::Stores;
 use tidegate_cluster::catalog::{Catalog, CatalogTable};
-use tidegate_cluster::heads::Heads;
-use tidegate_cluster::metadata::State;
+use tidegate_cluster::heads::{Head, Heads};
+use tidegate_cluster::metadata::{State, TableId};
 use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 use tidegate_query::{QueryMemory, require_unexpired};
 
@@ -21,9 +22,16 @@ use crate::stores::RemoteStores;
 #[derive(Clone, Debug)]
 pub struct Reader {
     lake: Lake,
-    tables: Vec<CatalogTable>,
-    heads: Heads,
+    tables: Tables,
     pub(crate) memory: QueryMemory,
+}
+
+/// Where a reader finds tables.
+#[derive(Clone, Debug)]
+enum Tables {
+    /// The catalog, in name order, and the heads.
+    Files(Arc<[CatalogTable]>, Arc<Heads>),
+    State(Arc<State>),
 }
 
 impl Reader {
@@ -46,18 +54,16 @@ impl Reader {
         let tables = catalog.map(|catalog| catalog.tables).unwrap_or_default();
         Ok(Self {
             lake: Lake::of(directory, lake, stores, None)?,
-            tables,
-            heads: Heads::read(&raft),
+            tables: Tables::Files(tables.into(), Arc::new(Heads::read(&raft))),
             memory: QueryMemory::default(),
         })
     }
 
-    pub(crate) fn new(lake: Lake, state: &State, memory: QueryMemory) -> Self {
+    pub(crate) fn new(lake: Lake, state: Arc<State>, memory: QueryMemory) -> Self {
         Self {
             // `verify` must see what the store has, and scans must not displace the index.
             lake: lake.uncached(),
-            tables: Catalog::of(state).tables,
-            heads: Heads::of(state),
+            tables: Tables::State(state),
             memory,
         }
     }
@@ -73,9 +79,9 @@ impl Reader {
     /// # Errors
     /// What the store says.
     pub async fn list(&self) -> Result<Vec<TableListing>> {
-        let mut listings = Vec::with_capacity(self.tables.len());
-        for table in &self.tables {
-            listings.push(self.listing(&table.name).await?);
+        let mut listings = Vec::new();
+        for name in Vec::from_iter(self.names_after(None)) {
+            listings.push(self.listing(name).await?);
         }
         Ok(listings)
     }
@@ -96,7 +102,18 @@ impl Reader {
 
     /// The names of the tables behind a name, in order; of all without one.
     pub fn names_after(&self, name: Option<&str>) -> impl Iterator<Item = &str> {
-        let names = self.tables.iter().map(|table| table.name.as_str());
+        let names: Box<dyn Iterator<Item = &String> + Send> = match &self.tables {
+            Tables::Files(tables, _) => Box::new(tables.iter().map(|table| &table.name)),
+            Tables::State(state) => {
+                let names = state.names.iter_from(name.unwrap_or_default());
+                Box::new(
+                    names
+                        .map(|(own, _)| own)
+                        .filter(|own| self.table(own).is_ok()),
+                )
+            }
+        };
+        let names = names.map(String::as_str);
         names.filter(move |known| name.is_none_or(|name| *known > name))
     }
 
@@ -109,7 +126,8 @@ impl Reader {
         let snapshot = self.snapshot(name, None).await?;
         let log = self.log(name)?;
         let log_bytes = log.bytes_behind(log.last_checkpoint().await?).await?;
-        let place = (name, self.table(name)?.location.as_str());
+        let table = self.table(name)?;
+        let place = (name, table.location.as_str());
         let now_ms = SystemClock.now_ms();
         Ok(TableDescription {
             iceberg: self.lake.iceberg_status(place, &snapshot, now_ms).await?,
@@ -136,8 +154,17 @@ impl Reader {
     }
 
     /// The location of a table, as the metadata names it.
-    pub(crate) fn location(&self, name: &str) -> Result<&str> {
-        Ok(&self.table(name)?.location)
+    pub(crate) fn location(&self, name: &str) -> Result<String> {
+        Ok(self.table(name)?.location)
+    }
+
+    /// The id of a table, and its location as other engines open it.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`.
+    pub fn identify(&self, name: &str) -> Result<(TableId, String)> {
+        let table = self.table(name)?;
+        Ok((table.id, self.lake.shown(&table.location)))
     }
 
     /// The log of a table.
@@ -155,7 +182,11 @@ impl Reader {
     /// `TABLE_NOT_FOUND`; `LOG_BEHIND_RAFT` when that version is not there, `CORRUPT` when it was changed.
     pub async fn check(&self, name: &str) -> Result<()> {
         let table = self.table(name)?;
-        match self.heads.get(&table.id) {
+        let head = match &self.tables {
+            Tables::Files(_, heads) => heads.get(&table.id),
+            Tables::State(state) => state.tables.get(&table.id).and_then(|own| Head::of(own)),
+        };
+        match head {
             Some(head) => {
                 let checked = head.check(&table.id, &self.log(name)?).await;
                 checked.map_err(|e| e.context(format!("table {name}")))
@@ -211,10 +242,17 @@ impl Reader {
         resolved_spec(name, &self.snapshot(name, None).await?)
     }
 
-    fn table(&self, name: &str) -> Result<&CatalogTable> {
-        self.tables
-            .iter()
-            .find(|table| table.name == name)
+    fn table(&self, name: &str) -> Result<CatalogTable> {
+        let found = match &self.tables {
+            Tables::Files(tables, _) => {
+                let at = tables.binary_search_by(|table| table.name.as_str().cmp(name));
+                at.ok().and_then(|at| tables.get(at)).cloned()
+            }
+            Tables::State(state) => {
+                (state.table_named(name)).and_then(|(id, own)| CatalogTable::of(id, own))
+            }
+        };
+        found
             .ok_or_else(|| Error::new(Code::TableNotFound, format!("table {name}: does not exist")))
     }
 }

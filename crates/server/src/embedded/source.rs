@@ -3,13 +3,13 @@
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use tidegate_apply::job::{self, HashInput};
 use tidegate_apply::work::{FileStamp, SourceFile, SourceInput};
 use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_cluster::{JobKind, JobSize, Workers, with_pool};
 use tidegate_decode::FileFormat;
+use tokio::sync::oneshot;
 
 use crate::embedded::glob;
 use crate::spool::upload::Upload;
@@ -268,52 +268,29 @@ impl SourceSet {
                 return Ok(digest);
             }
         }
-        self.download().await?;
-        self.digest()
+        // Dropping the receiver stops the thread.
+        let (sender, digest) = oneshot::channel();
+        let files = self.prefetched()?;
+        tokio::task::spawn_blocking(move || {
+            let digest = digest_of(&files, &|| sender.is_closed());
+            drop(sender.send(digest));
+        });
+        digest
+            .await
+            .map_err(|e| Error::internal("failed to hash the sources").with_source(e))?
     }
 
-    /// Downloads all objects in parallel.
-    async fn download(&mut self) -> Result<()> {
+    /// The files, whose objects are downloading in parallel.
+    fn prefetched(&mut self) -> Result<Vec<SourceFile>> {
         let objects = self.files.iter().filter_map(|file| match &file.input {
-            SourceInput::Object(object) => Some(Arc::clone(object)),
+            SourceInput::Object(object) => Some(object),
             _ => None,
         });
-        let objects: Vec<_> = objects.collect();
-        if objects.is_empty() {
-            return Ok(());
-        }
         if let Some(spool) = &mut self.spool {
-            spool.reserve(objects.iter().map(|object| object.version().bytes).sum())?;
+            spool.reserve(objects.clone().map(|object| object.version().bytes).sum())?;
         }
-        objects.iter().for_each(|object| object.prefetch());
-        let complete = tokio::task::spawn_blocking(move || {
-            objects
-                .iter()
-                .try_for_each(|object| object.fetch().map(drop))
-        });
-        complete
-            .await
-            .map_err(|e| Error::internal("a download was dropped").with_source(e))?
-    }
-
-    /// The digest, computed in this process.
-    fn digest(&self) -> Result<Digest> {
-        let mut digest = InputDigest::default();
-        let mut buffer = vec![0; READ_BYTES];
-        for file in &self.files {
-            digest.begin(&file.name);
-            match &file.input {
-                SourceInput::Bytes(bytes) => digest.update(bytes),
-                SourceInput::Object(object) => digest
-                    .update_from(&object.fetch()?, &mut buffer)
-                    .map_err(|e| Error::io(&file.name, e))?,
-                SourceInput::Path(path) | SourceInput::Shared(path) => digest
-                    .update_from(path, &mut buffer)
-                    .map_err(|e| Error::io(path.display(), e))?,
-            }
-            digest.end();
-        }
-        Ok(digest.finish())
+        objects.for_each(|object| object.prefetch());
+        Ok(self.files.clone())
     }
 
     /// The digest that derives a batch id. Equal files in different partition directories are different batches.
@@ -345,6 +322,28 @@ impl SourceSet {
         io::copy(&mut stream.open()?, &mut file).map_err(|e| Error::io(what, e))?;
         Ok(path)
     }
+}
+
+/// The digest of files, computed on this thread.
+fn digest_of(files: &[SourceFile], is_stopped: &dyn Fn() -> bool) -> Result<Digest> {
+    let mut digest = InputDigest::default();
+    let mut buffer = vec![0; READ_BYTES];
+    for file in files {
+        digest.begin(&file.name);
+        match &file.input {
+            SourceInput::Bytes(bytes) => digest.update(bytes),
+            SourceInput::Object(object) => digest
+                .update_from(&object.fetch()?, &mut buffer, is_stopped)
+                .map_err(|e| Error::io(&file.name, e))?,
+            SourceInput::Path(path) | SourceInput::Shared(path) => {
+                digest
+                    .update_from(path, &mut buffer, is_stopped)
+                    .map_err(|e| Error::io(path.display(), e))?;
+            }
+        }
+        digest.end();
+    }
+    Ok(digest.finish())
 }
 
 /// What [`InputDigest`] hashes for files of these sizes.
@@ -404,9 +403,17 @@ impl InputDigest {
         Digest(*self.hasher.finalize().as_bytes())
     }
 
-    fn update_from(&mut self, path: &Path, buffer: &mut [u8]) -> io::Result<()> {
+    fn update_from(
+        &mut self,
+        path: &Path,
+        buffer: &mut [u8],
+        is_stopped: &dyn Fn() -> bool,
+    ) -> io::Result<()> {
         let mut file = File::open(path)?;
         loop {
+            if is_stopped() {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
             let count = file.read(buffer)?;
             if count == 0 {
                 return Ok(());
@@ -493,10 +500,11 @@ mod tests {
         let set = set.unwrap();
         let names: Vec<_> = set.files.iter().map(|file| file.name.as_str()).collect();
         assert_eq!(names, ["a.jsonl", "b/x.jsonl", "z.jsonl"]);
-        let before = set.digest().unwrap();
-        assert_eq!(before, set.digest().unwrap());
+        let digest = || digest_of(&set.files, &|| false).unwrap();
+        let before = digest();
+        assert_eq!(before, digest());
         fs::write(dir.path().join("z.jsonl"), "other").unwrap();
-        assert_ne!(before, set.digest().unwrap());
+        assert_ne!(before, digest());
     }
 
     #[cfg(unix)]

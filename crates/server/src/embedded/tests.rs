@@ -283,3 +283,30 @@ async fn a_newest_commit_that_is_not_the_acknowledged_one_is_not_read() {
         assert_eq!(error.code(), Code::Quarantined, "{what}: {error:?}");
     }
 }
+
+#[tokio::test]
+async fn readers_follow_a_catalog_and_heads_that_are_appended_to() {
+    let dir = tempfile::tempdir().unwrap();
+    let embedded = open(dir.path()).await.unwrap();
+    let mut names = Vec::from_iter((0..160).map(|number| format!("table_{number:03}")));
+    for name in &names {
+        embedded.create_table(spec(name)).await.unwrap();
+    }
+    for name in names.drain(..2) {
+        embedded.drop_table(&name, false).await.unwrap();
+    }
+    embedded.create_table(spec("table_001")).await.unwrap();
+    names.insert(0, "table_001".to_owned());
+    for file in ["raft/catalog.json", "raft/heads.json"] {
+        let text = fs::read_to_string(dir.path().join(file)).unwrap();
+        assert!(text.contains("}\n\n{"), "{file} was replaced");
+    }
+    let reader = Reader::open(dir.path()).unwrap();
+    assert_eq!(Vec::from_iter(reader.names_after(None)), names);
+    let id = |reader: &Reader| reader.identify("table_001").unwrap();
+    assert_eq!(id(&reader), id(&embedded.reader()));
+    let commit = "lake/table_001/_delta_log/00000000000000000000.json";
+    fs::remove_file(dir.path().join(commit)).unwrap();
+    let error = reader.check("table_001").await.unwrap_err();
+    assert_eq!(error.code(), Code::LogBehindRaft);
+}

@@ -10,7 +10,6 @@ use arrow_flight::{
     FlightData, FlightDescriptor, FlightEndpoint, FlightInfo, SchemaAsIpc, SchemaResult, Ticket,
 };
 use futures::{StreamExt, TryStreamExt};
-use tidegate_apply::Limits;
 use tidegate_change::{Code, Error, Result};
 use tidegate_rpc::batch::version_message;
 use tidegate_rpc::flight::{
@@ -24,7 +23,7 @@ use tonic::{Extensions, Request, Status};
 use super::table_of;
 use crate::access::{Caller, Permission};
 use crate::export::rows_of_task;
-use crate::node::{CONCURRENT_EXPORTS, Serving};
+use crate::node::Serving;
 use crate::reads::{self, Opened};
 use crate::services::{Answers, deadline};
 
@@ -66,21 +65,7 @@ pub(super) async fn rows(
 
 /// The files of an export, which keeps its turn until they are sent.
 async fn exported(serving: &Serving, request: ExportRequest) -> Result<Opened> {
-    let turn = Arc::clone(&serving.exports).acquire_owned().await;
-    let turn = turn.map_err(|e| Error::internal("the export queue is closed").with_source(e))?;
-    let embedded = Arc::clone(&serving.embedded);
-    let limits = Limits {
-        memory_bytes: embedded.options.memory().queries / CONCURRENT_EXPORTS as u64,
-        spill_directory: Some(embedded.spill()),
-        threads: None,
-    };
-    let reader = embedded.current_reader().await?;
-    let files = serving.threads.run(async move {
-        reader
-            .export_files(request, &embedded.options, limits)
-            .await
-    });
-    let files = files.await?;
+    let (turn, files) = serving.export_files(request).await?;
     let schema = Arc::clone(files.schema());
     let (mut files, (sender, pieces)) = (files.into_stream(), mpsc::channel(1));
     let mut running = JoinSet::new();

@@ -4,6 +4,7 @@ mod activity;
 mod assets;
 mod failure;
 pub(crate) mod iceberg;
+mod jobs;
 mod pipelines;
 mod problems;
 mod rows;
@@ -44,6 +45,8 @@ pub(crate) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Site>>)> {
         ("/api/pipeline/pause", post(pipelines::pause)),
         ("/api/pipeline/resume", post(pipelines::resume)),
         ("/api/pipeline/acknowledge", post(pipelines::acknowledge)),
+        ("/api/jobs", get(jobs::list)),
+        ("/api/job/cancel", post(jobs::cancel)),
         ("/api/tables", get(tables::list)),
         ("/api/table", get(tables::describe)),
         ("/api/table/acknowledge", post(tables::acknowledge)),

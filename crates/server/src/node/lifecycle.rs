@@ -280,6 +280,14 @@ impl Node {
                 serving.begin_stop();
                 hand_over(serving).await;
                 drain(serving, &mut self.extension_tasks).await;
+                if !matches!(
+                    within(LAST_CALL, crate::jobs::release(serving)).await,
+                    Some(Ok(()))
+                ) {
+                    tracing::warn!(
+                        "failed to hand over jobs; they continue once this node is presumed lost"
+                    );
+                }
             }
         };
         let of_others = async {
@@ -368,6 +376,7 @@ async fn drain(serving: &Serving, extension_tasks: &mut Tasks) {
         .is_none()
     {
         tracing::warn!("the drain timed out; cancelling running batches");
+        serving.jobs.interrupt();
         serving.batches.cancel_all();
         let cancelled = async {
             extension_tasks.abort().await;

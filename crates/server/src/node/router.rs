@@ -9,6 +9,7 @@ use tidegate_cluster::worker::grpc::{placement_service, work_flight};
 use tidegate_rpc::peers::Peers;
 use tidegate_rpc::v1::batch_service_server::BatchServiceServer;
 use tidegate_rpc::v1::cluster_service_server::ClusterServiceServer;
+use tidegate_rpc::v1::job_service_server::JobServiceServer;
 use tidegate_rpc::v1::maintenance_service_server::MaintenanceServiceServer;
 use tidegate_rpc::v1::table_service_server::TableServiceServer;
 use tonic::service::Routes;
@@ -25,7 +26,7 @@ use crate::extension::Extensions;
 use crate::flight::FlightEndpoint;
 use crate::group::{Outside, group_service};
 use crate::monitoring::Health;
-use crate::services::{BatchApi, ClusterApi, MaintenanceApi, TableApi};
+use crate::services::{BatchApi, ClusterApi, JobApi, MaintenanceApi, TableApi};
 use crate::work::NodeWork;
 
 /// Bytes of a stream that a caller may send ahead.
@@ -52,6 +53,8 @@ pub(super) fn metadata_routes(serving: &Serving, extensions: &Extensions) -> Rou
         .max_decoding_message_size(message);
     let cluster = ClusterServiceServer::new(ClusterApi::new(serving.clone()))
         .max_decoding_message_size(message);
+    let jobs =
+        JobServiceServer::new(JobApi::new(serving.clone())).max_decoding_message_size(message);
     let flights = FlightServiceServer::new(FlightEndpoint::new(
         serving.clone(),
         extensions.flight_sql.clone(),
@@ -65,6 +68,7 @@ pub(super) fn metadata_routes(serving: &Serving, extensions: &Extensions) -> Rou
         .add_service(tables)
         .add_service(maintenance)
         .add_service(cluster)
+        .add_service(jobs)
         .add_service(flights);
     let Some(work) = &serving.work else {
         return routes;

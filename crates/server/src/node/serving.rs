@@ -38,6 +38,7 @@ pub(crate) const CONCURRENT_EXPORTS: usize = 2;
 pub(crate) struct Parts {
     pub(crate) embedded: Arc<Embedded>,
     pub(crate) batches: Batches,
+    pub(crate) jobs: crate::jobs::Runs,
     pub(crate) threads: Arc<WorkThreads>,
     pub(crate) spool: Spool,
     /// Takes large uploads, in a cluster.
@@ -103,6 +104,7 @@ impl Serving {
                 .is_clustered()
                 .then(|| start_staging(&embedded, &config))
                 .transpose()?,
+            jobs: crate::jobs::Runs::default(),
             puts: Arc::new(Semaphore::new(config.limits.puts)),
             exports: Arc::new(Semaphore::new(CONCURRENT_EXPORTS)),
             embedded,
@@ -122,6 +124,11 @@ impl Serving {
     pub(super) fn begin_stop(&self) {
         self.stops.send_replace(true);
         self.batches.close();
+    }
+
+    /// Whether the node has begun to stop.
+    pub(crate) fn is_stopping(&self) -> bool {
+        *self.stops.borrow()
     }
 
     /// Waits until the node stops.

@@ -83,6 +83,7 @@ impl Startup {
             },
             installers,
         )?;
+        tasks.spawn(crate::jobs::supervise(serving.clone()));
         let embedded = &serving.embedded;
         if self.config.is_clustered() {
             tasks.spawn(probes::watch_quorum(

@@ -1,17 +1,14 @@
 //! `BatchService`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use tidegate_apply::{BatchPhase, BatchProgress};
 use tidegate_change::{BatchId, BatchResult, Code, Error, Result};
-use tidegate_cluster::metadata::{OffsetRange, ProducerSequence};
-use tidegate_decode::FileFormat;
+use tidegate_cluster::metadata::{Job, JobOutcome};
 use tidegate_rpc::batch::{error_message, result_message};
 use tidegate_rpc::status::{status_of, status_of_field};
-use tidegate_rpc::time::timestamp_ms;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::batch_service_client::BatchServiceClient;
 use tidegate_rpc::v1::batch_service_server::BatchService;
@@ -20,13 +17,12 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::batch_list::list_batches;
-use super::{Answers, deadline};
+use super::{Answers, batch_jobs, deadline};
 use crate::access::Caller;
-use crate::addresses::Places;
-use crate::batches::{BatchRecord, BatchStatus, Runner, status_on_peers};
-use crate::embedded::apply::{ApplyOptions, Submission};
-use crate::embedded::source::SourceSet;
+use crate::batches::{self, BatchRecord, BatchStatus, Runner, cancel_on_peers, status_on_peers};
 use crate::group::{Elsewhere, is_forwarded};
+use crate::jobs::batch::Accepted;
+use crate::jobs::{self, status};
 use crate::node::Serving;
 
 /// Time between two messages of a watch, at least; the end comes at once.
@@ -48,6 +44,8 @@ pub(crate) struct BatchApi {
 enum Found {
     /// This node runs it, or ran it.
     Record(Arc<BatchRecord>),
+    /// Its latest submission is a job.
+    Job(Arc<Job>),
     /// Its table holds it.
     Result(Box<BatchResult>),
     /// It ended on another node.
@@ -70,49 +68,22 @@ impl BatchApi {
         Self { serving }
     }
 
-    /// Reads names and content of the sources and takes the batch.
-    async fn take(&self, asked: v1::SubmitBatchRequest) -> Result<Submission> {
-        let serving = self.serving.clone();
-        let submission = self.serving.threads.run(async move {
-            let addresses = asked
-                .sources
-                .iter()
-                .map(|source| Ok((source.url.clone(), format_of(&source.format)?)))
-                .collect::<Result<Vec<_>>>()?;
-            let places = Places {
-                sources: &serving.config.sources,
-                stores: &serving.embedded.options.stores,
-                spool: &serving.spool,
-            };
-            let sources = SourceSet::of_addresses(&addresses, &places).await?;
-            let options = ApplyOptions {
-                batch_id: Some(asked.batch_id).filter(|id| !id.is_empty()),
-                sequence: asked.sequence.map(sequence_of),
-                logical_time_ms: asked.logical_time.as_ref().map(timestamp_ms),
-                snapshot: asked.snapshot.map(|own| tidegate_change::Snapshot {
-                    version: own.version,
-                    position: own.position,
-                    scope: own.scope,
-                }),
-                force: asked.force,
-                dry_run: asked.dry_run,
-                ..ApplyOptions::default()
-            };
-            let workers = &*serving.embedded.options.workers;
-            let submission = Submission::of_files(&asked.table, sources, options, workers).await?;
-            Ok(Submission {
-                offsets: ranges(&asked.offsets),
-                ..submission
-            })
-        });
-        submission.await
-    }
-
     async fn find(&self, table: &str, batch_id: &str, metadata: &MetadataMap) -> Result<Found> {
         let embedded = &self.serving.embedded;
         let (id, state) = embedded.coordinator.table_named(table).await?;
         let batch = BatchId(batch_id.to_owned());
-        let record = self.serving.batches.get(&id, &batch);
+        let job = embedded
+            .member()
+            .with_state(|state| state.jobs.of_batch(&id, &batch).cloned());
+        if let Some(job) = job.as_ref().filter(|job| job.end.is_none()) {
+            return Ok(Found::Job(Arc::clone(job)));
+        }
+        // What remains of a finished job's run says nothing about the batch.
+        let record = self
+            .serving
+            .batches
+            .get(&id, &batch)
+            .filter(|record| !record.is_job);
         // What failed here may have been applied elsewhere, and a restore may have undone what succeeded.
         if let Some(record) = record.as_ref().filter(|record| !record.status().is_final()) {
             return Ok(Found::Record(Arc::clone(record)));
@@ -120,7 +91,7 @@ impl BatchApi {
         let is_final = state.marks.iter().any(|mark| mark.id == batch);
         let runner = Runner::of(&state, &batch, embedded.member().node());
         // One that is under way is not looked for in the table's history, which may be long.
-        if let Some(runner) = runner.filter(|_| !is_final) {
+        if let Some(runner) = runner.filter(|runner| !is_final && !runner.is_job) {
             let open = OpenBatch {
                 table: table.to_owned(),
                 batch_id: batch_id.to_owned(),
@@ -132,14 +103,37 @@ impl BatchApi {
             };
             return Ok(Found::Open(open, channel));
         }
+        if let Some(job) = &job
+            && status::batch_result(&self.serving, job).await?.is_some()
+        {
+            return Ok(Found::Job(Arc::clone(job)));
+        }
         if let Some(result) = embedded.coordinator.result_of(table, &batch).await? {
             return Ok(Found::Result(Box::new(result)));
+        }
+        let record_ms = record
+            .as_ref()
+            .and_then(|record| record.status().failed_ms());
+        if let Some(job) = job
+            && let Some((JobOutcome::Failed(_) | JobOutcome::Cancelled, end_ms)) = job.end
+            && record_ms < Some(end_ms)
+        {
+            return Ok(Found::Job(job));
         }
         if let Some(record) =
             record.filter(|record| !matches!(record.status(), BatchStatus::Succeeded(_)))
         {
             return Ok(Found::Record(record));
         }
+        self.find_on_peers(table, batch_id, metadata).await
+    }
+
+    async fn find_on_peers(
+        &self,
+        table: &str,
+        batch_id: &str,
+        metadata: &MetadataMap,
+    ) -> Result<Found> {
         let asked = v1::GetBatchRequest {
             table: table.to_owned(),
             batch_id: batch_id.to_owned(),
@@ -161,38 +155,119 @@ impl BatchApi {
         }
     }
 
-    /// The way to another node that has an attempt of a batch.
-    async fn runner_of(&self, record: &BatchRecord) -> Result<Option<Channel>> {
-        let embedded = &self.serving.embedded;
-        let (_, state) = embedded.coordinator.table_named(&record.table).await?;
-        match Runner::of(&state, &record.batch_id, embedded.member().node()) {
-            Some(runner) => self.serving.elsewhere.node(runner.node),
-            None => Ok(None),
-        }
+    async fn submit(&self, request: Request<v1::SubmitBatchRequest>) -> Result<v1::Batch> {
+        let (metadata, extensions, asked) = request.into_parts();
+        let (serving, waits, over) = (
+            &self.serving,
+            asked.wait,
+            deadline::shortly_before(&metadata),
+        );
+        let (caller, own) = (Caller::of(&extensions).ok(), serving.clone());
+        let accepted =
+            serving.threads.run(Box::pin(
+                async move { jobs::batch::accept(&own, asked).await },
+            ));
+        let job = match accepted.await? {
+            Accepted::Done(result) => return Ok(committed_message(&result)),
+            Accepted::Direct(record) => {
+                caller.inspect(|caller| caller.conclude_with_batch(&record));
+                if waits {
+                    tokio::select! {
+                        _ = record.ended() => {}
+                        () = serving.stopped() => {}
+                        () = over => {}
+                    }
+                }
+                return Ok(batch_message(&record, &record.status()));
+            }
+            // `GetBatch` reports the committed batch, so this must not return before the comparison has ended.
+            Accepted::Comparing(job) => {
+                let job = status::wait(serving, &job).await?;
+                return match job.outcome() {
+                    Some(JobOutcome::Committed { .. }) => {
+                        batch_jobs::describe(serving, &job, &metadata).await
+                    }
+                    Some(JobOutcome::Failed(failure)) => Err(failure.to_error()),
+                    Some(_) => Err(Error::new(
+                        Code::Cancelled,
+                        format!("job {} was cancelled", job.request.id),
+                    )),
+                    None => Err(Serving::stopping()),
+                };
+            }
+            Accepted::Job(job) => job,
+        };
+        caller.inspect(|caller| caller.conclude_with_job(serving, &job));
+        let waited = tokio::select! {
+            waited = status::wait(serving, &job), if waits => waited,
+            () = serving.stopped(), if waits => Ok(Arc::clone(&job)),
+            () = over, if waits => Ok(Arc::clone(&job)),
+            else => Ok(Arc::clone(&job)),
+        };
+        // The deadline may be near, so no other node is asked for progress.
+        let local = Elsewhere::passed_on(&metadata, ());
+        let batch =
+            batch_jobs::describe(serving, waited.as_ref().unwrap_or(&job), local.metadata())
+                .await?;
+        Ok(match waited {
+            Ok(_) => batch,
+            Err(error) => v1::Batch {
+                state: v1::BatchState::Failed.into(),
+                error: Some(error_message(&Arc::new(batches::unknown(error)))),
+                progress: None,
+                ..batch
+            },
+        })
     }
 
-    async fn submit(&self, asked: v1::SubmitBatchRequest) -> Result<Found> {
-        // A table that is not there is told before its sources are read.
-        let coordinator = &self.serving.embedded.coordinator;
-        coordinator.known_table_named(&asked.table).await?;
-        let (table, id) = (asked.table.clone(), asked.batch_id.clone());
-        let submission = match self.take(asked).await {
-            Ok(submission) => submission,
-            Err(error) => {
-                let stored = self
-                    .serving
-                    .embedded
-                    .without_sources(&table, Some(&id), error)
-                    .await?;
-                return Ok(Found::Result(Box::new(stored)));
+    /// Cancels the batch's job, and its uploads on every node: one that waits for another would run next.
+    async fn cancel(&self, asked: &v1::CancelBatchRequest, metadata: &MetadataMap) -> Result<()> {
+        let (serving, batch) = (&self.serving, BatchId(asked.batch_id.clone()));
+        let (id, _) = serving
+            .embedded
+            .coordinator
+            .table_named(&asked.table)
+            .await?;
+        let limit =
+            deadline::remaining(metadata).map_or(CANCEL_WAIT, |limit| CANCEL_WAIT.min(limit / 2));
+        let record = serving
+            .batches
+            .get(&id, &batch)
+            .filter(|record| !record.is_job);
+        let here = async {
+            if let Some(record) = record {
+                record.cancellation.cancel();
+                deadline::within(Some(limit), record.ended()).await;
             }
         };
-        if submission.options.dry_run {
-            let result = self.serving.batches.dry_run(submission).await?;
-            return Ok(Found::Result(Box::new(result)));
-        }
-        let record = self.serving.batches.submit(submission).await?;
-        Ok(Found::Record(record))
+        let job = serving
+            .embedded
+            .member()
+            .with_state(|state| state.jobs.of_batch(&id, &batch).cloned());
+        let job = async {
+            match job.filter(|_| !is_forwarded(metadata)) {
+                Some(job) => status::cancel(serving, &job).await.map(drop),
+                None => Ok(()),
+            }
+        };
+        let ((), elsewhere, job) = tokio::join!(
+            here,
+            cancel_on_peers(&serving.elsewhere, asked, metadata, limit),
+            job
+        );
+        elsewhere.and(job)
+    }
+
+    async fn message(&self, found: Found, metadata: &MetadataMap) -> Result<v1::Batch, Status> {
+        Ok(match found {
+            Found::Record(record) => batch_message(&record, &record.status()),
+            Found::Job(job) => batch_jobs::describe(&self.serving, &job, metadata)
+                .await
+                .map_err(|e| status_of(&e))?,
+            Found::Result(result) => committed_message(&result),
+            Found::Ended(batch) => *batch,
+            Found::Open(open, channel) => Self::told_afar(&open, channel, metadata).await?,
+        })
     }
 
     /// How a batch stands by the node that has an attempt of it, or by the replicated state where that node does
@@ -232,10 +307,7 @@ impl BatchApi {
                 .find(&open.table, &open.batch_id, &MetadataMap::new())
                 .await;
             let told = match looked {
-                Ok(Found::Open(open, channel)) => {
-                    Self::told_afar(&open, channel, &MetadataMap::new()).await
-                }
-                Ok(found) => Ok(found.message()),
+                Ok(found) => api.message(found, &MetadataMap::new()).await,
                 Err(error) => Err(status_of(&error)),
             };
             let batch = match told {
@@ -258,21 +330,13 @@ impl BatchApi {
     }
 }
 
-impl Found {
-    fn message(&self) -> v1::Batch {
-        match self {
-            Self::Record(record) => batch_message(record, &record.status()),
-            Self::Result(result) => v1::Batch {
-                table: result.table.clone(),
-                batch_id: result.batch_id.0.clone(),
-                state: v1::BatchState::Succeeded.into(),
-                result: Some(result_message(result)),
-                error: None,
-                progress: None,
-            },
-            Self::Ended(batch) => batch.as_ref().clone(),
-            Self::Open(open, _) => open.message(),
-        }
+fn committed_message(result: &BatchResult) -> v1::Batch {
+    v1::Batch {
+        table: result.table.clone(),
+        batch_id: result.batch_id.0.clone(),
+        state: v1::BatchState::Succeeded.into(),
+        result: Some(result_message(result)),
+        ..v1::Batch::default()
     }
 }
 
@@ -308,28 +372,10 @@ impl BatchService for BatchApi {
         &self,
         request: Request<v1::SubmitBatchRequest>,
     ) -> Result<Response<v1::SubmitBatchResponse>, Status> {
-        let (metadata, extensions, asked) = request.into_parts();
-        check_batch_id(&asked.batch_id)?;
-        let waits = asked.wait;
-        // Waiting ends before the call's own bound, so that the answer says how the batch stands.
-        let limit = deadline::remaining(&metadata).map(|limit| limit - limit / 10);
-        let over = deadline::elapsed(limit);
-        let work = async {
-            let found = self.submit(asked).await?;
-            if let (Found::Record(record), Ok(caller)) = (&found, Caller::of(&extensions)) {
-                caller.conclude_with_batch(record);
-            }
-            if let (Found::Record(record), true) = (&found, waits) {
-                tokio::select! {
-                    _ = record.ended() => {}
-                    () = self.serving.stopped() => {}
-                    () = over => {}
-                }
-            }
-            Ok(found)
-        };
-        let found = Box::pin(deadline::bounded(&metadata, work)).await;
-        let batch = Some(found.map_err(|e| status_of(&e))?.message());
+        check_batch_id(&request.get_ref().batch_id)?;
+        let metadata = request.metadata().clone();
+        let batch = deadline::bounded(&metadata, Box::pin(self.submit(request))).await;
+        let batch = Some(batch.map_err(|e| status_of(&e))?);
         Ok(Response::new(v1::SubmitBatchResponse { batch }))
     }
 
@@ -340,10 +386,9 @@ impl BatchService for BatchApi {
         let (metadata, asked) = (request.metadata(), request.get_ref());
         let work = self.find(&asked.table, &asked.batch_id, metadata);
         let found = deadline::bounded(metadata, work).await;
-        let batch = match found.map_err(|e| status_of(&e))? {
-            Found::Open(open, channel) => Self::told_afar(&open, channel, metadata).await?,
-            found => found.message(),
-        };
+        let batch = self
+            .message(found.map_err(|e| status_of(&e))?, metadata)
+            .await?;
         Ok(Response::new(v1::GetBatchResponse { batch: Some(batch) }))
     }
 
@@ -355,6 +400,7 @@ impl BatchService for BatchApi {
         let found = self.find(&asked.table, &asked.batch_id, metadata).await;
         match found.map_err(|e| status_of(&e))? {
             Found::Record(record) => Ok(Response::new(watched(self.serving.clone(), record))),
+            Found::Job(job) => Ok(Response::new(batch_jobs::watch(self.serving.clone(), job))),
             Found::Open(open, channel) => {
                 if let Some(channel) = channel {
                     let request = Elsewhere::passed_on(metadata, asked.clone());
@@ -368,7 +414,7 @@ impl BatchService for BatchApi {
                 Ok(Response::new(self.clone().watched_from_afar(open)))
             }
             found => {
-                let batch = Some(found.message());
+                let batch = Some(self.message(found, metadata).await?);
                 let once = futures::stream::iter([Ok(v1::WatchBatchResponse { batch })]);
                 Ok(Response::new(once.boxed()))
             }
@@ -389,28 +435,15 @@ impl BatchService for BatchApi {
         request: Request<v1::CancelBatchRequest>,
     ) -> Result<Response<v1::CancelBatchResponse>, Status> {
         let (metadata, asked) = (request.metadata(), request.get_ref());
-        let found = self.find(&asked.table, &asked.batch_id, metadata).await;
-        let found = found.map_err(|e| status_of(&e))?;
-        let runner = match &found {
-            Found::Open(_, channel) => channel.clone(),
-            // This node may only wait for another one that runs the batch.
-            Found::Record(record) if !record.status().is_final() && !is_forwarded(metadata) => {
-                let runner = self.runner_of(record).await;
-                runner.map_err(|e| status_of(&e))?
-            }
-            _ => None,
+        let work = async {
+            self.cancel(asked, metadata).await?;
+            self.find(&asked.table, &asked.batch_id, metadata).await
         };
-        if let Found::Record(record) = &found {
-            record.cancellation.cancel();
-            let limit = deadline::remaining(request.metadata()).unwrap_or(CANCEL_WAIT);
-            // Whether it ended or not, the answer says how it stands.
-            deadline::within(Some(limit.min(CANCEL_WAIT)), record.ended()).await;
-        }
-        if let Some(channel) = runner {
-            let request = Elsewhere::passed_on(metadata, asked.clone());
-            return BatchServiceClient::new(channel).cancel_batch(request).await;
-        }
-        let batch = Some(found.message());
+        let found = deadline::bounded(metadata, Box::pin(work)).await;
+        let batch = Some(
+            self.message(found.map_err(|e| status_of(&e))?, metadata)
+                .await?,
+        );
         Ok(Response::new(v1::CancelBatchResponse { batch }))
     }
 }
@@ -447,7 +480,7 @@ pub(crate) fn batch_message(record: &BatchRecord, status: &BatchStatus) -> v1::B
     batch
 }
 
-fn progress_message(progress: &BatchProgress) -> v1::BatchProgress {
+pub(crate) fn progress_message(progress: &BatchProgress) -> v1::BatchProgress {
     v1::BatchProgress {
         phase: phase_word(progress.phase).to_owned(),
         events_read_count: progress.events_read,
@@ -501,32 +534,4 @@ fn check_batch_id(id: &str) -> Result<(), Status> {
     let message = format!("batch_id: is longer than {NAME_BYTES_MAX} bytes");
     let error = Error::new(Code::InvalidArgument, message);
     Err(status_of_field("batch_id", &error))
-}
-
-fn format_of(word: &str) -> Result<Option<FileFormat>> {
-    match word {
-        "" => Ok(None),
-        word => FileFormat::from_word(word).map(Some),
-    }
-}
-
-fn sequence_of(message: v1::SourceSequence) -> ProducerSequence {
-    ProducerSequence {
-        source: message.source,
-        producer_epoch: message.producer_epoch,
-        number: message.number,
-    }
-}
-
-fn ranges(offsets: &BTreeMap<String, v1::OffsetRange>) -> BTreeMap<String, OffsetRange> {
-    offsets
-        .iter()
-        .map(|(partition, range)| {
-            let range = OffsetRange {
-                from: range.from,
-                to: range.to,
-            };
-            (partition.clone(), range)
-        })
-        .collect()
 }

@@ -3,7 +3,7 @@
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use tidegate_change::{BatchId, BatchResult, Result, TableVersion};
-use tidegate_cluster::metadata::{BatchMark, State, TableId};
+use tidegate_cluster::metadata::{BatchMark, JobOutcome, State, TableId};
 use tidegate_rpc::batch::result_message;
 use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
@@ -62,10 +62,41 @@ pub(super) async fn list_batches(
     })
 }
 
-/// Batches that run, failed or were cancelled here; those that run first.
+/// Jobs, and the other batches of this node, that run, failed or were cancelled; those that run first.
 fn without_version(serving: &Serving, only: Option<&TableId>) -> Vec<v1::BatchSummary> {
     let mut found: Vec<(Option<i64>, v1::BatchSummary)> = Vec::new();
-    for record in serving.batches.all() {
+    let state = serving.embedded.member().state();
+    let mut seen = std::collections::BTreeSet::new();
+    for job in state
+        .jobs
+        .all()
+        .filter(|job| only.is_none_or(|only| *only == job.request.table))
+    {
+        let (Some(id), Some(table)) = (&job.request.batch_id, state.tables.get(&job.request.table))
+        else {
+            continue;
+        };
+        let is_committed = matches!(job.outcome(), Some(JobOutcome::Committed { .. }))
+            || table.marks.iter().any(|mark| mark.id == *id);
+        if seen.insert((job.request.table.clone(), id.clone())) && !is_committed {
+            let batch = super::batch_jobs::batch_of(crate::jobs::status::summary(&state, job));
+            let ended_ms = job.end.as_ref().map(|(_, ms)| *ms);
+            let summary = v1::BatchSummary {
+                table: batch.table,
+                batch_id: batch.batch_id,
+                state: batch.state,
+                result: None,
+                finished_at: ended_ms.map(timestamp),
+            };
+            found.push((ended_ms, summary));
+        }
+    }
+    for record in serving
+        .batches
+        .all()
+        .into_iter()
+        .filter(|record| !record.is_job)
+    {
         let status = record.status();
         let ended_ms = match &status {
             BatchStatus::Queued | BatchStatus::Running(_) => None,

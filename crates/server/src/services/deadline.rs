@@ -45,6 +45,11 @@ pub(crate) fn elapsed(limit: Option<Duration>) -> impl Future<Output = ()> {
     }
 }
 
+/// Completes in time to tell the caller how its work stands; never without a deadline.
+pub(crate) fn shortly_before(metadata: &MetadataMap) -> impl Future<Output = ()> + use<> {
+    elapsed(remaining(metadata).map(|limit| limit - limit / 10))
+}
+
 /// Does something that has no use for the caller after the deadline.
 ///
 /// # Errors

@@ -5,13 +5,13 @@ use tidegate_change::{Code, Error, TableVersion};
 use tidegate_cluster::VacuumReport;
 use tidegate_rpc::batch::{result_message, version_message};
 use tidegate_rpc::v1;
+use tidegate_rpc::v1::job::Result as Done;
 use tidegate_rpc::v1::maintenance_service_server::MaintenanceService;
+use tidegate_rpc::v1::start_job_request::Work;
 use tonic::{Request, Response, Status};
 
-use super::change;
-use crate::memory::Demand;
+use super::{change, complete, other_result};
 use crate::node::Serving;
-use crate::upkeep::VerifyOptions;
 use crate::upkeep::optimize::Optimized;
 
 /// Upkeep over gRPC.
@@ -32,11 +32,12 @@ impl MaintenanceService for MaintenanceApi {
         &self,
         request: Request<v1::OptimizeRequest>,
     ) -> Result<Response<v1::OptimizeResponse>, Status> {
-        let asked = request.get_ref().clone();
-        let done = change(&self.serving, request.metadata(), |embedded| async move {
-            Box::pin(embedded.optimize(&asked.table, asked.full)).await
-        });
-        Ok(Response::new(optimized_message(&done.await?)))
+        let asked = request.get_ref();
+        let work = Work::Optimize(v1::OptimizeJob { full: asked.full });
+        match complete(&self.serving, request.metadata(), &asked.table, work).await? {
+            Done::Optimize(done) => Ok(Response::new(done)),
+            _ => Err(other_result()),
+        }
     }
 
     async fn explain_key(
@@ -117,38 +118,41 @@ impl MaintenanceService for MaintenanceApi {
         &self,
         request: Request<v1::VacuumRequest>,
     ) -> Result<Response<v1::VacuumResponse>, Status> {
-        let asked = request.get_ref().clone();
-        let report = change(&self.serving, request.metadata(), |embedded| async move {
-            embedded.vacuum(&asked.table, asked.dry_run).await
-        });
-        Ok(Response::new(vacuum_message(report.await?)))
+        let v1::VacuumRequest { table, dry_run } = request.get_ref().clone();
+        // A dry run changes nothing, and its list of files is too long to store.
+        if dry_run {
+            let report = change(&self.serving, request.metadata(), |embedded| async move {
+                embedded.vacuum(&table, true).await
+            });
+            return Ok(Response::new(vacuum_message(report.await?)));
+        }
+        match complete(
+            &self.serving,
+            request.metadata(),
+            &table,
+            Work::Vacuum(v1::VacuumJob {}),
+        )
+        .await?
+        {
+            Done::Vacuum(report) => Ok(Response::new(report)),
+            _ => Err(other_result()),
+        }
     }
 
     async fn verify(
         &self,
         request: Request<v1::VerifyRequest>,
     ) -> Result<Response<v1::VerifyResponse>, Status> {
-        let asked = request.get_ref().clone();
-        let check = change(&self.serving, request.metadata(), |embedded| async move {
-            let demand = Demand {
-                input_bytes: 0,
-                scans_table: true,
-                is_from_pipeline: false,
-            };
-            let grant = embedded.memory().admit(demand).await?;
-            let options = VerifyOptions {
-                with_index: asked.index,
-                memory_bytes: grant.memory_bytes,
-                spill: embedded.spill(),
-            };
-            let reader = embedded.current_reader().await?;
-            reader.verify(&asked.table, &options).await
-        });
-        Ok(Response::new(check_message(check.await?)))
+        let asked = request.get_ref();
+        let work = Work::Verify(v1::VerifyJob { index: asked.index });
+        match complete(&self.serving, request.metadata(), &asked.table, work).await? {
+            Done::Verify(check) => Ok(Response::new(check)),
+            _ => Err(other_result()),
+        }
     }
 }
 
-fn optimized_message(done: &Optimized) -> v1::OptimizeResponse {
+pub(crate) fn optimized_message(done: &Optimized) -> v1::OptimizeResponse {
     v1::OptimizeResponse {
         version: done.version.map(version_message),
         files_removed_count: done.files_removed,
@@ -160,7 +164,7 @@ fn optimized_message(done: &Optimized) -> v1::OptimizeResponse {
     }
 }
 
-fn vacuum_message(report: VacuumReport) -> v1::VacuumResponse {
+pub(crate) fn vacuum_message(report: VacuumReport) -> v1::VacuumResponse {
     v1::VacuumResponse {
         oldest_version: version_message(report.oldest_version),
         files_count: report.files,
@@ -171,7 +175,7 @@ fn vacuum_message(report: VacuumReport) -> v1::VacuumResponse {
     }
 }
 
-fn check_message(check: TableCheck) -> v1::VerifyResponse {
+pub(crate) fn check_message(check: TableCheck) -> v1::VerifyResponse {
     v1::VerifyResponse {
         version: version_message(check.version),
         files_count: check.files,

@@ -1,12 +1,14 @@
 //! The gRPC services: each call is checked, done by the parts below, and answered or refused with details.
 //!
-//! - `batch`, `table`, `maintenance`, `cluster`: one file a service.
+//! - `batch`, `table`, `maintenance`, `job`, `cluster`: one file a service.
 //! - `page`: page tokens; `deadline`: what a caller still waits for; `rows`: rows as streams of JSON.
 
 mod batch;
+mod batch_jobs;
 mod batch_list;
 mod cluster;
 pub(crate) mod deadline;
+mod job;
 mod maintenance;
 mod page;
 mod rows;
@@ -25,13 +27,31 @@ use tonic::metadata::MetadataMap;
 use crate::embedded::Embedded;
 use crate::node::Serving;
 
-pub(crate) use batch::{BatchApi, phase_word};
+pub(crate) use batch::{BatchApi, phase_word, progress_message};
 pub(crate) use cluster::ClusterApi;
-pub(crate) use maintenance::MaintenanceApi;
+pub(crate) use job::JobApi;
+pub(crate) use maintenance::{MaintenanceApi, check_message, optimized_message, vacuum_message};
 pub(crate) use table::TableApi;
 
 /// A stream of answers.
 pub(crate) type Answers<T> = BoxStream<'static, Result<T, Status>>;
+
+/// Does work as a job and waits for its result. The job continues after the caller's deadline.
+async fn complete(
+    serving: &Serving,
+    metadata: &MetadataMap,
+    table: &str,
+    work: tidegate_rpc::v1::start_job_request::Work,
+) -> Result<tidegate_rpc::v1::job::Result, Status> {
+    let work = crate::jobs::maintenance::complete(serving.clone(), table.to_owned(), work);
+    change(serving, metadata, |_| work).await
+}
+
+fn other_result() -> Status {
+    status_of(&tidegate_change::Error::internal(
+        "a job has the result of other work",
+    ))
+}
 
 /// Changes something, to the end, even when the caller's time is over before.
 async fn change<T, F>(

@@ -85,15 +85,15 @@ impl TableService for TableApi {
         &self,
         request: Request<v1::AlterTableRequest>,
     ) -> Result<Response<v1::AlterTableResponse>, Status> {
-        let spec = spec_of(&request.get_ref().spec)?;
-        let table = request.get_ref().table.clone();
-        let version = self
-            .change(request.metadata(), |embedded| async move {
-                Box::pin(embedded.alter_table(&table, spec)).await
-            })
-            .await?;
-        let version = version_message(version);
-        Ok(Response::new(v1::AlterTableResponse { version }))
+        let asked = request.get_ref();
+        spec_of(&asked.spec)?;
+        let work = v1::start_job_request::Work::Alter(v1::AlterJob {
+            spec: asked.spec.clone(),
+        });
+        match super::complete(&self.serving, request.metadata(), &asked.table, work).await? {
+            v1::job::Result::Alter(response) => Ok(Response::new(response)),
+            _ => Err(super::other_result()),
+        }
     }
 
     async fn drop_table(

@@ -165,6 +165,7 @@ pub(crate) fn check(world: &World) -> Result<Checked, String> {
     let table = walked(world)?;
     check_batches(world, &table)?;
     check_order(world)?;
+    world.check_jobs(&table.batches)?;
     if let Some(violation) = world.log.protocol_violation() {
         return Err(violation);
     }

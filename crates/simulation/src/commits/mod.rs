@@ -28,6 +28,9 @@ use std::fmt;
 
 pub use world::World;
 
+/// Histories with this seed or a greater one also have durable jobs.
+pub const JOB_SEEDS_FROM: u64 = 1 << 32;
+
 /// What a run came to.
 #[derive(Clone, Debug, Default)]
 pub struct Report {

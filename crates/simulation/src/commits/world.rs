@@ -3,6 +3,7 @@
 mod clients;
 mod events;
 mod nodes;
+mod scheduler;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -19,9 +20,10 @@ use tidegate_cluster::Coordinator;
 use self::clients::{Clients, Done, What};
 pub(super) use self::nodes::parts_of;
 use self::nodes::{Node, SimulatedClock};
+use self::scheduler::Scheduler;
 use super::log::{LogFaults, SimulatedLog, UNHEARD_GRANT};
 use super::plan::Plan;
-use super::{Report, check, ledger};
+use super::{JOB_SEEDS_FROM, Report, check, ledger};
 use crate::dice::Dice;
 use crate::toxic::{Points, ToxicStore};
 
@@ -56,6 +58,7 @@ pub struct World {
     nodes: Vec<Node>,
     jobs: Vec<Job>,
     pub(super) clients: Clients,
+    scheduler: Scheduler,
     step: u64,
     is_appended: bool,
     /// Commits that log clean-up removed.
@@ -85,6 +88,9 @@ impl World {
             world.start_now(node)?;
         }
         world.create_table()?;
+        if seed >= JOB_SEEDS_FROM {
+            world.scheduler.jobs = scheduler::JOBS;
+        }
         Ok(world)
     }
 
@@ -95,6 +101,7 @@ impl World {
         let log = SimulatedLog::new(1, seed ^ 1, Arc::clone(&points)).map_err(told)?;
         Ok(Self {
             clients: Clients::new(&plan)?,
+            scheduler: Scheduler::default(),
             store: ToxicStore::with_points(inner, seed ^ 2, Arc::clone(&points)),
             nodes: (0..plan.nodes).map(|_| Node::default()).collect(),
             points,
@@ -128,15 +135,17 @@ impl World {
     pub fn run(&mut self) -> Result<Report, String> {
         self.store.poison(self.plan.rules.clone());
         self.log.set_faults(self.plan.log);
-        while self.step < STEPS_MAX && !self.clients.are_done() {
+        while self.step < STEPS_MAX && !(self.clients.are_done() && self.scheduler.is_done()) {
             self.step += 1;
             self.event()?;
             self.begin()?;
+            self.schedule();
             self.poll_one()?;
         }
         let unknown = self.clients.unknown();
         self.calm()?;
         let checked = check::check(self)?;
+        self.count_jobs();
         let mut report = Report {
             acked: self.clients.acked(),
             unknown,
@@ -200,6 +209,9 @@ impl World {
             }
             return Ok(());
         }
+        if let Done::Scheduled(Ok(job)) = done {
+            return self.scheduler.note(job);
+        }
         let is_published = |version| check::is_published(&self.store, version);
         let (step, appended) = (self.step, self.is_appended);
         self.clients
@@ -221,6 +233,7 @@ impl World {
             self.settle(batch)?;
         }
         self.land_late()?;
+        self.settle_jobs()?;
         let last = self.coordinator(self.nodes.len() - 1)?;
         let recovered = async move {
             last.recover().await?;

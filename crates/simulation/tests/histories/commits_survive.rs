@@ -5,7 +5,7 @@
 //! reads), 46 (stale listing), 47 (a staged file is gone), 49 (no access in mid-commit), 51 (one batch by two
 //! coordinators), 52 (other content), 53 (foreign commits), 56 (clocks jump).
 
-use tidegate_simulation::commits::{Report, run};
+use tidegate_simulation::commits::{JOB_SEEDS_FROM, Report, run};
 
 /// Histories that the gate runs; `--example commits` runs more.
 const SEEDS: u64 = tidegate_simulation::tier::COMMIT_SEEDS;
@@ -74,6 +74,26 @@ fn nothing_is_lost_and_nothing_doubled() {
         .filter(|name| !all.hits.contains_key(**name))
         .collect();
     assert!(missed.is_empty(), "never struck: {missed:?}");
+}
+
+#[test]
+fn a_job_commits_once_or_if_cancelled_never() {
+    let mut all = Report::default();
+    for seed in JOB_SEEDS_FROM..JOB_SEEDS_FROM + SEEDS / 5 {
+        all.add(&run(seed).unwrap_or_else(|violation| panic!("{violation}")));
+    }
+    for end in [
+        "committed",
+        "committed after a takeover",
+        "cancelled",
+        "cancelled after a takeover",
+        "failed",
+    ] {
+        assert!(
+            all.hits.contains_key(&format!("job: {end}")),
+            "no job was {end}: {all}"
+        );
+    }
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::{
     RowsWith, Scope, Staged, Stamp, ValueRange,
 };
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Tracked {
     shape: Shape,
     dropped: usize,
@@ -61,7 +61,19 @@ pub(super) fn is_within(ranges: Option<&Ranges>, id: i64) -> bool {
     })
 }
 
+fn key(name: &str) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(name.as_bytes())
+}
+
 impl SourceTable for Table {
+    fn name(&self) -> String {
+        self.shape.name.to_owned()
+    }
+
+    fn log_key(&self) -> u64 {
+        key(self.shape.name)
+    }
+
     fn layout(&self) -> Layout {
         self.shape.layout()
     }
@@ -111,6 +123,10 @@ impl Tracking for Tracked {
 
     fn advance(&mut self, _: Lsn, is_settled: bool) {
         self.snapshot.take_if(|_| is_settled);
+    }
+
+    fn rest(&mut self) -> bool {
+        self.snapshot.is_none()
     }
 }
 
@@ -188,6 +204,22 @@ impl Database for Fake {
         held_text: "a lot",
         retry_per_second: 50,
     };
+
+    const LOGS_STATEMENTS: bool = true;
+
+    fn touched(&self) -> Option<BTreeSet<u64>> {
+        let entries = self.spool.start.0 as usize - 1..self.spool.end.0 as usize - 1;
+        Some(
+            self.world.lock().log[entries]
+                .iter()
+                .map(|(name, ..)| key(name))
+                .collect(),
+        )
+    }
+
+    fn tracked_bytes(_: &Table) -> usize {
+        1
+    }
 
     fn capture(target: &Tables) -> &Capture<(), Tracked> {
         &target.capture
@@ -269,7 +301,10 @@ impl Database for Fake {
         _: &Tables,
         mirrors: Vec<(Mirror<Tracked>, Option<&Table>)>,
     ) -> Result<Vec<(Changes, Option<Self::Lookups>)>> {
-        let (state, mut all) = (self.world.step()?, Vec::new());
+        let (mut state, mut all) = (self.world.step()?, Vec::new());
+        state
+            .translated
+            .extend(mirrors.iter().map(|(own, _)| own.source.shape.name));
         for (mirror, source) in mirrors {
             let (shape, reference) = (&mirror.source.shape, source.unwrap().references().pop());
             let ancestor = shape

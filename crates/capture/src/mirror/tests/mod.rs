@@ -46,6 +46,7 @@ async fn settle(world: &World, tables: &mut Tables, context: &str) {
         "{context}: the run did not end; {:#?}",
         tables.capture
     );
+    assert_eq!(tables.level, Some(world.lock().end()), "{context}");
     for (name, table) in world.lock().tables.clone() {
         let found: BTreeSet<_> = tables.stored[name].rows().map(|(_, row)| row).collect();
         let expected = table.rows.into_values().collect();
@@ -100,4 +101,25 @@ async fn the_source_is_read_only_where_rows_changed() {
     settle(&world, &mut tables, "the changes").await;
     // Only the note remains of the rows that were asked for.
     assert_eq!(world.lock().rows_read, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_leaves_idle_tables_alone() {
+    let world = World::new(1);
+    let mut tables = Tables::new(&world);
+    settle(&world, &mut tables, "the copy").await;
+    let before = tables.capture.clone();
+    world.lock().translated.clear();
+    world.lock().put("events", 1, None);
+    settle(&world, &mut tables, "the change").await;
+    let translated = world.lock().translated.clone();
+    assert!(translated.contains("events"));
+    for table in ["duplicates", "links", "heap"] {
+        assert!(!translated.contains(table), "{table} was translated");
+        assert!(
+            tables.capture.changed(&before).all(|own| own != table),
+            "{table} was saved"
+        );
+        assert_eq!(tables.capture.reached(table), Some(world.lock().end().0));
+    }
 }

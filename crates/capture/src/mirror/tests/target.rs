@@ -18,7 +18,8 @@ use tidegate_change::{Code, Error, Result, Warning, capture};
 use super::database::{Tracked, is_within};
 use super::world::{PERMANENT, Row, World};
 use crate::mirror::{
-    Altered, Capture, Comparer, Delivery, Lag, News, Options, Prepared, Profile, Target,
+    Altered, Capture, Comparer, Delivery, Lag, Level, News, Options, Prepared, Profile, Refreshed,
+    Target,
 };
 use crate::{Cell, CopyPlan, EventFile, Layout, Ranges, Staged, sleep};
 
@@ -53,6 +54,8 @@ pub(super) struct Tables {
     failed: BTreeMap<String, Duration>,
     lags: BTreeMap<String, Lag>,
     pub news: Vec<String>,
+    /// The position at which all tables last agreed.
+    pub level: Option<crate::Lsn>,
 }
 
 fn events(files: &[&Staged], layout: &Layout) -> Vec<Event> {
@@ -196,6 +199,7 @@ impl Tables {
             failed: BTreeMap::new(),
             lags: BTreeMap::new(),
             news: Vec::new(),
+            level: None,
         }
     }
 
@@ -235,8 +239,30 @@ impl Target for Tables {
         Ok(TempDir::new().unwrap())
     }
 
-    async fn refresh(&mut self) -> Result<Vec<String>> {
-        self.world.step().map(|_| Vec::new())
+    async fn refresh(&mut self) -> Result<Refreshed> {
+        self.world.step().map(|_| Refreshed::default())
+    }
+
+    /// Each table whose changes are in the log has exactly the rows that the world had at that position.
+    fn note_level(&mut self, level: Level) -> bool {
+        let Level::Reached(position) = level else {
+            return false;
+        };
+        for (name, expected) in &self.world.lock().states[position.0 as usize - 2] {
+            if self.capture.is_logged(name).unwrap() {
+                let found: BTreeSet<_> = self.stored[*name].rows().map(|(_, row)| row).collect();
+                assert_eq!(found, *expected, "{name} at {position}");
+            }
+        }
+        self.level.replace(position) != Some(position)
+    }
+
+    fn check_room(&self, _: &str, _: usize) -> Result<()> {
+        Ok(())
+    }
+
+    fn follows_log(&self, _: &str) -> bool {
+        true
     }
 
     async fn save(&mut self) -> Result<()> {

@@ -53,6 +53,8 @@ pub(super) struct State {
     pub tables: BTreeMap<&'static str, Table>,
     /// The first is at position 1.
     pub log: Vec<Logged>,
+    /// The rows of all tables after each entry of the log.
+    pub states: Vec<BTreeMap<&'static str, BTreeSet<Row>>>,
     /// Every row that each table has had.
     pub history: BTreeSet<(&'static str, Row)>,
     pub now: Duration,
@@ -64,6 +66,8 @@ pub(super) struct State {
     /// The log before this is gone.
     pub confirmed: Lsn,
     pub rows_read: usize,
+    /// The tables for which a spool was translated.
+    pub translated: BTreeSet<&'static str>,
     values: i64,
 }
 
@@ -227,8 +231,15 @@ impl State {
         let table = self.table(change.0);
         match table.shape.is_unlogged && change.1.is_some() {
             true => table.activity += 1,
-            false => self.log.push(change),
+            false => self.append(change),
         }
+    }
+
+    fn append(&mut self, change: Logged) {
+        self.log.push(change);
+        let rows = |table: &Table| table.rows.values().copied().collect();
+        let tables = self.tables.iter().map(|(name, table)| (*name, rows(table)));
+        self.states.push(tables.collect());
     }
 
     /// Removes a row, and runs the actions of foreign keys without logging them.
@@ -264,13 +275,13 @@ impl State {
             2..5 => return self.drop_range(from, from + 3),
             _ => return,
         }
-        self.log.push((name, None, None));
+        self.append((name, None, None));
     }
 
     pub(super) fn drop_range(&mut self, from: i64, to: i64) {
         let table = self.table("events");
         table.rows.retain(|id, _| !(from..to).contains(id));
         table.dropped.push((from, to));
-        self.log.push(("events", None, None));
+        self.append(("events", None, None));
     }
 }

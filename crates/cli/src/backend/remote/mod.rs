@@ -1,6 +1,6 @@
 //! The backend of `--endpoint`.
 
-mod responses;
+pub(super) mod responses;
 mod submit;
 
 use async_trait::async_trait;

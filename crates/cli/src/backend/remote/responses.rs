@@ -64,7 +64,7 @@ fn iceberg_status(status: v1::IcebergStatus) -> Result<IcebergStatus> {
     })
 }
 
-pub(super) fn optimized_of(answer: v1::OptimizeResponse, table: String) -> Result<Optimized> {
+pub(crate) fn optimized_of(answer: v1::OptimizeResponse, table: String) -> Result<Optimized> {
     Ok(Optimized {
         table,
         version: answer.version.map(version_from).transpose()?,
@@ -77,7 +77,7 @@ pub(super) fn optimized_of(answer: v1::OptimizeResponse, table: String) -> Resul
     })
 }
 
-pub(super) fn report_of(answer: v1::VacuumResponse, table: String) -> Result<VacuumReport> {
+pub(crate) fn report_of(answer: v1::VacuumResponse, table: String) -> Result<VacuumReport> {
     Ok(VacuumReport {
         table,
         oldest_version: version_from(answer.oldest_version)?,
@@ -89,7 +89,7 @@ pub(super) fn report_of(answer: v1::VacuumResponse, table: String) -> Result<Vac
     })
 }
 
-pub(super) fn check_of(answer: v1::VerifyResponse) -> Result<TableCheck> {
+pub(crate) fn check_of(answer: v1::VerifyResponse) -> Result<TableCheck> {
     Ok(TableCheck {
         version: version_from(answer.version)?,
         files: answer.files_count,

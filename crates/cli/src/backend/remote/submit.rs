@@ -82,14 +82,18 @@ async fn one_try(
     tries: &mut Resubmission,
     bars: &BatchBars,
 ) -> Result<BatchStatus> {
-    let batch_id = match take(client, request, &tries.options).await? {
+    let (batch_id, job_id) = match take(client, request, &tries.options).await? {
         Taken::Counted(result) => return Ok(BatchStatus::Done(result)),
-        Taken::Runs(batch_id) => batch_id,
+        Taken::Runs(batch_id, job_id) => (batch_id, job_id),
     };
     if request.no_wait {
-        return Ok(BatchStatus::running(&request.table, &batch_id));
+        return Ok(BatchStatus::running(&request.table, &batch_id, job_id));
     }
     tries.take(&batch_id);
+    // Another node continues a job, and a resubmission would undo its cancellation.
+    if job_id.is_some() {
+        tries.tries_left = 0;
+    }
     let told = |progress: &v1::BatchProgress| bars.show(progress);
     let (table, limit) = (&request.table, request.timeout);
     let result = match tries.tries_left {
@@ -101,8 +105,8 @@ async fn one_try(
 
 /// What the cluster made of a batch.
 enum Taken {
-    /// It runs under this id.
-    Runs(String),
+    /// It runs under this batch id, as this job if it is one.
+    Runs(String, Option<String>),
     /// It was a dry run.
     Counted(Box<BatchResult>),
 }
@@ -114,7 +118,10 @@ async fn take(client: &Client, request: &ApplyRequest, options: &SubmitOptions) 
     if request.sources.iter().all(is_address) {
         let batch = client.submit(table, &request.sources, options).await?;
         if !options.dry_run {
-            return Ok(Taken::Runs(batch.batch_id));
+            return Ok(Taken::Runs(
+                batch.batch_id,
+                Some(batch.job_id).filter(|id| !id.is_empty()),
+            ));
         }
         let result = batch
             .result
@@ -146,5 +153,5 @@ async fn take(client: &Client, request: &ApplyRequest, options: &SubmitOptions) 
         let result = client.send_dry_run(table, files, options).await?;
         return Ok(Taken::Counted(Box::new(result)));
     }
-    Ok(Taken::Runs(client.send(table, files, options).await?))
+    Ok(Taken::Runs(client.send(table, files, options).await?, None))
 }

@@ -6,6 +6,7 @@ mod output;
 mod running;
 mod seek;
 mod verify;
+mod versions;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -59,6 +60,8 @@ pub(crate) enum Noun {
         #[arg(long)]
         partitions: bool,
     },
+    /// Print each table's version after the last complete batch, to read all tables as of one transaction.
+    Versions(versions::Versions),
     /// List recent errors, pauses, seeks, schema changes and owners, oldest first.
     Events(Name),
     /// Print the stored pipeline file, without secrets.
@@ -159,6 +162,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         Noun::Seek(seek) => return Box::pin(seek::run(context, seek)).await,
         Noun::Recopy(recopy) => return Box::pin(mirror::recopy(context, recopy)).await,
         Noun::Verify(verify) => return Box::pin(verify::run(context, verify)).await,
+        Noun::Versions(versions) => return Box::pin(versions::run(context, versions)).await,
         Noun::List => return output::list(context, list(context).await?),
         Noun::Drop(Name { name }) => return remove(context, &name).await,
         Noun::Create { file, replace } => {

@@ -3,18 +3,33 @@
 from . import spark as spark
 from ._connection import Connection, connect
 from ._errors import TidegateError, TidegateWarning
-from ._results import Batch, BatchResult, BatchWarning, ExpectationCounts, TableInfo
+from ._job_results import AlterResult, BatchProgress, ExportResult, OptimizeResult, VacuumResult, VerifyResult
+from ._jobs import Job
+from ._results import Batch, BatchResult, BatchWarning, ExpectationCounts, PipelineVersions, TableInfo, TableVersion
 from ._statements import col, expr, struct
+from ._status import ClusterStatus, ClusterUpgrade, NodeStatus
 
 __all__ = [
+    "AlterResult",
     "Batch",
+    "BatchProgress",
     "BatchResult",
     "BatchWarning",
+    "ClusterStatus",
+    "ClusterUpgrade",
     "Connection",
     "ExpectationCounts",
+    "ExportResult",
+    "Job",
+    "NodeStatus",
+    "OptimizeResult",
+    "PipelineVersions",
     "TableInfo",
+    "TableVersion",
     "TidegateError",
     "TidegateWarning",
+    "VacuumResult",
+    "VerifyResult",
     "col",
     "connect",
     "expr",

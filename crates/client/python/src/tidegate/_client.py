@@ -3,6 +3,7 @@
 import json
 import os
 import tempfile
+import time
 import uuid
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -18,12 +19,21 @@ from . import _upload
 from ._cluster import Cluster
 from ._errors import TidegateError, TidegateWarning
 from ._node import Node
-from ._results import Batch, BatchResult, TableInfo, batch_from_message, table_from_message
+from ._results import (
+    Batch,
+    BatchResult,
+    PipelineVersions,
+    TableInfo,
+    batch_from_message,
+    table_from_message,
+    versions_from_message,
+)
 from ._upload import Data, Upload
 
 Spec: TypeAlias = Mapping[str, Any] | str | os.PathLike[str]
 SnapshotVersion: TypeAlias = int | str | date
 
+_POLL_SECONDS = 0.2
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
 
@@ -64,6 +74,25 @@ class Client:
         """Returns a table's version, watermark, size and spec."""
         return table_from_message(self._cluster.call("TableService", "DescribeTable", table=table).table)
 
+    def pipeline_versions(self, name: str, *, wait: bool = False, timeout: float = 600) -> PipelineVersions:
+        """Returns each table's version after a pipeline's last complete batch.
+
+        `wait` gives a mirror `timeout` seconds to receive every transaction that committed before the call.
+        """
+        deadline = time.monotonic() + timeout
+        position = self._cluster.call("PipelineService", "GetSourcePosition", name=name).position if wait else None
+        while True:
+            found = self._cluster.call("PipelineService", "GetPipelineVersions", name=name, min_position=position)
+            if found.ready:
+                return versions_from_message(found)
+            if not wait:
+                message = f"pipeline {name}: has no consistent versions, because {found.reason}"
+                raise TidegateError("UNAVAILABLE", message)
+            if time.monotonic() >= deadline:
+                problem = f"did not reach the source's position within {timeout}s"
+                raise TidegateError("TIMED_OUT", f"pipeline {name}: {problem}, because {found.reason}")
+            time.sleep(_POLL_SECONDS)
+
     def apply(
         self,
         table: str,
@@ -100,7 +129,7 @@ class Client:
         format: str | None = None,
         snapshot_version: SnapshotVersion | None = None,
     ) -> Batch:
-        """Like `apply`, but returns once the batch is accepted. Submit it again if its node dies before the commit."""
+        """Like `apply`, but returns once the batch is accepted. Without a `job_id`, it is lost if its node dies."""
         options = _present(batch_id=batch_id, format=format, snapshot=_snapshot(snapshot_version, None))
         return self._submit(table, data, options, wait=False)
 

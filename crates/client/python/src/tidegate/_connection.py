@@ -6,12 +6,14 @@ from pathlib import Path
 
 from ._cluster import Cluster
 from ._flows import FlowClient
+from ._jobs import JobClient
 from ._local import LocalNode, default_binary
 from ._node import Credentials
+from ._status import StatusClient
 from ._upload import StrPath
 
 
-class Connection(FlowClient):
+class Connection(FlowClient, JobClient, StatusClient):
     """A connection to a cluster or a local directory. Threads can share it, and with it one SQL session."""
 
     def __init__(self, cluster: Cluster, local: LocalNode | None = None) -> None:

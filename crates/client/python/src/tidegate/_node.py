@@ -87,7 +87,7 @@ class Node:
         self._address = url.netloc if url.port else f"{url.netloc}:{443 if self.uses_tls else 80}"
         self._credentials = credentials
         self._timeout = timeout
-        self._services: dict[str, Any] = {}
+        self._methods: dict[str, dict[str, Any]] = {}
         is_loopback = url.hostname in ("127.0.0.1", "::1", "localhost")
         self._options = [*_CHANNEL_OPTIONS, ("grpc.enable_http_proxy", int(not is_loopback))]
         if self.uses_tls:
@@ -107,7 +107,7 @@ class Node:
     def call(self, service: str, method: str, /, **fields: Any) -> Any:
         """Makes a unary call. Fields that are None are left unset."""
         with self._grpc_errors():
-            descriptor = self._service(f"tidegate.v1.{service}").methods_by_name[method]
+            descriptor = self._method(f"tidegate.v1.{service}", method)
             request = message_factory.GetMessageClass(descriptor.input_type)
             response = message_factory.GetMessageClass(descriptor.output_type)
             path = f"/tidegate.v1.{service}/{method}"
@@ -166,19 +166,33 @@ class Node:
             details = dict(error.trailing_metadata() or ()).get(_DETAILS, b"")
             raise from_status(self.endpoint, error.code().name, error.details(), details) from None
 
-    def _service(self, name: str) -> Any:
-        if name not in self._services:
-            pool = descriptor_pool.DescriptorPool()
-            self._load_file(pool, file_containing_symbol=name)
-            self._services[name] = pool.FindServiceByName(name)
-        return self._services[name]
+    def _method(self, service: str, name: str) -> Any:
+        # A method that was missing may have arrived with an upgrade of the node.
+        if name not in self._methods.get(service, {}):
+            self._methods[service] = self._load_methods(service)
+        if name not in (methods := self._methods[service]):
+            message = f"{self.endpoint} does not support {service}/{name}"
+            raise TidegateError("UNSUPPORTED", message, "upgrade the node")
+        return methods[name]
 
-    def _load_file(self, pool: Any, **query: str) -> None:
+    def _load_methods(self, service: str) -> dict[str, Any]:
+        pool = descriptor_pool.DescriptorPool()
+        try:
+            self._load_file(pool, set(), file_containing_symbol=service)
+        except grpc.RpcError as error:
+            if error.code() == grpc.StatusCode.NOT_FOUND:
+                return {}
+            raise
+        return {method.name: method for method in pool.FindServiceByName(service).methods}
+
+    def _load_file(self, pool: Any, loaded: set[str], **query: str) -> None:
         files = self._reflect(**query).file_descriptor_response.file_descriptor_proto
         if not files:
             raise TidegateError("UNSUPPORTED", f"{self.endpoint} does not serve the Tidegate API")
         for dependency in descriptor_pb2.FileDescriptorProto.FromString(files[0]).dependency:
-            self._load_file(pool, file_by_filename=dependency)
+            if dependency not in loaded:
+                loaded.add(dependency)
+                self._load_file(pool, loaded, file_by_filename=dependency)
         pool.AddSerializedFile(files[0])
 
     def _reflect(self, **query: str) -> Any:

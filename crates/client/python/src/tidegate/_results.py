@@ -3,6 +3,7 @@
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
+from datetime import datetime, timezone
 from typing import Any, Literal
 
 from ._errors import TidegateError
@@ -67,13 +68,14 @@ class BatchResult:
 
 @dataclass(frozen=True)
 class Batch:
-    """The status of a submitted batch."""
+    """The status of a submitted batch. One that was submitted by URL has a `job_id`, if the cluster has jobs."""
 
     table: str
     batch_id: str
     state: Literal["running", "succeeded", "failed", "cancelled"]
     result: BatchResult | None = None
     error: TidegateError | None = None
+    job_id: str | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True)
@@ -90,6 +92,40 @@ class TableInfo:
     spec: dict[str, Any]
 
 
+@dataclass(frozen=True)
+class TableVersion:
+    """One version of a Delta table. `exact` is set if it is exactly as of its pipeline's position."""
+
+    version: int
+    location: str
+    exact: bool
+
+
+@dataclass(frozen=True)
+class PipelineVersions:
+    """The tables of a pipeline after one batch, by name.
+
+    For a mirror, they have the transactions before `position`, which is `position_text` in the database's notation.
+    `reason` is set while no later batch can be completed.
+    """
+
+    tables: dict[str, TableVersion]
+    position: int | None
+    position_text: str | None
+    completed_at: datetime
+    reason: str | None
+
+
+def versions_from_message(message: Any) -> PipelineVersions:
+    return PipelineVersions(
+        tables={own.table: TableVersion(own.version, own.location, own.exact) for own in message.tables},
+        position=message.position if message.HasField("position") else None,
+        position_text=message.position_text if message.HasField("position_text") else None,
+        completed_at=datetime.fromtimestamp(message.completed_at.ToMilliseconds() / 1000, timezone.utc),
+        reason=message.reason or None,
+    )
+
+
 def result_from_json(result: Mapping[str, Any]) -> BatchResult:
     warnings = [
         BatchWarning(item["code"], item["message"], item["column"] or None, item["position"] or None, item["count"])
@@ -101,28 +137,33 @@ def result_from_json(result: Mapping[str, Any]) -> BatchResult:
     return BatchResult(**{own.name: values[own.name] for own in fields(BatchResult)})
 
 
+def result_from_message(table: str, batch_id: str, result: Any) -> BatchResult:
+    values = _fields(result)
+    values.update(
+        table=table,
+        batch_id=batch_id,
+        watermark=json.loads(values["watermark"] or "null"),
+        offsets=dict(values["offsets"]),
+        other=dict(values["other"]),
+        expectations={rule: _fields(counts) for rule, counts in values.get("expectations", {}).items()},
+        seconds=values["elapsed"].ToNanoseconds() / 1e9,
+        warnings=map(_fields, values.get("warnings", ())),
+    )
+    return result_from_json(values)
+
+
 def batch_from_message(batch: Any) -> Batch:
-    table, batch_id = batch.table, batch.batch_id
+    table, batch_id, job_id = batch.table, batch.batch_id, getattr(batch, "job_id", "") or None
     if batch.HasField("result"):
-        values = _fields(batch.result)
-        values.update(
-            table=table,
-            batch_id=batch_id,
-            watermark=json.loads(values["watermark"] or "null"),
-            offsets=dict(values["offsets"]),
-            other=dict(values["other"]),
-            expectations={rule: _fields(counts) for rule, counts in values.get("expectations", {}).items()},
-            seconds=values["elapsed"].ToNanoseconds() / 1e9,
-            warnings=map(_fields, values.get("warnings", ())),
-        )
-        return Batch(table, batch_id, "succeeded", result_from_json(values))
+        return Batch(table, batch_id, "succeeded", result_from_message(table, batch_id, batch.result), job_id=job_id)
     if batch.HasField("error"):
         error = TidegateError(batch.error.code, batch.error.message, batch.error.hint, batch.error.causes)
-        return Batch(table, batch_id, "failed", error=error)
+        return Batch(table, batch_id, "failed", error=error, job_id=job_id)
     states = batch.DESCRIPTOR.fields_by_name["state"].enum_type.values_by_name
     if batch.state == states["BATCH_STATE_CANCELLED"].number:
-        return Batch(table, batch_id, "cancelled", error=TidegateError("CANCELLED", f"batch {batch_id} was cancelled"))
-    return Batch(table, batch_id, "running")
+        error = TidegateError("CANCELLED", f"batch {batch_id} was cancelled")
+        return Batch(table, batch_id, "cancelled", error=error, job_id=job_id)
+    return Batch(table, batch_id, "running", job_id=job_id)
 
 
 def table_from_message(table: Any) -> TableInfo:

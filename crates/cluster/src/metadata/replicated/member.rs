@@ -273,7 +273,7 @@ impl Member {
     }
 
     /// A part of that state.
-    pub(crate) fn with_state<T>(&self, pick: impl FnOnce(&State) -> T) -> T {
+    pub fn with_state<T>(&self, pick: impl FnOnce(&State) -> T) -> T {
         self.leadership.with_state(pick)
     }
 
@@ -287,10 +287,7 @@ impl Member {
 
     /// Waits until the state that this member has applied says something; for ever where the member stops
     /// before that.
-    pub(crate) async fn when<T: Send>(
-        &self,
-        look: impl Fn(&State) -> Option<T> + Send + Sync,
-    ) -> T {
+    pub async fn when<T: Send>(&self, look: impl Fn(&State) -> Option<T> + Send + Sync) -> T {
         // One receiver for all looks: a new one has seen nothing yet and would not wait.
         let mut metrics = self.raft.metrics();
         loop {

@@ -123,6 +123,7 @@ fn a_lag_measurement_overwrites_no_other_progress() {
     let mut machine = Machine::new();
     machine.begin_pipeline();
     let measure = |basis: &str| PipelineChange::Measure {
+        parts: PartChanges::new(),
         basis: Digest::of(basis.as_bytes()),
         checkpoint: Some("measured".into()),
     };
@@ -177,4 +178,50 @@ fn a_record_of_an_earlier_release_keeps_its_stored_form() {
     let json = r#"{"definition":"d","is_paused":true,"owner":7,"epoch":3,"checkpoint":""}"#;
     let record: PipelineRecord = serde_json::from_str(json).unwrap();
     assert_eq!(serde_json::to_string(&record).unwrap(), json);
+}
+
+#[test]
+fn a_save_in_several_entries_is_applied_whole_or_not_at_all() {
+    let mut machine = Machine::new();
+    let (epoch, _) = machine.begin_pipeline();
+    let save = |revision, name: &str, text: &str, head: Option<&str>| PipelineChange::SaveParts {
+        epoch,
+        revision,
+        parts: [(name.to_owned(), text.into())].into(),
+        checkpoint: head.map(str::to_owned),
+    };
+    let saved = |machine: &Machine| {
+        let record = &machine.state.pipelines["p"];
+        let parts = record.parts.saved().iter();
+        let parts: String = parts
+            .map(|(name, text)| format!(" {name}={text}"))
+            .collect();
+        format!(
+            "{}{parts}, {} bytes",
+            record.checkpoint,
+            record.parts.bytes()
+        )
+    };
+    machine.change(save(0, "a", "1", None));
+    assert_eq!(saved(&machine), ", 0 bytes");
+    machine.change(save(0, "b", "1", Some("first")));
+    assert_eq!(saved(&machine), "first a=1 b=1, 4 bytes");
+    // An unfinished save is discarded, and its late end is rejected.
+    machine.change(save(1, "a", "2", None));
+    machine.change(save(2, "b", "", Some("third")));
+    for revision in [1, 2] {
+        let late = machine.change(save(revision, "c", "2", Some("late")));
+        assert_eq!(late, Outcome::Refused(Refusal::ProducerDead));
+    }
+    assert_eq!(saved(&machine), "third a=1, 2 bytes");
+    // A new owner uses the revision that the former one left unfinished.
+    machine.change(save(3, "a", "4", None));
+    machine.change(claim());
+    machine.change(PipelineChange::SaveParts {
+        epoch: machine.state.pipelines["p"].epoch,
+        revision: 3,
+        parts: PartChanges::new(),
+        checkpoint: Some("fifth".into()),
+    });
+    assert_eq!(saved(&machine), "fifth a=1, 2 bytes");
 }

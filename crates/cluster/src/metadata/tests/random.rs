@@ -34,6 +34,7 @@ fn entry(dice: &mut Dice, state: &State) -> Entry {
             epoch: None,
         }),
         2..5 => Entry::OpenAttempt(OpenAttempt {
+            job: None,
             number_min: 0,
             table: id,
             epoch: current_epoch(state),

@@ -4,6 +4,7 @@
 import { clearToken, get, hasToken, setToken } from "./api.js";
 import { nodesPage } from "./cluster.js";
 import { code, empty, failure, fill, heading, html, link } from "./elements.js";
+import { jobsPage } from "./jobs.js";
 import { pipelinePage, pipelinesPage } from "./pipelines.js";
 import { grouped, problemSummary, without } from "./problems.js";
 import { sqlPage } from "./sql.js";
@@ -14,6 +15,7 @@ const IN_USE = "main :is(a, .action):is(:focus-visible, :active)";
 const PAGES = new Map([
   ["tables", (page, ...path) => (path.length ? tablePage(page, ...path) : tablesPage(page))],
   ["pipelines", (page, name) => (name ? pipelinePage(page, name) : pipelinesPage(page))],
+  ["jobs", jobsPage],
   ["nodes", nodesPage],
   ["sql", sqlPage],
 ]);

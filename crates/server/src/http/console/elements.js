@@ -3,10 +3,10 @@
 import { count, plural } from "./format.js";
 
 const TONES = {
-  good: ["active", "live", "running", "ready", "recovered", "insert"],
+  good: ["active", "live", "running", "ready", "recovered", "insert", "succeeded"],
   bad: ["quarantined", "unreadable", "dead", "gone", "failed", "failing", "error", "not ready", "delete"],
   warning: ["paused", "starting", "lagging", "warned", "draining", "dropping", "unknown", "degraded"],
-  accent: ["leader", "key", "update_postimage"],
+  accent: ["leader", "key", "update_postimage", "queued"],
 };
 
 /** Replaces the children of an element. Lists are flattened, and `null` and `false` are skipped. */

@@ -10,13 +10,19 @@ const BRIEF_MAX = 3;
 
 export const rank = (state) => (ORDER.includes(state) ? ORDER.indexOf(state) : ORDER.length);
 
-/** A button that posts a change, and then reloads the page's data. */
-function action(label, path, parameters, body = {}) {
+/**
+ * A button that posts a change, and then reloads the page's data.
+ * The user must confirm `question`, and `check` throws if the response shows that the change had no effect.
+ */
+export function action(label, path, parameters, body = {}, { question, check } = {}) {
   const notice = document.querySelector("#notice");
   async function click() {
+    if (question && !confirm(question)) return;
     button.disabled = true;
     fill(notice);
-    await post(path, body, parameters).catch((error) => fill(notice, failure(error)));
+    await post(path, body, parameters)
+      .then(check)
+      .catch((error) => fill(notice, failure(error)));
     button.disabled = false;
     dispatchEvent(new Event("changed"));
   }

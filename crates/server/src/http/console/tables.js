@@ -20,6 +20,7 @@ import {
   stats,
 } from "./elements.js";
 import { ago, bytes, compact, count, dataType, duration, plural, timestamp } from "./format.js";
+import { jobsTab } from "./jobs.js";
 import { partitionCard } from "./pipelines.js";
 import { grouped, pipelineLink, problemList, rank } from "./problems.js";
 
@@ -174,6 +175,7 @@ const TABS = new Map([
   ["history", ["History", historyTab]],
   ["changes", ["Changes", changesTab]],
   ["rejects", ["Rejects", rejectsTab]],
+  ["jobs", ["Jobs", jobsTab]],
 ]);
 
 export function tablePage(page, name, chosenTab, version) {
@@ -204,10 +206,10 @@ export function tablePage(page, name, chosenTab, version) {
       // These would push a tab that the user has chosen out of view.
       !chosenTab && [feeds.map((feed) => feedCards(feed, now_ms)), expectationCard(expectations)],
     );
-    // A tab is loaded once, so that rows do not move while they are being read.
-    if (isShown) return problems;
+    // Other tabs are loaded once, so that rows do not move while they are being read.
+    if (isShown && tab !== "jobs") return problems;
+    if (!isShown) fill(page, overview, html("nav", { class: "tabs", "aria-label": "Table" }, tabs), content);
     isShown = true;
-    fill(page, overview, html("nav", { class: "tabs", "aria-label": "Table" }, tabs), content);
     const [, load] = TABS.get(tab) ?? TABS.get("schema");
     fill(content, await load(details, version).catch(failure));
     return problems;

@@ -29,6 +29,8 @@ pub(crate) enum What {
     },
     /// A client alters the table.
     Alter { client: usize },
+    /// A job is submitted, run or cancelled.
+    Schedule,
 }
 
 /// A batch on its way.
@@ -47,6 +49,7 @@ pub(crate) enum Done {
     Submitted(Told<BatchResult>),
     Read(Told<Reading>),
     Altered(Told<TableVersion>),
+    Scheduled(super::scheduler::Reported),
 }
 
 /// What is known of a batch.
@@ -91,7 +94,7 @@ impl What {
 
     fn client(&self) -> Option<usize> {
         match self {
-            Self::Start => None,
+            Self::Start | Self::Schedule => None,
             Self::Submit(submission) => Some(submission.client),
             Self::Read { client, .. } | Self::Alter { client } => Some(*client),
         }
@@ -256,7 +259,8 @@ impl Clients {
                 self.reads.push(reading);
                 Ok(())
             }
-            (What::Read { .. }, Done::Read(Err(error))) => self.judge(error, appended),
+            (What::Read { .. }, Done::Read(Err(error)))
+            | (What::Schedule, Done::Scheduled(Err(error))) => self.judge(error, appended),
             (What::Alter { .. }, Done::Altered(Ok(_))) => {
                 self.hit("client: altered the table");
                 Ok(())

@@ -1,7 +1,7 @@
 //! The durable side: one transaction for everything that waits.
 //!
 //! Tables: `log` holds entries by index, `meta` the identity, the marks of the log and the head of the
-//! stored state, `tables` the tables of that state. Every value carries its checksum; the marks name the
+//! stored state, `tables` the items of that state. Every value carries its checksum; the marks name the
 //! last entry and the head counts its tables, so that a lost value is found like a changed one.
 
 use std::collections::BTreeMap;
@@ -13,9 +13,9 @@ use tidegate_change::{Error, Result};
 use super::database::SharedDatabase;
 use super::frame;
 use super::identity::Identity;
-use super::stored::{AppliedState, LogMarks, StateHead, table_sum};
+use super::items::{changed_items, item_sum};
+use super::stored::{AppliedState, LogMarks, StateHead};
 use crate::metadata::replicated::types::{LogId, Vote};
-use crate::metadata::{TableId, TableState};
 
 pub(super) const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 pub(super) const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
@@ -47,22 +47,15 @@ pub(super) enum Write {
     Identity(Identity),
 }
 
-/// A table of the stored state.
-#[derive(Clone, Debug)]
-pub(super) struct StoredTable {
-    pub(super) table: Arc<TableState>,
-    /// Checksum of its stored form.
-    pub(super) sum: u64,
-}
-
 /// Writes the file.
 #[derive(Debug)]
 pub(super) struct Disk {
     database: SharedDatabase,
     marks: LogMarks,
-    applied: Option<LogId>,
-    /// The tables as they are stored, to write only those that changed.
-    stored: BTreeMap<TableId, StoredTable>,
+    /// The state that the file holds, to write only the items that changed.
+    stored: AppliedState,
+    /// The checksum of each of its items, by key.
+    sums: BTreeMap<String, u64>,
 }
 
 impl Disk {
@@ -70,14 +63,14 @@ impl Disk {
     pub(super) fn new(
         database: SharedDatabase,
         marks: LogMarks,
-        applied: Option<LogId>,
-        stored: BTreeMap<TableId, StoredTable>,
+        stored: AppliedState,
+        sums: BTreeMap<String, u64>,
     ) -> Self {
         Self {
             database,
             marks,
-            applied,
             stored,
+            sums,
         }
     }
 
@@ -101,8 +94,12 @@ impl Disk {
         })?;
         self.marks = plan.marks;
         if let Some(state) = plan.state {
-            self.applied = state.applied;
-            self.stored = state.stored;
+            self.stored = state.next;
+            for key in &state.gone {
+                self.sums.remove(key);
+            }
+            let changed = state.changed.into_iter();
+            self.sums.extend(changed.map(|(key, _, sum)| (key, sum)));
         }
         Ok(())
     }
@@ -116,11 +113,11 @@ struct Plan {
 
 /// How the stored state is replaced.
 struct StatePlan {
-    applied: Option<LogId>,
+    next: AppliedState,
     head: Vec<u8>,
-    changed: Vec<(TableId, Vec<u8>)>,
-    gone: Vec<TableId>,
-    stored: BTreeMap<TableId, StoredTable>,
+    /// Items with their keys, stored forms and checksums.
+    changed: Vec<(String, Vec<u8>, u64)>,
+    gone: Vec<String>,
 }
 
 impl Plan {
@@ -135,7 +132,8 @@ impl Plan {
                 Write::Vote(vote) => marks.vote = Some(*vote),
                 Write::Committed(committed) => marks.committed = *committed,
                 Write::State(state) => {
-                    let floor = newest.map_or(disk.applied, |newest: &AppliedState| newest.applied);
+                    let floor =
+                        newest.map_or(disk.stored.applied, |newest: &AppliedState| newest.applied);
                     if state.applied >= floor {
                         newest = Some(state.as_ref());
                     }
@@ -167,11 +165,11 @@ impl Plan {
             return Ok(());
         };
         let mut tables = write.open_table(TABLES)?;
-        for id in &state.gone {
-            tables.remove(id.0.as_str())?;
+        for key in &state.gone {
+            tables.remove(key.as_str())?;
         }
-        for (id, bytes) in &state.changed {
-            tables.insert(id.0.as_str(), bytes.as_slice())?;
+        for (key, bytes, _) in &state.changed {
+            tables.insert(key.as_str(), bytes.as_slice())?;
         }
         write
             .open_table(META)?
@@ -206,38 +204,27 @@ fn run_on_log(
 
 impl StatePlan {
     fn of(disk: &Disk, next: &AppliedState) -> Result<Self> {
-        let mut stored = BTreeMap::new();
-        let mut changed = Vec::new();
-        for (id, table) in &next.state.tables {
-            let known = disk.stored.get(id);
-            if let Some(known) = known.filter(|known| Arc::ptr_eq(&known.table, table)) {
-                stored.insert(id.clone(), known.clone());
-                continue;
-            }
-            let bytes = frame::encode("a table", table.as_ref())?;
-            let table = StoredTable {
-                table: Arc::clone(table),
-                sum: table_sum(id, &bytes),
-            };
-            stored.insert(id.clone(), table);
-            changed.push((id.clone(), bytes));
-        }
-        let gone = disk
-            .stored
-            .keys()
-            .filter(|id| !stored.contains_key(*id))
-            .cloned()
-            .collect();
-        let sum = stored
+        let (mut changed, mut gone) = (Vec::new(), Vec::new());
+        let mut total = disk
+            .sums
             .values()
-            .fold(0_u64, |sum, table| sum.wrapping_add(table.sum));
-        let head = frame::encode("the head of the state", &StateHead::of(next, sum))?;
+            .fold(0_u64, |sum, own| sum.wrapping_add(*own));
+        for (key, item) in changed_items(&disk.stored.state, &next.state) {
+            total = total.wrapping_sub(disk.sums.get(&key).copied().unwrap_or(0));
+            let Some(item) = item else {
+                gone.push(key);
+                continue;
+            };
+            let bytes = item.encode()?;
+            let sum = item_sum(&key, &bytes);
+            total = total.wrapping_add(sum);
+            changed.push((key, bytes, sum));
+        }
         Ok(Self {
-            applied: next.applied,
-            head,
+            next: next.clone(),
+            head: frame::encode("the head of the state", &StateHead::of(next, total))?,
             changed,
             gone,
-            stored,
         })
     }
 }

@@ -1,19 +1,18 @@
 //! Reads a file back, and believes nothing that contradicts itself.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use redb::ReadableDatabase;
 use redb::ReadableTable;
 use tidegate_change::{Code, Error, Result};
 
 use super::database::SharedDatabase;
-use super::disk::{HEAD_KEY, IDENTITY_KEY, LOG, MARKS_KEY, META, StoredTable, TABLES, meta_of};
+use super::disk::{HEAD_KEY, IDENTITY_KEY, LOG, MARKS_KEY, META, TABLES, meta_of};
 use super::frame;
 use super::identity::Identity;
-use super::stored::{AppliedState, LogMarks, StateHead, table_sum};
+use super::items::Items;
+use super::stored::{AppliedState, LogMarks, StateHead};
 use crate::metadata::replicated::types::RaftEntry;
-use crate::metadata::{TableId, TableState};
 
 /// Everything that a file holds.
 #[derive(Debug)]
@@ -23,7 +22,8 @@ pub(super) struct Loaded {
     /// The entries with the sizes of their stored forms, bytes.
     pub(super) entries: Vec<(RaftEntry, usize)>,
     pub(super) state: AppliedState,
-    pub(super) stored: BTreeMap<TableId, StoredTable>,
+    /// The checksum of each item of the state, by key.
+    pub(super) sums: BTreeMap<String, u64>,
 }
 
 /// Values as they are stored.
@@ -58,20 +58,16 @@ impl Loaded {
         let head: StateHead = frame::decode("the state", &head)?;
         crate::format::check_active(head.protocol)?;
         let entries = decode_entries(&marks, raw.entries)?;
-        let stored = decode_tables(raw.tables)?;
-        let sum = stored
-            .values()
-            .fold(0_u64, |sum, table| sum.wrapping_add(table.sum));
-        let tables = stored
-            .iter()
-            .map(|(id, stored)| (id.clone(), Arc::clone(&stored.table)))
-            .collect();
+        let mut items = Items::default();
+        for (key, bytes) in raw.tables {
+            items.add(&key, &bytes)?;
+        }
         Ok(Self {
             identity,
             marks,
             entries,
-            state: head.assemble(tables, sum)?,
-            stored,
+            state: head.assemble(&items)?,
+            sums: items.sums,
         })
     }
 }
@@ -143,18 +139,4 @@ pub(super) fn decode_entry(index: u64, bytes: &[u8]) -> Result<RaftEntry> {
         )));
     }
     Ok(entry)
-}
-
-fn decode_tables(raw: Vec<(String, Vec<u8>)>) -> Result<BTreeMap<TableId, StoredTable>> {
-    let mut stored = BTreeMap::new();
-    for (id, bytes) in raw {
-        let id = TableId(id);
-        let table: TableState = frame::decode("a table", &bytes)?;
-        let table = StoredTable {
-            table: Arc::new(table),
-            sum: table_sum(&id, &bytes),
-        };
-        stored.insert(id, table);
-    }
-    Ok(stored)
 }

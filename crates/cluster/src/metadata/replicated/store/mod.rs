@@ -16,6 +16,7 @@ mod disk;
 mod failure;
 mod frame;
 mod identity;
+mod items;
 mod load;
 mod raft_log;
 mod state_machine;
@@ -36,9 +37,10 @@ use self::writer::Writer;
 pub(crate) use self::failure::FailureCell;
 pub(crate) use self::frame::{decode, encode};
 pub use self::identity::Identity;
+pub(crate) use self::items::{Item, Items, changed_items, item_sum};
 pub(crate) use self::raft_log::RaftLog;
 pub(crate) use self::state_machine::{Published, StateMachine};
-pub(crate) use self::stored::{AppliedState, StateHead, table_sum};
+pub(crate) use self::stored::{AppliedState, StateHead};
 pub use self::writer::WriteMode;
 use super::types::StoredMembership;
 
@@ -100,8 +102,8 @@ impl Store {
         let disk = Disk::new(
             database.clone(),
             loaded.marks.clone(),
-            loaded.state.applied,
-            loaded.stored,
+            loaded.state.clone(),
+            loaded.sums,
         );
         let writer = Writer::start(disk, Arc::clone(&failure), options.write_mode)
             .inspect_err(|_| database.close())?;

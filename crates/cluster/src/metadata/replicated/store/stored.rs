@@ -7,9 +7,8 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{Error, Result, WriterId};
 
 use super::super::types::{LogId, StoredMembership, Vote};
-use crate::metadata::{
-    Absence, ClusterId, NodeId, PipelineRecord, Role, State, TableId, TableState,
-};
+use super::items::{Items, without_parts};
+use crate::metadata::{Absence, ClusterId, NodeId, PipelineRecord, Role, State};
 use crate::placement::Placement;
 
 /// Positions of the log, written with every transaction.
@@ -85,7 +84,7 @@ impl Default for AppliedState {
     }
 }
 
-/// A state without its tables, and what tells that none of them is missing.
+/// A state without its items, and what tells that none of them is missing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StateHead {
     cluster: Option<ClusterId>,
@@ -104,11 +103,13 @@ pub(crate) struct StateHead {
     absent: BTreeMap<NodeId, Absence>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pipelines: BTreeMap<String, Arc<PipelineRecord>>,
+    #[serde(default, skip_serializing_if = "crate::metadata::Jobs::is_empty")]
+    jobs: Arc<crate::metadata::Jobs>,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
     /// Number of tables.
     pub(crate) tables_count: u64,
-    /// Sum of the checksums of the tables' stored forms.
+    /// Sum of the checksums of all items.
     pub(crate) tables_sum: u64,
 }
 
@@ -127,7 +128,8 @@ impl StateHead {
             epochs: state.epochs.clone(),
             placement: state.placement.clone(),
             absent: state.absent.clone(),
-            pipelines: state.pipelines.clone(),
+            jobs: Arc::clone(&state.jobs),
+            pipelines: without_parts(&state.pipelines),
             applied: from.applied,
             membership: from.membership.clone(),
             tables_count: state.tables.len() as u64,
@@ -139,11 +141,8 @@ impl StateHead {
     ///
     /// # Errors
     /// `CORRUPT` when tables are missing, or there are others.
-    pub(crate) fn assemble(
-        self,
-        tables: BTreeMap<TableId, Arc<TableState>>,
-        tables_sum: u64,
-    ) -> Result<AppliedState> {
+    pub(crate) fn assemble(self, items: &Items) -> Result<AppliedState> {
+        let (tables, tables_sum) = (items.tables.clone(), items.sum());
         crate::format::check_active(self.protocol)?;
         if self.tables_count != tables.len() as u64 || self.tables_sum != tables_sum {
             return Err(Error::corrupt(format!(
@@ -156,6 +155,10 @@ impl StateHead {
             .iter()
             .map(|(id, table)| (table.name.clone(), id.clone()))
             .collect();
+        let locations = tables
+            .values()
+            .map(|table| (table.location.clone(), table.name.clone()))
+            .collect();
         let state = State {
             cluster: self.cluster,
             writer: self.writer,
@@ -167,9 +170,11 @@ impl StateHead {
             epochs: self.epochs,
             placement: self.placement,
             absent: self.absent,
-            pipelines: self.pipelines,
+            jobs: self.jobs,
+            pipelines: items.with_parts(self.pipelines),
             tables,
             names,
+            locations,
         };
         Ok(AppliedState {
             state: Arc::new(state),
@@ -177,13 +182,4 @@ impl StateHead {
             membership: self.membership,
         })
     }
-}
-
-/// A checksum that binds a table's stored form to its id.
-pub(crate) fn table_sum(id: &TableId, frame: &[u8]) -> u64 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(id.0.as_bytes());
-    hasher.update(&[0]);
-    hasher.update(frame);
-    u64::from(hasher.finalize())
 }

@@ -1,10 +1,7 @@
-//! A state as a stream of bounded chunks: its tables one by one, then its head, which counts them.
+//! A state as a stream of bounded chunks: its items one by one, then its head, which has their checksum.
 //!
 //! An item is its length, the length of an id, the id and a stored form with its checksum; the head has
 //! an empty id. Neither side holds more than an item and a chunk beside the state itself.
-
-use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
@@ -12,16 +9,17 @@ use futures::stream::{self, BoxStream};
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
 
-use crate::metadata::replicated::store::{AppliedState, StateHead, decode, encode, table_sum};
+use crate::metadata::replicated::store::{
+    AppliedState, Item, Items, StateHead, changed_items, decode, encode, item_sum,
+};
 use crate::metadata::replicated::types::{SnapshotMeta, Vote};
-use crate::metadata::{TableId, TableState};
 
 /// Bytes of a chunk, roughly.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Bytes of an item beyond which a snapshot is refused.
 const ITEM_BYTES_MAX: usize = 8 << 20;
-/// Tables beyond which a snapshot is refused.
-const TABLES_MAX: usize = 1 << 20;
+/// Items beyond which a snapshot is refused.
+const ITEMS_MAX: usize = 1 << 24;
 const LENGTH_BYTES: usize = 4;
 
 /// What goes before the chunks.
@@ -36,8 +34,7 @@ pub(super) struct SnapshotHeader {
 /// What is left to send of a state.
 struct Outgoing {
     state: AppliedState,
-    /// The table that was sent last.
-    after: Option<TableId>,
+    items: std::vec::IntoIter<(String, Option<Item>)>,
     sum: u64,
     is_done: bool,
 }
@@ -45,8 +42,8 @@ struct Outgoing {
 /// The chunks of a state.
 pub(super) fn chunks_of(state: AppliedState) -> BoxStream<'static, Result<Bytes>> {
     let outgoing = Outgoing {
+        items: changed_items(&AppliedState::default().state, &state.state).into_iter(),
         state,
-        after: None,
         sum: 0,
         is_done: false,
     };
@@ -63,16 +60,14 @@ impl Outgoing {
             return Ok(None);
         }
         let mut chunk = BytesMut::new();
-        let from = match &self.after {
-            None => std::ops::Bound::Unbounded,
-            Some(after) => std::ops::Bound::Excluded(after.clone()),
-        };
-        let tables = Arc::clone(&self.state.state);
-        for (id, table) in tables.tables.range((from, std::ops::Bound::Unbounded)) {
-            let frame = encode("a table", table.as_ref())?;
-            self.sum = self.sum.wrapping_add(table_sum(id, &frame));
-            self.after = Some(id.clone());
-            put_item(&mut chunk, &id.0, &frame)?;
+        for (key, item) in self
+            .items
+            .by_ref()
+            .filter_map(|(key, own)| Some((key, own?)))
+        {
+            let frame = item.encode()?;
+            self.sum = self.sum.wrapping_add(item_sum(&key, &frame));
+            put_item(&mut chunk, &key, &frame)?;
             if chunk.len() >= CHUNK_BYTES {
                 return Ok(Some(chunk.freeze()));
             }
@@ -85,8 +80,11 @@ impl Outgoing {
 }
 
 fn put_item(chunk: &mut BytesMut, id: &str, frame: &[u8]) -> Result<()> {
-    let too_large =
-        || Error::internal(format!("table {id}: its state is too large for a snapshot"));
+    let too_large = || {
+        Error::internal(format!(
+            "item {id:?} of the state is too large for a snapshot"
+        ))
+    };
     let length = LENGTH_BYTES + id.len() + frame.len();
     let length_bytes = u32::try_from(length).map_err(|_| too_large())?;
     if length > ITEM_BYTES_MAX {
@@ -105,8 +103,7 @@ fn put_item(chunk: &mut BytesMut, id: &str, frame: &[u8]) -> Result<()> {
 pub(super) struct SnapshotReceiver {
     /// What is not a whole item yet.
     rest: BytesMut,
-    tables: BTreeMap<TableId, Arc<TableState>>,
-    sum: u64,
+    items: Items,
     head: Option<StateHead>,
 }
 
@@ -148,11 +145,9 @@ impl SnapshotReceiver {
             return Ok(());
         }
         let id = std::str::from_utf8(id).map_err(|_| malformed("has a table without id"))?;
-        let id = TableId(id.to_owned());
-        self.sum = self.sum.wrapping_add(table_sum(&id, frame));
-        let table: TableState = decode("a table", frame)?;
-        if self.tables.insert(id, Arc::new(table)).is_some() || self.tables.len() > TABLES_MAX {
-            return Err(malformed("has too many tables"));
+        self.items.add(id, frame)?;
+        if self.items.sums.len() > ITEMS_MAX {
+            return Err(malformed("has too many items"));
         }
         Ok(())
     }
@@ -166,7 +161,7 @@ impl SnapshotReceiver {
         if !self.rest.is_empty() {
             return Err(malformed("has trailing data"));
         }
-        head.assemble(self.tables, self.sum)
+        head.assemble(&self.items)
     }
 }
 
@@ -179,10 +174,14 @@ fn malformed(how: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use tidegate_change::WriterId;
 
     use super::*;
-    use crate::metadata::{CreateTable, Entry, State, apply};
+    use crate::metadata::{
+        ChangePipeline, CreateTable, Entry, NodeId, PipelineChange, State, TableId, apply,
+    };
 
     fn state(tables: u64) -> AppliedState {
         let mut state = State::new(WriterId(7));
@@ -196,6 +195,27 @@ mod tests {
             });
             apply(&mut state, n + 1, &entry);
         }
+        let (node, epoch) = (NodeId(1), tables + 1);
+        let save = |revision, checkpoint| PipelineChange::SaveParts {
+            epoch,
+            revision,
+            parts: [(format!("table/{revision}"), "text".into())].into(),
+            checkpoint,
+        };
+        let claim = PipelineChange::Claim {
+            node,
+            definition: None,
+        };
+        for (index, change) in (epoch..).zip([claim, save(0, Some("head".into())), save(1, None)]) {
+            let name = "p".to_owned();
+            apply(
+                &mut state,
+                index,
+                &Entry::Pipeline(ChangePipeline { name, change }),
+            );
+        }
+        let parts = &state.pipelines["p"].parts;
+        assert_eq!((parts.saved.len(), parts.staged.len()), (1, 1));
         AppliedState {
             state: Arc::new(state),
             ..AppliedState::default()

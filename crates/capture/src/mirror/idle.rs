@@ -1,0 +1,124 @@
+//! Sets aside the tables that have no work, and wakes those that a spool changes.
+//!
+//! An idle table is at the pipeline's position by definition, so it must be woken before that position passes one of
+//! its changes. The tables of a foreign key whose actions are not in the log stay active, because one can change another.
+
+use std::collections::{BTreeSet, HashMap};
+
+use tidegate_change::Result;
+
+use super::driver::Driver;
+use super::source::{Database, SourceTable, Span};
+use super::state::{Mirror, Phase};
+use super::target::{Lag, Level, Target};
+
+/// The target tables, as of the last reading of the catalog.
+#[derive(Default)]
+pub(super) struct Lookup {
+    /// By the key of their source in the log.
+    by_key: HashMap<u64, Vec<String>>,
+    /// Those on either side of a foreign key.
+    related: BTreeSet<String>,
+    /// Those whose source exists, but cannot be used.
+    pub(super) rejected: BTreeSet<String>,
+}
+
+impl<D: Database> Driver<'_, D> {
+    /// Rebuilds the lookup from the sources.
+    pub(super) fn index_sources(&mut self) {
+        let references = self.sources.values().flat_map(SourceTable::references);
+        let parents: BTreeSet<_> = references.map(|own| own.parent).collect();
+        let Lookup {
+            by_key, related, ..
+        } = &mut self.lookup;
+        by_key.clear();
+        related.clear();
+        for (table, source) in &self.sources {
+            by_key
+                .entry(source.log_key())
+                .or_default()
+                .push(table.clone());
+            if !source.references().is_empty() || parents.contains(&source.name()) {
+                related.insert(table.clone());
+                D::capture_mut(self.target).wake(table);
+            }
+        }
+    }
+
+    /// Whether a span may reflect DDL that the catalog did not show when it was last read.
+    pub(super) async fn has_new_ddl(&mut self, span: Span) -> Result<bool> {
+        if !span.has_ddl || D::LOGS_STATEMENTS {
+            return Ok(span.has_ddl);
+        }
+        let tables = |keys: BTreeSet<u64>| {
+            let found = keys.iter().map(|key| self.lookup.by_key.get(key).cloned());
+            found.collect::<Option<Vec<_>>>()
+        };
+        match self.database.touched().and_then(tables) {
+            Some(tables) => self.have_changed(tables.concat().iter()).await,
+            None => Ok(true),
+        }
+    }
+
+    /// Wakes the tables that the latest spool changes.
+    pub(super) fn wake_touched(&mut self) {
+        let capture = D::capture_mut(self.target);
+        let Some(keys) = self.database.touched() else {
+            return capture.wake_all();
+        };
+        for table in keys
+            .iter()
+            .filter_map(|key| self.lookup.by_key.get(key))
+            .flatten()
+        {
+            capture.wake(table);
+        }
+    }
+
+    /// Makes a table idle, if it has no work.
+    pub(super) fn rest(&mut self, table: &str) {
+        if self.sources.contains_key(table)
+            && !self.lookup.related.contains(table)
+            && !self.target.has_failed(table)
+            && self.capture_mut().rest(table)
+            && self.target.follows_log(table)
+        {
+            *self.target.lag(table) = Lag::NONE;
+        }
+    }
+
+    /// Makes the active tables that have no work idle, unless the stream is being read again.
+    pub(super) fn rest_all(&mut self) {
+        if self.capture().position == Some(self.database.position()) {
+            for table in Vec::from_iter(self.mirrors().keys().cloned()) {
+                self.rest(&table);
+            }
+        }
+    }
+
+    /// Whether all tables are as of one transaction.
+    pub(super) fn level(&self) -> Level {
+        let position = self.capture().position.unwrap_or_default();
+        let obstacle = |mirror: &Mirror<D::Tracking>| match mirror.phase() {
+            Phase::Copying | Phase::Replacing => Some("is being copied"),
+            Phase::Altering => Some("is being altered"),
+            _ if mirror.next != position => Some("is behind the other tables"),
+            // It never has all changes, so nothing waits for its comparisons.
+            _ if mirror.compared.is_some() => None,
+            _ if mirror.is_in_doubt() => Some("is being compared with the source"),
+            Phase::CatchingUp => Some("has rows that the log has not reached"),
+            Phase::Following | Phase::Comparing => None,
+        };
+        let active = self
+            .mirrors()
+            .iter()
+            .map(|(table, own)| (table, obstacle(own)));
+        let unstarted = self.lookup.rejected.iter().chain(self.unstarted());
+        let mut all = active.chain(unstarted.map(|table| (table, Some("waits for its copy"))));
+        let blocked = all.find_map(|(table, obstacle)| {
+            let failure = self.target.has_failed(table).then_some("has an error");
+            Some(format!("table {table} {}", failure.or(obstacle)?))
+        });
+        blocked.map_or(Level::Reached(position), Level::Blocked)
+    }
+}

@@ -1,0 +1,73 @@
+"""The cluster's members and its protocol."""
+
+from dataclasses import dataclass
+
+from ._client import Client
+from ._job_results import optional
+
+
+@dataclass(frozen=True)
+class NodeStatus:
+    """A member. `protocol` is the latest that it supports; it and `program_version` are None if they are unknown."""
+
+    node_id: int
+    endpoint: str
+    roles: list[str]
+    state: str
+    program_version: str | None
+    protocol: int | None
+
+
+@dataclass(frozen=True)
+class ClusterStatus:
+    """The cluster as node `node_id` sees it. `protocol` is the active one, and None before release 0.4.0."""
+
+    cluster_id: str
+    node_id: int
+    leader_node_id: int | None
+    program_version: str
+    protocol: int | None
+    nodes: list[NodeStatus]
+    problems: list[str]
+
+
+@dataclass(frozen=True)
+class ClusterUpgrade:
+    """The active cluster protocol before and after an upgrade."""
+
+    previous_protocol: int
+    protocol: int
+
+
+class StatusClient(Client):
+    """The calls that a rolling upgrade needs."""
+
+    def cluster_status(self) -> ClusterStatus:
+        """Returns the members with their releases, and the active cluster protocol."""
+        status = self._cluster.call("ClusterService", "GetClusterStatus")
+        # The messages of earlier releases lack the versions.
+        nodes = [
+            NodeStatus(
+                node_id=node.node_id,
+                endpoint=node.endpoint,
+                roles=list(node.roles),
+                state=node.state,
+                program_version=getattr(node, "program_version", "") or None,
+                protocol=getattr(node, "protocol", 0) or None,
+            )
+            for node in status.nodes
+        ]
+        return ClusterStatus(
+            cluster_id=status.cluster_id,
+            node_id=status.node_id,
+            leader_node_id=optional(status, "leader_node_id"),
+            program_version=status.program_version,
+            protocol=getattr(status, "protocol", 0) or None,
+            nodes=nodes,
+            problems=list(status.problems),
+        )
+
+    def upgrade_cluster(self) -> ClusterUpgrade:
+        """Activates the latest cluster protocol, once every node supports it. No node can go back afterwards."""
+        response = self._cluster.call("ClusterService", "UpgradeCluster")
+        return ClusterUpgrade(response.previous_protocol, response.protocol)

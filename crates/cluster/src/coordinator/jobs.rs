@@ -1,0 +1,198 @@
+//! Submits, claims, cancels and finishes [jobs](crate::metadata::Jobs), and ties a run's attempts to its job.
+
+use std::sync::Arc;
+
+use tidegate_change::{Code, Error, Result};
+
+use super::Coordinator;
+use super::right::LOSSES_MAX;
+use crate::Cancellation;
+use crate::format::Feature;
+use crate::metadata::{
+    Entry, Epoch, Job, JobChange, JobNumber, JobOutcome, JobRequest, Outcome, Refusal,
+};
+
+tokio::task_local! {
+    static RUN: JobRun;
+}
+
+/// One owner's run of a job.
+#[derive(Clone, Debug)]
+pub struct JobRun {
+    /// The job.
+    pub job: JobNumber,
+    /// The owner.
+    pub owner: Epoch,
+    /// Stops the work early. Only the replicated state decides whether it commits.
+    pub cancellation: Cancellation,
+}
+
+impl JobRun {
+    /// Runs work whose attempts all belong to the job. A task that it spawns needs its own scope.
+    pub async fn scope<T>(self, work: impl Future<Output = T>) -> T {
+        RUN.scope(self, work).await
+    }
+
+    /// The run that the calling task works for.
+    #[must_use]
+    pub fn current() -> Option<Self> {
+        RUN.try_with(Clone::clone).ok()
+    }
+
+    /// Runs work that may be dropped, until the calling task's run is stopped.
+    pub(super) async fn guard<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+        let cancellation = Self::current()
+            .map(|run| run.cancellation)
+            .unwrap_or_default();
+        cancellation.guard(work).await
+    }
+}
+
+impl Coordinator {
+    /// Records a job that this coordinator owns. Returns it, or the earlier job that stands for it.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` before the cluster is upgraded, `RESOURCE_EXHAUSTED`, `TABLE_NOT_FOUND`, or a failure of the log.
+    pub async fn submit_job(&self, request: JobRequest) -> Result<Arc<Job>> {
+        let state = self.state().await?;
+        Feature::JOBS.require(state.protocol)?;
+        drop(state);
+        let (table, request) = (request.table_name.clone(), Box::new(request));
+        let owner = self.live_epoch().await?;
+        match self
+            .change_job(JobChange::Submit { request, owner })
+            .await?
+        {
+            Outcome::Job(number) => self.job(number).await,
+            Outcome::Refused(refusal) => Err(refusal.into_error(&table)),
+            _ => Err(Error::internal("a job was not recorded")),
+        }
+    }
+
+    /// A job as the cluster has it now.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` if it is no longer retained, or a failure of the log.
+    pub async fn job(&self, number: JobNumber) -> Result<Arc<Job>> {
+        let job = self.state().await?.jobs.get(number).cloned();
+        job.ok_or_else(|| Error::new(Code::NotFound, "the job is no longer retained"))
+    }
+
+    /// A run of a job that this coordinator owns or can claim; None if it has finished or has another live owner.
+    ///
+    /// # Errors
+    /// A failure of the log.
+    pub async fn claim_job(&self, job: &Job) -> Result<Option<JobRun>> {
+        let owner = self.live_epoch().await?;
+        let claim = JobChange::Claim {
+            job: job.number,
+            owner,
+        };
+        let is_own = job.owner == Some(owner) || self.change_job(claim).await? == Outcome::Done;
+        Ok(is_own.then(|| JobRun {
+            job: job.number,
+            owner,
+            cancellation: Cancellation::default(),
+        }))
+    }
+
+    /// Publishes the commit that an earlier run may have prepared.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND` if the job's table was dropped, or a failure of the store or the log.
+    pub async fn resume_job(&self, job: &Job) -> Result<()> {
+        let (id, table) = self.known_table_named(&job.request.table_name).await?;
+        if id != job.request.table {
+            return Err(Refusal::TableUnknown
+                .into_error(&table.name)
+                .with_hint("the table was dropped and recreated while the job was queued"));
+        }
+        if table
+            .pending
+            .as_ref()
+            .is_some_and(|pending| pending.opened.attempt.job == Some(job.number))
+        {
+            let lock = self.locks.of(&id);
+            let _working = lock.lock().await;
+            self.resolve(&id).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives up this coordinator's jobs, so that another takes them at once.
+    ///
+    /// # Errors
+    /// A failure of the log.
+    pub async fn release_jobs(&self) -> Result<()> {
+        let held = *self.right.0.lock().await;
+        match held {
+            Some(owner) => self.change_job(JobChange::Release(owner)).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Makes a job uncancellable before its last step.
+    ///
+    /// # Errors
+    /// `CANCELLED`, `FENCED`, or a failure of the log.
+    pub async fn seal_job(&self, run: &JobRun, table: &str) -> Result<()> {
+        match self
+            .change_job(JobChange::Seal {
+                job: run.job,
+                owner: run.owner,
+            })
+            .await?
+        {
+            Outcome::Refused(refusal) => Err(refusal.into_error(table)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Cancels a job. False if it cannot be cancelled now, because it is committing; true if it has finished in any way.
+    ///
+    /// # Errors
+    /// A failure of the log.
+    pub async fn cancel_job(&self, job: JobNumber) -> Result<bool> {
+        let now_ms = self.parts.clock.now_ms();
+        self.change_job(JobChange::Cancel { job, now_ms })
+            .await
+            .map(|outcome| has_finished(&outcome))
+    }
+
+    /// Records the outcome of a run. False if the job continues, because it has a prepared commit or another owner.
+    ///
+    /// # Errors
+    /// A failure of the log.
+    pub async fn finish_job(&self, run: &JobRun, outcome: JobOutcome) -> Result<bool> {
+        let now_ms = self.parts.clock.now_ms();
+        let finish = JobChange::Finish {
+            job: run.job,
+            owner: run.owner,
+            outcome,
+            now_ms,
+        };
+        self.change_job(finish)
+            .await
+            .map(|outcome| has_finished(&outcome))
+    }
+
+    /// Every change is idempotent, so it is repeated after a lost response.
+    async fn change_job(&self, change: JobChange) -> Result<Outcome> {
+        let mut losses = 0;
+        loop {
+            match self.propose(Entry::Job(change.clone())).await {
+                Err(error) if error.code() == Code::OutcomeUnknown && losses < LOSSES_MAX => {
+                    losses += 1;
+                }
+                applied => return applied.map(|applied| applied.outcome),
+            }
+        }
+    }
+}
+
+fn has_finished(outcome: &Outcome) -> bool {
+    matches!(
+        outcome,
+        Outcome::Done | Outcome::Refused(Refusal::JobFinished)
+    )
+}

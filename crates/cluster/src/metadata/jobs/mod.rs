@@ -1,0 +1,330 @@
+//! Jobs: long work that is recorded before it starts, so that any node can report it, cancel it or take it over.
+//!
+//! A job has one owner, a coordinator's epoch. Its attempts carry its number, and are opened and prepared only while it is
+//! unfinished and has that owner. So a cancelled job commits nothing more, and neither does an owner that was replaced.
+
+mod change;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tidegate_change::{BatchId, Digest, Error, TableVersion};
+
+pub use change::JobChange;
+
+use super::{Attempt, CommitKind, Epoch, Refusal, State, TableId};
+
+/// Unfinished jobs of a cluster, and their total size.
+const UNFINISHED_MAX: usize = 4_096;
+const UNFINISHED_BYTES_MAX: usize = 2 << 20;
+/// Finished jobs that are retained, their total size and their age.
+const FINISHED_MAX: usize = 1_024;
+const FINISHED_BYTES_MAX: usize = 1 << 20;
+const RETENTION_MS: i64 = 7 * 24 * 3_600_000;
+/// What a job takes besides its texts, roughly.
+const JOB_BYTES: usize = 384;
+/// Size of one job's description of its work.
+pub const WORK_BYTES_MAX: usize = 1 << 20;
+
+/// Identifies one submission: the log index at which it was recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct JobNumber(pub u64);
+
+/// What a job does. Jobs of one type and table run in the order of their submission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JobType {
+    /// Applies files.
+    Batch,
+    /// Compacts.
+    Optimize,
+    /// Deletes expired files.
+    Vacuum,
+    /// Checks files and the index.
+    Verify,
+    /// Writes plain Parquet.
+    Export,
+    /// Changes the spec.
+    Alter,
+}
+
+impl JobType {
+    /// Its name in the API.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Batch => "batch",
+            Self::Optimize => "optimize",
+            Self::Vacuum => "vacuum",
+            Self::Verify => "verify",
+            Self::Export => "export",
+            Self::Alter => "alter",
+        }
+    }
+
+    /// Whether one commit of this kind completes the job.
+    fn ends_with(self, commit: CommitKind) -> bool {
+        matches!(
+            (self, commit),
+            (Self::Batch, CommitKind::Batch) | (Self::Alter, CommitKind::Schema)
+        )
+    }
+}
+
+/// A job as it is submitted.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct JobRequest {
+    /// The id that clients use.
+    pub id: String,
+    /// What it does.
+    pub kind: JobType,
+    /// The table.
+    pub table: TableId,
+    /// Its name, which outlives a dropped table.
+    pub table_name: String,
+    /// The id under which clients find a batch.
+    pub batch_id: Option<BatchId>,
+    /// Equal for submissions of the same work.
+    pub fingerprint: Digest,
+    /// What a node needs to run it. The state machine does not read it, and drops it when the job finishes.
+    pub work: String,
+    /// The submitting node's time, milliseconds.
+    pub submitted_ms: i64,
+}
+
+/// A recorded job.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Job {
+    /// Its number.
+    pub number: JobNumber,
+    /// What was submitted.
+    pub request: JobRequest,
+    /// Commits of batches that its table had at submission.
+    pub batches_before: u64,
+    /// Who runs it; None after a node that stopped gave it up.
+    pub owner: Option<Epoch>,
+    /// Times that its owner was lost while it was running.
+    pub takeovers: u32,
+    /// Whether it has begun a last step that cannot be cancelled.
+    pub is_sealed: bool,
+    /// How and when it finished, in milliseconds.
+    pub end: Option<(JobOutcome, i64)>,
+}
+
+/// How a job finished.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JobOutcome {
+    /// A version holds it. The table's log has the result.
+    Committed {
+        /// The version.
+        version: TableVersion,
+        /// The id under which a batch was committed.
+        batch_id: Option<BatchId>,
+    },
+    /// It succeeded with this result, which the state machine does not read.
+    Succeeded(String),
+    /// It failed.
+    Failed(JobFailure),
+    /// It was cancelled.
+    Cancelled,
+}
+
+/// The error of a job.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct JobFailure {
+    /// The error code.
+    pub code: String,
+    /// The message.
+    pub message: String,
+    /// The hint; may be empty.
+    pub hint: String,
+    /// Underlying errors, outermost first.
+    pub causes: Vec<String>,
+}
+
+impl JobFailure {
+    /// The stored form of an error.
+    #[must_use]
+    pub fn of(error: &Error) -> Self {
+        const MESSAGE_CHARS_MAX: usize = 8_192;
+        Self {
+            code: error.code().as_str().to_owned(),
+            message: error.to_string().chars().take(MESSAGE_CHARS_MAX).collect(),
+            hint: error.hint().unwrap_or_default().to_owned(),
+            causes: tidegate_rpc::status::causes_of(error),
+        }
+    }
+
+    /// The error.
+    #[must_use]
+    pub fn to_error(&self) -> Error {
+        tidegate_rpc::status::error_from(&self.code, &self.message, &self.hint, self.causes.clone())
+    }
+}
+
+impl Job {
+    /// How it finished.
+    #[must_use]
+    pub fn outcome(&self) -> Option<&JobOutcome> {
+        self.end.as_ref().map(|(outcome, _)| outcome)
+    }
+
+    /// Whether the two run one after the other.
+    #[must_use]
+    pub fn shares_queue(&self, other: &Self) -> bool {
+        self.request.kind == other.request.kind && self.request.table == other.request.table
+    }
+
+    fn bytes(&self) -> usize {
+        let request = &self.request;
+        let outcome = match self.outcome() {
+            Some(JobOutcome::Succeeded(result)) => result.len(),
+            Some(JobOutcome::Failed(failure)) => {
+                failure.message.len()
+                    + failure.hint.len()
+                    + failure.causes.iter().map(String::len).sum::<usize>()
+            }
+            _ => 0,
+        };
+        let batch_id = request.batch_id.as_ref().map_or(0, |id| 2 * id.0.len());
+        JOB_BYTES
+            + request.id.len()
+            + request.table_name.len()
+            + batch_id
+            + request.work.len()
+            + outcome
+    }
+}
+
+/// All jobs of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Jobs {
+    unfinished: BTreeMap<JobNumber, Arc<Job>>,
+    /// In the order in which they finished.
+    finished: VecDeque<Arc<Job>>,
+}
+
+impl Jobs {
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.unfinished.is_empty() && self.finished.is_empty()
+    }
+
+    /// The unfinished jobs, oldest first.
+    pub fn unfinished(&self) -> impl DoubleEndedIterator<Item = &Arc<Job>> {
+        self.unfinished.values()
+    }
+
+    /// The job of this number, unless it has finished.
+    #[must_use]
+    pub fn active(&self, number: JobNumber) -> Option<&Arc<Job>> {
+        self.unfinished.get(&number)
+    }
+
+    /// The unfinished jobs and then the finished ones, each latest first.
+    pub fn all(&self) -> impl Iterator<Item = &Arc<Job>> {
+        self.unfinished
+            .values()
+            .rev()
+            .chain(self.finished.iter().rev())
+    }
+
+    /// A job by its number.
+    #[must_use]
+    pub fn get(&self, number: JobNumber) -> Option<&Arc<Job>> {
+        self.active(number)
+            .or_else(|| self.finished.iter().rev().find(|job| job.number == number))
+    }
+
+    /// A job by its id.
+    #[must_use]
+    pub fn named(&self, id: &str) -> Option<&Arc<Job>> {
+        self.all().find(|job| job.request.id == id)
+    }
+
+    /// The latest submission of a batch.
+    #[must_use]
+    pub fn of_batch(&self, table: &TableId, batch: &BatchId) -> Option<&Arc<Job>> {
+        self.all()
+            .find(|job| job.request.batch_id.as_ref() == Some(batch) && job.request.table == *table)
+    }
+
+    /// Whether an earlier job must finish before this one starts.
+    #[must_use]
+    pub fn is_queued(&self, job: &Job) -> bool {
+        self.unfinished
+            .range(..job.number)
+            .any(|(_, earlier)| earlier.shares_queue(job))
+    }
+
+    /// Rejects an attempt of a job that has finished or has another owner.
+    pub(super) fn check_owner(&self, job: Option<JobNumber>, epoch: &Epoch) -> Result<(), Refusal> {
+        match job.map(|number| self.active(number)) {
+            None => Ok(()),
+            Some(None) => Err(Refusal::JobFinished),
+            Some(Some(job)) if job.owner == Some(*epoch) => Ok(()),
+            Some(Some(_)) => Err(Refusal::JobMoved),
+        }
+    }
+
+    fn finish(&mut self, number: JobNumber, outcome: JobOutcome, now_ms: i64) {
+        let Some(job) = self.unfinished.remove(&number) else {
+            return;
+        };
+        let mut job = Arc::unwrap_or_clone(job);
+        (job.end, job.request.work) = (Some((outcome, now_ms)), String::new());
+        let is_recent = |job: &Arc<Job>| {
+            job.end
+                .as_ref()
+                .is_some_and(|(_, ms)| now_ms.saturating_sub(*ms) <= RETENTION_MS)
+        };
+        self.finished.retain(is_recent);
+        self.finished.push_back(Arc::new(job));
+        let mut bytes: usize = self.finished.iter().map(|job| job.bytes()).sum();
+        while self.finished.len() > FINISHED_MAX || bytes > FINISHED_BYTES_MAX {
+            // A stream of batches must not displace the rest. Their tables remember them.
+            let mut older_half = self.finished.iter().take(self.finished.len() / 2);
+            let is_committed_batch = |job: &Arc<Job>| {
+                matches!(
+                    job.outcome(),
+                    Some(JobOutcome::Committed {
+                        batch_id: Some(_),
+                        ..
+                    })
+                )
+            };
+            let evicted = older_half.position(is_committed_batch).unwrap_or(0);
+            bytes -= self
+                .finished
+                .remove(evicted)
+                .map_or(bytes, |job| job.bytes());
+        }
+    }
+}
+
+/// Finishes the job that a finalized attempt completes, if any.
+pub(super) fn note_commit(
+    state: &mut State,
+    attempt: &Attempt,
+    version: TableVersion,
+    time_ms: i64,
+) {
+    let job = attempt.job.and_then(|number| state.jobs.active(number));
+    if let Some(number) = job
+        .filter(|job| job.request.kind.ends_with(attempt.kind))
+        .map(|job| job.number)
+    {
+        let batch_id = attempt.batches.first().map(|batch| batch.id.clone());
+        Arc::make_mut(&mut state.jobs).finish(
+            number,
+            JobOutcome::Committed { version, batch_id },
+            time_ms,
+        );
+    }
+}

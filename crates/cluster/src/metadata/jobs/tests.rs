@@ -1,0 +1,178 @@
+use tidegate_change::WriterId;
+
+use super::*;
+use crate::metadata::{CreateTable, Entry, Grant, NodeId, Outcome, Role, apply};
+
+struct Log {
+    state: State,
+    owner: Epoch,
+}
+
+impl Log {
+    fn new() -> Self {
+        let owner = Epoch {
+            node: NodeId(1),
+            role: Role::Coordinator,
+            number: 1,
+        };
+        let mut log = Self {
+            state: State::new(WriterId(1)),
+            owner,
+        };
+        log.grant(1);
+        log.propose(&Entry::CreateTable(CreateTable {
+            table: TableId("t".into()),
+            name: "t".into(),
+            location: "t".into(),
+            epoch: None,
+        }));
+        log
+    }
+
+    fn propose(&mut self, entry: &Entry) -> Outcome {
+        let index = self.state.last_applied + 1;
+        apply(&mut self.state, index, entry)
+    }
+
+    fn grant(&mut self, node: u64) -> Epoch {
+        match self.propose(&Entry::Grant(Grant {
+            node: NodeId(node),
+            role: Role::Coordinator,
+        })) {
+            Outcome::Granted(epoch) => epoch,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn try_submit(&mut self, id: &str, kind: JobType, work: &str) -> Outcome {
+        let request = Box::new(JobRequest {
+            id: id.into(),
+            kind,
+            table: TableId("t".into()),
+            table_name: "t".into(),
+            batch_id: None,
+            fingerprint: Digest::of(work.as_bytes()),
+            work: work.into(),
+            submitted_ms: 0,
+        });
+        self.propose(&Entry::Job(JobChange::Submit {
+            request,
+            owner: self.owner,
+        }))
+    }
+
+    fn submit(&mut self, id: &str, kind: JobType, work: &str) -> JobNumber {
+        match self.try_submit(id, kind, work) {
+            Outcome::Job(number) => number,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn finish(&mut self, job: JobNumber, outcome: JobOutcome, now_ms: i64) -> Outcome {
+        self.propose(&Entry::Job(JobChange::Finish {
+            job,
+            owner: self.owner,
+            outcome,
+            now_ms,
+        }))
+    }
+}
+
+#[test]
+fn the_same_work_joins_until_the_table_takes_a_batch() {
+    let mut log = Log::new();
+    let first = log.submit("a", JobType::Optimize, "full");
+    assert_eq!(log.submit("b", JobType::Optimize, "full"), first);
+    Arc::make_mut(log.state.tables.get_mut(&TableId("t".into())).unwrap()).batches_count += 1;
+    let second = log.submit("c", JobType::Optimize, "full");
+    let vacuum = log.submit("d", JobType::Vacuum, "");
+    let is_queued = |log: &Log, number| {
+        log.state
+            .jobs
+            .is_queued(log.state.jobs.get(number).unwrap())
+    };
+    assert_eq!(
+        [first, second, vacuum].map(|number| is_queued(&log, number)),
+        [false, true, false]
+    );
+    log.finish(first, JobOutcome::Succeeded(String::new()), 0);
+    assert!(!is_queued(&log, second));
+    assert_eq!(
+        log.submit("a", JobType::Optimize, "full"),
+        first,
+        "an id names one job, finished or not"
+    );
+}
+
+#[test]
+fn a_spec_that_returns_is_applied_again() {
+    let mut log = Log::new();
+    let numbers = [("a", "x"), ("b", "y"), ("c", "x"), ("d", "x")]
+        .map(|(id, spec)| log.submit(id, JobType::Alter, spec));
+    assert!(numbers[0] < numbers[1] && numbers[1] < numbers[2] && numbers[2] == numbers[3]);
+}
+
+#[test]
+fn only_a_job_without_a_live_owner_is_claimed() {
+    let mut log = Log::new();
+    let (job, queued) = (
+        log.submit("a", JobType::Export, "a"),
+        log.submit("b", JobType::Export, "b"),
+    );
+    let owner = log.grant(2);
+    let claim = |job| Entry::Job(JobChange::Claim { job, owner });
+    assert_eq!(
+        log.propose(&claim(job)),
+        Outcome::Refused(Refusal::JobMoved)
+    );
+    log.grant(1);
+    assert_eq!(
+        [job, queued].map(|job| log.propose(&claim(job))),
+        [Outcome::Done, Outcome::Done]
+    );
+    assert_eq!(
+        [job, queued].map(|job| log.state.jobs.get(job).unwrap().takeovers),
+        [1, 0]
+    );
+    assert_eq!(
+        log.finish(job, JobOutcome::Succeeded(String::new()), 0),
+        Outcome::Refused(Refusal::JobMoved)
+    );
+
+    log.propose(&Entry::Job(JobChange::Seal { job, owner }));
+    assert_eq!(
+        log.propose(&Entry::Job(JobChange::Cancel { job, now_ms: 0 })),
+        Outcome::Refused(Refusal::Busy)
+    );
+}
+
+#[test]
+fn jobs_are_bounded_in_size_number_and_age() {
+    let mut log = Log::new();
+    let large = log.submit("large", JobType::Alter, &"x".repeat(WORK_BYTES_MAX));
+    assert!(matches!(
+        log.try_submit("more", JobType::Alter, &"y".repeat(WORK_BYTES_MAX)),
+        Outcome::Refused(Refusal::Limit { .. })
+    ));
+    log.finish(large, JobOutcome::Cancelled, 0);
+    for n in 0..2 * FINISHED_MAX {
+        let job = log.submit(&n.to_string(), JobType::Batch, &n.to_string());
+        let batch_id = Some(BatchId(n.to_string()));
+        log.finish(
+            job,
+            JobOutcome::Committed {
+                version: TableVersion(1),
+                batch_id,
+            },
+            0,
+        );
+    }
+    assert_eq!(log.state.jobs.all().count(), FINISHED_MAX);
+    assert!(
+        log.state.jobs.named("large").is_some(),
+        "committed batches go first"
+    );
+    let late = log.submit("late", JobType::Vacuum, "");
+    log.finish(late, JobOutcome::Cancelled, RETENTION_MS + 1);
+    assert_eq!(log.state.jobs.all().count(), 1);
+}

@@ -1,0 +1,119 @@
+//! Writes the checkpoint to Raft: its head, the parts that changed, and the events since the last save.
+
+use std::collections::BTreeSet;
+
+use tidegate_change::Result;
+use tidegate_cluster::format::Feature;
+use tidegate_cluster::metadata::{PipelineChange, PipelineEvent, PipelineRecord};
+
+use super::Session;
+use crate::checkpoint::Checkpoint;
+use crate::history::{Failures, error_changes, failures_after, recovery};
+use crate::local::StatusFiles;
+
+/// Most events in one Raft entry.
+const EVENTS_MAX: usize = 250;
+
+/// What a session knows about its record.
+pub(super) struct Saving {
+    revision: u64,
+    /// Whether the record has the last saved checkpoint in parts.
+    has_parts: bool,
+    /// The parts of saves that failed, and so may or may not have been written.
+    uncertain: BTreeSet<String>,
+    /// The errors in the last saved checkpoint.
+    failures: Failures,
+    files: StatusFiles,
+}
+
+impl Saving {
+    pub(super) fn of(record: &PipelineRecord, saved: &Checkpoint) -> Self {
+        Self {
+            revision: record.parts.revision(),
+            has_parts: !record.parts.saved().is_empty(),
+            uncertain: BTreeSet::new(),
+            failures: crate::history::failures(saved),
+            files: StatusFiles::default(),
+        }
+    }
+}
+
+impl Session {
+    /// Saves the checkpoint if it changed, or there are new events.
+    pub(crate) async fn save(&mut self) -> Result<()> {
+        if self.is_read_only {
+            return Ok(());
+        }
+        self.options.activity.note_trigger();
+        self.check_matches();
+        self.note_schema_changes().await;
+        self.note_batch_end();
+        let has_recovered = std::mem::replace(&mut self.has_saved, true) && self.has_failed;
+        let has_news = has_recovered
+            || !self.journal.unsaved.is_empty()
+            || self.journal.failures != self.saving.failures;
+        if self.checkpoint == self.saved && !has_news {
+            // Entries that both share are not compared again.
+            self.saved = self.checkpoint.clone();
+            return Ok(());
+        }
+        self.store(self.checkpoint.clone()).await
+    }
+
+    pub(super) async fn store(&mut self, saved: Checkpoint) -> Result<()> {
+        if self.is_read_only {
+            return Ok(());
+        }
+        let now_ms = self.host.now_ms();
+        let failures = failures_after(self.saving.failures.clone(), &self.saved, &saved);
+        let mut events = self.journal.unsaved.clone();
+        events.extend(error_changes(now_ms, &self.journal.failures, &failures));
+        if self.has_failed && saved.error.is_none() {
+            events.push(recovery(now_ms, None));
+        }
+        let has_events = !events.is_empty();
+        if Feature::PIPELINE_PARTS.is_in(self.host.sink.local_state().protocol) {
+            Box::pin(self.store_parts(&saved, &events)).await?;
+        } else {
+            let (epoch, checkpoint) = (self.epoch, saved.whole_json()?);
+            let change = PipelineChange::Save { epoch, checkpoint }.with(events);
+            self.host.sink.change(self.spec.name(), change).await?;
+        }
+        self.journal.unsaved.clear();
+        self.journal.failures.clone_from(&failures);
+        (self.saved, self.saving.failures, self.has_failed) = (saved, failures, false);
+        self.saving
+            .files
+            .publish(&self.host, self.spec.name(), has_events)
+    }
+
+    async fn store_parts(&mut self, saved: &Checkpoint, events: &[PipelineEvent]) -> Result<()> {
+        let saving = &mut self.saving;
+        saving.uncertain.extend(match saving.has_parts {
+            true => saved.changed_parts(&self.saved),
+            false => saved.changed_parts(&Checkpoint::default()),
+        });
+        let (epoch, revision) = (self.epoch, saving.revision);
+        saving.revision += 1;
+        let mut pieces = saved.pieces(&saving.uncertain)?;
+        let (mut events, mut head) = (
+            Vec::from_iter(events.chunks(EVENTS_MAX)),
+            Some(saved.head_json()?),
+        );
+        events.reverse();
+        // The head goes last, and applies all pieces.
+        while head.is_some() {
+            let change = PipelineChange::SaveParts {
+                epoch,
+                revision,
+                parts: pieces.pop().unwrap_or_default(),
+                checkpoint: head.take_if(|_| pieces.is_empty() && events.len() <= 1),
+            };
+            let change = change.with(events.pop().unwrap_or_default().to_vec());
+            self.host.sink.change(self.spec.name(), change).await?;
+        }
+        saving.uncertain.clear();
+        saving.has_parts = true;
+        Ok(())
+    }
+}

@@ -1,0 +1,68 @@
+// The list of jobs, for all tables or for one.
+
+import { get } from "./api.js";
+import { badge, card, code, empty, fill, grid, heading, html, link, muted, stats } from "./elements.js";
+import { bytes, count, duration, plural, timestamp } from "./format.js";
+import { action } from "./problems.js";
+
+const isUnfinished = (job) => job.state === "queued" || job.state === "running";
+const note = (text) => html("div", { class: "muted" }, text);
+
+function progressOf({ phase, events_read, bytes_read, bytes_total, buckets_merged, buckets_total }) {
+  const read = bytes_total > 0 ? `${bytes(bytes_read)} of ${bytes(bytes_total)}` : bytes(bytes_read);
+  const merged = buckets_total > 0 && `${count(buckets_merged)} of ${plural(buckets_total, "bucket")}`;
+  return [phase, plural(events_read, "event"), read, merged].filter(Boolean).join(" · ");
+}
+
+function details({ job_id, batch_id, error, progress }) {
+  return [
+    code(job_id),
+    batch_id && note(["batch ", code(batch_id)]),
+    progress && html("div", {}, progressOf(progress)),
+    error && html("div", {}, html("strong", {}, `${error.code}: `), error.message),
+    error?.hint && note(`Hint: ${error.hint}`),
+  ];
+}
+
+function cancelButton({ job_id, kind, table }) {
+  // A refresh can move the rows under the pointer, so the question names the job.
+  const question = `Cancel the ${kind} job ${job_id} of table ${table}?`;
+  function check({ state }) {
+    if (state === "cancelled") return;
+    const reason = isUnfinished({ state }) ? "its commit is already prepared" : `it has already ${state}`;
+    throw new Error(`Job ${job_id} was not cancelled, because ${reason}.`);
+  }
+  return action("Cancel", "job/cancel", { job: job_id }, {}, { question, check });
+}
+
+function jobCard(title, jobs, now, showsTable) {
+  const elapsed = (job) => duration(((job.finished_ms ?? now) - job.submitted_ms) / 1000);
+  const age = (job) => (job.finished_ms === null ? `${elapsed(job)} ago` : `finished after ${elapsed(job)}`);
+  const node = (job) => (job.node_id === null ? muted("none") : code(job.node_id));
+  const columns = [
+    ["Job", details, "prose job"],
+    ["Kind", (job) => job.kind],
+    showsTable && ["Table", (job) => link(job.table, "tables", job.table, "jobs")],
+    ["State", (job) => [badge(job.state), job.can_cancel && isUnfinished(job) && cancelButton(job)]],
+    ["Node", (job) => [node(job), job.takeovers > 0 && note(plural(job.takeovers, "takeover"))]],
+    ["Submitted (UTC)", (job) => [timestamp(job.submitted_ms), note(age(job))]],
+  ];
+  const rows = jobs.length ? grid(columns.filter(Boolean), jobs) : empty("No recent jobs.");
+  return card(title, `${plural(jobs.length, "job")}, unfinished first`, rows);
+}
+
+export const jobsPage = (page) => async ({ now }) => {
+  const { jobs } = await get("jobs");
+  const total = (state) => count(jobs.filter((job) => job.state === state).length);
+  fill(
+    page,
+    heading("Jobs", "Batches by URL, maintenance, exports and spec changes"),
+    stats({ Running: total("running"), Queued: total("queued"), Failed: total("failed") }),
+    jobCard("Recent jobs", jobs, now, true),
+  );
+};
+
+export async function jobsTab({ table, now_ms }) {
+  const { jobs } = await get("jobs", { table: table.name });
+  return jobCard("Jobs", jobs, now_ms, false);
+}

@@ -1,0 +1,454 @@
+//! Batches of files by URL as jobs.
+//!
+//! A batch is identified by the digest of its contents, which takes as long as reading them. Until that is known, the
+//! fingerprint of its listing stands for it: names, sizes, and modification times or entity tags.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tidegate_apply::work::{SourceFile, SourceInput};
+use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
+use tidegate_cluster::metadata::{
+    BatchKey, Job, JobOutcome, JobRequest, JobType, OffsetRange, ProducerSequence, TableId,
+    WORK_BYTES_MAX,
+};
+use tidegate_decode::FileFormat;
+use tidegate_rpc::time::timestamp_ms;
+use tidegate_rpc::v1;
+
+use super::{Run, locked, stored};
+use crate::addresses::Places;
+use crate::batches::{BatchRecord, BatchStatus, Runner};
+use crate::embedded::apply::{ApplyOptions, Submission, check_options};
+use crate::embedded::source::SourceSet;
+use crate::node::Serving;
+
+/// The size up to which sources are hashed before the response, if their id is derived or already committed.
+const HASHED_AT_ONCE_BYTES_MAX: u64 = 64 << 20;
+/// How long a retry gets the result of an earlier comparison that found other content.
+const MISMATCH_REUSE_MS: i64 = 3_600_000;
+
+/// The sources of a request, with their digest once it is known.
+#[derive(Debug)]
+pub(super) struct Listed {
+    sources: SourceSet,
+    digest: Option<Digest>,
+}
+
+/// What became of a submission.
+pub(crate) enum Accepted {
+    /// The table holds it, or it was a dry run.
+    Done(Box<BatchResult>),
+    /// A job runs it.
+    Job(Arc<Job>),
+    /// Its id is committed, and a job is checking that the content is the same.
+    Comparing(Arc<Job>),
+    /// It runs without a job: the cluster has none yet, or an upload has the same id.
+    Direct(Arc<BatchRecord>),
+}
+
+impl Listed {
+    async fn of(serving: &Serving, asked: &v1::SubmitBatchRequest) -> Result<Self> {
+        let format = |word: &str| {
+            Some(word)
+                .filter(|word| !word.is_empty())
+                .map(FileFormat::from_word)
+                .transpose()
+        };
+        let addresses = asked
+            .sources
+            .iter()
+            .map(|source| Ok((source.url.clone(), format(&source.format)?)));
+        let places = Places {
+            sources: &serving.config.sources,
+            stores: &serving.embedded.options.stores,
+            spool: &serving.spool,
+        };
+        let sources =
+            SourceSet::of_addresses(&addresses.collect::<Result<Vec<_>>>()?, &places).await?;
+        Ok(Self {
+            sources,
+            digest: None,
+        })
+    }
+
+    fn bytes(&self) -> u64 {
+        self.sources
+            .files
+            .iter()
+            .filter_map(|file| file.input.bytes())
+            .sum()
+    }
+
+    fn is_small(&self) -> bool {
+        self.bytes() <= HASHED_AT_ONCE_BYTES_MAX
+    }
+
+    fn fingerprint(&self, table: &TableId, asked: &v1::SubmitBatchRequest) -> Digest {
+        let file = |file: &SourceFile| match &file.input {
+            SourceInput::Object(object) => {
+                let version = object.version();
+                serde_json::json!([
+                    file.name,
+                    version.source,
+                    version.key,
+                    version.bytes,
+                    version.etag
+                ])
+            }
+            _ => serde_json::json!([file.name, file.stamp]),
+        };
+        let urls: Vec<_> = asked.sources.iter().map(|source| &source.url).collect();
+        let files: Vec<_> = self.sources.files.iter().map(file).collect();
+        let snapshot = asked.snapshot.as_ref().map(stored::encode);
+        let all = serde_json::json!([table, options_of(asked).named_id(), snapshot, urls, files]);
+        Digest::of(all.to_string().as_bytes())
+    }
+
+    async fn digest(&mut self, serving: &Serving, table: &str) -> Result<Digest> {
+        if let Some(digest) = self.digest {
+            return Ok(digest);
+        }
+        let digest = Box::pin(
+            self.sources
+                .digest_with(&*serving.embedded.options.workers, table),
+        )
+        .await?;
+        Ok(*self.digest.insert(digest))
+    }
+
+    async fn into_submission(
+        mut self,
+        serving: &Serving,
+        asked: &v1::SubmitBatchRequest,
+    ) -> Result<Submission> {
+        Ok(Submission {
+            input_digest: self.digest(serving, &asked.table).await?,
+            table: asked.table.clone(),
+            sources: self.sources,
+            offsets: offsets_of(asked),
+            options: options_of(asked),
+        })
+    }
+}
+
+fn options_of(asked: &v1::SubmitBatchRequest) -> ApplyOptions {
+    let sequence = |own: v1::SourceSequence| ProducerSequence {
+        source: own.source,
+        producer_epoch: own.producer_epoch,
+        number: own.number,
+    };
+    let snapshot = |own: v1::Snapshot| tidegate_change::Snapshot {
+        version: own.version,
+        position: own.position,
+        scope: own.scope,
+    };
+    ApplyOptions {
+        batch_id: Some(asked.batch_id.clone()).filter(|id| !id.is_empty()),
+        sequence: asked.sequence.clone().map(sequence),
+        logical_time_ms: asked.logical_time.as_ref().map(timestamp_ms),
+        snapshot: asked.snapshot.clone().map(snapshot),
+        force: asked.force,
+        dry_run: asked.dry_run,
+        ..ApplyOptions::default()
+    }
+}
+
+fn offsets_of(asked: &v1::SubmitBatchRequest) -> BTreeMap<String, OffsetRange> {
+    let ranges = asked.offsets.iter();
+    ranges
+        .map(|(partition, range)| {
+            (
+                partition.clone(),
+                OffsetRange {
+                    from: range.from,
+                    to: range.to,
+                },
+            )
+        })
+        .collect()
+}
+
+/// The id of a batch whose derived id is not known yet.
+fn provisional_id(fingerprint: Digest) -> String {
+    let mut id = format!("files-{}", fingerprint.to_hex());
+    id.truncate("files-".len() + 32);
+    id
+}
+
+/// Lists the sources, and records the batch unless its table already holds it.
+///
+/// # Errors
+/// `BATCH_CONTENT_MISMATCH`, `RESOURCE_EXHAUSTED`, or what is wrong with the request.
+pub(crate) async fn accept(
+    serving: &Serving,
+    mut asked: v1::SubmitBatchRequest,
+) -> Result<Accepted> {
+    let embedded = &serving.embedded;
+    let (table, _) = embedded.coordinator.table_named(&asked.table).await?;
+    let mut listed = match Listed::of(serving, &asked).await {
+        Ok(listed) => listed,
+        Err(error) => {
+            let stored = embedded
+                .without_sources(&asked.table, Some(&asked.batch_id), error)
+                .await?;
+            return Ok(Accepted::Done(Box::new(stored)));
+        }
+    };
+    check_options(&options_of(&asked), &offsets_of(&asked))?;
+    if asked.dry_run || !super::are_enabled(serving) {
+        return run_directly(serving, &asked, listed).await;
+    }
+    Box::pin(settle_id(serving, &table, &mut asked, &mut listed)).await?;
+    let is_small = listed.is_small();
+    let fingerprint = listed.fingerprint(&table, &asked);
+    let named_id = options_of(&asked).named_id();
+    let is_committed = match &named_id {
+        Some(id) => is_committed(serving, &asked, id, fingerprint).await?,
+        None => false,
+    };
+    let work = stored::encode(&asked);
+    let is_uploading = named_id
+        .as_ref()
+        .is_some_and(|id| runs_without_job(serving, &table, id));
+    if (is_committed && is_small) || is_uploading || work.len() > WORK_BYTES_MAX {
+        return run_directly(serving, &asked, listed).await;
+    }
+    if let Some(result) = earlier_result(serving, fingerprint, is_committed).await? {
+        return Ok(Accepted::Done(Box::new(result)));
+    }
+    let request = JobRequest {
+        id: super::new_id(serving),
+        kind: JobType::Batch,
+        table,
+        table_name: asked.table.clone(),
+        batch_id: (!is_committed)
+            .then(|| named_id.unwrap_or_else(|| BatchId(provisional_id(fingerprint)))),
+        fingerprint,
+        work,
+        submitted_ms: embedded.options.clock.now_ms(),
+    };
+    require_room(serving, &request)?;
+    let job = super::submit(serving, request, Some(listed)).await?;
+    if job.request.fingerprint != fingerprint {
+        return Box::pin(join_other(serving, asked, job)).await;
+    }
+    Ok(if is_committed {
+        Accepted::Comparing(job)
+    } else {
+        Accepted::Job(job)
+    })
+}
+
+/// Gives the request its final batch id, unless that takes hashing large sources.
+async fn settle_id(
+    serving: &Serving,
+    table: &TableId,
+    asked: &mut v1::SubmitBatchRequest,
+    listed: &mut Listed,
+) -> Result<()> {
+    // Clients resubmit with the id that they were given.
+    let given_id = std::mem::take(&mut asked.batch_id);
+    if given_id != provisional_id(listed.fingerprint(table, asked)) {
+        asked.batch_id = given_id;
+    }
+    let options = options_of(asked);
+    let content = if std::mem::take(&mut asked.force) {
+        Digest::of(&[])
+    } else if options.named_id().is_none() && listed.is_small() {
+        let content = options.with_snapshot(listed.digest(serving, &asked.table).await?);
+        listed.sources.with_partitions(content)
+    } else {
+        return Ok(());
+    };
+    asked.batch_id = serving.embedded.batch_id(table, content, &options)?.0;
+    Ok(())
+}
+
+async fn run_directly(
+    serving: &Serving,
+    asked: &v1::SubmitBatchRequest,
+    listed: Listed,
+) -> Result<Accepted> {
+    let submission = listed.into_submission(serving, asked).await?;
+    Ok(match asked.dry_run {
+        true => Accepted::Done(Box::new(serving.batches.dry_run(submission).await?)),
+        false => Accepted::Direct(serving.batches.submit(submission).await?),
+    })
+}
+
+/// Whether the table holds the id. Fails if it rejects the id for any content, for example because it has expired.
+async fn is_committed(
+    serving: &Serving,
+    asked: &v1::SubmitBatchRequest,
+    id: &BatchId,
+    fingerprint: Digest,
+) -> Result<bool> {
+    let options = options_of(asked);
+    let key = BatchKey {
+        id: id.clone(),
+        input_digest: fingerprint,
+        sequence: options.sequence,
+        logical_time_ms: options.logical_time_ms,
+    };
+    match serving
+        .embedded
+        .coordinator
+        .answer_to(&asked.table, &key)
+        .await
+    {
+        Err(error) if error.code() == Code::BatchContentMismatch => Ok(true),
+        answer => answer.map(|answer| answer.is_some()),
+    }
+}
+
+fn runs_without_job(serving: &Serving, table: &TableId, id: &BatchId) -> bool {
+    let member = serving.embedded.member();
+    let runner = member.with_state(|state| Runner::of(state.tables.get(table)?, id, member.node()));
+    let record = serving.batches.get(table, id);
+    runner.is_some_and(|runner| !runner.is_job)
+        || record.is_some_and(|record| !record.is_job && !record.status().is_final())
+}
+
+/// The result of a finished job with the same listing, which saves reading the sources again.
+async fn earlier_result(
+    serving: &Serving,
+    fingerprint: Digest,
+    is_committed: bool,
+) -> Result<Option<BatchResult>> {
+    let embedded = &serving.embedded;
+    let earlier = embedded.member().with_state(|state| {
+        state
+            .jobs
+            .all()
+            .find(|job| job.request.fingerprint == fingerprint)
+            .cloned()
+    });
+    match earlier
+        .as_ref()
+        .and_then(|job| Some((job, job.end.as_ref()?)))
+    {
+        Some((job, (JobOutcome::Committed { .. }, _))) => {
+            super::status::batch_result(serving, job).await
+        }
+        Some((_, (JobOutcome::Failed(failure), end_ms)))
+            if is_committed
+                && failure.code == Code::BatchContentMismatch.as_str()
+                && embedded.options.clock.now_ms() - end_ms < MISMATCH_REUSE_MS =>
+        {
+            Err(failure.to_error())
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Rejects a new batch when this node's queue is full.
+fn require_room(serving: &Serving, request: &JobRequest) -> Result<()> {
+    let runs = locked(&serving.jobs.by_number);
+    let batches = || {
+        runs.values()
+            .map(|run| &run.job.request)
+            .filter(|known| known.kind == JobType::Batch)
+    };
+    let is_known =
+        |known: &JobRequest| known.table == request.table && known.batch_id == request.batch_id;
+    match batches().any(is_known) {
+        true => Ok(()),
+        false => serving.batches.require_room(batches().count()),
+    }
+}
+
+/// Joins a job that has the same batch id and another listing, if the contents are equal.
+async fn join_other(
+    serving: &Serving,
+    asked: v1::SubmitBatchRequest,
+    job: Arc<Job>,
+) -> Result<Accepted> {
+    if job.end.is_some() {
+        return accept(serving, asked).await;
+    }
+    let theirs: v1::SubmitBatchRequest = stored::decode(&job.request.work)?;
+    let shape = |listed: &Listed| {
+        listed
+            .sources
+            .files
+            .iter()
+            .map(|file| (file.name.clone(), file.input.bytes()))
+            .collect::<Vec<_>>()
+    };
+    let mut own = Listed::of(serving, &asked).await?;
+    let is_equal = match relist(serving, &job, &theirs).await {
+        Ok(mut other) if theirs.snapshot == asked.snapshot && shape(&own) == shape(&other) => {
+            own.digest(serving, &asked.table).await? == other.digest(serving, &asked.table).await?
+        }
+        Err(error) if !matches!(error.code(), Code::NotFound | Code::BatchContentMismatch) => {
+            return Err(error);
+        }
+        _ => false,
+    };
+    if is_equal {
+        return Ok(Accepted::Job(job));
+    }
+    let id = job.request.batch_id.as_ref().map_or("", |id| &id.0);
+    let message = format!(
+        "table {}: batch {id} is running with different content (job {})",
+        asked.table, job.request.id
+    );
+    Err(Error::new(Code::BatchContentMismatch, message))
+}
+
+/// Lists a job's sources again, and rejects them if they have changed.
+async fn relist(serving: &Serving, job: &Job, asked: &v1::SubmitBatchRequest) -> Result<Listed> {
+    let listed = Listed::of(serving, asked).await?;
+    if listed.fingerprint(&job.request.table, asked) == job.request.fingerprint {
+        return Ok(listed);
+    }
+    let message = format!(
+        "table {}: the sources changed after the batch was submitted",
+        asked.table
+    );
+    Err(Error::new(Code::BatchContentMismatch, message)
+        .with_hint("submit the batch again, and keep its files until it has finished"))
+}
+
+/// Hashes the sources and applies them.
+pub(super) async fn run(
+    serving: &Serving,
+    run: &Run,
+    listed: Option<Listed>,
+) -> Result<JobOutcome> {
+    let asked: v1::SubmitBatchRequest = stored::decode(&run.job.request.work)?;
+    *locked(&run.record) = None;
+    let submitted = async {
+        let listed = match listed {
+            Some(listed) => listed,
+            None => relist(serving, &run.job, &asked).await?,
+        };
+        run.source_bytes.get_or_init(|| listed.bytes());
+        serving
+            .batches
+            .submit(listed.into_submission(serving, &asked).await?)
+            .await
+    };
+    let record = run.claim.cancellation.guard(Box::pin(submitted)).await?;
+    *locked(&run.record) = Some(Arc::clone(&record));
+    if run
+        .claim
+        .cancellation
+        .guard(async { Ok(record.ended().await) })
+        .await
+        .is_err()
+    {
+        record.cancellation.cancel();
+    }
+    match record.ended().await {
+        BatchStatus::Succeeded(result) => Ok(JobOutcome::Committed {
+            version: result.version,
+            batch_id: Some(result.batch_id.clone()),
+        }),
+        BatchStatus::Failed(error, _) => {
+            Err(tidegate_cluster::metadata::JobFailure::of(&error).to_error())
+        }
+        _ => Err(Error::new(Code::Cancelled, "the batch was cancelled")),
+    }
+}

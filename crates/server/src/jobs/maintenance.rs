@@ -1,0 +1,236 @@
+//! Jobs other than batches: optimize, vacuum, verify, export and alter.
+
+use std::sync::Arc;
+
+use futures::stream;
+use tidegate_change::{Code, Digest, Error, Result, TableSpec};
+use tidegate_cluster::JobRun;
+use tidegate_cluster::metadata::limits::NAME_BYTES_MAX;
+use tidegate_cluster::metadata::{Job, JobOutcome, JobRequest, JobType, WORK_BYTES_MAX};
+use tidegate_query::Rows;
+use tidegate_rpc::batch::version_message;
+use tidegate_rpc::flight::ExportRequest;
+use tidegate_rpc::v1;
+use tidegate_rpc::v1::job::Result as Done;
+use tidegate_rpc::v1::start_job_request::Work;
+
+use super::{Run, status, stored};
+use crate::export::export;
+use crate::memory::Demand;
+use crate::node::Serving;
+use crate::reads::version_from;
+use crate::services::{check_message, optimized_message, vacuum_message};
+use crate::upkeep::VerifyOptions;
+
+/// Separates a stored request from the digest of the spec that it was submitted against.
+const BASIS_SEPARATOR: char = ' ';
+
+/// Records a job, or returns the one that stands for it.
+///
+/// # Errors
+/// `UNSUPPORTED` before the cluster is upgraded, `TABLE_NOT_FOUND`, or what is wrong with the request.
+pub(crate) async fn start(serving: &Serving, mut asked: v1::StartJobRequest) -> Result<Arc<Job>> {
+    let invalid = |message: String| Error::new(Code::InvalidArgument, message);
+    let id = match std::mem::take(&mut asked.job_id) {
+        id if id.is_empty() => super::new_id(serving),
+        id if id.len() > NAME_BYTES_MAX => {
+            return Err(invalid(format!(
+                "job_id: is longer than {NAME_BYTES_MAX} bytes"
+            )));
+        }
+        id => id,
+    };
+    let (table, state) = serving
+        .embedded
+        .coordinator
+        .table_named(&asked.table)
+        .await?;
+    let fingerprint = Digest::of(format!("{table}/{}", stored::encode(&asked)).as_bytes());
+    let mut basis = String::new();
+    let kind = match &mut asked.work {
+        None => {
+            return Err(invalid(
+                "work: expected optimize, vacuum, verify, export or alter".into(),
+            ));
+        }
+        Some(Work::Optimize(_)) => JobType::Optimize,
+        Some(Work::Vacuum(_)) => JobType::Vacuum,
+        Some(Work::Verify(_)) => JobType::Verify,
+        Some(Work::Export(export)) => {
+            serving.config.exports.allow_export(&export.location)?;
+            export.version = export.version.or_else(|| state.head.map(version_message));
+            version_from("version", export.version.unwrap_or_default())?;
+            JobType::Export
+        }
+        Some(Work::Alter(alter)) => {
+            TableSpec::from_yaml(&alter.spec)?;
+            basis = spec_digest(serving, &asked.table).await?;
+            JobType::Alter
+        }
+    };
+    let request = JobRequest {
+        id: id.clone(),
+        kind,
+        table,
+        batch_id: None,
+        fingerprint,
+        work: format!("{}{BASIS_SEPARATOR}{basis}", stored::encode(&asked)),
+        table_name: asked.table,
+        submitted_ms: serving.embedded.options.clock.now_ms(),
+    };
+    let job = super::submit(serving, request, None).await?;
+    match job.request.fingerprint == fingerprint {
+        true => Ok(job),
+        false => Err(invalid(format!("job {id}: the id was used for other work"))),
+    }
+}
+
+/// Does work for an RPC that waits for it: as a job, unless the cluster has none yet or the request is too large.
+///
+/// # Errors
+/// The error of the work, `CANCELLED`, or `UNAVAILABLE` if the node stops first.
+pub(crate) async fn complete(serving: Serving, table: String, work: Work) -> Result<Done> {
+    let asked = v1::StartJobRequest {
+        table: table.clone(),
+        job_id: String::new(),
+        work: Some(work.clone()),
+    };
+    if !super::are_enabled(&serving) || stored::encode(&asked).len() > WORK_BYTES_MAX {
+        return execute(&serving, &table, work).await;
+    }
+    let job = start(&serving, asked).await?;
+    let job = status::wait(&serving, &job).await?;
+    let id = &job.request.id;
+    match job.outcome() {
+        None => Err(Serving::stopping()
+            .with_hint(format!("the job continues; use `tidegate job wait {id}`"))),
+        Some(JobOutcome::Failed(failure)) => Err(failure.to_error()),
+        Some(JobOutcome::Cancelled) => Err(Error::new(
+            Code::Cancelled,
+            format!("table {table}: job {id} was cancelled"),
+        )),
+        Some(_) => status::result(&serving, &job)
+            .await?
+            .ok_or_else(|| Error::internal("a job has no result")),
+    }
+}
+
+async fn spec_digest(serving: &Serving, table: &str) -> Result<String> {
+    let snapshot = serving.embedded.coordinator.snapshot(table).await?;
+    let spec = crate::embedded::description::resolved_spec(table, &snapshot)?.spec;
+    Ok(Digest::of(spec.to_json()?.as_bytes()).to_hex())
+}
+
+pub(super) async fn run(serving: &Serving, run: &Run) -> Result<JobOutcome> {
+    let (request, basis) = run
+        .job
+        .request
+        .work
+        .split_once(BASIS_SEPARATOR)
+        .unwrap_or_default();
+    let v1::StartJobRequest { table, work, .. } = stored::decode(request)?;
+    let work = work.ok_or_else(|| Error::corrupt("a stored job has no work"))?;
+    // A job can outlive its node by days, and must not undo what was changed since.
+    let is_resumed = run.job.owner != Some(run.claim.owner);
+    if is_resumed && !basis.is_empty() && basis != spec_digest(serving, &table).await? {
+        let message = format!("table {table}: the spec changed while the job had no coordinator");
+        return Err(Error::new(Code::CommitConflict, message)
+            .with_hint("check the spec, and then alter it again"));
+    }
+    let result = Some(execute(serving, &table, work).await?);
+    Ok(JobOutcome::Succeeded(stored::encode(&v1::Job {
+        result,
+        ..v1::Job::default()
+    })))
+}
+
+/// Work with an attempt stops by itself when its job is cancelled, so that it can delete its files. The rest is dropped.
+async fn execute(serving: &Serving, table: &str, work: Work) -> Result<Done> {
+    let embedded = &serving.embedded;
+    let cancellation = JobRun::current()
+        .map(|run| run.cancellation)
+        .unwrap_or_default();
+    Ok(match work {
+        Work::Optimize(job) => Done::Optimize(optimized_message(
+            &Box::pin(embedded.optimize(table, job.full)).await?,
+        )),
+        Work::Vacuum(_) => Done::Vacuum(vacuum_message(
+            cancellation
+                .guard(Box::pin(embedded.vacuum(table, false)))
+                .await?,
+        )),
+        Work::Verify(job) => Done::Verify(
+            cancellation
+                .guard(Box::pin(verify(serving, table, job.index)))
+                .await?,
+        ),
+        Work::Export(job) => Done::Export(Box::pin(export_to(serving, table, job)).await?),
+        Work::Alter(job) => {
+            let version =
+                Box::pin(embedded.alter_table(table, TableSpec::from_yaml(&job.spec)?)).await?;
+            Done::Alter(v1::AlterTableResponse {
+                version: version_message(version),
+            })
+        }
+    })
+}
+
+async fn verify(serving: &Serving, table: &str, with_index: bool) -> Result<v1::VerifyResponse> {
+    let embedded = &serving.embedded;
+    let demand = Demand {
+        input_bytes: 0,
+        scans_table: true,
+        is_from_pipeline: false,
+    };
+    let grant = embedded.memory().admit(demand).await?;
+    let options = VerifyOptions {
+        with_index,
+        memory_bytes: grant.memory_bytes,
+        spill: embedded.spill(),
+    };
+    let reader = embedded.current_reader().await?;
+    Ok(check_message(reader.verify(table, &options).await?))
+}
+
+async fn export_to(serving: &Serving, table: &str, job: v1::ExportJob) -> Result<v1::ExportResult> {
+    let run = JobRun::current().ok_or_else(|| Error::internal("an export has no job"))?;
+    // Another node may have other settings than the one that accepted the job.
+    serving.config.exports.allow_export(&job.location)?;
+    let version = version_from("version", job.version.unwrap_or_default())?;
+    let request = ExportRequest {
+        table: table.to_owned(),
+        version: version.0,
+        memory_bytes: serving.export_memory(),
+    };
+    let (_turn, files) = run
+        .cancellation
+        .guard(Box::pin(serving.export_files(request)))
+        .await?;
+    let schema = Arc::clone(files.schema());
+    // After the last file the earlier export is replaced, which a cancellation must not interrupt.
+    let state = (files, run, serving.clone(), table.to_owned());
+    let files = stream::try_unfold(state, |(mut files, run, serving, table)| async move {
+        match run.cancellation.guard(files.next_batch()).await? {
+            Some(piece) => Ok(Some((piece, (files, run, serving, table)))),
+            None => serving
+                .embedded
+                .coordinator
+                .seal_job(&run, &table)
+                .await
+                .map(|()| None),
+        }
+    });
+    let exported = export(
+        (table, version),
+        Rows::new(schema, files),
+        &job.location,
+        &serving.embedded.options,
+    )
+    .await?;
+    Ok(v1::ExportResult {
+        version: version_message(exported.version),
+        rows_count: exported.rows,
+        files_count: exported.files.len() as u64,
+        bytes: exported.bytes,
+    })
+}

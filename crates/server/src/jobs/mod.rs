@@ -1,0 +1,202 @@
+//! Durable jobs on a metadata node. The replicated state says which jobs exist and who owns them; this runs those that the
+//! node owns, and claims those that have no owner.
+//!
+//! - `batch`, `maintenance`: what is checked at submission, and what a run does.
+//! - `run`: one job from its turn to its outcome.
+//! - `status`: report, wait and cancel, on any node.
+
+pub(crate) mod batch;
+pub(crate) mod maintenance;
+mod run;
+pub(crate) mod status;
+mod stored;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use tidegate_change::{Error, Result};
+use tidegate_cluster::JobRun;
+use tidegate_cluster::format::Feature;
+use tidegate_cluster::metadata::{Job, JobNumber, JobRequest, JobType, NodeId, State};
+use tokio::sync::{Notify, watch};
+
+use crate::batches::BatchRecord;
+use crate::group::pause;
+use crate::node::Serving;
+
+/// The pause after a failed claim.
+const CLAIM_PAUSE: Duration = Duration::from_millis(250);
+
+/// The jobs that this node is running or has queued.
+#[derive(Debug, Default)]
+pub(crate) struct Runs {
+    by_number: Mutex<BTreeMap<JobNumber, Arc<Run>>>,
+    /// Sources that a submission has listed, by job id, so that its first run need not list them again.
+    listed: Mutex<BTreeMap<String, batch::Listed>>,
+    ended: Notify,
+}
+
+/// This node's part in a job.
+#[derive(Debug)]
+struct Run {
+    job: Arc<Job>,
+    claim: JobRun,
+    /// The size of a batch's sources.
+    source_bytes: OnceLock<u64>,
+    /// The batch, once its sources are hashed.
+    record: Mutex<Option<Arc<BatchRecord>>>,
+    /// The latest error after which the job had to continue, because its commit may be prepared.
+    stalled: watch::Sender<Option<Arc<Error>>>,
+    is_done: watch::Sender<bool>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Run {
+    async fn done(&self) {
+        // The sender lives as long as this value, so the wait cannot fail.
+        let _ = self.is_done.subscribe().wait_for(|is_done| *is_done).await;
+    }
+}
+
+impl Runs {
+    fn get(&self, number: JobNumber) -> Option<Arc<Run>> {
+        locked(&self.by_number).get(&number).cloned()
+    }
+
+    /// Stops all runs. Their jobs stay unfinished.
+    pub(crate) fn interrupt(&self) {
+        locked(&self.by_number)
+            .values()
+            .for_each(|run| run.claim.cancellation.cancel());
+    }
+}
+
+/// Whether the cluster's protocol has jobs.
+pub(crate) fn are_enabled(serving: &Serving) -> bool {
+    Feature::JOBS.is_in(serving.embedded.member().protocol())
+}
+
+/// An id for a job whose client gave none.
+fn new_id(serving: &Serving) -> String {
+    format!("job-{:016x}", serving.embedded.options.random.next_u64())
+}
+
+/// Records a job and starts it, or returns the earlier job that stands for it.
+async fn submit(
+    serving: &Serving,
+    request: JobRequest,
+    listed: Option<batch::Listed>,
+) -> Result<Arc<Job>> {
+    serving.embedded.entrance.require_open()?;
+    let id = request.id.clone();
+    locked(&serving.jobs.listed).extend(listed.map(|listed| (id.clone(), listed)));
+    let submitted = serving.embedded.coordinator.submit_job(request).await;
+    // A batch starts here, while its listing exists. The supervisor starts all other jobs.
+    if let Ok(job) = &submitted
+        && let (None, Some(owner)) = (&job.end, job.owner)
+        && job.request.id == id
+        && owner.node == serving.embedded.member().node()
+        && job.request.kind == JobType::Batch
+    {
+        start(
+            serving,
+            Arc::clone(job),
+            JobRun {
+                job: job.number,
+                owner,
+                cancellation: Default::default(),
+            },
+        );
+    }
+    locked(&serving.jobs.listed).remove(&id);
+    submitted
+}
+
+/// Starts a job's run, unless it has one.
+fn start(serving: &Serving, job: Arc<Job>, claim: JobRun) {
+    let mut runs = locked(&serving.jobs.by_number);
+    if runs.contains_key(&job.number) {
+        return;
+    }
+    let listed = locked(&serving.jobs.listed).remove(&job.request.id);
+    let run = Arc::new(Run {
+        job,
+        claim,
+        source_bytes: OnceLock::new(),
+        record: Mutex::default(),
+        stalled: watch::Sender::default(),
+        is_done: watch::Sender::default(),
+    });
+    runs.insert(run.job.number, Arc::clone(&run));
+    let own = serving.clone();
+    drop(serving.threads.spawn(async move {
+        Box::pin(run::drive(&own, &run, listed)).await;
+        locked(&own.jobs.by_number).remove(&run.job.number);
+        run.is_done.send_replace(true);
+        own.jobs.ended.notify_one();
+        Ok(())
+    }));
+}
+
+/// Whether a node should run a job: it is the node's own, or has no live owner. A drained node leaves those to others.
+fn is_for(state: &State, job: &Job, node: NodeId) -> bool {
+    match job.owner.filter(|owner| state.is_current(owner)) {
+        Some(owner) => owner.node == node,
+        None => {
+            !state.absent.contains_key(&node)
+                || state
+                    .members
+                    .iter()
+                    .all(|member| state.absent.contains_key(member))
+        }
+    }
+}
+
+/// Starts this node's jobs and claims orphans, until the node stops.
+pub(crate) async fn supervise(serving: Serving) -> Result<()> {
+    let (member, runs) = (serving.embedded.member(), &serving.jobs);
+    let next = |state: &State| {
+        let mut jobs = state.jobs.unfinished();
+        jobs.find(|job| is_for(state, job, member.node()) && runs.get(job.number).is_none())
+            .cloned()
+    };
+    loop {
+        let job = tokio::select! {
+            biased;
+            () = serving.stopped() => return Ok(()),
+            job = member.when(next) => job,
+            () = runs.ended.notified() => continue,
+        };
+        match serving.embedded.coordinator.claim_job(&job).await {
+            Ok(Some(claim)) => {
+                if job.owner != Some(claim.owner) {
+                    tracing::info!(
+                        job = job.request.id,
+                        table = job.request.table_name,
+                        "taking over a job"
+                    );
+                }
+                start(&serving, job, claim);
+            }
+            Ok(None) => {}
+            Err(error) => {
+                tracing::debug!(job = job.request.id, %error, "failed to claim a job");
+                pause(CLAIM_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Hands the unfinished jobs of a node that has stopped working to the other nodes.
+pub(crate) async fn release(serving: &Serving) -> Result<()> {
+    let member = serving.embedded.member();
+    let is_own = |job: &Arc<Job>| job.owner.is_some_and(|owner| owner.node == member.node());
+    match member.with_state(|state| state.jobs.unfinished().any(is_own)) {
+        true => serving.embedded.coordinator.release_jobs().await,
+        false => Ok(()),
+    }
+}

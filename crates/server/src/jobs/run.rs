@@ -1,0 +1,175 @@
+//! One job on its owner: waits for its turn, runs it, and records the outcome.
+
+use std::future::pending;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::metadata::{JobFailure, JobOutcome, JobType, State};
+
+use super::batch::Listed;
+use super::{Run, batch, locked, maintenance};
+use crate::group::pause;
+use crate::node::Serving;
+
+/// A job that has lost more coordinators fails, because it may be what kills them.
+const TAKEOVERS_MAX: u32 = 5;
+/// The pause before another try; it doubles.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Works on a job until it has finished, has another owner, or the node stops.
+pub(super) async fn drive(serving: &Serving, run: &Run, listed: Option<Listed>) {
+    let is_lost = |state: &State| match state.jobs.get(run.job.number) {
+        Some(job) if job.end.is_none() => {
+            job.owner != Some(run.claim.owner) || !state.is_current(&run.claim.owner)
+        }
+        job => !matches!(
+            job.and_then(|job| job.outcome()),
+            Some(JobOutcome::Committed { .. })
+        ),
+    };
+    let stop_when_lost = async {
+        serving
+            .embedded
+            .member()
+            .when(|state| is_lost(state).then_some(()))
+            .await;
+        run.claim.cancellation.cancel();
+        pending::<()>().await;
+    };
+    tokio::select! {
+        biased;
+        () = stop_when_lost => {}
+        () = Box::pin(retry(serving, run, listed)) => {}
+    }
+}
+
+async fn retry(serving: &Serving, run: &Run, mut listed: Option<Listed>) {
+    if !unless_stopped(serving, run, turn(serving, run)).await {
+        return;
+    }
+    let (coordinator, mut delay) = (&serving.embedded.coordinator, PAUSE_MIN);
+    loop {
+        let work = run
+            .claim
+            .clone()
+            .scope(Box::pin(execute(serving, run, listed.take())));
+        let result = AssertUnwindSafe(work).catch_unwind().await;
+        let error = match result.unwrap_or_else(|_| Err(Error::internal("the job panicked"))) {
+            Ok(outcome) => return record_success(serving, run, outcome).await,
+            Err(error) => error,
+        };
+        if !is_unfinished(serving, run)
+            || run.claim.cancellation.is_asked()
+            || (serving.is_stopping() && error.code() == Code::Unavailable)
+        {
+            return;
+        }
+        // These say nothing about the job. A cancellation that the job does not record was another's, or a dropped table's.
+        if !matches!(
+            error.code(),
+            Code::NotLeader | Code::OutcomeUnknown | Code::Cancelled
+        ) {
+            match coordinator
+                .finish_job(&run.claim, JobOutcome::Failed(JobFailure::of(&error)))
+                .await
+            {
+                Ok(true) => {
+                    return tracing::info!(job = run.job.request.id, code = %error.code(), "a job failed");
+                }
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::warn!(job = run.job.request.id, %error, "failed to record the failure of a job");
+                }
+            }
+        }
+        tracing::warn!(job = run.job.request.id, %error, "a job was interrupted; retrying");
+        if !matches!(error.code(), Code::Fenced | Code::Cancelled) {
+            run.stalled.send_replace(Some(Arc::new(error)));
+        }
+        if !unless_stopped(serving, run, pause(delay)).await {
+            return;
+        }
+        delay = PAUSE_MAX.min(2 * delay);
+    }
+}
+
+/// Waits for earlier jobs of the same queue, including cancelled ones that are still stopping here.
+async fn turn(serving: &Serving, run: &Run) {
+    let member = serving.embedded.member();
+    member
+        .when(|state| (!state.jobs.is_queued(&run.job)).then_some(()))
+        .await;
+    let earlier: Vec<_> = locked(&serving.jobs.by_number)
+        .range(..run.job.number)
+        .map(|(_, run)| Arc::clone(run))
+        .collect();
+    for earlier in earlier
+        .iter()
+        .filter(|earlier| earlier.job.shares_queue(&run.job))
+    {
+        earlier.done().await;
+    }
+}
+
+async fn execute(serving: &Serving, run: &Run, listed: Option<Listed>) -> Result<JobOutcome> {
+    let (member, job) = (serving.embedded.member(), &run.job);
+    serving.embedded.coordinator.resume_job(job).await?;
+    let current = member.with_state(|state| state.jobs.get(job.number).cloned());
+    if let Some(outcome) = current.as_ref().and_then(|job| job.outcome()) {
+        serving.embedded.after_commit(&job.request.table_name).await;
+        return Ok(outcome.clone());
+    }
+    let takeovers = current.map_or(0, |job| job.takeovers);
+    if takeovers > TAKEOVERS_MAX {
+        let message = format!(
+            "table {}: the job lost its coordinator {takeovers} times",
+            job.request.table_name
+        );
+        return Err(Error::new(Code::Unavailable, message)
+            .with_hint("check why the nodes stopped, and then submit it again"));
+    }
+    match job.request.kind {
+        JobType::Batch => Box::pin(batch::run(serving, run, listed)).await,
+        _ => Box::pin(maintenance::run(serving, run)).await,
+    }
+}
+
+/// Retries until the outcome is recorded, because the alternative is to do the work twice.
+async fn record_success(serving: &Serving, run: &Run, outcome: JobOutcome) {
+    while is_unfinished(serving, run) {
+        match serving
+            .embedded
+            .coordinator
+            .finish_job(&run.claim, outcome.clone())
+            .await
+        {
+            Ok(_) => return,
+            Err(error) => {
+                tracing::warn!(job = run.job.request.id, %error, "failed to record the result of a job; retrying");
+            }
+        }
+        if !unless_stopped(serving, run, pause(PAUSE_MIN)).await {
+            return;
+        }
+    }
+}
+
+fn is_unfinished(serving: &Serving, run: &Run) -> bool {
+    serving
+        .embedded
+        .member()
+        .with_state(|state| state.jobs.active(run.job.number).is_some())
+}
+
+/// Waits; false if the run or the node stops first.
+async fn unless_stopped(serving: &Serving, run: &Run, wait: impl Future<Output = ()>) -> bool {
+    tokio::select! {
+        biased;
+        () = serving.stopped() => false,
+        waited = run.claim.cancellation.guard(wait.map(Ok)) => waited.is_ok(),
+    }
+}

@@ -1,0 +1,263 @@
+//! Reports, awaits and cancels a job on any node. Only a batch's progress needs the node that runs it.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidegate_apply::BatchProgress;
+use tidegate_change::{BatchResult, Code, Error, Result};
+use tidegate_cluster::format::Feature;
+use tidegate_cluster::metadata::{Job, JobFailure, JobOutcome, JobType, State};
+use tidegate_rpc::batch::{result_message, version_message};
+use tidegate_rpc::time::timestamp;
+use tidegate_rpc::v1;
+use tidegate_rpc::v1::job::Result as Done;
+use tidegate_rpc::v1::job_service_client::JobServiceClient;
+use tonic::metadata::MetadataMap;
+
+use super::{locked, stored};
+use crate::batches::BatchStatus;
+use crate::group::{Elsewhere, is_forwarded, pause, within};
+use crate::node::Serving;
+use crate::services::progress_message;
+
+/// How long the owner may take to report progress.
+const PROGRESS_TIMEOUT: Duration = Duration::from_millis(500);
+/// The pause between tries to cancel a job that is committing, and their number.
+const CANCEL_PAUSE: Duration = Duration::from_millis(100);
+const CANCEL_TRIES_MAX: u32 = 20;
+
+/// The current state of a cluster that has jobs.
+pub(crate) async fn state(serving: &Serving) -> Result<Arc<State>> {
+    let state = serving.embedded.coordinator.state().await?;
+    Feature::JOBS.require(state.protocol).map(|()| state)
+}
+
+pub(crate) async fn named(serving: &Serving, id: &str) -> Result<Arc<Job>> {
+    let job = state(serving).await?.jobs.named(id).cloned();
+    job.ok_or_else(|| {
+        Error::new(
+            Code::NotFound,
+            format!("job {id}: does not exist, or is no longer retained"),
+        )
+    })
+}
+
+/// A job without its progress and result.
+pub(crate) fn summary(state: &State, job: &Job) -> v1::Job {
+    let request = &job.request;
+    let owner = job
+        .owner
+        .filter(|owner| job.end.is_some() || state.is_current(owner));
+    let mut message = v1::Job {
+        job_id: request.id.clone(),
+        table: request.table_name.clone(),
+        kind: request.kind.as_str().to_owned(),
+        batch_id: request.batch_id.clone().map(|id| id.0).unwrap_or_default(),
+        node_id: owner.map(|owner| owner.node.0),
+        takeovers_count: job.takeovers,
+        submitted_at: Some(timestamp(request.submitted_ms)),
+        finished_at: job.end.as_ref().map(|(_, ms)| timestamp(*ms)),
+        ..v1::Job::default()
+    };
+    let status = match job.outcome() {
+        None if owner.is_none() || state.jobs.is_queued(job) => v1::JobState::Queued,
+        None => v1::JobState::Running,
+        Some(JobOutcome::Committed { batch_id, .. }) => {
+            message.batch_id = batch_id.clone().map(|id| id.0).unwrap_or_default();
+            v1::JobState::Succeeded
+        }
+        Some(JobOutcome::Succeeded(_)) => v1::JobState::Succeeded,
+        Some(JobOutcome::Failed(failure)) => {
+            let JobFailure {
+                code,
+                message: text,
+                hint,
+                causes,
+            } = failure.clone();
+            message.error = Some(v1::BatchError {
+                code,
+                message: text,
+                hint,
+                causes,
+            });
+            v1::JobState::Failed
+        }
+        Some(JobOutcome::Cancelled) => v1::JobState::Cancelled,
+    };
+    message.set_state(status);
+    message
+}
+
+/// A job with its progress or result.
+pub(crate) async fn describe(
+    serving: &Serving,
+    job: &Job,
+    metadata: &MetadataMap,
+) -> Result<v1::Job> {
+    let mut message = serving
+        .embedded
+        .member()
+        .with_state(|state| summary(state, job));
+    message.result = result(serving, job).await?;
+    if message.state() == v1::JobState::Running {
+        message.progress = progress(serving, job, metadata).await;
+    }
+    Ok(message)
+}
+
+pub(super) async fn result(serving: &Serving, job: &Job) -> Result<Option<Done>> {
+    Ok(match job.outcome() {
+        Some(JobOutcome::Succeeded(result)) => stored::decode::<v1::Job>(result)?.result,
+        Some(JobOutcome::Committed { version, batch_id }) => {
+            Some(match (batch_id, batch_result(serving, job).await?) {
+                (None, _) => Done::Alter(v1::AlterTableResponse {
+                    version: version_message(*version),
+                }),
+                (_, Some(result)) => Done::Batch(result_message(&result)),
+                (_, None) => Done::Batch(v1::BatchResult {
+                    version: version_message(*version),
+                    watermark: "null".into(),
+                    ..v1::BatchResult::default()
+                }),
+            })
+        }
+        _ => None,
+    })
+}
+
+/// The result of a committed batch; None if its table no longer holds it, after a drop or a restore.
+pub(crate) async fn batch_result(serving: &Serving, job: &Job) -> Result<Option<BatchResult>> {
+    let Some(JobOutcome::Committed {
+        version,
+        batch_id: Some(id),
+    }) = job.outcome()
+    else {
+        return Ok(None);
+    };
+    if !serving
+        .embedded
+        .member()
+        .with_state(|state| state.tables.contains_key(&job.request.table))
+    {
+        return Ok(None);
+    }
+    let result = Box::pin(
+        serving
+            .embedded
+            .coordinator
+            .result_of(&job.request.table_name, id),
+    )
+    .await?;
+    Ok(result.filter(|result| result.version == *version))
+}
+
+/// The progress of a running batch; None if its owner does not respond.
+pub(crate) async fn progress(
+    serving: &Serving,
+    job: &Job,
+    metadata: &MetadataMap,
+) -> Option<v1::BatchProgress> {
+    if job.request.kind != JobType::Batch {
+        return None;
+    }
+    if let Some(run) = serving.jobs.get(job.number) {
+        let record = locked(&run.record).clone();
+        let unread = BatchProgress {
+            bytes_total: run.source_bytes.get().copied(),
+            ..BatchProgress::default()
+        };
+        return match record.map(|record| record.status()) {
+            None => Some(progress_message(&unread)),
+            Some(BatchStatus::Queued) => Some(v1::BatchProgress {
+                phase: "queue".into(),
+                ..progress_message(&unread)
+            }),
+            Some(BatchStatus::Running(progress)) => Some(progress_message(&BatchProgress {
+                bytes_total: unread.bytes_total,
+                ..progress
+            })),
+            Some(_) => None,
+        };
+    }
+    let owner = job.owner.filter(|_| !is_forwarded(metadata))?;
+    let mut client = JobServiceClient::new(serving.elsewhere.node(owner.node).ok()??);
+    let asked = v1::GetJobRequest {
+        job_id: job.request.id.clone(),
+        wait: false,
+    };
+    let response = within(
+        PROGRESS_TIMEOUT,
+        client.get_job(Elsewhere::passed_on(metadata, asked)),
+    )
+    .await?;
+    response.ok()?.into_inner().job?.progress
+}
+
+/// Waits until a job has finished, or until this node stops and is not running it.
+pub(crate) async fn finished(serving: &Serving, job: &Arc<Job>) -> Arc<Job> {
+    let member = serving.embedded.member();
+    let local_run = async || {
+        if let Some(run) = serving.jobs.get(job.number) {
+            run.done().await;
+        }
+    };
+    tokio::select! {
+        () = member.when(|state| state.jobs.active(job.number).is_none().then_some(())) => {}
+        () = async { serving.stopped().await; local_run().await } => {}
+    }
+    let job = member.with_state(|state| Arc::clone(state.jobs.get(job.number).unwrap_or(job)));
+    // The run publishes the commit for other readers, and deletes the files of a failed attempt.
+    if matches!(
+        job.outcome(),
+        Some(JobOutcome::Committed { .. } | JobOutcome::Failed(_))
+    ) {
+        local_run().await;
+    }
+    job
+}
+
+/// Like [`finished`], for a caller that must hear of an outage.
+///
+/// # Errors
+/// The error that interrupted this node's run. The job continues.
+pub(crate) async fn wait(serving: &Serving, job: &Arc<Job>) -> Result<Arc<Job>> {
+    let stalled = async {
+        let run = loop {
+            match serving.jobs.get(job.number) {
+                Some(run) => break run,
+                None => pause(CANCEL_PAUSE).await,
+            }
+        };
+        let mut errors = run.stalled.subscribe();
+        let error = errors
+            .changed()
+            .await
+            .ok()
+            .and_then(|()| errors.borrow().clone());
+        match error {
+            Some(error) => JobFailure::of(&error).to_error(),
+            None => pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        job = finished(serving, job) => Ok(job),
+        error = stalled => Err(error),
+    }
+}
+
+/// Cancels a job, and returns it as it is then. It is unfinished if it has been committing all the while.
+pub(crate) async fn cancel(serving: &Serving, job: &Arc<Job>) -> Result<Arc<Job>> {
+    let coordinator = &serving.embedded.coordinator;
+    if job.end.is_some() {
+        return Ok(Arc::clone(job));
+    }
+    for _ in 0..CANCEL_TRIES_MAX {
+        if coordinator.cancel_job(job.number).await? {
+            break;
+        }
+        pause(CANCEL_PAUSE).await;
+    }
+    coordinator.job(job.number).await
+}

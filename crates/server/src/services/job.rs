@@ -1,0 +1,164 @@
+//! `JobService`.
+
+use tidegate_change::Result;
+use tidegate_cluster::metadata::Job;
+use tidegate_rpc::status::status_of;
+use tidegate_rpc::v1;
+use tidegate_rpc::v1::job_service_server::JobService;
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status};
+
+use super::{deadline, page};
+use crate::access::{Caller, Permission};
+use crate::jobs::{maintenance, status};
+use crate::node::Serving;
+
+/// Jobs over gRPC.
+#[derive(Clone, Debug)]
+pub(crate) struct JobApi {
+    serving: Serving,
+}
+
+impl JobApi {
+    pub(crate) fn new(serving: Serving) -> Self {
+        Self { serving }
+    }
+
+    async fn describe(
+        &self,
+        job: &Job,
+        caller: &Caller,
+        metadata: &MetadataMap,
+    ) -> Result<Option<v1::Job>> {
+        let mut message = status::describe(&self.serving, job, metadata).await?;
+        // Differences can name keys.
+        if let Some(v1::job::Result::Verify(check)) = &mut message.result
+            && !caller.allows(Permission::Maintain(&job.request.table_name))
+        {
+            check.differences.clear();
+        }
+        Ok(Some(message))
+    }
+
+    async fn list(
+        &self,
+        caller: &Caller,
+        asked: &v1::ListJobsRequest,
+    ) -> Result<v1::ListJobsResponse> {
+        if !asked.table.is_empty() {
+            caller.require(Permission::Inspect(&asked.table))?;
+        }
+        let (after, size) = (
+            page::place::<(bool, u64)>(&asked.page_token)?,
+            page::size(asked.page_size),
+        );
+        let state = status::state(&self.serving).await?;
+        let place = |job: &Job| (job.end.is_none(), job.number.0);
+        let is_listed = |job: &Job| {
+            let table = &job.request.table_name;
+            (asked.table.is_empty() || asked.table == *table)
+                && caller.allows(Permission::Inspect(table))
+                && after.is_none_or(|after| place(job) < after)
+        };
+        let mut jobs: Vec<_> = state.jobs.all().filter(|job| is_listed(job)).collect();
+        jobs.sort_by_key(|job| std::cmp::Reverse(place(job)));
+        let last = jobs.get(size - 1).filter(|_| jobs.len() > size);
+        Ok(v1::ListJobsResponse {
+            next_page_token: last
+                .map(|job| page::token(&place(job)))
+                .transpose()?
+                .unwrap_or_default(),
+            jobs: jobs
+                .iter()
+                .take(size)
+                .map(|job| status::summary(&state, job))
+                .collect(),
+        })
+    }
+}
+
+async fn respond<T>(
+    metadata: &MetadataMap,
+    work: impl Future<Output = Result<T>>,
+) -> Result<Response<T>, Status> {
+    let done = deadline::bounded(metadata, Box::pin(work)).await;
+    done.map(Response::new).map_err(|e| status_of(&e))
+}
+
+#[tonic::async_trait]
+impl JobService for JobApi {
+    async fn start_job(
+        &self,
+        request: Request<v1::StartJobRequest>,
+    ) -> Result<Response<v1::StartJobResponse>, Status> {
+        let (metadata, extensions, asked) = request.into_parts();
+        respond(&metadata, async {
+            let (caller, serving) = (Caller::of(&extensions)?, self.serving.clone());
+            let job = self
+                .serving
+                .threads
+                .run(Box::pin(async move {
+                    maintenance::start(&serving, asked).await
+                }))
+                .await?;
+            caller.conclude_with_job(&self.serving, &job);
+            Ok(v1::StartJobResponse {
+                job: self.describe(&job, &caller, &metadata).await?,
+            })
+        })
+        .await
+    }
+
+    async fn get_job(
+        &self,
+        request: Request<v1::GetJobRequest>,
+    ) -> Result<Response<v1::GetJobResponse>, Status> {
+        let (metadata, extensions, asked) = request.into_parts();
+        let over = deadline::shortly_before(&metadata);
+        respond(&metadata, async {
+            let caller = Caller::of(&extensions)?;
+            let mut job = status::named(&self.serving, &asked.job_id).await?;
+            caller.require(Permission::Inspect(&job.request.table_name))?;
+            if asked.wait {
+                tokio::select! {
+                    finished = status::finished(&self.serving, &job) => job = finished,
+                    // No time is left to ask another node for progress.
+                    () = over => {
+                        let summary = self.serving.embedded.member().with_state(|state| status::summary(state, &job));
+                        return Ok(v1::GetJobResponse { job: Some(summary) });
+                    }
+                }
+            }
+            Ok(v1::GetJobResponse { job: self.describe(&job, &caller, &metadata).await? })
+        })
+        .await
+    }
+
+    async fn list_jobs(
+        &self,
+        request: Request<v1::ListJobsRequest>,
+    ) -> Result<Response<v1::ListJobsResponse>, Status> {
+        let work = async {
+            self.list(&Caller::of(request.extensions())?, request.get_ref())
+                .await
+        };
+        respond(request.metadata(), work).await
+    }
+
+    async fn cancel_job(
+        &self,
+        request: Request<v1::CancelJobRequest>,
+    ) -> Result<Response<v1::CancelJobResponse>, Status> {
+        let (metadata, extensions, asked) = request.into_parts();
+        respond(&metadata, async {
+            let caller = Caller::of(&extensions)?;
+            let job = status::named(&self.serving, &asked.job_id).await?;
+            caller.require(Permission::Maintain(&job.request.table_name))?;
+            let job = status::cancel(&self.serving, &job).await?;
+            Ok(v1::CancelJobResponse {
+                job: self.describe(&job, &caller, &metadata).await?,
+            })
+        })
+        .await
+    }
+}

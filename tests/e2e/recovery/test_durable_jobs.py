@@ -1,0 +1,31 @@
+"""A batch by URL is recorded before it is read, and any node can report or cancel it."""
+
+import tidegate
+from recovery_support import spec, up, values
+
+LOAD_BYTES = 100 * 2**30
+
+
+def test_a_cancellation_is_final_on_every_node(start_cluster, cli, eventually):
+    landing = cli.cwd / "landing"
+    landing.mkdir()
+    for number in range(10):
+        with open(landing / f"{number}.jsonl", "wb") as sparse:
+            sparse.truncate(LOAD_BYTES // 10)
+    nodes = start_cluster(env={"TIDEGATE_SOURCES_DIRECTORIES": str(cli.cwd)}).nodes
+    nodes[0].create(spec())
+    first, second, third = [tidegate.connect(node.endpoint) for node in nodes]
+
+    job_id = first.submit("t", landing.as_uri(), "load").job_id
+    assert second.submit("t", landing.as_uri(), "load").job_id == job_id
+    assert third.batch("t", "load").state == "running"
+    eventually(lambda: getattr(first.job(job_id).progress, "bytes_total", None) == LOAD_BYTES)
+
+    assert third.cancel_batch("t", "load").state == "cancelled"
+    assert [client.batch("t", "load").state for client in (first, second, third)] == ["cancelled"] * 3
+    assert "CANCELLED" in nodes[1].fails("job", "wait", job_id)
+
+    # The id is free for a new submission, which is the table's first version.
+    assert second.apply("t", cli.write("small.jsonl", [up(1, 1, "a")]).as_uri(), "load").version == 1
+    assert values(nodes[0]) == {1: "a"}
+    assert [job["state"] for job in nodes[2].json("job", "list")] == ["succeeded", "cancelled"]
