@@ -122,7 +122,7 @@ impl Call {
                 None => Ok(()),
             },
             Some(Rule::Authenticated) => Ok(()),
-            Some(Rule::Public | Rule::Peer | Rule::Pipeline(_)) | None => {
+            Some(Rule::Public | Rule::Peer | Rule::Change | Rule::Pipeline(_)) | None => {
                 gate.deny_by_default(caller)
             }
         };

@@ -44,6 +44,7 @@ async fn guarded(gate: &Arc<Gate>, request: Request, next: Next) -> Result<Respo
     let _slot = gate.begin_call(&caller, &parts)?;
     match rule {
         Some(Rule::Authenticated) => {}
+        Some(Rule::Change) => check_site(&caller, &parts, "")?,
         Some(Rule::Requires(permission)) => caller.require(permission)?,
         Some(Rule::Named(permission)) => {
             let query = TableQuery::parse(&parts.uri)?;
@@ -69,8 +70,12 @@ fn authorize(
     object: &str,
 ) -> Result<()> {
     if permission.is_audited() {
-        cross_site::check(&request.headers, caller.name() == ANONYMOUS)
-            .map_err(|error| caller.deny(object, error))?;
+        check_site(caller, request, object)?;
     }
     caller.require_on(permission, object)
+}
+
+fn check_site(caller: &Caller, request: &Parts, object: &str) -> Result<()> {
+    cross_site::check(&request.headers, caller.name() == ANONYMOUS)
+        .map_err(|error| caller.deny(object, error))
 }

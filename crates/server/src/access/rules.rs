@@ -3,7 +3,9 @@
 use prost::Message;
 use tidegate_change::{Code, Error, Result, TableSpec, yaml};
 
-use self::Rule::{Authenticated, Custom, Named, Node, Peer, Pipeline, Public, Requires, Upload};
+use self::Rule::{
+    Authenticated, Change, Custom, Named, Node, Peer, Pipeline, Public, Requires, Upload,
+};
 use super::caller::Caller;
 use super::role::Permission::{self, Admin, Inspect, Maintain, Monitor, Operate, Read, Write};
 
@@ -16,6 +18,8 @@ pub(super) enum Rule {
     Peer,
     /// Any authenticated client. The handler checks each table that it touches with [`Caller`].
     Authenticated,
+    /// Like `Authenticated`, for an HTTP request that changes something.
+    Change,
     /// Like `Authenticated`, and counts towards the client's uploads.
     Upload,
     /// A fixed permission.
@@ -112,7 +116,8 @@ pub(super) fn http_rule(path: &str) -> Option<Rule> {
             Pipeline(Operate)
         }
         "/api/table/acknowledge" => OPERATE,
-        "/api/jobs" | "/api/job/cancel" => Authenticated,
+        "/api/jobs" => Authenticated,
+        "/api/job/cancel" => Change,
         "/api/session" | "/api/attention" | "/api/tables" | "/api/sql" => Authenticated,
         _ if path.starts_with(crate::http::iceberg::PREFIX) => Authenticated,
         "/api/table" | "/api/history" => INSPECT,

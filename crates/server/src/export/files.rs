@@ -42,7 +42,7 @@ impl Reader {
         }
         let table = JobTable {
             root: self.root(&name)?,
-            location: self.location(&name)?.to_owned(),
+            location: self.location(&name)?,
             resolved: resolved_spec(&name, &snapshot)?,
             snapshot,
             // It names only temporary files.
