@@ -42,7 +42,11 @@ impl World {
             self.restart(node, ZOMBIE);
         }
         if self.happens(events.clock) {
-            let jump = *self.dice.pick(&JUMPS_MS);
+            let jump = match *self.dice.pick(&JUMPS_MS) {
+                // The check needs every job, and a finished one is kept for a week.
+                jump if self.scheduler.jobs > 0 => jump.clamp(-3_600_000, 3_600_000),
+                jump => jump,
+            };
             self.clock.jump(jump);
             self.hit("clock: jumped");
         }
