@@ -40,8 +40,8 @@ mod type_text;
 
 pub use avro::{AvroSchema, avro_lines};
 pub use cdc::{
-    Detection, RETIRED, Sample, TableFilter, detect_format, detect_input, is_added_by_batch,
-    is_change_file, is_load_file, is_transaction_file,
+    Detection, Sample, TableFilter, detect_format, detect_input, is_added_by_batch, is_change_file,
+    is_load_file, is_transaction_file,
 };
 pub use chunk::parts::{
     FileOutline, FilePart, HEAD_BYTES, NamedInput, StreamLayout, TextCount, TextRange, count_text,

@@ -145,7 +145,11 @@ def test_a_decimal_setting_rounds_values_but_no_key(db):
 
 @pytest.mark.parametrize(
     ("settings", "name"),
-    [("", "v"), ("column_list: [id, v], track_history_column_list: [v]", "v"), ("source: {columns: {v: w}}", "w")],
+    [
+        ("expectations: [{name: e, expect: v IS NOT NULL, on_violation: drop}]", "v"),
+        ("column_list: [id, v], track_history_column_list: [v]", "v"),
+        ("source: {columns: {v: w}}", "w"),
+    ],
 )
 def test_no_version_of_a_history_has_false_nulls_after_a_type_change(db, settings, name):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 1), (2, 2)")
@@ -161,6 +165,30 @@ def test_no_version_of_a_history_has_false_nulls_after_a_type_change(db, setting
     assert all(row[name] is not None for rows in versions for row in rows if name in row and row["__END_AT"] is None)
     assert sorted(row[name] for row in versions[-1] if row[name] is not None) == [1, 2, 7]
     assert db.warnings("shop.t") == ["HISTORY_GAP"]
+
+
+def test_a_name_that_returns_after_a_rename_comes_with_its_values(db):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 1)")
+    db.pipeline("[{name: shop.t, stored_as_scd_type: 2}]")
+    db.sync()
+    for name in ("first", "second"):
+        for change in (f"RENAME v TO {name}", "ADD v float8 DEFAULT random()"):
+            db.sql(f"ALTER TABLE t {change}")
+            db.sync()
+    assert db.differences("t", "SELECT id, first, second, v FROM shop.t WHERE __END_AT IS NULL") == []
+    current = [row for rows in db.versions("t") for row in rows if row["__END_AT"] is None]
+    assert all(row["v"] is not None for row in current if "v" in row)
+
+
+@pytest.mark.parametrize("settings", ["stored_as_scd_type: 0", "mode: insert_only"])
+def test_a_table_that_keeps_first_values_warns_of_a_column_that_it_cannot_fill(db, cli, settings):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, v int); ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t VALUES (1, 1)")
+    db.pipeline(f"[{{name: shop.t, {settings}}}]")
+    db.sync()
+    db.sql("ALTER TABLE t ALTER v TYPE text; INSERT INTO t VALUES (2, 'b')")
+    assert "its earlier values are in v__dropped" in db.sync()
+    assert [(row["v__dropped"], row["v"]) for row in cli.rows("shop.t")] == [(1, None), (None, "b")]
+    assert db.warnings("shop.t") == ["COLUMN_NOT_FILLED"]
 
 
 @pytest.mark.parametrize("settings", ["", "stored_as_scd_type: 2"])

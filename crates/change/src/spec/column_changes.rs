@@ -3,8 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::layout::ResolvedColumn;
-use super::{ColumnSpec, IgnoreNull, OneOrMany, ResolvedSpec, TableSpec};
+use super::{ColumnSpec, IgnoreNull, OneOrMany, ResolvedSpec, SourceFormat, TableSpec};
 use crate::{Code, Error, Result, types};
+
+/// Marks a column of a history table that the source no longer has. A number may follow.
+pub const RETIRED: &str = "__dropped";
 
 /// What happened to a column name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -348,7 +351,11 @@ impl ResolvedSpec {
         let new = to.as_deref().and_then(|to| self.column(to)).cloned();
         let merged = old.as_ref().zip(new.as_ref());
         let only_renames = to.is_some() && merged.is_none();
-        if let Some(setting) = self.spec.pinned_by(&name, only_renames) {
+        // A mirror's expectations read the source's field, which returns with another type.
+        let is_retired = self.spec.source.format == SourceFormat::Postgres
+            && to.as_ref().is_some_and(|to| to.contains(RETIRED));
+        let setting = self.spec.pinned_by(&name, only_renames);
+        if let Some(setting) = setting.filter(|own| !is_retired || *own != "expectations") {
             let action = if to.is_some() { "renamed" } else { "dropped" };
             return Err(self
                 .unalterable(&format!(

@@ -18,7 +18,7 @@ mod validate_history;
 
 use serde::{Deserialize, Serialize};
 
-pub use column_changes::{ChangeKind, ColumnChange};
+pub use column_changes::{ChangeKind, ColumnChange, RETIRED};
 pub use duration::{Retention, parse_duration_ms};
 pub use expectations::Expectation;
 pub use layout::{ResolvedSpec, TableLayout};

@@ -11,16 +11,13 @@ use arrow::datatypes::{DataType, Field, Schema};
 use arrow::error::ArrowError;
 use tidegate_change::source::InvalidEvent;
 use tidegate_change::spec::layout::ResolvedColumn;
-use tidegate_change::spec::{ChangeKind, ColumnChange, ResolvedSpec};
+use tidegate_change::spec::{ChangeKind, ColumnChange, RETIRED, ResolvedSpec};
 use tidegate_change::{Code, Error, Result, SourceBatch, Warning, capture, types};
 
 use super::tabular::invalid;
 use crate::names::same_name;
 use crate::plan::{DecodePlan, Decoded, PlanColumn};
 use crate::rows::keep;
-
-/// Marks a column of a history table that the source no longer has. A number may follow.
-pub const RETIRED: &str = "__dropped";
 
 /// The column that keeps the values which a database's field had before it was dropped or changed its type.
 pub(crate) fn retired_column<'a>(spec: &'a ResolvedSpec, field: &str) -> Option<&'a str> {
@@ -31,15 +28,24 @@ pub(crate) fn retired_column<'a>(spec: &'a ResolvedSpec, field: &str) -> Option<
 /// Whether a batch of captured changes adds this field to the table, in the commit that has its values.
 #[must_use]
 pub fn is_added_by_batch(spec: &ResolvedSpec, field: &str) -> bool {
-    let is_former = spec.former_names().any(|(old, _)| same_name(old, field));
+    let mut former = spec.former_names();
     spec.find_column(field).is_none()
         && !spec.is_dropped(field)
-        && (!is_former || retired_column(spec, field).is_some())
+        && former.all(|(old, new)| !same_name(old, field) || is_released(spec, old, new))
 }
 
-/// A mirror sends no older events after it retires a column, so a field of that name is a new column.
+/// Whether a field with a column's former name is a new column. A mirror sends no older events after it retires a
+/// column, and it maps a field to the name when the source uses that again after a rename.
+fn is_released(spec: &ResolvedSpec, old: &str, new: &str) -> bool {
+    let mut mapped = spec.spec.source.columns.values();
+    new.contains(RETIRED) || mapped.any(|own| same_name(own, old))
+}
+
+/// Makes the released names free for new columns.
 pub(super) fn release_retired_names(flat: &mut ResolvedSpec) {
-    let retired = flat.former_names().filter(|(_, new)| new.contains(RETIRED));
+    let retired = flat
+        .former_names()
+        .filter(|(old, new)| is_released(flat, old, new));
     let added = Vec::from_iter(retired.map(|(old, _)| ColumnChange {
         kind: ChangeKind::Added,
         ..ColumnChange::new(old, None)

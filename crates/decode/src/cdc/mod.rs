@@ -20,8 +20,8 @@ use tidegate_change::source::SourceOperation;
 use tidegate_change::spec::{OnInvalid, ResolvedSpec, SourceFormat, SourceSpec};
 use tidegate_change::text::time;
 
+pub use captured::is_added_by_batch;
 pub(crate) use captured::retired_column;
-pub use captured::{RETIRED, is_added_by_batch};
 pub use detect::{Detection, Sample, detect_format, detect_input};
 pub(crate) use dms::{headerless_names, names_tables, table_of_record, transaction_names};
 pub use dms::{is_change_file, is_load_file, is_transaction_file};

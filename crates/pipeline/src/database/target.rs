@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidegate_capture::mirror::Altered;
 use tidegate_capture::{Layout, json_value};
 use tidegate_change::spec::{
-    ColumnSpec, OnTruncate, ResolvedSpec, ScdType, SchemaEvolution, SourceFormat, TableMode,
+    ColumnSpec, OnTruncate, RETIRED, ResolvedSpec, ScdType, SchemaEvolution, SourceFormat,
+    TableMode,
 };
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, types};
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
-use tidegate_decode::{RETIRED, is_added_by_batch};
+use tidegate_decode::is_added_by_batch;
 use tidegate_server::Sink;
 
 use crate::session::Session;
@@ -157,10 +158,42 @@ pub(crate) async fn end_atomic_copy(
                 true => NewColumns::WithRows,
                 false => NewColumns::Now,
             };
+            for warning in unfilled_warnings(&stored, layout)? {
+                session.warn(Some(table), warning).await?;
+            }
             prepare_with(session, table, layout, new_columns).await?;
             Ok(None)
         }
     }
+}
+
+/// The columns that a copy cannot fill: the table keeps each row's first values, and the source has only the latest.
+fn unfilled_warnings(stored: &ResolvedSpec, layout: &Layout) -> Result<Vec<Warning>> {
+    let (spec, mut warnings) = (&stored.spec, Vec::new());
+    if spec.stored_as_scd_type != ScdType::Zero && spec.mode != TableMode::InsertOnly {
+        return Ok(warnings);
+    }
+    for column in columns_of(layout, spec)? {
+        let name = &column.name;
+        let is_stored = !is_excluded(spec, name)
+            && spec
+                .column_list
+                .as_ref()
+                .is_none_or(|own| own.contains(name));
+        let cause = match stored.column(name) {
+            _ if !is_stored => continue,
+            Some(known) if types::widens_to(&known.column.data_type()?, &column.data_type()?) => {
+                continue;
+            }
+            Some(_) => format!("its type changed, and its earlier values are in {name}{RETIRED}"),
+            None => "it was added with computed values".to_owned(),
+        };
+        let message = format!(
+            "{cause}; this table updates no row, so the column is NULL in the existing rows"
+        );
+        warnings.push(Warning::new("COLUMN_NOT_FILLED", message).in_column(name));
+    }
+    Ok(warnings)
 }
 
 /// The settings of a table, with the columns and the key of a source.
@@ -352,11 +385,10 @@ pub(super) async fn alter(
         let (from, to) = (renamed(&spec, from), renamed(&spec, to));
         if from != to {
             check_evolution(&stored)?;
-            Box::pin(
-                sink.tables()
-                    .alter_table(table, stored.changing(from, Some(to))?),
-            )
-            .await?;
+            let mut next = stored.changing(from, Some(to))?;
+            // The source's field of that name, if it returns, is another column.
+            next.source.columns.clone_from(&stored.spec.source.columns);
+            Box::pin(sink.tables().alter_table(table, next)).await?;
         }
     }
     let warnings = reconcile(sink, table, columns, NewColumns::Now).await?;
@@ -386,6 +418,7 @@ async fn reconcile(
     let selected = sink.resolved(table).await?.spec.column_list;
     remove_columns(sink, table, &columns).await?;
     if new_columns == NewColumns::WithRows {
+        release_names(sink, table, &columns).await?;
         let stored = sink.resolved(table).await?;
         columns.retain(|own| !is_added_by_batch(&stored, &own.name));
     }
@@ -399,6 +432,21 @@ async fn reconcile(
     Ok(widened
         .map(|column| Warning::new("READER_FEATURE", &message).in_column(column))
         .collect())
+}
+
+/// Maps each field that has a renamed column's former name to itself, so that the next batch adds it as a new column.
+async fn release_names(sink: &Sink, table: &str, columns: &[ColumnSpec]) -> Result<()> {
+    let stored = sink.resolved(table).await?;
+    let mut spec = stored.spec.clone();
+    for ColumnSpec { name, .. } in columns {
+        if stored.find_column(name).is_none() && !is_added_by_batch(&stored, name) {
+            spec.source.columns.insert(name.clone(), name.clone());
+        }
+    }
+    if spec != stored.spec {
+        Box::pin(sink.tables().alter_table(table, spec)).await?;
+    }
+    Ok(())
 }
 
 fn check_names(columns: &[ColumnSpec]) -> Result<()> {
