@@ -154,6 +154,19 @@ def test_a_type_change_keeps_the_delete_limit_and_publishes_no_nulls(db, scd_typ
     assert all(row["v"] is not None for row in current if "v" in row)
 
 
+def test_the_warning_of_a_missing_source_ends_when_the_table_returns(db):
+    db.sql(f"{STAMPED}; INSERT INTO t VALUES (1, 'a'); CREATE TABLE u (LIKE t INCLUDING ALL)")
+    poll(db, {}, {"match": "u"})
+    db.sync()
+    db.sql("ALTER TABLE t RENAME TO away")
+    db.sync()
+    assert db.warnings("shop.t") == ["SOURCE_TABLE_MISSING"]
+    db.sql("DELETE FROM away; INSERT INTO away VALUES (2, 'b'); ALTER TABLE away RENAME TO t")
+    db.sync()
+    db.assert_mirrored("t")
+    assert db.warnings("shop.t") == []
+
+
 @pytest.mark.parametrize("scd_type", [1, 2])
 def test_a_count_finds_deletes_and_missed_rows_before_the_reconciliation(db, scd_type):
     db.sql(f"{STAMPED}; INSERT INTO t SELECT generate_series(1, 5), 'a', '2001-01-01'")

@@ -91,7 +91,9 @@ impl<D: Database> Driver<'_, D> {
                 _ if self.capture().get(&table).is_none() => {
                     self.target.succeed(&table);
                     if self.capture().uncopied.contains_key(&table) {
-                        self.warn_of_missing(&table, "its source", false).await?;
+                        self.target
+                            .warn(&table, missing_source("its source", false))
+                            .await?;
                         self.capture_mut().uncopied.remove(&table);
                     }
                     continue;
@@ -242,7 +244,8 @@ impl<D: Database> Driver<'_, D> {
         };
         if mirror.gone.is_none() {
             let source = mirror.source.layout().source;
-            self.warn_of_missing(table, &source, !mirror.is_copying())
+            self.target
+                .warn(table, missing_source(&source, !mirror.is_copying()))
                 .await?;
             let end = self.database.mark().await?;
             if let Some(mirror) = self.mirror_mut(table) {
@@ -255,15 +258,16 @@ impl<D: Database> Driver<'_, D> {
         }
         Ok(())
     }
+}
 
-    async fn warn_of_missing(&mut self, table: &str, source: &str, is_copied: bool) -> Result<()> {
-        let result = match is_copied {
-            true => "this table keeps its rows",
-            false => "its copy did not finish, so this table may lack rows or have outdated ones",
-        };
-        let message =
-            format!("{source} was dropped or renamed, or can no longer be mirrored; {result}");
-        let warning = Warning::new("SOURCE_TABLE_MISSING", message);
-        self.target.warn(table, warning).await
-    }
+/// The warning for a table whose source no longer exists.
+#[must_use]
+pub fn missing_source(source: &str, is_copied: bool) -> Warning {
+    let result = match is_copied {
+        true => "this table keeps its rows",
+        false => "its copy did not finish, so this table may lack rows or have outdated ones",
+    };
+    let message =
+        format!("{source} was dropped or renamed, or can no longer be mirrored; {result}");
+    Warning::new("SOURCE_TABLE_MISSING", message)
 }

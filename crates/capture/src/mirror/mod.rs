@@ -25,6 +25,7 @@ mod target;
 #[cfg(test)]
 mod tests;
 
+pub use catalog::missing_source;
 pub use driver::run;
 pub use source::{Database, Distances, Followed, SourceTable, Span, TableCopy, Tracking, Verdict};
 pub use state::{Capture, CapturePart, Mirror, Phase};

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tidegate_apply::SourceInput;
 use tidegate_capture::Address;
+use tidegate_capture::mirror::{Target as _, missing_source};
 use tidegate_change::{Code, Error, Result, Warning};
 use tidegate_decode::FileFormat;
 use tokio::sync::mpsc;
@@ -299,11 +300,9 @@ impl Poller {
             if catalog.relations.contains_key(&name) {
                 continue;
             }
-            if session.progress(&name).poll.take().is_some() {
-                let message = "its source was dropped or renamed, or can no longer be read; this table keeps its rows";
-                session
-                    .warn(Some(&name), Warning::new("SOURCE_TABLE_MISSING", message))
-                    .await?;
+            if let Some(polled) = session.progress(&name).poll.take() {
+                let warning = missing_source("its source", polled.position.is_some());
+                session.warn(Some(&name), warning).await?;
             }
             session.progress(&name).lag = Lag::default();
             session.succeed(&name);
@@ -496,7 +495,13 @@ impl Poller {
             {
                 outcome.needs_comparison |= table.check(session, &name, count).await;
             }
+            let is_read =
+                |session: &Session| state(session, &name).is_some_and(|own| own.position.is_some());
+            let was_read = is_read(session);
             self.finish(session, &name, extent, outcome);
+            if !was_read && is_read(session) {
+                session.withdraw(&name, &["SOURCE_TABLE_MISSING"]).await?;
+            }
         }
         Ok(has_results)
     }
