@@ -155,9 +155,11 @@ impl<L, T> Capture<L, T> {
         self.tables.iter().chain(&self.idle)
     }
 
-    /// Whether the log has all changes of a table; none unless the table follows it.
+    /// Whether the log has all changes of a table; none unless the table follows it and its source exists.
     pub fn is_logged(&self, table: &str) -> Option<bool> {
-        self.get(table).map(|mirror| mirror.compared.is_none())
+        self.get(table)
+            .filter(|mirror| mirror.gone.is_none())
+            .map(|mirror| mirror.compared.is_none())
     }
 
     /// The lag of a table, if it is idle.

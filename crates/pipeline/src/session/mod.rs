@@ -63,6 +63,8 @@ pub(crate) struct Session {
     reports: BTreeMap<String, TableReport>,
     /// The number of source tables when the `match` patterns were last checked.
     matched_sources: Option<usize>,
+    /// The producer's omissions that have been reported; none unless this run creates the first tables.
+    noticed: Option<BTreeSet<&'static str>>,
     journal: Journal,
     saving: Saving,
     basis: Basis,
@@ -103,12 +105,14 @@ impl Session {
         record: &PipelineRecord,
     ) -> Result<Self> {
         let saved = Checkpoint::of(record)?;
+        let is_new = saved.tables.values().all(|own| own.id.is_none());
         let mut session = Self {
             host,
             spec: spec.keeping_names(saved.created_tables()),
             options,
             checkpoint: Checkpoint::default(),
             is_read_only: false,
+            noticed: is_new.then(BTreeSet::new),
             journal: Journal::of(record, &saved),
             saving: Saving::of(record, &saved),
             basis: Basis::default(),

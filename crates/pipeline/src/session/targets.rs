@@ -42,6 +42,7 @@ impl Session {
                 Some(_) => {}
             }
             self.unchecked.insert(name.clone());
+            self.journal.unexamined.insert(name.clone());
             tables.push(name);
         }
         self.routes.insert(source.to_owned(), tables.clone());
@@ -168,12 +169,13 @@ impl Session {
             let omissions =
                 producer::omissions(&spec, matches!(self.spec.source, Source::Kafka(_)));
             Box::pin(sink.tables().create_table(spec)).await?;
-            let is_first = self.checkpoint.tables.values().all(|own| own.id.is_none());
-            for text in omissions.into_iter().filter(|_| is_first) {
-                self.notify(Event::Notice(&format!(
-                    "pipeline {}: {text}",
-                    self.spec.name()
-                )));
+            for text in omissions {
+                if self.noticed.as_mut().is_some_and(|own| own.insert(text)) {
+                    self.notify(Event::Notice(&format!(
+                        "pipeline {}: {text}",
+                        self.spec.name()
+                    )));
+                }
             }
             self.unchecked.insert(table.to_owned());
             if let Some((id, state)) = sink.state().await?.table_named(table) {
