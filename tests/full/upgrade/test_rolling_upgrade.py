@@ -63,8 +63,12 @@ def roll_back_and_forward(nodes, load, binary):
     nodes.eventually(lambda: nodes.name_of(nodes.client.json("pipeline", "status", "shop")["owner"]) == name)
     load.advance()
     # A drain ends with a restart.
-    for node in [*others, name]:
-        nodes.replace(node, binary)
+    for other in others:
+        nodes.stop(other)
+        nodes.start(other, binary)
+        nodes.eventually(lambda other=other: nodes.is_ready(other))
+    nodes.wait()
+    nodes.replace(name, binary)
 
     nodes.replace(WORKERS[0], BASELINE)
     load.advance()
