@@ -58,12 +58,15 @@ impl Client {
         F: Future<Output = std::result::Result<T, Status>>,
     {
         let mut tries = Tries::new(repeat, self.options.retry_for, self.options.random.as_ref());
+        let mut first_ns = None;
         loop {
             let address = self.address();
             let begun_ns = self.options.clock.monotonic_ns();
+            let retry_ms = first_ns.map(|first| (begun_ns - first) / 1_000_000);
+            first_ns = first_ns.or(Some(begun_ns));
             let channel = Channel::new(
                 self.connection.channel(),
-                Authorization::of(self.token.as_ref())?,
+                Authorization::of(self.token.as_ref(), retry_ms)?,
             );
             let status = match call(channel).await {
                 Ok(answer) => return Ok(answer),

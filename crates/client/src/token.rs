@@ -58,17 +58,29 @@ impl fmt::Debug for Token {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Authorization(Option<AsciiMetadataValue>);
+pub(crate) struct Authorization {
+    header: Option<AsciiMetadataValue>,
+    /// On a retry: the time since the first attempt.
+    retry_ms: Option<u64>,
+}
 
 impl Authorization {
-    pub(crate) fn of(token: Option<&Token>) -> Result<Self> {
-        token.map(Token::header).transpose().map(Self)
+    pub(crate) fn of(token: Option<&Token>, retry_ms: Option<u64>) -> Result<Self> {
+        Ok(Self {
+            header: token.map(Token::header).transpose()?,
+            retry_ms,
+        })
     }
 }
 
 impl Interceptor for Authorization {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(header) = &self.0 {
+        if let Some(ms) = self.retry_ms {
+            request
+                .metadata_mut()
+                .insert(tidegate_rpc::job::RETRY_HEADER, ms.into());
+        }
+        if let Some(header) = &self.header {
             request
                 .metadata_mut()
                 .insert("authorization", header.clone());

@@ -1,6 +1,9 @@
-//! The states of jobs.
+//! The states of jobs, and the header of a retry.
 
 use crate::v1::JobState;
+
+/// On a retry: the milliseconds since the first attempt. A job that was cancelled in that time is not submitted again.
+pub const RETRY_HEADER: &str = "tidegate-retry-ms";
 
 /// A state as the command line and the console name it.
 #[must_use]

@@ -16,6 +16,7 @@
 pub mod access;
 mod addresses;
 mod batches;
+mod columns;
 pub mod config;
 mod embedded;
 mod export;
@@ -39,6 +40,7 @@ mod work;
 
 use embedded::reader;
 
+pub use columns::with_column_change;
 pub use config::Config;
 pub use embedded::apply::ApplyOptions;
 pub use embedded::description::{HistoryLine, TableCondition, TableDescription, TableListing};

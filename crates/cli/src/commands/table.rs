@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgAction, Args, Subcommand};
 use serde::Serialize;
-use serde_json::{Value, json};
-use tidegate_change::spec::{ColumnSpec, ResolvedSpec};
+use serde_json::Value;
 use tidegate_change::text::time::write_timestamp;
 use tidegate_change::{BatchId, Code, Error, Result, TableSpec, TableVersion};
 use tidegate_client::v1;
+use tidegate_client::v1::column_change::Change;
 use tidegate_client::v1::start_job_request::Work;
-use tidegate_server::HistoryLine;
+use tidegate_server::{HistoryLine, with_column_change};
 
 use super::{connect, warnings};
 use crate::context::Context;
@@ -193,43 +193,71 @@ async fn new_epoch(context: &Context, table: &str) -> Result<TableVersion> {
     backend.alter_table(table, spec, &text).await
 }
 
-/// The spec that the arguments ask for, and its text.
-async fn new_spec(context: &Context, arguments: &AlterArguments) -> Result<(TableSpec, String)> {
-    let (backend, table) = (context.backend(), &arguments.table);
-    Ok(match &arguments.file {
-        Some(file) => read_spec_text(file)?,
-        None => {
-            let spec = changed_spec(&backend.describe_table(table).await?.spec, arguments)?;
-            let text = spec.to_json()?;
-            (spec, text)
-        }
-    })
+/// The change to one column that the flags ask for.
+fn column_change(arguments: &AlterArguments) -> v1::ColumnChange {
+    let (name, change) = match (
+        &arguments.rename_column[..],
+        &arguments.add_column[..],
+        &arguments.set_default[..],
+    ) {
+        ([name, to], ..) => (name.clone(), Change::RenameTo(to.clone())),
+        (_, [name, type_name], _) => (name.clone(), Change::AddType(type_name.clone())),
+        (.., [name, text]) => (name.clone(), Change::SetDefault(text.clone())),
+        _ => (
+            arguments.drop_column.clone().unwrap_or_default(),
+            Change::Drop(true),
+        ),
+    };
+    v1::ColumnChange {
+        name,
+        change: Some(change),
+    }
 }
 
-/// The stored spec with the change to one column that the flags ask for.
-fn changed_spec(stored: &ResolvedSpec, arguments: &AlterArguments) -> Result<TableSpec> {
-    if let [from, to] = arguments.rename_column.as_slice() {
-        return stored.changing(from, Some(to));
+/// Returns the new version; none if it only started a job.
+async fn alter(context: &Context, arguments: &AlterArguments) -> Result<Option<TableVersion>> {
+    let (backend, table) = (context.backend(), &arguments.table);
+    let (given, column) = (
+        arguments.file.as_deref().map(read_spec_text).transpose()?,
+        column_change(arguments),
+    );
+    let work = Work::Alter(match &given {
+        Some((_, text)) => v1::AlterJob {
+            spec: text.clone(),
+            column: None,
+        },
+        None => v1::AlterJob {
+            spec: String::new(),
+            column: Some(column.clone()),
+        },
+    });
+    if arguments.detach.no_wait {
+        return arguments
+            .detach
+            .start(context, table, work)
+            .await
+            .map(|()| None);
+    } else if let Some((spec, text)) = given {
+        return backend.alter_table(table, spec, &text).await.map(Some);
     }
-    if let [name, type_name] = arguments.add_column.as_slice() {
-        let column = serde_json::from_value(json!({"name": name, "type": type_name}))
-            .map_err(|e| Error::internal("failed to declare a column").with_source(e))?;
-        if stored.find_column(name).is_some() {
-            let message = format!("table {}: column {name} already exists", arguments.table);
-            return Err(Error::new(Code::InvalidAlter, message));
+    // A spec that is derived here would undo an alter that is still queued.
+    if let Some(client) = context.cluster() {
+        match client.start_job(table, work, None).await {
+            // The cluster has no jobs yet.
+            Err(error) if error.code() == Code::Unsupported => {}
+            started => {
+                return match client.wait_for_job(&started?.job_id, None).await?.result {
+                    Some(v1::job::Result::Alter(done)) => {
+                        Ok(Some(TableVersion(done.version.cast_unsigned())))
+                    }
+                    _ => Err(Error::internal("a job has no result")),
+                };
+            }
         }
-        return Ok(stored.declaring(column));
     }
-    if let [name, text] = arguments.set_default.as_slice() {
-        let column = stored.require_column(name)?;
-        let parsed = serde_json::from_str(text).ok();
-        let parsed = parsed.filter(|_| column.type_name != "string");
-        return Ok(stored.declaring(ColumnSpec {
-            default: Some(parsed.unwrap_or_else(|| json!(text))),
-            ..column.clone()
-        }));
-    }
-    stored.changing(arguments.drop_column.as_deref().unwrap_or_default(), None)
+    let spec = with_column_change(&backend.describe_table(table).await?.spec, &column)?;
+    let text = spec.to_json()?;
+    backend.alter_table(table, spec, &text).await.map(Some)
 }
 
 pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
@@ -239,18 +267,10 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
             let (spec, text) = read_spec_text(&arguments.file)?;
             (spec.name.clone(), backend.create_table(spec, &text).await?)
         }
-        Noun::Alter(arguments) => {
-            let (spec, text) = new_spec(context, &arguments).await?;
-            if arguments.detach.no_wait {
-                let work = Work::Alter(v1::AlterJob { spec: text });
-                return arguments
-                    .detach
-                    .start(context, &arguments.table, work)
-                    .await;
-            }
-            let version = backend.alter_table(&arguments.table, spec, &text).await?;
-            (arguments.table, version)
-        }
+        Noun::Alter(arguments) => match alter(context, &arguments).await? {
+            Some(version) => (arguments.table, version),
+            None => return Ok(()),
+        },
         Noun::NewEpoch(NameArguments { table }) => {
             let version = new_epoch(context, &table).await?;
             (table, version)

@@ -61,6 +61,7 @@ impl DropTable {
                 state.tables.remove(&self.table);
             }
         }
+        super::jobs::note_drop(state, &self.table);
         Ok(Outcome::Done)
     }
 }

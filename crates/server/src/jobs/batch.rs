@@ -183,6 +183,7 @@ fn provisional_id(fingerprint: Digest) -> String {
 pub(crate) async fn accept(
     serving: &Serving,
     mut asked: v1::SubmitBatchRequest,
+    retried_since: Option<i64>,
 ) -> Result<Accepted> {
     let embedded = &serving.embedded;
     let (table, _) = embedded.coordinator.table_named(&asked.table).await?;
@@ -229,7 +230,7 @@ pub(crate) async fn accept(
         submitted_ms: embedded.options.clock.now_ms(),
     };
     require_room(serving, &request)?;
-    let job = super::submit(serving, request, Some(listed)).await?;
+    let job = super::submit(serving, request, Some(listed), retried_since).await?;
     if job.request.fingerprint != fingerprint {
         return Box::pin(join_other(serving, asked, job)).await;
     }
@@ -365,7 +366,7 @@ async fn join_other(
     job: Arc<Job>,
 ) -> Result<Accepted> {
     if job.end.is_some() {
-        return accept(serving, asked).await;
+        return accept(serving, asked, None).await;
     }
     let theirs: v1::SubmitBatchRequest = stored::decode(&job.request.work)?;
     let shape = |listed: &Listed| {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::stream;
+use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Digest, Error, Result, TableSpec};
 use tidegate_cluster::JobRun;
 use tidegate_cluster::metadata::limits::NAME_BYTES_MAX;
@@ -29,7 +30,11 @@ const BASIS_SEPARATOR: char = ' ';
 ///
 /// # Errors
 /// `UNSUPPORTED` before the cluster is upgraded, `TABLE_NOT_FOUND`, or what is wrong with the request.
-pub(crate) async fn start(serving: &Serving, mut asked: v1::StartJobRequest) -> Result<Arc<Job>> {
+pub(crate) async fn start(
+    serving: &Serving,
+    mut asked: v1::StartJobRequest,
+    retried_since: Option<i64>,
+) -> Result<Arc<Job>> {
     let invalid = |message: String| Error::new(Code::InvalidArgument, message);
     let id = match std::mem::take(&mut asked.job_id) {
         id if id.is_empty() => super::new_id(serving),
@@ -62,6 +67,15 @@ pub(crate) async fn start(serving: &Serving, mut asked: v1::StartJobRequest) -> 
             version_from("version", export.version.unwrap_or_default())?;
             JobType::Export
         }
+        Some(Work::Alter(v1::AlterJob {
+            spec,
+            column: Some(_),
+        })) if spec.is_empty() => JobType::Alter,
+        Some(Work::Alter(v1::AlterJob {
+            column: Some(_), ..
+        })) => {
+            return Err(invalid("alter: expected either spec or column".into()));
+        }
         Some(Work::Alter(alter)) => {
             TableSpec::from_yaml(&alter.spec)?;
             basis = spec_digest(serving, &asked.table).await?;
@@ -78,7 +92,7 @@ pub(crate) async fn start(serving: &Serving, mut asked: v1::StartJobRequest) -> 
         table_name: asked.table,
         submitted_ms: serving.embedded.options.clock.now_ms(),
     };
-    let job = super::submit(serving, request, None).await?;
+    let job = super::submit(serving, request, None, retried_since).await?;
     match job.request.fingerprint == fingerprint {
         true => Ok(job),
         false => Err(invalid(format!("job {id}: the id was used for other work"))),
@@ -89,7 +103,12 @@ pub(crate) async fn start(serving: &Serving, mut asked: v1::StartJobRequest) -> 
 ///
 /// # Errors
 /// The error of the work, `CANCELLED`, or `UNAVAILABLE` if the node stops first.
-pub(crate) async fn complete(serving: Serving, table: String, work: Work) -> Result<Done> {
+pub(crate) async fn complete(
+    serving: Serving,
+    table: String,
+    work: Work,
+    retried_since: Option<i64>,
+) -> Result<Done> {
     let asked = v1::StartJobRequest {
         table: table.clone(),
         job_id: String::new(),
@@ -98,7 +117,7 @@ pub(crate) async fn complete(serving: Serving, table: String, work: Work) -> Res
     if !super::are_enabled(&serving) || stored::encode(&asked).len() > WORK_BYTES_MAX {
         return execute(&serving, &table, work).await;
     }
-    let job = start(&serving, asked).await?;
+    let job = start(&serving, asked, retried_since).await?;
     let job = status::wait(&serving, &job).await?;
     let id = &job.request.id;
     match job.outcome() {
@@ -115,9 +134,13 @@ pub(crate) async fn complete(serving: Serving, table: String, work: Work) -> Res
     }
 }
 
-async fn spec_digest(serving: &Serving, table: &str) -> Result<String> {
+async fn stored_spec(serving: &Serving, table: &str) -> Result<ResolvedSpec> {
     let snapshot = serving.embedded.coordinator.snapshot(table).await?;
-    let spec = crate::embedded::description::resolved_spec(table, &snapshot)?.spec;
+    crate::embedded::description::resolved_spec(table, &snapshot)
+}
+
+async fn spec_digest(serving: &Serving, table: &str) -> Result<String> {
+    let spec = stored_spec(serving, table).await?.spec;
     Ok(Digest::of(spec.to_json()?.as_bytes()).to_hex())
 }
 
@@ -166,8 +189,13 @@ async fn execute(serving: &Serving, table: &str, work: Work) -> Result<Done> {
         ),
         Work::Export(job) => Done::Export(Box::pin(export_to(serving, table, job)).await?),
         Work::Alter(job) => {
-            let version =
-                Box::pin(embedded.alter_table(table, TableSpec::from_yaml(&job.spec)?)).await?;
+            let spec = match &job.column {
+                Some(column) => {
+                    crate::with_column_change(&stored_spec(serving, table).await?, column)?
+                }
+                None => TableSpec::from_yaml(&job.spec)?,
+            };
+            let version = Box::pin(embedded.alter_table(table, spec)).await?;
             Done::Alter(v1::AlterTableResponse {
                 version: version_message(version),
             })

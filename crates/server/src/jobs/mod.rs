@@ -18,8 +18,10 @@ use std::time::Duration;
 use tidegate_change::{Error, Result};
 use tidegate_cluster::JobRun;
 use tidegate_cluster::format::Feature;
-use tidegate_cluster::metadata::{Job, JobNumber, JobRequest, JobType, NodeId, State};
+use tidegate_cluster::metadata::{Job, JobNumber, JobOutcome, JobRequest, JobType, NodeId, State};
+use tidegate_rpc::job::RETRY_HEADER;
 use tokio::sync::{Notify, watch};
+use tonic::metadata::MetadataMap;
 
 use crate::batches::BatchRecord;
 use crate::group::pause;
@@ -85,13 +87,42 @@ fn new_id(serving: &Serving) -> String {
     format!("job-{:016x}", serving.embedded.options.random.next_u64())
 }
 
-/// Records a job and starts it, or returns the earlier job that stands for it.
+/// When the first attempt of a call began, if the call is a retry.
+pub(crate) fn retried_since(serving: &Serving, metadata: &MetadataMap) -> Option<i64> {
+    let elapsed_ms = metadata.get(RETRY_HEADER)?.to_str().ok()?.parse().ok()?;
+    Some(
+        serving
+            .embedded
+            .options
+            .clock
+            .now_ms()
+            .saturating_sub(elapsed_ms),
+    )
+}
+
+/// Records a job and starts it, or returns the earlier job that stands for it. For a retry, that includes one which
+/// was cancelled since the first attempt: a client that lost its node must not undo the cancellation.
 async fn submit(
     serving: &Serving,
     request: JobRequest,
     listed: Option<batch::Listed>,
+    retried_since: Option<i64>,
 ) -> Result<Arc<Job>> {
     serving.embedded.entrance.require_open()?;
+    let is_retried = |job: &&Arc<Job>| {
+        job.request.fingerprint == request.fingerprint
+            && retried_since.is_some_and(|since| match &job.end {
+                None => job.request.submitted_ms >= since || job.request.kind == JobType::Batch,
+                Some((outcome, ms)) => *outcome == JobOutcome::Cancelled && *ms >= since,
+            })
+    };
+    if let Some(job) = serving
+        .embedded
+        .member()
+        .with_state(|state| state.jobs.all().find(is_retried).cloned())
+    {
+        return Ok(job);
+    }
     let id = request.id.clone();
     locked(&serving.jobs.listed).extend(listed.map(|listed| (id.clone(), listed)));
     let submitted = serving.embedded.coordinator.submit_job(request).await;

@@ -48,6 +48,13 @@ pub(super) async fn drive(serving: &Serving, run: &Run, listed: Option<Listed>) 
 }
 
 async fn retry(serving: &Serving, run: &Run, mut listed: Option<Listed>) {
+    // A thousand queued jobs must not each hold a listing.
+    listed.take_if(|_| {
+        serving
+            .embedded
+            .member()
+            .with_state(|state| state.jobs.is_queued(&run.job))
+    });
     if !unless_stopped(serving, run, turn(serving, run)).await {
         return;
     }
@@ -68,11 +75,16 @@ async fn retry(serving: &Serving, run: &Run, mut listed: Option<Listed>) {
         {
             return;
         }
+        // An earlier owner that is paused, not dead, still holds the lock of its export.
+        let awaits_lock =
+            error.code() == Code::DirectoryHeld && run.job.owner != Some(run.claim.owner);
         // These say nothing about the job. A cancellation that the job does not record was another's, or a dropped table's.
-        if !matches!(
-            error.code(),
-            Code::NotLeader | Code::OutcomeUnknown | Code::Cancelled
-        ) {
+        if !awaits_lock
+            && !matches!(
+                error.code(),
+                Code::NotLeader | Code::OutcomeUnknown | Code::Cancelled
+            )
+        {
             match coordinator
                 .finish_job(&run.claim, JobOutcome::Failed(JobFailure::of(&error)))
                 .await
@@ -87,7 +99,7 @@ async fn retry(serving: &Serving, run: &Run, mut listed: Option<Listed>) {
             }
         }
         tracing::warn!(job = run.job.request.id, %error, "a job was interrupted; retrying");
-        if !matches!(error.code(), Code::Fenced | Code::Cancelled) {
+        if !awaits_lock && !matches!(error.code(), Code::Fenced | Code::Cancelled) {
             run.stalled.send_replace(Some(Arc::new(error)));
         }
         if !unless_stopped(serving, run, pause(delay)).await {

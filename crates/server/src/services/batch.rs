@@ -163,10 +163,10 @@ impl BatchApi {
             deadline::shortly_before(&metadata),
         );
         let (caller, own) = (Caller::of(&extensions).ok(), serving.clone());
-        let accepted =
-            serving.threads.run(Box::pin(
-                async move { jobs::batch::accept(&own, asked).await },
-            ));
+        let since = jobs::retried_since(serving, &metadata);
+        let accepted = serving.threads.run(Box::pin(async move {
+            jobs::batch::accept(&own, asked, since).await
+        }));
         let job = match accepted.await? {
             Accepted::Done(result) => return Ok(committed_message(&result)),
             Accepted::Direct(record) => {

@@ -98,7 +98,7 @@ impl JobService for JobApi {
                 .serving
                 .threads
                 .run(Box::pin(async move {
-                    maintenance::start(&serving, asked).await
+                    maintenance::start(&serving, asked, None).await
                 }))
                 .await?;
             caller.conclude_with_job(&self.serving, &job);

@@ -43,7 +43,8 @@ async fn complete(
     table: &str,
     work: tidegate_rpc::v1::start_job_request::Work,
 ) -> Result<tidegate_rpc::v1::job::Result, Status> {
-    let work = crate::jobs::maintenance::complete(serving.clone(), table.to_owned(), work);
+    let since = crate::jobs::retried_since(serving, metadata);
+    let work = crate::jobs::maintenance::complete(serving.clone(), table.to_owned(), work, since);
     change(serving, metadata, |_| work).await
 }
 

@@ -88,6 +88,7 @@ impl TableService for TableApi {
         let asked = request.get_ref();
         spec_of(&asked.spec)?;
         let work = v1::start_job_request::Work::Alter(v1::AlterJob {
+            column: None,
             spec: asked.spec.clone(),
         });
         match super::complete(&self.serving, request.metadata(), &asked.table, work).await? {

@@ -118,6 +118,8 @@ impl Runner {
                     let mut pieces = self.download(source, range.clone()).await?;
                     while let Some(piece) = pieces.try_next().await? {
                         hasher.update(&piece);
+                        // Reading a local file never waits, and new submissions share these threads.
+                        tokio::task::yield_now().await;
                     }
                 }
             }

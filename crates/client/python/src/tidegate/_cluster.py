@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from ._errors import TidegateError
-from ._node import Credentials, Node
+from ._node import FIRST_ATTEMPT, Credentials, Node
 
 T = TypeVar("T")
 
@@ -40,8 +40,10 @@ class Cluster:
         if self._closed:
             raise ValueError("the connection is closed")
         deadline, backoff, tried = None, _FIRST_BACKOFF_SECONDS, set()
+        began = time.monotonic()
         while True:
             node, sent = self.current, False
+            marked = FIRST_ATTEMPT.set(began if tried else None)
             tried.add(node)
             try:
                 if not idempotent:
@@ -61,6 +63,8 @@ class Cluster:
                 deadline = deadline or time.monotonic() + self._retry_timeout
                 if not error.retryable or (self.current in tried and time.monotonic() >= deadline):
                     raise
+            finally:
+                FIRST_ATTEMPT.reset(marked)
             if self.current in tried:
                 time.sleep(random.uniform(backoff / 2, backoff))
                 backoff = min(backoff * 2, _MAX_BACKOFF_SECONDS)

@@ -3,8 +3,10 @@
 Message types come from server reflection, so the package has no generated code that ties it to a protobuf version.
 """
 
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -18,6 +20,9 @@ from pyarrow import flight
 
 from . import _put
 from ._errors import TidegateError, from_status
+
+# During a retry: when the first attempt began. The node then returns a job that was cancelled since, not a new one.
+FIRST_ATTEMPT: ContextVar[float | None] = ContextVar("first_attempt", default=None)
 
 _DETAILS = "grpc-status-details-bin"
 _CHANNEL_OPTIONS = [
@@ -113,7 +118,10 @@ class Node:
             path = f"/tidegate.v1.{service}/{method}"
             stub = self._channel.unary_unary(path, request.SerializeToString, response.FromString)
             message = request(**{name: value for name, value in fields.items() if value is not None})
-            return stub(message, timeout=self._timeout, metadata=self._credentials.headers())
+            headers = self._credentials.headers()
+            if (began := FIRST_ATTEMPT.get()) is not None:
+                headers = [*headers, ("tidegate-retry-ms", str(int((time.monotonic() - began) * 1000)))]
+            return stub(message, timeout=self._timeout, metadata=headers)
 
     @contextmanager
     def put(self, messages: Iterator[Any]) -> Iterator[Iterator[bytes]]:

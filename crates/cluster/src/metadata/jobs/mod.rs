@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::{BatchId, Digest, Error, TableVersion};
+use tidegate_change::{BatchId, Code, Digest, Error, TableVersion};
 
 pub use change::JobChange;
 
@@ -305,6 +305,19 @@ impl Jobs {
                 .remove(evicted)
                 .map_or(bytes, |job| job.bytes());
         }
+    }
+}
+
+/// Fails the jobs of a table that is dropped. They name it, so they would otherwise work on its successor.
+pub(super) fn note_drop(state: &mut State, table: &TableId) {
+    let own = state
+        .jobs
+        .unfinished()
+        .filter(|job| job.request.table == *table);
+    for job in Vec::from_iter(own.cloned()) {
+        let message = format!("table {}: was dropped", job.request.table_name);
+        let outcome = JobOutcome::Failed(JobFailure::of(&Error::new(Code::TableNotFound, message)));
+        Arc::make_mut(&mut state.jobs).finish(job.number, outcome, job.request.submitted_ms);
     }
 }
 

@@ -1,7 +1,9 @@
 use tidegate_change::WriterId;
 
 use super::*;
-use crate::metadata::{CreateTable, Entry, Grant, NodeId, Outcome, Role, apply};
+use crate::metadata::{
+    CreateTable, DropStage, DropTable, Entry, Grant, NodeId, Outcome, Role, apply,
+};
 
 struct Log {
     state: State,
@@ -175,4 +177,24 @@ fn jobs_are_bounded_in_size_number_and_age() {
     let late = log.submit("late", JobType::Vacuum, "");
     log.finish(late, JobOutcome::Cancelled, RETENTION_MS + 1);
     assert_eq!(log.state.jobs.all().count(), 1);
+}
+
+#[test]
+fn dropping_a_table_fails_its_jobs() {
+    let mut log = Log::new();
+    let job = log.submit("load", JobType::Batch, "files");
+    log.propose(&Entry::DropTable(DropTable {
+        table: TableId("t".into()),
+        stage: DropStage::Begin { keep_files: false },
+        epoch: None,
+    }));
+    let outcome = log.state.jobs.get(job).unwrap().outcome();
+    assert!(
+        matches!(outcome, Some(JobOutcome::Failed(failure)) if failure.code == "TABLE_NOT_FOUND"),
+        "{outcome:?}"
+    );
+    assert_eq!(
+        log.state.jobs.check_owner(Some(job), &log.owner),
+        Err(Refusal::JobFinished)
+    );
 }
