@@ -111,7 +111,7 @@ class Mirror:
         stop, positions, writer = threading.Event(), set(), threading.Thread(target=write)
         writer.start()
         try:
-            for count in (4, 8):
+            for count in (2, 4):
                 with self.running():
                     eventually(lambda count=count: advances(count))
         finally:

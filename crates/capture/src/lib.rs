@@ -1,6 +1,6 @@
 //! What the readers of PostgreSQL and MySQL share.
 //!
-//! - `connect` parses database URLs and opens TLS sessions.
+//! - `connect` parses database URLs and opens sockets, SSH tunnels and TLS sessions.
 //! - `mirror` decides when to copy, compare and commit, and when the database may remove its log.
 //! - `rows` turns copied rows and logged changes into files of typed events.
 //! - `spool` keeps a stretch of the log on disk, and `problem` reports missing settings and grants.
@@ -12,9 +12,10 @@ mod problem;
 mod rows;
 mod spool;
 
-pub use connect::address::{Address, Dialect, SslMode};
-pub use connect::tls::start_tls;
-pub use connect::{PROMPT_SILENCE_MAX, SILENCE_MAX, Socket, sleep};
+pub use connect::address::{Address, Dialect, Host, Login, Secrets};
+pub use connect::socket::open_socket;
+pub use connect::tls::{Encrypted, SslMode, start_tls};
+pub use connect::{PROMPT_SILENCE_MAX, Socket, sleep};
 pub use lsn::Lsn;
 pub use problem::Problem;
 pub use rows::changes::Changes;

@@ -1,8 +1,8 @@
-//! Reads a MySQL database: its catalog, its rows and its binlog. The `pipeline` crate commits what is read.
+//! Reads a MySQL or MariaDB database: its catalog, its rows and its binlog. The `pipeline` crate commits what is read.
 //!
 //! - `wire` connects and runs queries.
 //! - `catalog` describes tables, checks settings and grants, and decides how a schema change is followed.
-//! - `binlog` receives events, counts transactions by their GTIDs, and spools the committed ones.
+//! - `binlog` receives events, places transactions by their GTIDs or offsets, and spools the committed ones.
 //! - `rows` decodes copied and logged rows into the same typed values.
 
 mod binlog;
@@ -14,6 +14,7 @@ mod source;
 mod wire;
 
 pub use binlog::bookmark::{Bookmark, History, executed};
+pub use binlog::files::{distance, is_in_file};
 pub use binlog::spool::Spool;
 pub use binlog::stream::Stream;
 pub use catalog::ddl::{Former, Verdict, compare};
@@ -23,7 +24,7 @@ pub use catalog::references::{Watch, add_watches};
 pub use catalog::shape::Shape;
 pub use catalog::statement::Effect;
 pub use catalog::{Name, Table, describe, is_awaited, list};
-pub use rows::changes::{Route, translate};
+pub use rows::changes::{Reading, Route, translate};
 pub use rows::charset::Charsets;
 pub use rows::copy::{TableCopy, conditions};
-pub use wire::{Connection, Row, identifier, literal};
+pub use wire::{Connection, Row, Server, identifier, literal};

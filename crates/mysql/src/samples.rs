@@ -10,7 +10,7 @@ use tidegate_change::{Result, json};
 use crate::binlog::events;
 use crate::binlog::spool::Spooler;
 use crate::catalog::shape::Column;
-use crate::{Bookmark, Charsets, Route, Shape, Spool, Table, translate};
+use crate::{Bookmark, Reading, Route, Shape, Spool, Table, translate};
 
 pub(crate) struct Dice(pub(crate) u64);
 
@@ -115,7 +115,7 @@ pub(crate) fn changes(spool: Spool) -> Result<Vec<Value>> {
     let mut changes = translate(
         spool,
         vec![route],
-        (&Charsets::default(), false),
+        &Reading::default(),
         &std::env::temp_dir(),
     )?;
     let mut lines = Vec::new();

@@ -119,13 +119,14 @@ pub(crate) fn failing(error: &Failure) -> String {
     format!("it is failing with {error}")
 }
 
-/// The end of the log in a pipeline's database.
-pub(crate) async fn source_position(spec: &PipelineSpec) -> Result<i64> {
+/// The end of the log in a pipeline's database. `head` is that of its checkpoint.
+pub(crate) async fn source_position(spec: &PipelineSpec, head: &str) -> Result<i64> {
     let Source::Database(source) = &spec.source else {
         return Err(no_log(spec.name()));
     };
+    let reached = Checkpoint::parse(head)?.mysql.position.map(|own| own.0);
     let mut reader = database::Reader::open(&source.address()?).await?;
-    let position = reader.position(false).await;
+    let position = reader.position(false, reached).await;
     reader.close().await;
     position
 }
@@ -163,7 +164,8 @@ pub async fn wait_for_local(
     timeout: Duration,
 ) -> Result<v1::PipelineVersions> {
     let spec = PipelineSpec::from_yaml(&local::local_definition(data, name)?.to_string())?;
-    let position = Box::pin(source_position(&spec)).await?;
+    let (head, _) = local::read_checkpoint(data, name)?;
+    let position = Box::pin(source_position(&spec, &head)).await?;
     let now = || Duration::from_nanos(SystemClock.monotonic_ns());
     let start = now();
     loop {

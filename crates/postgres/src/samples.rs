@@ -58,6 +58,7 @@ pub(crate) fn table(identity: Identity) -> Table {
         indexed_key: Vec::new(),
         is_table: true,
         has_old_rows: false,
+        sharing: None,
         key_schemas: BTreeSet::new(),
         publications: Vec::new(),
         access: Default::default(),

@@ -5,9 +5,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tidegate_capture::{Lsn, sleep};
-use tidegate_change::{Error, Result};
+use tidegate_change::{Code, Error, Result};
 
 use crate::wire::{Connection, cell, malformed};
+
+/// How often a snapshot on a standby is taken again, because a transaction ended at that moment.
+const SNAPSHOT_ATTEMPTS: usize = 2_000;
+/// The next transaction id. A standby cannot take one, but `age` counts from it.
+const NEXT_ID: &str =
+    "(SELECT xmax::text::int8 + age(xmax::xid) FROM pg_snapshot_xmax(pg_current_snapshot()) xmax)";
 
 /// The transactions whose changes a query sees.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +45,46 @@ impl Snapshot {
         cell(&connection.row("SELECT pg_current_snapshot()").await?, 0)
     }
 
+    /// Takes the snapshot of the transaction that `begin` starts.
+    ///
+    /// A standby's snapshot does not list the running transactions. They are asked for just before and just after it,
+    /// until both answers agree.
+    pub(crate) async fn take(connection: &mut Connection, begin: &str) -> Result<Self> {
+        if !connection.is_standby {
+            connection.query(begin).await?;
+            return Self::current(connection).await;
+        }
+        let (mut known, mut from) = (String::new(), Self::current(connection).await?.xmin);
+        for _ in 0..SNAPSHOT_ATTEMPTS {
+            let probe = format!(
+                "SELECT pg_current_snapshot(), next, array_to_string(ARRAY(SELECT id FROM unnest('{{{known}}}'::int8[] || \
+                 ARRAY(SELECT generate_series({from}, next - 1))) id \
+                 WHERE pg_xact_status(id::text::xid8) = 'in progress'), ',') FROM {NEXT_ID} ids(next)"
+            );
+            let rows = connection
+                .query(&format!("BEGIN; {probe}; COMMIT; {begin}; {probe}"))
+                .await?;
+            let [before, after] = &rows[..] else {
+                return Err(malformed("query result"));
+            };
+            let Self { xmin, xmax, .. } = cell(after, 0)?;
+            let running = |row| -> Result<Self> {
+                let mut own: Self = format!("{xmin}:{xmax}:{}", cell::<String>(row, 2)?).parse()?;
+                own.running.retain(|id| *id < xmax);
+                Ok(own)
+            };
+            if xmax <= cell(before, 1)? && running(before)? == running(after)? {
+                return running(after);
+            }
+            (from, known) = (cell(after, 1)?, cell(after, 2)?);
+            connection.query("ROLLBACK").await?;
+        }
+        Err(Error::new(
+            Code::Unavailable,
+            "the standby replays commits too fast for a snapshot of a table without a key",
+        ))
+    }
+
     /// Whether a committed transaction is visible. The log has 32-bit ids, so it must be within 2³¹ of the snapshot.
     pub(crate) fn sees(&self, xid: u32) -> bool {
         let distance = xid.wrapping_sub(self.xmax as u32).cast_signed();
@@ -47,12 +93,14 @@ impl Snapshot {
     }
 }
 
-/// The end of the log. A commit follows it, so the stream passes it even if the database is idle.
+/// The end of the log. A commit follows it, so the stream passes it even if the database is idle. On a standby it is
+/// the end of the last record that was replayed.
 ///
 /// # Errors
 /// Those of the connection.
 pub async fn mark(connection: &mut Connection) -> Result<Lsn> {
-    let sql = "SELECT pg_current_wal_insert_lsn(), pg_current_xact_id()";
+    let sql = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_insert_lsn() END, \
+        CASE WHEN NOT pg_is_in_recovery() THEN pg_current_xact_id() END";
     cell(&connection.row(sql).await?, 0)
 }
 
@@ -86,12 +134,15 @@ pub async fn await_visible(connection: &mut Connection, xids: &mut Vec<u32>) -> 
 pub struct Barrier(pub u64);
 
 impl Barrier {
-    /// Takes a transaction id. A snapshot's `xmax` would not do, because running transactions can be above it.
+    /// Takes a transaction id, or on a standby the latest one. A snapshot's `xmax` would not do, because running transactions can be above it.
     ///
     /// # Errors
     /// Those of the connection.
     pub async fn raise(connection: &mut Connection) -> Result<Self> {
-        cell(&connection.row("SELECT pg_current_xact_id()").await?, 0).map(Self)
+        let sql = format!(
+            "SELECT CASE WHEN pg_is_in_recovery() THEN {NEXT_ID} - 1 ELSE pg_current_xact_id()::text::int8 END"
+        );
+        cell(&connection.row(&sql).await?, 0).map(Self)
     }
 
     /// Every barrier below the result has passed.

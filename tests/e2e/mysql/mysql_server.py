@@ -30,6 +30,10 @@ SETTINGS = {
     "enforce_gtid_consistency": "ON",
     "binlog_row_metadata": "FULL",
 }
+# What a server has unless someone changes it.
+DEFAULTS = {"gtid_mode": "OFF", "enforce_gtid_consistency": "OFF", "binlog_row_metadata": "MINIMAL"}
+MARIADB = {"log_bin": "binlog", "binlog_format": "ROW", "log_bin_compress": "ON", "log_bin_compress_min_len": 10}
+MARIADB |= {"character_set_server": "utf8mb4", "skip_name_resolve": "ON", "feedback": "OFF"}
 
 
 def program(name):
@@ -54,14 +58,36 @@ class Server:
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
             self.port = probe.getsockname()[1]
-        self.settings = SETTINGS | settings
+        self.is_mariadb = program("mariadb-install-db").exists() if "TIDEGATE_TEST_MYSQL" in os.environ else False
+        self.settings = SETTINGS | (DEFAULTS if "TIDEGATE_TEST_MYSQL_DEFAULTS" in os.environ else {}) | settings
+        if self.is_mariadb:
+            self.settings = MARIADB | {name: value for name, value in settings.items() if name not in DEFAULTS}
         self.settings |= {"bind_address": "127.0.0.1", "port": self.port, "socket": "mysql.sock", "datadir": self.data}
         setup = directory / "setup.sql"
         setup.write_text("CREATE USER root@'%';\nGRANT ALL ON *.* TO root@'%' WITH GRANT OPTION;\n")
         initialize = [*self.command(), "--initialize-insecure", f"--init-file={setup}"]
+        if self.is_mariadb:
+            initialize = [program("mariadb-install-db"), "--no-defaults", f"--datadir={self.data}", "--skip-test-db"]
+            initialize += [f"--basedir={self.client.parents[1]}", "--skip-name-resolve"]
+            initialize += ["--auth-root-authentication-method=normal"]
         done = subprocess.run(initialize, env=self.env, capture_output=True, text=True)
         assert done.returncode == 0, done.stderr
         self.start()
+        self.version = tuple(map(int, self.sql("SELECT @@version").split(".")[:2]))
+
+    @property
+    def has_gtids(self):
+        return self.settings.get("gtid_mode") == "ON"
+
+    @property
+    def compression(self):
+        """Makes a session compress its transactions. MariaDB compresses all events here."""
+        return "DO 0" if self.is_mariadb else "SET binlog_transaction_compression = ON"
+
+    @property
+    def status(self):
+        """The statement that shows the end of the binlog."""
+        return "SHOW MASTER STATUS" if self.is_mariadb or self.version < (8, 2) else "SHOW BINARY LOG STATUS"
 
     def command(self):
         options = [f"--{name}={value}" for name, value in self.settings.items()]
@@ -84,7 +110,8 @@ class Server:
         shutil.rmtree(self.data)
 
     def session(self, *args):
-        options = ["--no-defaults", "--default-character-set=utf8mb4", "--max-allowed-packet=1G", "--ssl-mode=DISABLED"]
+        options = ["--no-defaults", "--default-character-set=utf8mb4", "--max-allowed-packet=1G"]
+        options.append("--skip-ssl" if self.is_mariadb else "--ssl-mode=DISABLED")
         return [self.client, *options, "-BNnc", "-h127.0.0.1", f"-P{self.port}", "-uroot", *args]
 
     def url(self, database, user="root"):
@@ -120,7 +147,7 @@ def reading(kind):
     if name in {"datetime", "timestamp"}:
         zone = "+00:00" if name == "timestamp" else ""
         return "{}", moment(lambda text: datetime.datetime.fromisoformat(text + zone))
-    if name.endswith(("char", "text")) or name in {"enum", "set", "json", "time"}:
+    if name.endswith(("char", "text")) or name in {"enum", "set", "json", "time", "uuid", "inet4", "inet6"}:
         return "CONVERT({} USING utf8mb4)", bytes.decode
     return "{}", bytes
 

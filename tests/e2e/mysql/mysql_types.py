@@ -67,7 +67,8 @@ TYPES = {
     "geometry": ["ST_GeomFromText('POINT(1 2)', 4326)"],
 }
 COLUMNS = ", ".join(f"c{number} {kind}" for number, kind in enumerate(TYPES))
-LENIENT = "SET sql_mode = 'ALLOW_INVALID_DATES'"
+# MariaDB would reject the binary JSON values.
+LENIENT = "SET sql_mode = 'ALLOW_INVALID_DATES' /*M! , check_constraint_checks = 0 */"
 VARIANTS = len(JSON) + 1
 
 

@@ -2,6 +2,7 @@
 
 import os
 
+import pytest
 from mysql_types import COLUMNS, LENIENT, rows
 
 DEFAULTS = [
@@ -14,6 +15,8 @@ DEFAULTS = [
 
 
 def test_the_guide_works_as_written(repo, tmp_path, binary, mysql, monkeypatch):
+    if not mysql.has_gtids:
+        pytest.skip("it would turn GTIDs on for the other tests")
     monkeypatch.syspath_prepend(repo / "tests/e2e/docs")
     from transcript import follow
 
@@ -26,14 +29,14 @@ def test_the_guide_works_as_written(repo, tmp_path, binary, mysql, monkeypatch):
 def test_copied_and_logged_values_of_all_types_equal_the_database(db):
     db.sql(
         f"{LENIENT}; CREATE TABLE t (id int PRIMARY KEY, {COLUMNS}); INSERT INTO t VALUES {rows(0)};"
-        "CREATE TABLE bag AS SELECT * FROM t; INSERT INTO bag TABLE t"
+        "CREATE TABLE bag AS SELECT * FROM t; INSERT INTO bag SELECT * FROM t"
     )
     db.sync()
     db.assert_mirrored("t", "bag")
     # A logged delete finds its row in `bag` only if each of its values equals the copied one.
     db.sql(
         f"{LENIENT}; INSERT INTO t VALUES {rows(100)}; DELETE FROM bag LIMIT 17;"
-        "ALTER TABLE t ADD added int DEFAULT 7, RENAME COLUMN c0 TO renamed; SET binlog_transaction_compression = ON;"
+        f"ALTER TABLE t ADD added int DEFAULT 7, RENAME COLUMN c0 TO renamed; {db.server.compression};"
         "XA START 'x'; UPDATE t SET id = id + 200 WHERE id % 2; XA END 'x'; XA PREPARE 'x'; XA COMMIT 'x'"
     )
     db.sync()

@@ -41,8 +41,8 @@ def programs():
 class Server:
     """`postgres` connects without a password, and every other role with SCRAM."""
 
-    def __init__(self, directory, primary=None, **settings):
-        self.bin, self.data, self.process = programs(), directory / "pgdata", None
+    def __init__(self, directory, primary=None, bin=None, **settings):
+        self.bin, self.data, self.process = bin or programs(), directory / "pgdata", None
         self.env = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
@@ -51,6 +51,7 @@ class Server:
             self.run("pg_basebackup", "-D", self.data, "-d", primary.url("postgres"), "-R", "-N", "-c", "fast")
         else:
             self.run("initdb", "-D", self.data, "-U", "postgres", "-E", "UTF8", "--no-locale", "--no-sync")
+        self.version = int((self.data / "PG_VERSION").read_text())
         rules = "host all,replication postgres 127.0.0.1/32 trust\nhost all all 127.0.0.1/32 scram-sha-256\n"
         (self.data / "pg_hba.conf").write_text(rules)
         with (self.data / "postgresql.conf").open("a") as file:

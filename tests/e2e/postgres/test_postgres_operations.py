@@ -17,7 +17,7 @@ def test_the_sql_that_preflight_prints_fixes_every_problem(db, cli):
     cli.env["PG_URL"] = db.server.url(db.name, f"r{db.name}:p")
     file = db.pipeline("[{name: 'shop.{table}'}]")
     error = cli.fails("pipeline", "validate", "-f", file, code=2)
-    for problem in ["may not replicate", "may not create publications", "may not use schema s", "must own s.u"]:
+    for problem in ["may not replicate", "may not use schema s", "must own public.t", "may not read s.u"]:
         assert problem in error
     assert "SOURCE_NOT_READY" in db.sync(code=1)
     assert db.slots() == []

@@ -182,7 +182,9 @@ def test_a_name_that_returns_after_a_rename_comes_with_its_values(db):
 
 @pytest.mark.parametrize("settings", ["stored_as_scd_type: 0", "mode: insert_only"])
 def test_a_table_that_keeps_first_values_warns_of_a_column_that_it_cannot_fill(db, cli, settings):
-    db.sql("CREATE TABLE t (id int PRIMARY KEY, v int); ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t VALUES (1, 1)")
+    db.sql(
+        "CREATE TABLE t (id int PRIMARY KEY, v int); ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t VALUES (1, 1)"
+    )
     db.pipeline(f"[{{name: shop.t, {settings}}}]")
     db.sync()
     db.sql("ALTER TABLE t ALTER v TYPE text; INSERT INTO t VALUES (2, 'b')")

@@ -55,6 +55,15 @@ def test_versions_follow_compaction_and_never_name_a_dropped_table(db, cli):
     assert list(by_table(cli.json("pipeline", "versions", "shop"))) == ["a"]
 
 
+def test_a_schema_change_of_an_idle_table_is_part_of_its_transaction(db, cli):
+    db.sql(TABLES)
+    db.sync()
+    with db.running():
+        cli.run("pipeline", "versions", "shop", "--wait")
+        db.sql("BEGIN; ALTER TABLE a ALTER balance TYPE int USING balance - 30; UPDATE b SET balance = 130; COMMIT")
+        assert db.total(cli.json("pipeline", "versions", "shop", "--wait")) == 200
+
+
 def test_a_node_waits_for_the_source_and_measures_idle_tables(db, cli, serve, eventually, repo, monkeypatch):
     monkeypatch.syspath_prepend(repo / "crates/client/python/src")
     import tidegate

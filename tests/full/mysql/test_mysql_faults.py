@@ -5,6 +5,7 @@ import subprocess
 import sys
 import threading
 
+import pytest
 from mirror import writers
 from mysql_server import Server
 from mysql_types import COLUMNS, LENIENT, row
@@ -94,9 +95,10 @@ def test_a_copy_resumes_after_a_kill(db, eventually):
 def test_a_transaction_may_exceed_memory(db):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, body text)")
     db.sync()
+    depth = "max_recursive_iterations" if db.server.is_mariadb else "cte_max_recursion_depth"
     numbers = "WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 400000)"
     db.sql(
-        "SET binlog_transaction_compression = ON, cte_max_recursion_depth = 400000;"
+        f"{db.server.compression}; SET {depth} = 400000;"
         f"INSERT INTO t {numbers} SELECT n, repeat(n % 10, 2000) FROM numbers"
     )
     peak = "import resource, subprocess, sys; subprocess.check_call(sys.argv[1:]); print(resource.getrusage(-1)[2])"
@@ -109,7 +111,10 @@ def test_a_transaction_may_exceed_memory(db):
 
 def test_a_copy_misses_no_commit_that_is_logged_before_it_is_visible(own_db):
     db = own_db
-    db.sql(f"{TABLE}; SET GLOBAL binlog_group_commit_sync_delay = 1000000")
+    if db.server.is_mariadb:
+        db.sql(f"{TABLE}; SET GLOBAL binlog_commit_wait_count = 10, GLOBAL binlog_commit_wait_usec = 1000000")
+    else:
+        db.sql(f"{TABLE}; SET GLOBAL binlog_group_commit_sync_delay = 1000000")
     writer = threading.Thread(target=db.sql, args=["".join(f"INSERT INTO t VALUES ({n}, 0);" for n in range(2, 7))])
     writer.start()
     db.sync()
@@ -119,6 +124,9 @@ def test_a_copy_misses_no_commit_that_is_logged_before_it_is_visible(own_db):
 
 
 def test_a_purged_binlog_is_an_error_until_the_tables_are_copied_again(db, eventually):
+    if not db.server.has_gtids:
+        pytest.skip("test_mysql_defaults.py purges a binlog without GTIDs")
+
     def purge():
         db.sql("FLUSH BINARY LOGS")
         db.sql(f"PURGE BINARY LOGS TO '{db.sql('SHOW BINARY LOG STATUS').split()[0]}'")
@@ -142,6 +150,8 @@ def test_a_purged_binlog_is_an_error_until_the_tables_are_copied_again(db, event
 def test_a_failover_continues_unless_it_lost_commits(own_db, tmp_path):
     db, primary = own_db, own_db.server
     (tmp_path / "replica").mkdir()
+    if not primary.has_gtids:
+        pytest.skip("a failover continues only with GTIDs")
     replica = Server(tmp_path / "replica", server_id=2)
 
     def switch(server):
@@ -170,6 +180,20 @@ def test_a_failover_continues_unless_it_lost_commits(own_db, tmp_path):
         replica.close()
 
 
+def test_another_server_with_a_longer_binlog_is_an_error(db, own_db):
+    for each in (db, own_db):
+        each.server.sql(f"CREATE DATABASE same; USE same; {TABLE}")
+    own_db.server.sql("FLUSH BINARY LOGS;" * 20 + "UPDATE same.t SET v = v + 1;" * 20)
+    db.pipeline("[{match: same.t, name: shop.t}]")
+    db.cli.env["MYSQL_URL"] = db.server.url("same")
+    db.server.sql("UPDATE same.t SET v = 0")
+    db.sync()
+    db.server.sql("UPDATE same.t SET v = -1")
+    db.sync()
+    db.cli.env["MYSQL_URL"] = own_db.server.url("same")
+    assert "SOURCE_RESET" in db.sync(code=1)
+
+
 def test_a_restored_server_that_reuses_gtids_is_an_error(own_db, tmp_path):
     db = own_db
     db.sql(TABLE)
@@ -187,7 +211,7 @@ def test_a_restored_server_that_reuses_gtids_is_an_error(own_db, tmp_path):
 
 
 def test_a_copy_from_one_snapshot_yields_to_a_schema_change(db, eventually):
-    db.sql("CREATE TABLE t (body text); INSERT INTO t VALUES (repeat('x', 1000));" + "INSERT INTO t TABLE t;" * 15)
+    db.sql("CREATE TABLE t (body text); INSERT INTO t VALUES (repeat('x', 1000));" + "INSERT t SELECT * FROM t;" * 15)
     db.pipeline(trigger="{max_events: 10}")
     with db.running() as diagnostics:
         eventually(lambda: "copied 10 " in diagnostics())

@@ -1,12 +1,34 @@
-//! Connection URLs. Their parameters are those of libpq; MySQL's names for them work too.
+//! Where and how to connect, according to a URL and the environment.
 
 use std::fmt;
 use std::path::PathBuf;
+use std::str::FromStr;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use percent_encoding::percent_decode_str;
-use tidegate_change::{Code, Error, Result};
-use url::Url;
+use async_trait::async_trait;
+use tidegate_change::Result;
+use tokio::sync::watch;
+
+use super::defaults::{self, Environment, is_present};
+use super::tls::SslMode;
+use super::url::{Parameters, Url, invalid};
+
+const TIMEOUT_SECONDS: u64 = 30;
+/// How long a run that ends waits for its abandoned queries to be cancelled.
+const CLOSING_MAX: Duration = Duration::from_secs(5);
+
+/// The parameters that have one of a few values.
+const CHOICES: [(&str, &str); 5] = [
+    ("channel_binding", "disable prefer require"),
+    ("gssencmode", "disable prefer require"),
+    ("sslcertmode", "disable allow require"),
+    ("sslnegotiation", "postgres direct"),
+    (
+        "target_session_attrs",
+        "any read-write read-only primary standby prefer-standby",
+    ),
+];
 
 /// The kind of database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,215 +68,295 @@ impl fmt::Display for Dialect {
     }
 }
 
-/// How much of TLS is required, in rising order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum SslMode {
-    /// No TLS.
-    Disable,
-    /// TLS if the server offers it.
-    Prefer,
-    /// TLS, with any certificate.
-    Require,
-    /// TLS, with a certificate from a trusted CA.
-    VerifyCa,
-    /// TLS, with a certificate from a trusted CA that names the host.
-    VerifyFull,
+/// One of the servers in a URL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Host {
+    /// A host name or an IP address; or the path of a Unix socket, which for PostgreSQL is its directory.
+    pub name: String,
+    /// What to connect to, which is the name unless `hostaddr` is set.
+    pub(super) target: String,
+    /// The TCP port.
+    pub port: u16,
 }
 
-/// Where and how to connect. Neither `Display` nor `Debug` shows the password.
+impl Host {
+    /// Whether it is a Unix socket, which never has TLS.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        self.target.starts_with('/')
+    }
+}
+
+/// A user and a password.
+pub struct Login {
+    /// The role or account.
+    pub user: String,
+    /// None if there is none.
+    pub password: Option<String>,
+}
+
+impl fmt::Debug for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.user)
+    }
+}
+
+/// Supplies the login for each connection, because passwords are rotated and tokens expire.
+#[async_trait]
+pub trait Secrets: Send + Sync {
+    /// The current login.
+    async fn read(&self, address: &Address, host: &Host) -> Result<Login>;
+}
+
+/// Where and how to connect. Neither `Display` nor `Debug` shows a secret.
 #[derive(Clone)]
 pub struct Address {
     /// The kind of database.
     pub dialect: Dialect,
-    /// A host name or an IP address; or the path of a Unix socket, which for PostgreSQL is its directory.
-    pub host: String,
-    /// The TCP port.
-    pub port: u16,
-    /// The role or account.
-    pub user: String,
-    password: Option<String>,
-    database: String,
-    /// PostgreSQL's `application_name`.
-    pub application: String,
-    /// PostgreSQL's command-line options.
-    pub options: Option<String>,
-    /// The limit on connecting.
+    /// The limit on connecting to one host.
     pub timeout: Duration,
     /// How much of TLS is required.
     pub ssl_mode: SslMode,
-    pub(super) root_certificate: Option<PathBuf>,
-    pub(super) certificate: Option<PathBuf>,
-    pub(super) key: Option<PathBuf>,
-    /// Whether SCRAM must be bound to the TLS connection.
-    pub binds_channel: bool,
-    /// The URL without its password.
-    public: String,
-}
-
-/// No message quotes the URL, any part of which may be a misplaced password.
-fn invalid(what: &str) -> Error {
-    Error::new(Code::InvalidSpec, format!("invalid database URL: {what}")).with_hint(
-        "write postgres://USER@HOST:PORT/DATABASE or mysql://USER@HOST:PORT/DATABASE, with special characters percent-encoded",
-    )
-}
-
-fn decoded(text: &str) -> Result<String> {
-    let text = percent_decode_str(text).decode_utf8();
-    Ok(text.map_err(|_| invalid("expected UTF-8"))?.into_owned())
+    url: Arc<Url>,
+    /// Those of the URL, and the defaults from the environment.
+    parameters: Arc<Parameters>,
+    hosts: Vec<Host>,
+    home: Option<PathBuf>,
+    secrets: Option<Arc<dyn Secrets>>,
+    /// The host of the first connection, which clones share.
+    chosen: Arc<OnceLock<Host>>,
+    /// Has a receiver for each session that may need to be cancelled.
+    sessions: watch::Sender<()>,
 }
 
 impl Address {
-    /// Parses a `postgres://`, `postgresql://` or `mysql://` URL.
+    /// Parses a `postgres://`, `postgresql://`, `mysql://` or `mariadb://` URL, with defaults from the environment.
     ///
     /// # Errors
-    /// `INVALID_SPEC`, or `UNSUPPORTED` for a MariaDB URL.
+    /// `INVALID_SPEC`.
     pub fn parse(text: &str) -> Result<Self> {
-        let (dialect, port) = match text.split_once("://").map(|(scheme, _)| scheme) {
-            Some("postgres" | "postgresql") => (Dialect::Postgres, 5432),
-            Some("mysql") => (Dialect::Mysql, 3306),
-            Some("mariadb") => return Err(Self::mariadb_refusal()),
-            _ => return Err(invalid("expected the scheme postgres, postgresql or mysql")),
-        };
-        let mut url = Url::parse(text).map_err(|e| invalid(&e.to_string()))?;
-        if url.fragment().is_some() || url.path().contains('@') {
-            return Err(invalid("found an unencoded #, / or @"));
-        }
-        let host = url.host_str().unwrap_or("localhost");
+        Self::parse_in(text, &|name| {
+            std::env::var(name).ok().filter(|value| !value.is_empty())
+        })
+    }
+
+    fn parse_in(text: &str, environment: Environment<'_>) -> Result<Self> {
+        let url = Url::parse(text)?;
+        let (dialect, mut parameters) = (url.dialect, url.parameters.clone());
+        defaults::complete(dialect, &mut parameters, environment)?;
         let mut address = Self {
             dialect,
-            host: decoded(host.trim_matches(['[', ']']))?,
-            port: url.port().unwrap_or(port),
-            user: decoded(url.username())?,
-            password: url.password().map(decoded).transpose()?,
-            database: decoded(url.path().trim_start_matches('/'))?,
-            application: "tidegate".to_owned(),
-            options: None,
-            timeout: Duration::from_secs(30),
+            timeout: Duration::ZERO,
             ssl_mode: SslMode::Prefer,
-            root_certificate: None,
-            certificate: None,
-            key: None,
-            binds_channel: false,
-            public: String::new(),
+            url: Arc::new(url),
+            parameters: Arc::new(parameters),
+            hosts: Vec::new(),
+            home: environment("HOME").map(PathBuf::from),
+            secrets: None,
+            chosen: Arc::default(),
+            sessions: watch::Sender::new(()),
         };
-        let query = url.query().unwrap_or_default().to_owned();
-        let mut shown = Vec::new();
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            address.set(name, decoded(value)?)?;
-            shown.extend((name != "password").then_some(pair));
-        }
-        if address.user.is_empty() && dialect == Dialect::Mysql {
+        if address.user().is_empty() {
             return Err(invalid("expected a user name"));
         }
-        if address.user.is_empty() {
-            let user = std::env::var("PGUSER").or_else(|_| std::env::var("USER"));
-            address.user = user.map_err(|_| invalid("expected a user name"))?;
+        for (name, choices) in CHOICES {
+            if address
+                .get(name)
+                .is_some_and(|value| choices.split(' ').all(|own| own != value))
+            {
+                return Err(invalid(&format!(
+                    "{name}: expected one of {}",
+                    choices.replace(' ', ", ")
+                )));
+            }
         }
-        if address.database.is_empty() && dialect == Dialect::Postgres {
-            address.database.clone_from(&address.user);
-        }
-        if url.password().is_some() {
-            url.set_password(None)
-                .map_err(|()| invalid("expected a host"))?;
-        }
-        url.set_query((!shown.is_empty()).then(|| shown.join("&")).as_deref());
-        address.public = url.into();
+        let seconds = address
+            .number("connect_timeout")?
+            .filter(|seconds| *seconds > 0);
+        address.timeout = Duration::from_secs(seconds.unwrap_or(TIMEOUT_SECONDS));
+        (address.hosts, address.ssl_mode) = (address.listed_hosts()?, SslMode::of(&address)?);
         Ok(address)
     }
 
-    fn set(&mut self, name: &str, value: String) -> Result<()> {
-        let number = || value.parse::<u16>();
-        let number = || number().map_err(|_| invalid(&format!("{name}: expected a number")));
-        let name = match name {
-            "ssl-mode" | "ssl_mode" | "sslMode" => "sslmode",
-            "ssl-ca" | "ssl_ca" => "sslrootcert",
-            "ssl-cert" | "ssl_cert" => "sslcert",
-            "ssl-key" | "ssl_key" => "sslkey",
-            "socket" => "host",
-            "application_name" | "options" | "channel_binding"
-                if self.dialect == Dialect::Mysql =>
-            {
-                return Err(invalid(&format!("{name} applies only to PostgreSQL")));
-            }
-            _ => name,
-        };
-        match (name, value.to_lowercase().replace('_', "-").as_str()) {
-            ("host", _) => self.host = value,
-            ("port", _) => self.port = number()?,
-            ("user", _) => self.user = value,
-            ("password", _) => self.password = Some(value),
-            ("dbname", _) => self.database = value,
-            ("application_name", _) => self.application = value,
-            ("options", _) => self.options = Some(value),
-            ("connect_timeout", "0") | ("channel_binding", "disable" | "prefer") => {}
-            ("connect_timeout", _) => self.timeout = Duration::from_secs(number()?.into()),
-            ("channel_binding", "require") => self.binds_channel = true,
-            ("sslmode", "disable" | "disabled") => self.ssl_mode = SslMode::Disable,
-            ("sslmode", "allow" | "prefer" | "preferred") => self.ssl_mode = SslMode::Prefer,
-            ("sslmode", "require" | "required") => self.ssl_mode = SslMode::Require,
-            ("sslmode", "verify-ca") => self.ssl_mode = SslMode::VerifyCa,
-            ("sslmode", "verify-full" | "verify-identity") => self.ssl_mode = SslMode::VerifyFull,
-            ("sslrootcert", "system") => self.ssl_mode = SslMode::VerifyFull,
-            ("sslrootcert", _) => self.root_certificate = Some(value.into()),
-            ("sslcert", _) => self.certificate = Some(value.into()),
-            ("sslkey", _) => self.key = Some(value.into()),
-            ("sslmode" | "channel_binding", _) => {
-                return Err(invalid(&format!("{name}: unknown value")));
-            }
-            _ => {
-                return Err(invalid("unknown parameter").with_hint(
-                    "use sslmode, sslrootcert, sslcert, sslkey, channel_binding, connect_timeout, \
-                     application_name, options, host, port, user or dbname",
-                ));
-            }
+    fn listed_hosts(&self) -> Result<Vec<Host>> {
+        let list = |name| Vec::from_iter(self.get(name).unwrap_or_default().split(','));
+        let (names, targets, ports) = (list("host"), list("hostaddr"), list("port"));
+        let count = names.len().max(targets.len());
+        if self.dialect == Dialect::Mysql && count > 1 {
+            return Err(invalid("expected one host"));
+        } else if [&names, &targets, &ports]
+            .iter()
+            .any(|own| ![1, count].contains(&own.len()))
+        {
+            return Err(invalid("expected equally many hosts and ports"));
         }
-        Ok(())
+        let host = |index: usize| {
+            let [name, target, port] = [&names, &targets, &ports].map(|own| {
+                own.get(index)
+                    .or_else(|| own.first())
+                    .copied()
+                    .filter(|text| !text.is_empty())
+            });
+            let port = match (port, self.dialect) {
+                (Some(port), _) => port
+                    .parse()
+                    .map_err(|_| invalid("port: expected a number"))?,
+                (None, Dialect::Postgres) => 5432,
+                (None, Dialect::Mysql) => 3306,
+            };
+            Ok(Host {
+                name: name.or(target).unwrap_or("localhost").to_owned(),
+                target: target.or(name).unwrap_or("localhost").to_owned(),
+                port,
+            })
+        };
+        (0..count).map(host).collect()
     }
 
-    /// The error for a MariaDB server, whose binlog differs from MySQL's.
+    /// The value of a parameter, by libpq's name for it, unless it is empty.
     #[must_use]
-    pub fn mariadb_refusal() -> Error {
-        Error::new(Code::Unsupported, "MariaDB cannot be mirrored directly").with_hint(
-            "capture it with Debezium, Maxwell or Canal, and read the events with a pipeline",
-        )
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.parameters
+            .get(name)
+            .map(String::as_str)
+            .filter(|value| !value.is_empty())
     }
 
-    /// The password, if there is one.
+    /// Whether a switch is on.
     #[must_use]
-    pub fn password(&self) -> Option<&str> {
-        self.password.as_deref()
+    pub fn is_on(&self, name: &str) -> bool {
+        let value = self.get(name).unwrap_or_default().to_lowercase();
+        matches!(value.as_str(), "1" | "true" | "on" | "y" | "yes")
     }
 
-    /// Replaces the password.
+    pub(super) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
+        let number = self.get(name).map(str::parse).transpose();
+        number.map_err(|_| invalid(&format!("{name}: expected a number")))
+    }
+
+    pub(super) fn is_in_url(&self, name: &str) -> bool {
+        self.url.parameters.contains_key(name)
+    }
+
+    /// The file that a parameter names, or else `default` in the home directory. Unless the URL names it, it must exist.
+    pub(super) fn file(&self, name: &str, default: Option<&str>) -> Option<PathBuf> {
+        let default = || Some(self.home.as_ref()?.join(default?));
+        let path = self.get(name).map(PathBuf::from).or_else(default);
+        path.filter(|path| self.is_in_url(name) || is_present(path))
+    }
+
+    /// The hosts to try, in order. After [`Self::choose`] it is that one, so that a copy and the stream read one server.
     #[must_use]
-    pub fn with_password(mut self, password: String) -> Self {
-        self.password = Some(password);
-        self
+    pub fn hosts(&self) -> &[Host] {
+        self.chosen.get().map_or(&self.hosts, std::slice::from_ref)
+    }
+
+    /// Notes that a host has accepted a connection.
+    pub fn choose(&self, host: &Host) {
+        self.chosen.get_or_init(|| host.clone());
+    }
+
+    /// A copy that may choose another host.
+    #[must_use]
+    pub fn unpinned(&self) -> Self {
+        Self {
+            chosen: Arc::default(),
+            sessions: watch::Sender::new(()),
+            ..self.clone()
+        }
+    }
+
+    /// The role or account.
+    #[must_use]
+    pub fn user(&self) -> &str {
+        self.get("user").unwrap_or_default()
     }
 
     /// The name of the database. For MySQL it may be empty.
     #[must_use]
     pub fn database(&self) -> &str {
-        &self.database
+        match (self.get("dbname"), self.dialect) {
+            (Some(name), _) => name,
+            (None, Dialect::Postgres) => self.user(),
+            (None, Dialect::Mysql) => "",
+        }
     }
 
-    /// The URL without its password.
+    /// Takes each login from elsewhere.
+    #[must_use]
+    pub fn with_secrets(mut self, secrets: Arc<dyn Secrets>) -> Self {
+        self.secrets = Some(secrets);
+        self
+    }
+
+    /// The login for a new connection.
+    ///
+    /// # Errors
+    /// Those of reading a secret.
+    pub async fn login(&self, host: &Host) -> Result<Login> {
+        if let Some(secrets) = &self.secrets {
+            return secrets.read(self, host).await;
+        }
+        let (user, mut password) = (
+            self.user().to_owned(),
+            self.get("password").map(str::to_owned),
+        );
+        let file = self.file("passfile", Some(".pgpass"));
+        if let Some(path) = file.filter(|_| password.is_none() && self.dialect == Dialect::Postgres)
+        {
+            let name = if host.is_local() {
+                "localhost"
+            } else {
+                &host.name
+            };
+            password = defaults::stored_password(
+                &path,
+                [name, &host.port.to_string(), self.database(), &user],
+            )?;
+        }
+        Ok(Login { user, password })
+    }
+
+    /// A token that [`Self::wait_for_sessions`] waits for.
+    #[must_use]
+    pub fn begin_session(&self) -> watch::Receiver<()> {
+        self.sessions.subscribe()
+    }
+
+    /// Waits a few seconds at most, until the queries that were abandoned have been cancelled.
+    pub async fn wait_for_sessions(&self) {
+        tokio::select! {
+            () = self.sessions.closed() => {}
+            () = super::sleep(CLOSING_MAX) => {}
+        }
+    }
+
+    /// Whether the URL has a password or a passphrase.
+    #[must_use]
+    pub fn has_secret(&self) -> bool {
+        self.url.has_secret()
+    }
+
+    /// The URL without its secrets.
     #[must_use]
     pub fn public_url(&self) -> &str {
-        &self.public
+        &self.url.public
     }
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}/{}", self.host, self.port, self.database)
+        let hosts = self
+            .hosts()
+            .iter()
+            .map(|host| format!("{}:{}", host.name, host.port));
+        write!(f, "{}/{}", Vec::from_iter(hosts).join(","), self.database())
     }
 }
 
 impl fmt::Debug for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.public)
+        f.write_str(self.public_url())
     }
 }
 
@@ -262,14 +364,28 @@ impl fmt::Debug for Address {
 mod tests {
     use super::*;
 
+    fn parse(url: &str) -> Result<Address> {
+        Address::parse_in(url, &|_| None)
+    }
+
     #[test]
     fn the_password_is_decoded_and_never_shown() {
-        for url in [
-            "postgres://me:ses%40me@db:6432/shop?sslmode=require",
-            "postgres://me@db:6432/shop?password=ses%40me&sslmode=require",
+        for (url, password) in [
+            (
+                "postgres://me:ses%40me@db:6432/shop?sslmode=require",
+                "ses@me",
+            ),
+            (
+                "postgres://me:s?e#s@me@db:6432/shop?sslmode=require",
+                "s?e#s@me",
+            ),
+            (
+                "postgres://me@db:6432/shop?password=ses%40me&sslmode=require&sslpassword=x",
+                "ses@me",
+            ),
         ] {
-            let address = Address::parse(url).unwrap();
-            assert_eq!(address.password(), Some("ses@me"));
+            let address = parse(url).unwrap();
+            assert_eq!(address.get("password"), Some(password));
             assert_eq!(
                 format!("{address} {address:?}"),
                 "db:6432/shop postgres://me@db:6432/shop?sslmode=require"
@@ -278,17 +394,33 @@ mod tests {
     }
 
     #[test]
+    fn hosts_are_listed_as_in_libpq() {
+        for (url, expected) in [
+            ("postgres://me@a:1,[::1],c:3/shop", "a:1,::1:5432,c:3/shop"),
+            (
+                "postgres://me:p@/shop?host=/run/a,b&port=7",
+                "/run/a:7,b:7/shop",
+            ),
+            (
+                "postgres://%2Frun?user=me@example.com",
+                "/run:5432/me@example.com",
+            ),
+            ("mariadb://me@db", "db:3306/"),
+        ] {
+            assert_eq!(parse(url).unwrap().to_string(), expected);
+        }
+    }
+
+    #[test]
     fn an_invalid_url_is_not_quoted() {
         for url in [
             "postgres://me:sesame/x@db/shop",
             "postgres://me:12/sesame@db/shop",
-            "postgres://me:12#sesame@db/shop",
-            "postgres://me:12?sesame@db/shop",
+            "postgres://me:12?sesame=@db/shop",
             "postgres://me@db/shop?sslmode=sesame",
             "host=db password=sesame",
-            "mariadb://me:sesame@db/shop",
         ] {
-            let error = Address::parse(url).unwrap_err();
+            let error = parse(url).unwrap_err();
             assert!(!format!("{error:?}").contains("sesame"), "{error:?}");
         }
     }

@@ -1,7 +1,11 @@
 //! Addresses, sockets and timeouts.
 
 pub(crate) mod address;
+mod defaults;
+pub(crate) mod socket;
 pub(crate) mod tls;
+mod tunnel;
+mod url;
 
 use std::time::Duration;
 
@@ -10,10 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::Dialect;
 
-/// A server that sends nothing for this long is taken for unreachable.
-pub const SILENCE_MAX: Duration = Duration::from_secs(10 * 60);
-
-/// The same for a connection whose statements never take long.
+/// The limit on silence for a connection whose statements never take long. Others rely on TCP keepalives.
 pub const PROMPT_SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// A TCP, TLS or Unix socket.

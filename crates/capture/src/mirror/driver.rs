@@ -14,7 +14,7 @@ use super::reads::Reads;
 use super::repairs::Repairs;
 use super::source::{Database, SourceTable, Span};
 use super::state::{Capture, Mirror};
-use super::target::{Altered, Background, Lag, News, Refreshed, Target};
+use super::target::{Altered, Background, Lag, Level, News, Refreshed, Target};
 use crate::{Lsn, sleep};
 
 /// How often the catalog is read, and an idle position is confirmed.
@@ -186,20 +186,32 @@ impl<'a, D: Database> Driver<'a, D> {
         let has_started =
             Box::pin(self.advance_copies()).await? | Box::pin(self.advance_repairs()).await?;
         let has_polled = background.step(self.target).await?;
-        let is_complete = once && self.has_caught_up() && background.has_caught_up(self.target);
+        let has_caught_up = once && self.has_caught_up() && background.has_caught_up(self.target);
+        // Unless statements are logged, only the catalog shows that a transaction altered a table.
+        let knows_ddl = reads_catalog || D::LOGS_STATEMENTS;
         self.rest_all();
-        let level = self.level();
-        if self.target.note_level(level) || has_news || has_started || has_polled || is_complete {
+        let is_noted = self.note_level(knows_ddl);
+        if is_noted || has_news || has_started || has_polled || has_caught_up {
             self.measure(span);
             self.target.save().await?;
             tracing::debug!(position = %self.capture().needed(), "confirming the log");
             self.database.confirm(self.capture().needed());
         }
-        if !is_complete {
+        if has_caught_up {
+            self.catalog_due = Duration::ZERO;
+        } else {
             Box::pin(self.reposition()).await?;
             self.wait(began, background).await?;
         }
-        Ok(is_complete)
+        Ok(has_caught_up && knows_ddl)
+    }
+
+    /// Reports whether all tables are as of one transaction. Returns whether that changed the checkpoint.
+    fn note_level(&mut self, knows_ddl: bool) -> bool {
+        match self.level() {
+            Level::Reached(_) if !knows_ddl => false,
+            level => self.target.note_level(level),
+        }
     }
 
     /// Waits for the trigger, a full spool, a chunk, or a position that something waits for.
@@ -252,7 +264,7 @@ impl<'a, D: Database> Driver<'a, D> {
     async fn reposition(&mut self) -> Result<()> {
         let (current, now) = (self.database.position(), self.target.elapsed());
         let may_wait = |table: &String, mirror: &Mirror<D::Tracking>| {
-            let spacing = current.since(mirror.next) / D::DISTANCES.retry_per_second;
+            let spacing = D::distance(mirror.next, current) / D::DISTANCES.retry_per_second;
             let is_failing = self.target.has_failed(table) && !self.target.options().once;
             mirror.is_held()
                 || mirror.awaits_snapshot()
@@ -280,7 +292,7 @@ impl<'a, D: Database> Driver<'a, D> {
     fn release_positions(&mut self) {
         let read = self.database.position();
         let held = self.mirrors().iter().filter(|(table, mirror)| {
-            self.target.has_failed(table) && read.since(mirror.next) > D::DISTANCES.held_max
+            self.target.has_failed(table) && D::distance(mirror.next, read) > D::DISTANCES.held_max
         });
         for table in Vec::from_iter(held.map(|(name, _)| name.clone())) {
             let distance = D::DISTANCES.held_text;
@@ -294,11 +306,9 @@ impl<'a, D: Database> Driver<'a, D> {
         let now_ms = self.target.now_ms();
         let (first_ms, last_ms) = span.times_ms.unwrap_or((now_ms, now_ms));
         let end = D::end(&self.capture().log).max(span.end);
-        let has_backlog = span.is_full || end.since(span.end) > D::DISTANCES.backlog_min;
+        let has_backlog = span.is_full || D::distance(span.end, end) > D::DISTANCES.backlog_min;
         let backlog = Lag {
-            pending: end
-                .since(self.capture().position.unwrap_or_default())
-                .max(1),
+            pending: D::distance(self.capture().position.unwrap_or_default(), end).max(1),
             events: None,
             since_ms: Some(last_ms),
         };
@@ -319,12 +329,12 @@ impl<'a, D: Database> Driver<'a, D> {
                     (left, left, Some(copy.time_ms))
                 }
                 Some(mirror) if !mirror.has_reached(span.end, mirror.next) => (
-                    Some(end.since(mirror.next)),
+                    Some(D::distance(mirror.next, end)),
                     None,
                     earlier.or(Some(first_ms)),
                 ),
                 Some(mirror) if has_backlog || mirror.next < mirror.complete => {
-                    (Some(end.since(mirror.next)), None, Some(last_ms))
+                    (Some(D::distance(mirror.next, end)), None, Some(last_ms))
                 }
                 _ => (None, Some(0), None),
             };

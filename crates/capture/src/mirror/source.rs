@@ -159,6 +159,12 @@ pub trait Database: Send + Sync + Sized {
     /// Whether [`Span::has_ddl`] may concern any table, instead of only those that the spool changes.
     const LOGS_STATEMENTS: bool;
 
+    /// How far one position is before another, in the unit of [`Self::DISTANCES`].
+    #[must_use]
+    fn distance(from: Lsn, to: Lsn) -> u64 {
+        to.since(from)
+    }
+
     /// Its part of the checkpoint.
     fn capture(target: &Self::Target) -> &Capture<Self::Log, Self::Tracking>;
 

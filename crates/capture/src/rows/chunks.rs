@@ -118,10 +118,10 @@ impl Chunks {
         }
     }
 
-    /// The clauses that follow `FROM`. `conditions` are those on the cursor and the ranges, and `keys` the list of key columns.
+    /// The clauses that follow `FROM`. `conditions` are those beyond the plan's filter, and `keys` the list of key columns.
     /// The server compares the keys, so their collation does not matter.
     #[must_use]
-    pub fn clauses(&self, conditions: [Option<String>; 2], keys: &str) -> String {
+    pub fn clauses(&self, conditions: &[Option<String>], keys: &str) -> String {
         let conditions = conditions.iter().flatten().chain(&self.plan.filter);
         let conditions: Vec<_> = conditions.map(|own| format!("({own})")).collect();
         let filter = match conditions.is_empty() {

@@ -13,6 +13,7 @@ pub(crate) const HEADER_BYTES: usize = 19;
 pub(crate) const TYPE_AT: usize = 4;
 
 pub(crate) const QUERY: u8 = 2;
+pub(crate) const ROTATE: u8 = 4;
 pub(crate) const FORMAT_DESCRIPTION: u8 = 15;
 pub(crate) const XID: u8 = 16;
 pub(crate) const EXECUTE_LOAD: u8 = 18;
@@ -27,8 +28,12 @@ pub(crate) const XA_PREPARE: u8 = 38;
 pub(crate) const PARTIAL_UPDATE_ROWS: u8 = 39;
 pub(crate) const PAYLOAD: u8 = 40;
 pub(crate) const TAGGED_GTID: u8 = 42;
-/// Stop, rotate, the context of statements, heartbeats, previous GTIDs and group replication's bookkeeping.
-const WITHOUT_CHANGES: [u8; 15] = [3, 4, 5, 9, 11, 13, 14, 17, 27, 28, 29, 35, 36, 37, 41];
+pub(super) const HEARTBEATS: [u8; 2] = [27, 41];
+/// Stop, rotate, the context of statements, heartbeats, previous GTIDs and group replication's bookkeeping; and from
+/// 160, MariaDB's annotations, checkpoints, lists of GTIDs and start of encryption.
+const WITHOUT_CHANGES: [u8; 19] = [
+    3, 4, 5, 9, 11, 13, 14, 17, 27, 28, 29, 35, 36, 37, 41, 160, 161, 163, 164,
+];
 const IGNORABLE: u64 = 0x80;
 
 /// An event's type and body. None if it changes nothing.
@@ -55,7 +60,7 @@ pub(super) fn verified(event: &[u8]) -> Result<&[u8]> {
 pub(super) fn gtid(kind: u8, mut fields: Fields<'_>) -> Result<(Gtid, i64)> {
     let (mut gtid, mut times) = (Gtid::default(), [0; 2]);
     let uuid = |high, low| u128::from(big_endian(high)) << 64 | u128::from(big_endian(low));
-    if kind == GTID {
+    if kind != TAGGED_GTID {
         fields.u8()?;
         gtid.origin.0 = uuid(fields.bytes(8)?, fields.bytes(8)?);
         gtid.number = fields.uint(8)?;
@@ -88,7 +93,7 @@ pub(super) fn gtid(kind: u8, mut fields: Fields<'_>) -> Result<(Gtid, i64)> {
             }
         }
     }
-    if gtid.number.cast_signed() < 1 {
+    if gtid.number.cast_signed() < 1 && kind != ANONYMOUS_GTID {
         return Err(malformed("GTID"));
     }
     let [immediate, original] = times.map(u64::cast_signed);

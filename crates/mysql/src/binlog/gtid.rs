@@ -31,6 +31,34 @@ impl GtidSet {
         set
     }
 
+    /// All numbers of one origin before `end`.
+    pub(crate) fn before(origin: &Origin, end: i64) -> Self {
+        let mut set = Self::default();
+        set.insert_range(origin, 1, end.cast_unsigned());
+        set
+    }
+
+    /// The first origin, and the end of its first range.
+    pub(crate) fn first_gap(&self) -> Option<Gtid> {
+        let (origin, ranges) = self.0.first_key_value()?;
+        Some(Gtid {
+            origin: origin.clone(),
+            number: ranges.first()?.1,
+        })
+    }
+
+    /// Moves the end of the first range.
+    pub(crate) fn extend_to(&mut self, end: i64) {
+        if let Some(range) = self
+            .0
+            .values_mut()
+            .next()
+            .and_then(|ranges| ranges.first_mut())
+        {
+            range.1 = end.cast_unsigned();
+        }
+    }
+
     pub(crate) fn count(&self) -> i64 {
         let sizes = self
             .0

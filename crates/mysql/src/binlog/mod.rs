@@ -2,7 +2,9 @@
 
 pub(crate) mod bookmark;
 pub(crate) mod events;
+pub(crate) mod files;
 pub(crate) mod gtid;
+pub(crate) mod mariadb;
 pub(crate) mod spool;
 pub(crate) mod stream;
 #[cfg(test)]

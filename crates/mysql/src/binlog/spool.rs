@@ -12,6 +12,7 @@ use tidegate_change::{Code, Error, Result};
 use super::bookmark::{Bookmark, diverged};
 use super::events::{self, HEADER_BYTES, TYPE_AT};
 use super::gtid::{Gtid, GtidSet};
+use super::{files, mariadb};
 use crate::catalog::statement::{Action, Effect, Scope, Statement};
 use crate::rows::table_map::table_name;
 use crate::source::log_key;
@@ -34,6 +35,7 @@ pub struct Spool {
     pub end: Bookmark,
     /// When its first and last transactions committed, in milliseconds; none if it is empty.
     pub times_ms: Option<(i64, i64)>,
+    pub(super) transactions: u64,
     /// The keys of the tables in its table maps.
     tables: BTreeSet<u64>,
     /// What its statements do to tables, in order.
@@ -111,6 +113,10 @@ pub(crate) struct Spooler {
     pub(super) spool: Spool,
     /// The position of the current or next transaction.
     pub(super) position: Lsn,
+    /// Without GTIDs: the position of the current event, which is earlier while transactions are repeated.
+    offset: Option<Lsn>,
+    /// Whether a transaction is repeated that shows the files to be those that were read, and has yet to arrive.
+    pub(super) is_unconfirmed: bool,
     current: Option<Transaction>,
     /// The last transaction, unless the bookmark has it.
     last: Option<(Gtid, i64)>,
@@ -127,6 +133,8 @@ impl Spooler {
         Self {
             directory,
             position: start.position(),
+            offset: start.files.as_ref().map(|_| start.position()),
+            is_unconfirmed: false,
             spool: Spool {
                 start: start.position(),
                 end: start,
@@ -161,6 +169,25 @@ impl Spooler {
 
     /// Handles an event as the server sends it.
     pub(crate) fn accept(&mut self, event: &[u8]) -> Result<()> {
+        self.verify(event)?;
+        self.offset = self
+            .offset
+            .map(|before| files::after(before, event))
+            .transpose()?;
+        if let Some(offset) = self
+            .offset
+            .filter(|own| *own > self.position && self.current.is_none())
+        {
+            if self.is_unconfirmed {
+                return Err(diverged());
+            }
+            self.position = offset;
+            self.spool.end.executed.extend_to(offset.0);
+        }
+        Ok(())
+    }
+
+    fn verify(&mut self, event: &[u8]) -> Result<()> {
         match events::split(event)? {
             None => Ok(()),
             Some((events::FORMAT_DESCRIPTION, Fields(body))) => {
@@ -178,7 +205,25 @@ impl Spooler {
             return Ok(());
         };
         match kind {
-            events::GTID | events::TAGGED_GTID => self.begin(events::gtid(kind, body)?),
+            events::ANONYMOUS_GTID if self.offset.is_none() => {
+                let message =
+                    "the binlog has a transaction without a GTID, because gtid_mode was turned off";
+                Err(Error::new(Code::Expired, message))
+            }
+            events::GTID | events::TAGGED_GTID | events::ANONYMOUS_GTID => {
+                self.begin(events::gtid(kind, body)?)
+            }
+            mariadb::GTID if self.offset.is_some() => {
+                let mariadb::Start { is_explicit, xa } = mariadb::start(body)?;
+                self.begin((
+                    Gtid::default(),
+                    Fields(event).uint(4)?.cast_signed() * 1_000_000,
+                ))?;
+                let transaction = self.transaction()?;
+                (transaction.is_explicit, transaction.xa) =
+                    (is_explicit, xa.map(|id| (id, Held::default())));
+                Ok(())
+            }
             events::TABLE_MAP
             | events::WRITE_ROWS
             | events::UPDATE_ROWS
@@ -202,21 +247,36 @@ impl Spooler {
                     Ok(())
                 }
             }
-            events::ANONYMOUS_GTID => {
-                let message =
-                    "the binlog has a transaction without a GTID, because gtid_mode was turned off";
-                Err(Error::new(Code::Expired, message))
-            }
-            _ => Err(malformed(&format!("binlog event of type {kind}"))),
+            _ => match mariadb::translated(kind, event)? {
+                Some(event) => self.handle(&event, is_inflated),
+                None => Err(Error::new(
+                    Code::InvalidRecord,
+                    format!(
+                        "the binlog has an event of the unknown type {kind}, which may hold rows"
+                    ),
+                )
+                .with_hint("poll the tables instead")),
+            },
         }
     }
 
-    fn begin(&mut self, (gtid, time_micros): (Gtid, i64)) -> Result<()> {
+    fn begin(&mut self, (mut gtid, time_micros): (Gtid, i64)) -> Result<()> {
         if self.current.is_some() {
             return Err(malformed("transaction, which has no end"));
         }
         let bookmark = &self.spool.end;
+        if let Some((offset, Gtid { origin, .. })) = self.offset.zip(bookmark.executed.first_gap())
+        {
+            gtid = Gtid {
+                origin,
+                number: offset.0.cast_unsigned(),
+            };
+        }
         let is_repeat = bookmark.executed.contains(&gtid);
+        self.is_unconfirmed &= !bookmark
+            .last
+            .as_ref()
+            .is_some_and(|(last, _)| last.contains(&gtid));
         let differs = |(last, time): &(GtidSet, i64)| last.contains(&gtid) && *time != time_micros;
         if is_repeat && bookmark.last.as_ref().is_some_and(differs) {
             return Err(diverged());
@@ -361,12 +421,15 @@ impl Spooler {
             return Ok(());
         }
         let (spool, time_ms) = (&mut self.spool, transaction.time_micros / 1000);
-        spool.end.executed.insert(&transaction.gtid);
+        if self.offset.is_none() {
+            spool.end.executed.insert(&transaction.gtid);
+            self.position.0 += 1;
+        }
+        spool.transactions += 1;
         spool.times_ms = Some((spool.times_ms.map_or(time_ms, |own| own.0), time_ms));
         spool.is_full = self.events >= self.events_max
             || spool.file.is_full()
             || spool.effects.len() >= EFFECTS_MAX;
-        self.position.0 += 1;
         self.last = Some((transaction.gtid, transaction.time_micros));
         Ok(())
     }

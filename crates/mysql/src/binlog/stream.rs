@@ -9,22 +9,25 @@ use tidegate_change::{Code, Error, Result};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
-use super::bookmark::{Bookmark, History};
+use super::bookmark::{Bookmark, History, diverged, executed};
+use super::files;
 use super::spool::{Spool, Spooler};
 use crate::wire::{Connection, is_end, malformed};
 
+const DUMP: u8 = 0x12;
 const DUMP_GTID: u8 = 0x1e;
-/// Asks for checksums, and for a heartbeat every five seconds.
+/// Asks for checksums, for a heartbeat every five seconds, and for MariaDB's own events.
 const SETTINGS: &str = "SET @source_binlog_checksum = @@global.binlog_checksum, @source_heartbeat_period = 5000000000, \
-    @master_binlog_checksum = @@global.binlog_checksum, @master_heartbeat_period = 5000000000";
+    @master_binlog_checksum = @@global.binlog_checksum, @master_heartbeat_period = 5000000000, \
+    @mariadb_slave_capability = 4";
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 
 /// An open stream of the binlog. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct Stream {
     cuts: mpsc::UnboundedSender<oneshot::Sender<Spool>>,
-    /// How far the spool reaches, and whether it is full.
-    progress: watch::Receiver<(Lsn, bool)>,
+    /// How far the spool reaches, whether it is full, and its number of transactions.
+    progress: watch::Receiver<(Lsn, bool, u64)>,
     task: JoinSet<Result<()>>,
     /// Where the next spool starts.
     pub position: Lsn,
@@ -49,25 +52,50 @@ impl Stream {
     ) -> Result<Self> {
         let mut connection = Connection::open(address).await?;
         connection.query(SETTINGS).await?;
-        let (skipped, mut request) = (start.skipped(history).encode(), Vec::new());
-        // No flags, no file name, and the offset of a file's first event.
-        request.put_u16_le(0);
-        request.put_u32_le(server_id);
-        request.put_u32_le(0);
-        request.put_u64_le(4);
-        request.put_u32_le(skipped.len() as u32);
-        request.extend(skipped);
-        connection.command(DUMP_GTID, &request).await?;
-        let position = start.position();
-        let ((cuts, inbox), (publisher, progress)) =
-            (mpsc::unbounded_channel(), watch::channel((position, false)));
+        let (skipped, position, mut request) =
+            (start.skipped(history), start.position(), Vec::new());
+        let first = skipped
+            .first_gap()
+            .map_or(position, |gap| Lsn(gap.number.cast_signed()));
+        let in_file = start.in_file(first);
+        if let Some((file, offset)) = &in_file {
+            request.put_u32_le(u32::try_from(*offset).map_err(|_| malformed("binlog offset"))?);
+            request.put_u16_le(0);
+            request.put_u32_le(server_id);
+            request.put_slice(file.as_bytes());
+        } else {
+            let skipped = skipped.encode();
+            // No flags, no file name, and the offset of a file's first event.
+            request.put_u16_le(0);
+            request.put_u32_le(server_id);
+            request.put_u32_le(0);
+            request.put_u64_le(files::FIRST_OFFSET);
+            request.put_u32_le(skipped.len() as u32);
+            request.extend(skipped);
+        }
+        connection
+            .command(if in_file.is_some() { DUMP } else { DUMP_GTID }, &request)
+            .await?;
+        let mut spooler = Spooler::new(start, directory, events_max);
+        spooler.is_unconfirmed = in_file.is_some() && first < position;
+        let ((cuts, inbox), (publisher, progress)) = (
+            mpsc::unbounded_channel(),
+            watch::channel((position, false, 0)),
+        );
         let mut task = JoinSet::new();
-        task.spawn(receive(
-            connection,
-            Spooler::new(start, directory, events_max),
-            inbox,
-            publisher,
-        ));
+        task.spawn(async move {
+            let ended = receive(connection, &mut spooler, inbox, publisher).await;
+            // In other files of the same name, the offset is seldom that of an event.
+            let is_misplaced = |error: &Error| {
+                error.code() == Code::InvalidRecord || error.to_string().contains("(error 1236)")
+            };
+            ended.map_err(
+                |error| match spooler.is_unconfirmed && is_misplaced(&error) {
+                    true => diverged().with_source(error),
+                    false => error,
+                },
+            )
+        });
         Ok(Self {
             cuts,
             progress,
@@ -79,9 +107,21 @@ impl Stream {
     /// Waits until the spool is full, has reached `until`, or the stream has failed.
     pub async fn ready(&mut self, until: Option<Lsn>) {
         let is_ready =
-            |(end, is_full): &(Lsn, bool)| *is_full || until.is_some_and(|at| *end >= at);
+            |(end, is_full, _): &(Lsn, bool, u64)| *is_full || until.is_some_and(|at| *end >= at);
         // The next cut reports a failure.
         let _ = self.progress.wait_for(is_ready).await;
+    }
+
+    /// Whether queries see every transaction before its position.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn is_visible(&self, connection: &mut Connection) -> Result<bool> {
+        let (_, _, later) = *self.progress.borrow();
+        match files::is_in_file(self.position) {
+            true => files::is_committed(connection, self.position, later).await,
+            false => Ok(executed(connection, Some(self.position)).await? >= self.position),
+        }
     }
 
     /// Takes what has arrived, after waiting for the end of the current transaction.
@@ -104,9 +144,9 @@ impl Stream {
 
 async fn receive(
     mut connection: Connection,
-    mut spooler: Spooler,
+    spooler: &mut Spooler,
     mut inbox: mpsc::UnboundedReceiver<oneshot::Sender<Spool>>,
-    progress: watch::Sender<(Lsn, bool)>,
+    progress: watch::Sender<(Lsn, bool, u64)>,
 ) -> Result<()> {
     let mut cut: Option<oneshot::Sender<Spool>> = None;
     let silence = || Box::pin(Dialect::Mysql.within(SILENCE_MAX, std::future::pending()));
@@ -116,7 +156,7 @@ async fn receive(
             if spooler.spool.is_full {
                 deadline = silence();
             }
-            progress.send_replace((spooler.position, false));
+            progress.send_replace((spooler.position, false, 0));
             // A caller that gave up is about to drop the stream.
             let _ = reply.send(spooler.cut());
         }
@@ -129,7 +169,7 @@ async fn receive(
             }
             continue;
         }
-        progress.send_replace((spooler.position, is_full));
+        progress.send_replace((spooler.position, is_full, spooler.spool.transactions));
         tokio::select! {
             biased;
             request = inbox.recv() => match request {

@@ -21,6 +21,9 @@ const BLOBS: [&str; 5] = ["varbinary", "tinyblob", "blob", "mediumblob", "longbl
 pub struct Former {
     /// The position of each statement, and the name that each current column had before it, if it existed.
     pub(crate) steps: Vec<(Lsn, Vec<Option<String>>)>,
+    /// For each step: the number of columns before it, and the position of each current one. Empty if that is unknown.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) orders: Vec<(usize, Vec<Option<usize>>)>,
     /// The text of each added column's value in older rows, unless it is NULL.
     pub fills: BTreeMap<String, String>,
     /// Whether one of them is the default that the catalog showed, which a later statement may have set.
@@ -103,6 +106,8 @@ struct Lineage<'a> {
     name: String,
     /// Its name before each statement.
     names: Vec<Option<String>>,
+    /// Its position before each statement.
+    positions: Vec<Option<usize>>,
     is_defined: bool,
     /// If a statement added it: its default there, and whether a later one changed that.
     default: (Stated, bool),
@@ -141,8 +146,9 @@ fn unexplained() -> String {
 
 /// Applies one statement, all of whose clauses refer to the names before it.
 fn apply(columns: &mut Vec<Lineage<'_>>, step: usize, edits: &[Edit]) -> Result<(), String> {
-    for column in columns.iter_mut() {
+    for (position, column) in columns.iter_mut().enumerate() {
         column.names.push(Some(column.name.clone()));
+        column.positions.push(Some(position));
     }
     for edit in edits {
         let (from, to) = match edit {
@@ -152,11 +158,13 @@ fn apply(columns: &mut Vec<Lineage<'_>>, step: usize, edits: &[Edit]) -> Result<
                     known: None,
                     name,
                     names,
+                    positions: vec![None; step + 1],
                     is_defined: true,
                     default: (default.clone(), false),
                 });
                 continue;
             }
+            Edit::Place(..) => continue,
             Edit::Drop(name) | Edit::Default(name) => (name, name),
             Edit::Rename(from, to) | Edit::Define(from, to) => (from, to),
         };
@@ -177,21 +185,47 @@ fn apply(columns: &mut Vec<Lineage<'_>>, step: usize, edits: &[Edit]) -> Result<
             _ => return Err(format!("column {from} was changed more than once")),
         }
     }
+    for edit in edits {
+        if let Edit::Place(name, after) = edit {
+            let find = |columns: &[Lineage<'_>], name| {
+                columns
+                    .iter()
+                    .position(|own| is_same_name(&own.name, name))
+                    .ok_or_else(unexplained)
+            };
+            let column = columns.remove(find(columns, name)?);
+            let at = after
+                .as_deref()
+                .map_or(Ok(0), |name| find(columns, name).map(|at| at + 1))?;
+            columns.insert(at, column);
+        }
+    }
     Ok(())
 }
 
-fn follow(known: &Shape, statements: &[(Lsn, &[Edit])], table: &Table) -> Result<Verdict, String> {
+/// The known columns after all statements, and their number before each.
+fn trace<'a>(
+    known: &'a Shape,
+    statements: &[(Lsn, &[Edit])],
+) -> Result<(Vec<Lineage<'a>>, Vec<usize>), String> {
     let columns = known.columns.iter().map(|own| Lineage {
         known: Some(own),
         name: own.name.clone(),
         names: Vec::new(),
+        positions: Vec::new(),
         is_defined: false,
         default: (Stated::Other, false),
     });
-    let (mut columns, live) = (Vec::from_iter(columns), &table.shape);
+    let (mut columns, mut widths) = (Vec::from_iter(columns), Vec::new());
     for (step, (_, edits)) in statements.iter().enumerate() {
+        widths.push(columns.len());
         apply(&mut columns, step, edits)?;
     }
+    Ok((columns, widths))
+}
+
+fn follow(known: &Shape, statements: &[(Lsn, &[Edit])], table: &Table) -> Result<Verdict, String> {
+    let ((columns, widths), live) = (trace(known, statements)?, &table.shape);
     let find = |own: &Column| {
         columns
             .iter()
@@ -233,7 +267,17 @@ fn follow(known: &Shape, statements: &[(Lsn, &[Edit])], table: &Table) -> Result
         }
         renames.extend((old.name != *name).then(|| (old.name.clone(), name.clone())));
     }
-    for (step, (lsn, _)) in statements.iter().enumerate() {
+    let is_in_order = lineages
+        .iter()
+        .map(|own| &own.name)
+        .eq(columns.iter().map(|own| &own.name));
+    for (step, ((lsn, _), width)) in statements.iter().zip(widths).enumerate() {
+        let positions = lineages
+            .iter()
+            .map(|own| own.positions.get(step).copied().flatten());
+        former
+            .orders
+            .extend(is_in_order.then(|| (width, positions.collect())));
         let names = lineages
             .iter()
             .map(|own| own.names.get(step).cloned().flatten());

@@ -125,6 +125,10 @@ fn earlier_rows_are_read_by_the_names_that_they_had() {
         renames: vec![("a".to_owned(), "x`y".to_owned())],
         former: Former {
             steps,
+            orders: vec![
+                (3, vec![Some(0), Some(1), None]),
+                (4, vec![Some(0), Some(1), Some(3)]),
+            ],
             ..Former::default()
         },
     };
@@ -137,6 +141,35 @@ fn earlier_rows_are_read_by_the_names_that_they_had() {
         verdict(&statements, &["id int", "x`y int"]),
         Verdict::Recopy(_)
     ));
+}
+
+#[test]
+fn positions_follow_first_and_after_unless_the_catalog_has_another_order() {
+    let statements = [
+        "ALTER TABLE t ADD c int AFTER id, MODIFY b varchar(10) FIRST",
+        "ALTER TABLE t RENAME COLUMN a TO z",
+    ];
+    let orders = |after: &[&str]| match verdict(&statements, after) {
+        Verdict::Alter { former, .. } => former.orders,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(orders(&["id int", "c int", "z int", "b varchar(10)"]), []);
+    let moved = [
+        "ALTER TABLE t ADD c int AFTER id",
+        "ALTER TABLE t CHANGE a z int AFTER b",
+    ];
+    let Verdict::Alter { former, .. } =
+        verdict(&moved, &["id int", "c int", "b varchar(10)", "z int"])
+    else {
+        panic!("expected an alter");
+    };
+    assert_eq!(
+        former.orders,
+        [
+            (3, vec![Some(0), None, Some(2), Some(1)]),
+            (4, vec![Some(0), Some(1), Some(3), Some(2)])
+        ]
+    );
 }
 
 #[test]

@@ -15,7 +15,7 @@ use tidegate_change::{Code, Result};
 
 use self::partitions::Partitions;
 use self::references::Watch;
-use crate::wire::{Connection, Row, cell, literal};
+use crate::wire::{Connection, Row, Server, cell, literal};
 use shape::{Column, Shape};
 
 /// A table or view that the account can see.
@@ -47,6 +47,8 @@ pub struct Table {
     /// Its unique indexes over `NOT NULL` columns, each with whether it is unordered.
     pub(crate) unique_keys: Vec<(Vec<usize>, bool)>,
     pub(crate) engine: String,
+    /// Whether MariaDB keeps the earlier versions of its rows in it.
+    pub(crate) is_versioned: bool,
     /// By column name: the text of its default, which is none for an expression. It has no entry for NULL.
     pub(crate) defaults: BTreeMap<String, Option<String>>,
     /// The account, if it may not read every column.
@@ -67,7 +69,8 @@ impl Name {
 /// Those of the connection.
 pub async fn list(connection: &mut Connection) -> Result<Vec<Name>> {
     let sql = "SELECT table_schema, table_name, table_type = 'VIEW' FROM information_schema.tables \
-        WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') ORDER BY 1, 2";
+        WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') \
+        AND table_type <> 'SEQUENCE' ORDER BY 1, 2";
     let name = |row| {
         Ok(Name {
             database: cell(row, 0)?,
@@ -114,10 +117,12 @@ pub async fn describe(connection: &mut Connection, names: &[Name]) -> Result<Vec
         generation_expression, find_in_set('select', privileges), current_user()";
     let sql = select("columns", "table_schema", own, "ORDER BY ordinal_position");
     let mut columns = by_table(connection, &sql).await?;
-    let own = "column_name, sub_part IS NOT NULL OR collation <=> 'D', index_name";
+    let own =
+        "column_name, sub_part IS NOT NULL OR collation <=> 'D' OR index_type = 'HASH', index_name";
     let rest = "AND NOT non_unique ORDER BY index_name, seq_in_index";
     let keys = by_table(connection, &select("statistics", "table_schema", own, rest)).await?;
-    let own = "coalesce(engine, ''), coalesce(table_rows, 0), @@server_id, coalesce(unix_timestamp(create_time), 0)";
+    let own = "coalesce(engine, ''), coalesce(table_rows, 0), @@server_id, \
+        coalesce(floor(unix_timestamp(create_time)), 0), table_type = 'SYSTEM VERSIONED'";
     let sizes = by_table(connection, &select("tables", "table_schema", own, "")).await?;
     let own = "partition_method, coalesce(partition_expression, ''), partition_name, coalesce(partition_description, '')";
     let rest = "AND partition_name IS NOT NULL AND coalesce(subpartition_ordinal_position, 1) = 1 \
@@ -136,9 +141,12 @@ pub async fn describe(connection: &mut Connection, names: &[Name]) -> Result<Vec
             partitions: partitions_of(partitions.get(&id).map_or(&[], Vec::as_slice))?,
             created: Some((cell(size, 4)?, cell(size, 5)?)),
             engine: cell(size, 2)?,
+            is_versioned: cell::<u8>(size, 6)? == 1,
             ..Table::default()
         };
-        columns.iter().try_for_each(|row| table.add_column(row))?;
+        columns
+            .iter()
+            .try_for_each(|row| table.add_column(row, connection.server))?;
         table.set_keys(keys.get(&id).map_or(&[], Vec::as_slice))?;
         [table.shape.database, table.shape.name] = id;
         found.push(table);
@@ -160,15 +168,24 @@ fn partitions_of(rows: &[Row]) -> Result<Partitions> {
 }
 
 impl Table {
-    fn add_column(&mut self, row: &Row) -> Result<()> {
+    fn add_column(&mut self, row: &Row, server: Server) -> Result<()> {
         let text = |position: usize| row.get(position).cloned().flatten();
         let (name, extra): (String, _) = (cell(row, 2)?, text(7).unwrap_or_default());
         let generation = match extra.contains("auto_increment") {
             true => Some("auto_increment".to_owned()),
             false => text(8).filter(|expression| !expression.is_empty()),
         };
-        if let Some(default) = text(6) {
-            let constant = (!extra.contains("DEFAULT_GENERATED")).then_some(default);
+        if let Some(default) = text(6).filter(|text| !server.is_mariadb || text != "NULL") {
+            // MariaDB prints a default as SQL.
+            let constant = match shape::unquote(&default) {
+                _ if !server.is_mariadb => {
+                    (!extra.contains("DEFAULT_GENERATED")).then_some(default)
+                }
+                Some((text, rest)) => rest.is_empty().then_some(text),
+                None => {
+                    (default.parse::<f64>().is_ok() || default.starts_with("b'")).then_some(default)
+                }
+            };
             self.defaults.insert(name.clone(), constant);
         }
         if cell::<u8>(row, 9)? == 0 {
@@ -232,7 +249,10 @@ impl Table {
 /// Those of the connection.
 pub async fn is_awaited(connection: &mut Connection, shape: &Shape) -> Result<bool> {
     let relation = shape.relation();
-    let sql = format!("SELECT /*+ SET_VAR(lock_wait_timeout = 1) */ 1 FROM {relation} LIMIT 0");
+    let sql = match connection.server.is_mariadb {
+        true => format!("SET STATEMENT lock_wait_timeout = 1 FOR SELECT 1 FROM {relation} LIMIT 0"),
+        false => format!("SELECT /*+ SET_VAR(lock_wait_timeout = 1) */ 1 FROM {relation} LIMIT 0"),
+    };
     match connection.query(&sql).await {
         Ok(_) => Ok(false),
         // The catalog shows what became of a table that cannot be read.

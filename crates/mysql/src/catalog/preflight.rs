@@ -6,28 +6,18 @@ use tidegate_capture::Problem;
 use tidegate_change::{Code, Error, Result, Warning};
 
 use super::Table;
-use crate::wire::{Connection, cell, identifier, literal};
+use crate::wire::{Connection, Server, cell, identifier, literal};
 
-/// Settings that can be changed while the server runs, each with the value that is needed.
-const DYNAMIC: [(&str, &str); 6] = [
+/// Settings that can be changed while the server runs, each with the value that is needed if the server has it.
+const NEEDED: [(&str, &str); 4] = [
     ("binlog_format", "ROW"),
     ("binlog_row_image", "FULL"),
-    ("binlog_row_metadata", "FULL"),
     ("binlog_row_value_options", ""),
     ("binlog_order_commits", "ON"),
-    ("enforce_gtid_consistency", "ON"),
 ];
-/// Settings that need a restart, each with the option that turns it on.
-const STATIC: [(&str, &str); 2] = [
-    ("log_bin", "log-bin"),
-    ("log_replica_updates", "log-replica-updates"),
-];
-const OTHERS: [&str; 4] = [
-    "version",
-    "gtid_mode",
-    "binlog_expire_logs_seconds",
-    "lower_case_table_names",
-];
+const OTHERS: &str = "log_bin log_replica_updates log_slave_updates read_only wsrep_on version basedir gtid_mode \
+    binlog_row_metadata binlog_expire_logs_seconds lower_case_table_names";
+const RDS_RETENTION: &str = "SELECT coalesce(value, 0) * 3600 FROM mysql.rds_configuration WHERE name = 'binlog retention hours'";
 /// `gtid_mode` moves one step at a time.
 const GTID_MODES: [&str; 4] = ["OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON"];
 const RETENTION_SECONDS_MIN: u64 = 24 * 60 * 60;
@@ -35,6 +25,9 @@ const RETENTION_SECONDS_MIN: u64 = 24 * 60 * 60;
 /// The server's settings and the account's grants.
 #[derive(Debug)]
 pub struct Preflight {
+    server: Server,
+    /// Whether it may apply the changes of another server.
+    may_replicate: bool,
     settings: BTreeMap<String, String>,
     /// Quoted for SQL.
     account: String,
@@ -55,9 +48,9 @@ impl Preflight {
     /// Reads the settings. `database` is that of the URL, and may be empty.
     ///
     /// # Errors
-    /// `UNSUPPORTED` before MySQL 8.4, or an error of the connection.
+    /// `UNSUPPORTED` before MySQL 8.0 and MariaDB 10.5, or an error of the connection.
     pub async fn read(connection: &mut Connection, database: &str) -> Result<Self> {
-        let names = DYNAMIC.iter().chain(&STATIC).map(|own| own.0).chain(OTHERS);
+        let names = NEEDED.iter().map(|own| own.0).chain(OTHERS.split(' '));
         let names: Vec<_> = names.map(literal).collect();
         let sql = format!(
             "SHOW GLOBAL VARIABLES WHERE variable_name IN ({})",
@@ -75,7 +68,10 @@ impl Preflight {
         let settings = settings
             .iter()
             .map(|row| Ok((cell(row, 0)?, cell(row, 1)?)));
+        let server = connection.server;
         let mut preflight = Self {
+            server,
+            may_replicate: true,
             settings: settings.collect::<Result<_>>()?,
             account: account(&cell::<String>(&own, 0)?),
             grants: grants
@@ -86,17 +82,27 @@ impl Preflight {
             hidden: (!database.is_empty() && cell::<u8>(&own, 1)? == 0)
                 .then(|| database.to_owned()),
         };
-        let version = preflight.setting("version");
-        if version
-            .split('.')
-            .map_while(|part| part.parse::<u32>().ok())
-            .lt([8, 4])
-        {
-            let message = format!("expected MySQL 8.4 or later, found {version}");
-            return Err(Error::new(Code::Unsupported, message));
+        if server.version < if server.is_mariadb { [10, 5] } else { [8, 0] } {
+            let message = format!(
+                "expected MySQL 8.0 or MariaDB 10.5 or later, found {}",
+                preflight.setting("version")
+            );
+            return Err(Error::new(Code::Unsupported, message)
+                .with_hint("poll its tables instead, with `poll` in a pipeline file"));
         }
-        if preflight.has_grant("REPLICATION CLIENT", " ON *.* ")
-            && let Some(status) = connection.query("SHOW BINARY LOG STATUS").await?.pop()
+        // MariaDB does not log what it replicates by default.
+        if server.is_mariadb
+            && ["read_only", "wsrep_on"]
+                .iter()
+                .all(|name| preflight.setting(name) != "ON")
+        {
+            let status = connection
+                .row("SHOW GLOBAL STATUS LIKE 'Slaves_running'")
+                .await?;
+            preflight.may_replicate = cell::<u32>(&status, 1)? > 0;
+        }
+        if preflight.has_grant(preflight.monitor_privilege(), " ON *.* ")
+            && let Some(status) = connection.query(server.binlog_status()).await?.pop()
         {
             preflight.filters = [cell(&status, 2)?, cell(&status, 3)?];
         }
@@ -121,33 +127,64 @@ impl Preflight {
         self.setting("lower_case_table_names") != "0"
     }
 
-    /// What prevents mirroring any table.
+    /// Whether table maps have the names of columns.
     #[must_use]
-    pub fn problems(&self) -> Vec<Problem> {
+    pub fn logs_names(&self) -> bool {
+        self.setting("binlog_row_metadata") == "FULL"
+    }
+
+    fn monitor_privilege(&self) -> &'static str {
+        if self.server.is_mariadb {
+            "BINLOG MONITOR"
+        } else {
+            "REPLICATION CLIENT"
+        }
+    }
+
+    /// The statements that turn GTIDs on; none if they are, or if the server has none.
+    fn gtid_statements(&self) -> Option<String> {
+        let mode = self.setting("gtid_mode");
+        let steps = GTID_MODES.iter().skip_while(|own| **own != mode).skip(1);
+        let steps =
+            Vec::from_iter(steps.map(|own| self.server.setting_statement("gtid_mode", own)));
+        let consistency = self
+            .server
+            .setting_statement("enforce_gtid_consistency", "ON");
+        (!steps.is_empty()).then(|| format!("{consistency} {}", steps.join(" ")))
+    }
+
+    /// What prevents mirroring any table. `needs_gtids` if the pipeline began with them.
+    #[must_use]
+    pub fn problems(&self, needs_gtids: bool) -> Vec<Problem> {
         let (mut problems, account) = (Vec::new(), &self.account);
-        for (name, option) in STATIC {
+        let updates = match self.settings.contains_key("log_replica_updates") {
+            true => "log_replica_updates",
+            false => "log_slave_updates",
+        };
+        for name in ["log_bin"]
+            .into_iter()
+            .chain(self.may_replicate.then_some(updates))
+        {
+            let option = name.replace('_', "-");
             let message =
                 format!("{name} is OFF; add {option} to the server's options, and restart it");
             problems.extend(Problem::when(self.setting(name) != "ON", message, ""));
         }
-        let set = |name: &str, value: &str| format!("SET PERSIST {name} = '{value}';");
-        for (name, needed) in DYNAMIC {
-            let found = self.setting(name);
+        for (name, needed) in NEEDED {
+            let found = self.settings.get(name).map_or(needed, String::as_str);
+            let fix = self.server.setting_statement(name, needed);
             problems.extend(Problem::when(
                 found != needed,
                 format!("{name} is {found}"),
-                set(name, needed),
+                fix,
             ));
         }
-        let mode = self.setting("gtid_mode");
-        let steps = GTID_MODES.iter().skip_while(|own| **own != mode).skip(1);
-        let steps: Vec<_> = steps.map(|own| set("gtid_mode", own)).collect();
-        problems.extend(Problem::when(
-            mode != "ON",
-            format!("gtid_mode is {mode}"),
-            steps.join(" "),
-        ));
-        let needed = ["REPLICATION SLAVE", "REPLICATION CLIENT"];
+        problems.extend(self.gtid_statements().and_then(|fix| {
+            let mode = self.setting("gtid_mode");
+            let message = format!("gtid_mode is {mode}; turn it on again, or run `tidegate pipeline recopy` to do without");
+            Problem::when(needs_gtids, message, fix)
+        }));
+        let needed = ["REPLICATION SLAVE", self.monitor_privilege()];
         problems.extend(Problem::when(
             !needed.iter().all(|own| self.has_grant(own, " ON *.* ")),
             format!("account {account} may not read the binlog"),
@@ -200,16 +237,52 @@ impl Preflight {
         problems.into_iter().flatten().collect()
     }
 
-    /// What may make a stopped pipeline lose its position.
-    #[must_use]
-    pub fn warning(&self) -> Option<String> {
-        let seconds: u64 = self.setting("binlog_expire_logs_seconds").parse().ok()?;
-        (1..RETENTION_SECONDS_MIN).contains(&seconds).then(|| {
-            format!(
+    /// The settings that work, but have a better value.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn advice(&self, connection: &mut Connection) -> Result<Vec<String>> {
+        let set = |name, value| self.server.setting_statement(name, value);
+        let is_rds = self.setting("basedir").starts_with("/rdsdbbin");
+        let keep_on_rds =
+            || "CALL mysql.rds_set_configuration('binlog retention hours', 168);".to_owned();
+        let (seconds, fix) = match connection
+            .query(RDS_RETENTION)
+            .await
+            .map(|mut rows| rows.pop())
+        {
+            Ok(Some(row)) => (Some(cell::<u64>(&row, 0)?), keep_on_rds()),
+            Err(error) if !matches!(error.code(), Code::PermissionDenied | Code::NotFound) => {
+                return Err(error);
+            }
+            _ => (
+                self.setting("binlog_expire_logs_seconds")
+                    .parse()
+                    .ok()
+                    .filter(|own| *own > 0 && !is_rds),
+                set("binlog_expire_logs_seconds", "604800").replace('\'', ""),
+            ),
+        };
+        let retention = match seconds {
+            Some(seconds @ ..RETENTION_SECONDS_MIN) => Some(format!(
                 "the binlog is kept for only {seconds} s, and a pipeline that is stopped for longer must copy all \
-                 tables again; to keep a week, run: SET PERSIST binlog_expire_logs_seconds = 604800;"
-            )
-        })
+                 tables again; to keep a week, run: {fix}"
+            )),
+            None if is_rds => Some(format!(
+                "RDS removes the binlog at once by default, and the account may not read mysql.rds_configuration to \
+                 check that; to keep a week, run: {}",
+                keep_on_rds()
+            )),
+            _ => None,
+        };
+        let gtids = self.gtid_statements().map(|fix| {
+            format!("gtid_mode is not ON, so a failover needs a new copy; to avoid that, run these and then `tidegate pipeline recopy`: {fix}")
+        });
+        let names = (!self.logs_names()).then(|| {
+            let fix = set("binlog_row_metadata", "FULL");
+            format!("the binlog lacks the names of columns, so more schema changes need a new copy; if you can, run: {fix}")
+        });
+        Ok([retention, gtids, names].into_iter().flatten().collect())
     }
 }
 
@@ -225,7 +298,29 @@ pub fn table_problems(table: &Table) -> Vec<Problem> {
             format!("GRANT SELECT ON {relation} TO {account};"),
         )
     });
-    Vec::from_iter(denied)
+    let versioned = Problem::when(
+        table.is_versioned,
+        format!(
+            "{name} is system-versioned, and the binlog mixes its history with its rows; poll it instead"
+        ),
+        "",
+    );
+    let has_old_times = table
+        .shape
+        .columns
+        .iter()
+        .any(|own| own.type_text.contains("/* mariadb-5.3 */"));
+    let old_times = Problem::when(
+        has_old_times,
+        format!(
+            "{name} stores times in the format of MariaDB 5.3, whose size is not in the binlog"
+        ),
+        format!("ALTER TABLE {relation} FORCE;"),
+    );
+    [denied, versioned, old_times]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// What the mirror of a table lacks. `can_compare` if its settings let comparisons find what the binlog lacks.

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_capture::{Reference, source_name};
-use tidegate_change::Result;
+use tidegate_change::{Code, Result};
 
 use super::shape::{Shape, is_same_name};
-use super::{Table, by_table};
-use crate::wire::{Connection, cell, literal};
+use super::tokens::{self, Token};
+use super::{Name, Table, by_table, describe};
+use crate::wire::{Connection, cell, identifier, literal};
 
 /// A database and a table.
 type Id = [String; 2];
@@ -17,6 +18,7 @@ struct ForeignKey {
     parent: Id,
     columns: Vec<String>,
     parent_columns: Vec<String>,
+    parent_order: (Vec<usize>, usize),
     delete_rule: String,
     update_rule: String,
 }
@@ -28,6 +30,8 @@ pub struct Watch {
     pub(crate) table: Shape,
     /// Its columns that are referred to.
     pub(crate) columns: Vec<String>,
+    /// Their positions, and the number of all its columns. Empty if the account cannot see them.
+    pub(crate) order: (Vec<usize>, usize),
     /// Whether its deletes, and its updates of those columns, have an effect.
     pub(crate) effects: (bool, bool),
     /// The foreign key through which the effect arrives.
@@ -62,6 +66,7 @@ impl Watch {
                 ..Shape::default()
             },
             columns: key.parent_columns.clone(),
+            order: key.parent_order.clone(),
             effects,
             reference: reference.clone(),
             is_direct,
@@ -121,52 +126,109 @@ fn watches(id: &Id, keys: &BTreeMap<Id, Vec<ForeignKey>>) -> Vec<Watch> {
     all
 }
 
+/// The rules on delete and on update of each foreign key in a `CREATE TABLE`, by the key's name.
+fn stated_rules(sql: &str) -> BTreeMap<String, [String; 2]> {
+    let tokens = tokens::split(sql, 0);
+    let body = tokens
+        .splitn(2, |token| *token == Token::Symbol('('))
+        .nth(1)
+        .unwrap_or_default();
+    let key = |clause: &[Token]| {
+        let rule = |event: &str| {
+            let start = clause
+                .windows(2)
+                .position(|pair| pair[0].is("ON") && pair[1].is(event));
+            match start.and_then(|start| clause.get(start + 2..)) {
+                Some([action, ..]) if action.is("CASCADE") => "CASCADE",
+                Some([action, ..]) if action.is("SET") => "SET NULL",
+                _ => "RESTRICT",
+            }
+        };
+        match clause {
+            [_, name, kind, ..] if kind.is("FOREIGN") => Some((
+                name.name()?.to_owned(),
+                ["DELETE", "UPDATE"].map(|own| rule(own).to_owned()),
+            )),
+            _ => None,
+        }
+    };
+    tokens::list(body).into_iter().filter_map(key).collect()
+}
+
+/// The rules of some tables' foreign keys. MariaDB shows them in `information_schema` only to those who may write.
+async fn read_rules(
+    connection: &mut Connection,
+    database: &str,
+    tables: Vec<&Id>,
+) -> Result<BTreeMap<Id, BTreeMap<String, [String; 2]>>> {
+    let mut rules = BTreeMap::new();
+    if connection.server.is_mariadb {
+        for id in tables {
+            let sql = format!(
+                "SHOW CREATE TABLE {}.{}",
+                identifier(&id[0]),
+                identifier(&id[1])
+            );
+            match connection.row(&sql).await {
+                Ok(row) => drop(rules.insert(id.clone(), stated_rules(&cell::<String>(&row, 1)?))),
+                // It was just dropped, or the account may read only some columns, and so cannot mirror it.
+                Err(error) if matches!(error.code(), Code::NotFound | Code::PermissionDenied) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    } else if !tables.is_empty() {
+        let sql = format!(
+            "SELECT constraint_schema, table_name, constraint_name, delete_rule, update_rule \
+             FROM information_schema.referential_constraints WHERE constraint_schema = {}",
+            literal(database)
+        );
+        for (id, rows) in by_table(connection, &sql).await? {
+            let own = rows
+                .iter()
+                .map(|row| Ok((cell(row, 2)?, [cell(row, 3)?, cell(row, 4)?])));
+            rules.insert(id, own.collect::<Result<_>>()?);
+        }
+    }
+    Ok(rules)
+}
+
 /// The foreign keys with an action in one database.
 async fn read(
     connection: &mut Connection,
     database: &str,
 ) -> Result<BTreeMap<Id, Vec<ForeignKey>>> {
-    let database = literal(database);
-    let sql = format!(
-        "SELECT constraint_schema, table_name, constraint_name, delete_rule, update_rule \
-         FROM information_schema.referential_constraints WHERE constraint_schema = {database} \
-         AND (delete_rule IN ('CASCADE', 'SET NULL') OR update_rule IN ('CASCADE', 'SET NULL')) ORDER BY 3"
-    );
-    let (rules, mut keys) = (
-        by_table(connection, &sql).await?,
-        BTreeMap::<Id, Vec<_>>::new(),
-    );
-    if rules.is_empty() {
-        return Ok(keys);
-    }
     let sql = format!(
         "SELECT table_schema, table_name, constraint_name, column_name, referenced_table_schema, referenced_table_name, \
          referenced_column_name FROM information_schema.key_column_usage \
-         WHERE table_schema = {database} AND referenced_table_name IS NOT NULL ORDER BY ordinal_position"
+         WHERE table_schema = {} AND referenced_table_name IS NOT NULL ORDER BY ordinal_position",
+        literal(database)
     );
-    let columns = by_table(connection, &sql).await?;
-    for (id, rule) in rules
-        .iter()
-        .flat_map(|(id, rows)| rows.iter().map(move |row| (id, row)))
-    {
-        let mut key = ForeignKey {
-            delete_rule: cell(rule, 3)?,
-            update_rule: cell(rule, 4)?,
-            ..ForeignKey::default()
-        };
-        for part in columns
-            .get(id)
+    let (columns, mut keys) = (
+        by_table(connection, &sql).await?,
+        BTreeMap::<Id, Vec<_>>::new(),
+    );
+    for (id, rules) in read_rules(connection, database, columns.keys().collect()).await? {
+        for (name, [delete_rule, update_rule]) in rules
             .into_iter()
-            .flatten()
-            .filter(|part| part.get(2) == rule.get(2))
+            .filter(|(_, own)| own.iter().any(|rule| acts(rule)))
         {
-            key.columns.push(cell(part, 3)?);
-            key.parent = [cell(part, 4)?, cell(part, 5)?];
-            key.parent_columns.push(cell(part, 6)?);
+            let mut key = ForeignKey {
+                delete_rule,
+                update_rule,
+                ..ForeignKey::default()
+            };
+            let parts = columns.get(&id).into_iter().flatten();
+            for part in
+                parts.filter(|part| part.get(2).is_some_and(|own| own.as_ref() == Some(&name)))
+            {
+                key.columns.push(cell(part, 3)?);
+                key.parent = [cell(part, 4)?, cell(part, 5)?];
+                key.parent_columns.push(cell(part, 6)?);
+            }
+            keys.entry(id.clone())
+                .or_default()
+                .extend((!key.columns.is_empty()).then_some(key));
         }
-        keys.entry(id.clone())
-            .or_default()
-            .extend((!key.columns.is_empty()).then_some(key));
     }
     Ok(keys)
 }
@@ -200,23 +262,38 @@ pub async fn add_watches(connection: &mut Connection, tables: &mut [Table]) -> R
         keys.extend(found);
     }
     let id = |shape: &Shape| [shape.database.clone(), shape.name.clone()];
-    let shapes: BTreeMap<Id, &Shape> = tables
+    let mut shapes: BTreeMap<Id, &Shape> = tables
         .iter()
         .map(|table| (id(&table.shape), &table.shape))
         .collect();
+    let others: BTreeSet<_> = keys
+        .values()
+        .flatten()
+        .map(|key| &key.parent)
+        .filter(|own| !shapes.contains_key(*own))
+        .collect();
+    let name = |[database, table]: &Id| Name {
+        database: database.clone(),
+        table: table.clone(),
+        is_view: false,
+    };
+    let others = describe(connection, &Vec::from_iter(others.into_iter().map(name))).await?;
+    shapes.extend(
+        others
+            .iter()
+            .filter(|own| own.denied.is_none())
+            .map(|own| (id(&own.shape), &own.shape)),
+    );
     for key in keys.values_mut().flatten() {
-        // A key keeps the spelling of its definition.
-        for column in shapes
+        let columns = shapes
             .get(&key.parent)
-            .into_iter()
-            .flat_map(|shape| &shape.columns)
-        {
-            for name in key
-                .parent_columns
-                .iter_mut()
-                .filter(|name| is_same_name(name, &column.name))
-            {
-                name.clone_from(&column.name);
+            .map_or(&[][..], |shape| &shape.columns);
+        key.parent_order.1 = columns.len();
+        for name in &mut key.parent_columns {
+            if let Some(at) = columns.iter().position(|own| is_same_name(name, &own.name)) {
+                // A key keeps the spelling of its definition.
+                name.clone_from(&columns[at].name);
+                key.parent_order.0.push(at);
             }
         }
     }
@@ -239,6 +316,7 @@ mod tests {
             parent_columns: vec!["id".to_owned()],
             delete_rule: delete_rule.to_owned(),
             update_rule: "CASCADE".to_owned(),
+            ..ForeignKey::default()
         };
         let keys = BTreeMap::from([
             (id("items"), vec![key("orders", "order", "CASCADE")]),

@@ -34,6 +34,10 @@ pub(crate) enum Kind {
     Json,
     /// An enum or a set.
     Labels,
+    /// MariaDB's `uuid`.
+    Uuid,
+    /// MariaDB's `inet4` or `inet6`.
+    Inet,
     Text,
     Binary,
 }
@@ -105,6 +109,8 @@ impl Column {
                 digits: usize::from(first).min(6),
             },
             "json" => Kind::Json,
+            "uuid" => Kind::Uuid,
+            "inet4" | "inet6" => Kind::Inet,
             "enum" | "set" => Kind::Labels,
             _ if self.charset.is_some() => Kind::Text,
             _ => Kind::Binary,
@@ -131,24 +137,62 @@ impl Column {
             Kind::Datetime => DataType::Timestamp(TimeUnit::Microsecond, None),
             Kind::Timestamp => types::timestamp_utc(),
             Kind::Binary => DataType::Binary,
-            Kind::Decimal { .. } | Kind::Time { .. } | Kind::Json | Kind::Labels | Kind::Text => {
-                DataType::Utf8
-            }
+            Kind::Decimal { .. }
+            | Kind::Time { .. }
+            | Kind::Json
+            | Kind::Labels
+            | Kind::Uuid
+            | Kind::Inet
+            | Kind::Text => DataType::Utf8,
         }
+    }
+
+    /// The labels of an enum or set. The catalog prints a character beyond U+FFFF as `?`, so such a label is none.
+    pub(crate) fn labels(&self) -> Vec<Option<String>> {
+        let is_wide = matches!(
+            self.charset.as_deref(),
+            Some("utf8mb4" | "utf16" | "utf16le" | "utf32" | "gb18030" | "binary") | None
+        );
+        let (mut rest, mut labels) = (self.type_parts().1, Vec::new());
+        while let Some((label, after)) = unquote(rest) {
+            labels.push((!is_wide || !label.contains('?')).then_some(label));
+            rest = after.strip_prefix(',').unwrap_or(after);
+        }
+        labels
     }
 
     /// Whether a literal of a value compares with the column as `ORDER BY` does.
     pub(crate) fn is_comparable(&self) -> bool {
         match self.kind() {
-            Kind::Integer { .. } | Kind::Decimal { .. } => true,
+            Kind::Integer { .. } | Kind::Decimal { .. } | Kind::Uuid | Kind::Inet => true,
             Kind::Date | Kind::Datetime | Kind::Timestamp => true,
             Kind::Text => matches!(
                 self.charset.as_deref(),
-                Some("utf8mb4" | "utf8mb3" | "latin1" | "ascii")
+                Some("utf8mb4" | "utf8mb3" | "utf8" | "latin1" | "ascii")
             ),
             Kind::Binary => self.type_parts().0.ends_with("binary"),
             _ => false,
         }
+    }
+}
+
+/// The string that starts a text of the catalog, and the rest.
+pub(super) fn unquote(text: &str) -> Option<(String, &str)> {
+    let (mut value, mut characters) = (String::new(), text.strip_prefix('\'')?.chars());
+    loop {
+        value.push(match characters.next()? {
+            '\'' if !characters.as_str().starts_with('\'') => {
+                return Some((value, characters.as_str()));
+            }
+            '\'' => characters.next()?,
+            '\\' => match characters.next()? {
+                '0' => '\0',
+                'n' => '\n',
+                'r' => '\r',
+                other => other,
+            },
+            other => other,
+        });
     }
 }
 

@@ -20,6 +20,8 @@ pub(crate) enum Edit {
     Rename(String, String),
     /// A new definition, with the old and the new name.
     Define(String, String),
+    /// A new place: after another column, or else first. Both have their new names.
+    Place(String, Option<String>),
     /// A new default or visibility.
     Default(String),
 }
@@ -83,6 +85,16 @@ impl Effect {
         self.action == Action::Cascade
     }
 
+    /// Whether it may give the existing columns of a table other positions.
+    pub(crate) fn moves_columns(&self) -> bool {
+        match &self.action {
+            Action::Alter(edits) => edits
+                .iter()
+                .any(|edit| matches!(edit, Edit::Place(..) | Edit::Drop(_))),
+            action => matches!(action, Action::Recopy(_)),
+        }
+    }
+
     /// The partitions that may have lost rows; all, without names.
     #[must_use]
     pub fn partitions(&self) -> Option<&[String]> {
@@ -135,11 +147,32 @@ impl Statement<'_> {
 
     fn parse(&self, mut cursor: Cursor<'_>) -> Option<Vec<(Scope, Action)>> {
         let all = cursor.0;
-        if cursor.take("TRUNCATE") {
+        let is_replacement = matches!(all, [create, or, replace, ..] if create.is("CREATE") && or.is("OR") && replace.is("REPLACE"));
+        if matches!(all, [set, statement, ..] if set.is("SET") && statement.is("STATEMENT")) {
+            self.parse(Cursor(all.get(cursor.before("FOR").len() + 1..)?))
+        } else if is_replacement {
+            let (mut cursor, action) = (
+                Cursor(&all[3..]),
+                Action::Recopy("it was dropped and created again"),
+            );
+            Some(if cursor.take("TABLE") {
+                vec![(self.table(&mut cursor)?, action)]
+            } else if cursor.take("DATABASE SCHEMA") {
+                vec![(Scope::Database(cursor.name()?), action)]
+            } else {
+                self.rebuilt(&all[2..])
+            })
+        } else if cursor.take("TRUNCATE") {
             cursor.take("TABLE");
             Some(vec![(self.table(&mut cursor)?, Action::Truncate)])
-        } else if cursor.take("ALTER") && cursor.take("TABLE") {
-            self.alter(cursor)
+        } else if cursor.take("ALTER") {
+            cursor.take("ONLINE");
+            // `IGNORE` deletes the rows that violate a new unique index.
+            (!cursor.take("IGNORE")).then_some(())?;
+            match cursor.take("TABLE") {
+                true => self.alter(cursor),
+                false => Some(self.rebuilt(all)),
+            }
         } else if cursor.take("RENAME") && cursor.take("TABLE TABLES") {
             Some(self.named(cursor.0, &Action::Recopy("it was renamed or replaced")))
         } else if all.first().is_some_and(|first| first.is("DROP")) {
@@ -221,6 +254,7 @@ impl Statement<'_> {
     }
 
     fn alter(&self, mut cursor: Cursor<'_>) -> Option<Vec<(Scope, Action)>> {
+        cursor.take("IF").then(|| cursor.take("EXISTS"));
         let (scope, mut edits) = (self.table(&mut cursor)?, Vec::new());
         if let Some(names) = emptied_partitions(cursor) {
             return Some(vec![(scope, Action::Partitions(names))]);
@@ -310,6 +344,17 @@ fn stated_default(definition: Cursor<'_>) -> Stated {
     }
 }
 
+/// The place that ends a column's definition.
+fn place(name: String, definition: Cursor<'_>) -> Option<Edit> {
+    match definition.0 {
+        [.., after, other] if after.is("AFTER") => {
+            Some(Edit::Place(name, Some(other.name()?.to_owned())))
+        }
+        [.., first] if first.is("FIRST") => Some(Edit::Place(name, None)),
+        _ => None,
+    }
+}
+
 fn names_primary_key(cursor: Cursor<'_>) -> bool {
     let mut names = cursor.0.iter().filter_map(Token::name);
     names.any(|name| name.eq_ignore_ascii_case("PRIMARY"))
@@ -323,13 +368,16 @@ fn read_clause(mut cursor: Cursor<'_>, edits: &mut Vec<Edit>) -> Option<()> {
     if cursor.take("ADD") {
         if !cursor.take(INDEXES) && !cursor.take("PARTITION") {
             cursor.take("COLUMN");
+            (!cursor.take("IF")).then_some(())?;
             let definitions = match cursor.take_symbol('(') {
                 true => tokens::list(cursor.0),
                 false => vec![cursor.0],
             };
             for mut definition in definitions.into_iter().map(Cursor) {
                 if !definition.take(INDEXES) {
-                    edits.push(Edit::Add(definition.name()?, stated_default(definition)));
+                    let name = definition.name()?;
+                    edits.push(Edit::Add(name.clone(), stated_default(definition)));
+                    edits.extend(place(name, definition));
                 }
             }
         }
@@ -353,7 +401,8 @@ fn read_clause(mut cursor: Cursor<'_>, edits: &mut Vec<Edit>) -> Option<()> {
         } else {
             from.clone()
         };
-        edits.push(Edit::Define(from, to));
+        edits.push(Edit::Define(from, to.clone()));
+        edits.extend(place(to, cursor));
     } else if cursor.take("ALTER") {
         if !cursor.take(INDEXES) {
             cursor.take("COLUMN");

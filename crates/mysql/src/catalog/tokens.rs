@@ -52,7 +52,9 @@ pub(super) fn split(sql: &str, sql_mode: u64) -> Vec<Token> {
     while let Some(first) = characters.next() {
         let mut ahead = characters.clone();
         match (first, ahead.next(), ahead.next()) {
-            ('/', Some('*'), Some('!')) => {
+            ('/', Some('*'), Some(mark))
+                if mark == '!' || (mark == 'M' && ahead.next() == Some('!')) =>
+            {
                 characters = ahead;
                 while characters.next_if(char::is_ascii_digit).is_some() {}
             }

@@ -8,13 +8,14 @@ use tidegate_change::Result;
 
 use super::charset::{Charset, Charsets};
 use super::parents::ParentEvent;
+use super::stored::Stored;
 use super::table_map::{TableMap, table_name};
 use super::value::{Value, cells};
 use crate::Watch;
 use crate::binlog::events::{DELETE_ROWS, PARTIAL_UPDATE_ROWS, TABLE_MAP, WRITE_ROWS};
 use crate::binlog::spool::{Message, Spool};
 use crate::catalog::shape::{Kind, is_same_name};
-use crate::wire::{Fields, has_bit, malformed};
+use crate::wire::{Fields, Server, has_bit, malformed};
 use crate::{Former, Shape};
 
 /// The flag of a rows event whose session has turned foreign keys off.
@@ -35,9 +36,22 @@ pub struct Route {
     pub watches: Vec<Watch>,
 }
 
+/// What is known about the server that wrote a spool.
+#[derive(Clone, Debug, Default)]
+pub struct Reading {
+    /// Its kind.
+    pub server: Server,
+    /// Its character sets.
+    pub charsets: Charsets,
+    /// Whether it ignores the case of table names.
+    pub folds_names: bool,
+    /// Whether it logs the names of columns.
+    pub logs_names: bool,
+}
+
 /// Where a column's value is in logged rows.
 enum Origin {
-    Logged(usize, Kind, Charset),
+    Logged(usize, Stored, Kind, Charset),
     /// The column was added later, with this value.
     Fill(Option<String>),
 }
@@ -61,20 +75,20 @@ struct Target {
 
 struct Translation<'a> {
     targets: Vec<Target>,
-    charsets: &'a Charsets,
+    reading: &'a Reading,
     /// By table id, which changes with the table's definition.
     mappings: HashMap<u64, Mapping>,
     stamp: Stamp,
 }
 
-/// Returns the changes of each route, in order. `folds_names` if the server ignores the case of table names.
+/// Returns the changes of each route, in order.
 ///
 /// # Errors
 /// `INVALID_RECORD` for malformed events, or `IO`.
 pub fn translate(
     spool: Spool,
     routes: Vec<Route>,
-    (charsets, folds_names): (&Charsets, bool),
+    reading: &Reading,
     directory: &Path,
 ) -> Result<Vec<Changes>> {
     let target = |route: Route| Target {
@@ -84,11 +98,14 @@ pub fn translate(
     };
     let mut own = Translation {
         targets: routes.into_iter().map(target).collect(),
-        charsets,
+        reading,
         mappings: HashMap::new(),
         stamp: Stamp::default(),
     };
-    for effect in spool.effects.iter().filter(|effect| effect.is_write()) {
+    let (effects, folds_names) = (spool.effects.iter(), reading.folds_names);
+    for effect in
+        effects.filter(|own| own.is_write() || (!reading.logs_names && own.moves_columns()))
+    {
         for Target { route, changes, .. } in own
             .targets
             .iter_mut()
@@ -103,7 +120,7 @@ pub fn translate(
     spool.file.replay(|message| {
         match Message::parse(message)? {
             Message::Begin(stamp) => own.stamp = stamp,
-            Message::Event(TABLE_MAP, body) => own.map(body, folds_names)?,
+            Message::Event(TABLE_MAP, body) => own.map(body)?,
             Message::Event(kind, body) => own.rows(kind, body)?,
             Message::Truncate(index) => {
                 let effect = spool
@@ -133,36 +150,49 @@ pub fn translate(
 }
 
 /// The origin of each column in the rows of a transaction; none unless the table map has them all.
-fn bind(
-    route: &Route,
-    map: &TableMap,
-    lsn: Lsn,
-    charsets: &Charsets,
-) -> Result<Option<Vec<Origin>>> {
-    let former = route.former.as_ref();
-    let step = former.and_then(|own| own.steps.iter().find(|(at, _)| lsn < *at));
+fn bind(route: &Route, map: &TableMap, lsn: Lsn, reading: &Reading) -> Result<Option<Vec<Origin>>> {
+    let (former, columns) = (route.former.as_ref(), &route.shape.columns);
+    let step = former.and_then(|own| Some((own, own.steps.iter().position(|(at, _)| lsn < *at)?)));
+    let by_position = |index: usize| {
+        let (width, position) = match step {
+            Some((former, step)) => former
+                .orders
+                .get(step)
+                .map(|(width, own)| (*width, own.get(index).copied().flatten()))?,
+            None => (columns.len(), Some(index)),
+        };
+        Some(map.first_visible(width, reading.server)? + position?)
+    };
     let mut origins = Vec::new();
-    for (index, column) in route.shape.columns.iter().enumerate() {
-        let Some(name) = step.map_or(Some(&column.name), |(_, names)| names.get(index)?.as_ref())
-        else {
+    for (index, column) in columns.iter().enumerate() {
+        let Some(name) = step.map_or(Some(&column.name), |(former, step)| {
+            former.steps[step].1.get(index)?.as_ref()
+        }) else {
             origins.push(Origin::Fill(
                 former.and_then(|own| own.fills.get(&column.name).cloned()),
             ));
             continue;
         };
+        let found = match map.names.is_empty() {
+            true => by_position(index),
+            false => map.names.iter().position(|own| is_same_name(own, name)),
+        };
         let (kind, found) = (
             column.kind(),
-            map.names.iter().position(|own| is_same_name(own, name)),
+            found.and_then(|at| Some((at, map.columns.get(at)?))),
         );
-        let Some(at) = found.filter(|at| map.columns.get(*at).is_some_and(|own| own.fits(kind)))
-        else {
+        let Some((at, stored)) = found.filter(|(_, stored)| stored.fits(kind)) else {
             return Ok(None);
         };
-        origins.push(Origin::Logged(
-            at,
-            kind,
-            charsets.get(column.charset.as_deref())?,
-        ));
+        origins.push(match stored.lacks_labels() {
+            true => Origin::Logged(at, stored.labelled(column), kind, Charset::Utf8),
+            false => Origin::Logged(
+                at,
+                stored.clone(),
+                kind,
+                reading.charsets.get(column.charset.as_deref())?,
+            ),
+        });
     }
     Ok(Some(origins))
 }
@@ -187,7 +217,6 @@ pub(super) fn split<'a>(
 
 /// The values of a row; if `only` has positions, the others are NULL.
 fn decode<'a>(
-    map: &'a TableMap,
     origins: &'a [Origin],
     row: &[Option<&'a [u8]>],
     only: &[usize],
@@ -197,8 +226,8 @@ fn decode<'a>(
         values.push(match origin {
             _ if !only.is_empty() && !only.contains(&index) => Value::NULL,
             Origin::Fill(text) => Value::Cell(Cell::of(text.as_deref())),
-            Origin::Logged(at, kind, charset) => match map.columns.get(*at).zip(row.get(*at)) {
-                Some((column, Some(bytes))) => column.decode(bytes, *kind, charset)?,
+            Origin::Logged(at, column, kind, charset) => match row.get(*at) {
+                Some(Some(bytes)) => column.decode(bytes, *kind, charset)?,
                 _ => Value::NULL,
             },
         });
@@ -207,8 +236,8 @@ fn decode<'a>(
 }
 
 impl Translation<'_> {
-    fn map(&mut self, mut body: Fields<'_>, folds_names: bool) -> Result<()> {
-        let (id, event) = (body.uint(6)?, body.0);
+    fn map(&mut self, mut body: Fields<'_>) -> Result<()> {
+        let (id, event, folds_names) = (body.uint(6)?, body.0, self.reading.folds_names);
         if self.mappings.get(&id).is_some_and(|own| own.event == event) {
             return Ok(());
         }
@@ -222,7 +251,7 @@ impl Translation<'_> {
         for (index, Target { route, .. }) in self.targets.iter().enumerate() {
             if route.shape.is_named(database, table, folds_names) {
                 mapping.map = TableMap::parse(body)?;
-                let origins = bind(route, &mapping.map, self.stamp.lsn, self.charsets)?;
+                let origins = bind(route, &mapping.map, self.stamp.lsn, self.reading)?;
                 mapping.routes.push((index, origins));
             }
             let watches = route.watches.iter().enumerate();
@@ -273,7 +302,7 @@ impl Translation<'_> {
                 };
                 event.note(
                     &route.watches[*number],
-                    (&route.shape, self.charsets),
+                    (&route.shape, &self.reading.charsets),
                     &mut changes.parents,
                 )?;
             }
@@ -291,7 +320,7 @@ impl Translation<'_> {
                 continue;
             }
             let Some(origins) = origins.as_ref().filter(|_| is_whole) else {
-                changes.doubt = Some(doubt(map, is_whole).to_owned());
+                changes.doubt = Some(doubt(is_whole).to_owned());
                 continue;
             };
             if latest.lsn != self.stamp.lsn {
@@ -321,23 +350,34 @@ fn add_rows(
     while !rows.is_empty() {
         let mut image = |only: &[usize]| {
             split(map, &mut rows, &mut row)?;
-            decode(map, origins, &row, only)
+            decode(origins, &row, only)
         };
         let old = has_old.then(|| image(key)).transpose()?;
         let new = has_new.then(|| image(&[])).transpose()?;
         let (old, new) = (old.as_deref().map(cells), new.as_deref().map(cells));
+        let is_unknown = |(origin, cell): (&Origin, &Cell<'_>)| {
+            *cell == Cell::Unrepresentable
+                && matches!(origin, Origin::Logged(_, _, Kind::Labels, _))
+        };
+        if map.names.is_empty()
+            && old
+                .iter()
+                .chain(&new)
+                .any(|row| origins.iter().zip(row).any(is_unknown))
+        {
+            let reason = "the catalog cannot show the label of an enum or set; binlog_row_metadata = FULL logs it";
+            changes.doubt = Some(reason.to_owned());
+            return Ok(());
+        }
         latest.ordinal += 1;
         changes.change(*latest, old.as_deref(), new.as_deref(), has_old)?;
     }
     Ok(())
 }
 
-fn doubt(map: &TableMap, is_whole: bool) -> &'static str {
-    if !is_whole {
-        "a session logged partial rows, by binlog_row_image or binlog_row_value_options"
-    } else if map.names.is_empty() {
-        "changes were logged without binlog_row_metadata = FULL"
-    } else {
-        "its columns changed in a way that the log does not explain"
+fn doubt(is_whole: bool) -> &'static str {
+    match is_whole {
+        true => "its columns changed in a way that the log does not explain",
+        false => "a session logged partial rows, by binlog_row_image or binlog_row_value_options",
     }
 }

@@ -44,7 +44,7 @@ impl Charsets {
 
     pub(super) fn get(&self, name: Option<&str>) -> Result<Charset> {
         Ok(match name {
-            None | Some("utf8mb4" | "utf8mb3" | "binary") => Charset::Utf8,
+            None | Some("utf8mb4" | "utf8mb3" | "utf8" | "binary") => Charset::Utf8,
             Some("ucs2" | "utf16") => Charset::Wide(2, big_endian),
             Some("utf16le") => Charset::Wide(2, little_endian),
             Some("utf32") => Charset::Wide(4, big_endian),
@@ -63,7 +63,7 @@ async fn read(connection: &mut Connection, name: &str) -> Result<Charset> {
          codes(n, size) AS (SELECT n, 1 FROM bytes UNION ALL SELECT n, 2 FROM pairs \
             UNION ALL SELECT 9371648 + n, 3 FROM pairs WHERE n >= 41377 AND n % 256 > 160), \
          texts(n, size, own) AS (SELECT n, size, CONVERT(CHAR(n) USING {charset}) FROM codes) \
-         SELECT n, {text} FROM texts WHERE length(own) = size AND char_length(own) = 1 AND char_length({text}) = 1"
+         SELECT n, {text} FROM texts WHERE length(own) = size AND hex(own) = hex(CHAR(n)) AND char_length(own) = 1 AND char_length({text}) = 1"
     );
     let rows = connection.query(&sql).await?;
     let characters = rows.iter().map(|row| Ok((cell(row, 0)?, cell(row, 1)?)));

@@ -65,7 +65,7 @@ impl TableCopy {
             .connection
             .query("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")
             .await;
-        let position = executed(other).await;
+        let position = executed(other, Some(self.chunks.plan.start)).await;
         other.query("UNLOCK TABLES").await?;
         taken.and(position)
     }
@@ -157,7 +157,7 @@ impl TableCopy {
         };
         let ranges = self.chunks.plan.ranges.as_ref();
         let within = ranges.map(|ranges| ranges.condition(&identifier(&ranges.column), bound));
-        let clauses = self.chunks.clauses([after, within], &keys.join(", "));
+        let clauses = self.chunks.clauses(&[after, within], &keys.join(", "));
         format!(
             "SELECT {} FROM {} {clauses}",
             columns.join(", "),

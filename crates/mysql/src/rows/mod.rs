@@ -3,6 +3,7 @@
 pub(crate) mod changes;
 pub(crate) mod charset;
 pub(crate) mod copy;
+mod identifiers;
 mod json;
 mod parents;
 mod stored;

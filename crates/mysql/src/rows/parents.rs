@@ -33,19 +33,21 @@ impl<'a> ParentEvent<'a> {
         }) {
             return Ok(());
         }
-        let position = |name: &String| {
-            self.map
-                .names
-                .iter()
-                .position(|own| is_same_name(own, name))
-        };
-        let Some((positions, rows)) = watch
-            .columns
-            .iter()
-            .map(position)
-            .collect::<Option<Vec<_>>>()
-            .zip(self.rows)
-        else {
+        let position =
+            |(number, name): (usize, &String)| match (&watch.order, self.map.columns.len()) {
+                _ if !self.map.names.is_empty() => self
+                    .map
+                    .names
+                    .iter()
+                    .position(|own| is_same_name(own, name)),
+                // A row may lack columns that were added since. The caller notices those that moved.
+                ((positions, width), logged) => positions
+                    .get(number)
+                    .copied()
+                    .filter(|at| *at < logged && logged <= *width),
+            };
+        let positions = watch.columns.iter().enumerate().map(position);
+        let Some((positions, rows)) = positions.collect::<Option<Vec<_>>>().zip(self.rows) else {
             parents.is_unknown = true;
             return Ok(());
         };
@@ -63,7 +65,7 @@ impl<'a> ParentEvent<'a> {
             let Some(column) = child
                 .columns
                 .iter()
-                .find(|own| own.name == *name && stored.fits(own.kind()))
+                .find(|own| own.name == *name && stored.fits(own.kind()) && !stored.lacks_labels())
             else {
                 parents.is_unknown = true;
                 return Ok(());

@@ -4,9 +4,10 @@ use tidegate_capture::Cell;
 use tidegate_change::Result;
 
 use super::charset::Charset;
-use super::json;
 use super::value::{Clock, Moment, Value};
-use crate::catalog::shape::Kind;
+use super::{identifiers, json};
+use crate::binlog::mariadb::inflate;
+use crate::catalog::shape::{Column, Kind};
 use crate::wire::{Fields, big_endian, little_endian, malformed};
 
 /// The bytes that hold up to nine decimal digits.
@@ -33,6 +34,8 @@ pub(super) enum Stored {
     /// `char` or `binary` of this size, whose padding is not logged.
     Padded(usize),
     Counted(usize),
+    /// A column that MariaDB compresses.
+    Compressed(usize),
 }
 
 /// The digits in each group of a decimal, before and after the point.
@@ -102,16 +105,35 @@ fn signed(bytes: &[u8]) -> i64 {
 }
 
 /// The labels whose bits are set, as the server prints them.
-fn members(bits: u64, labels: &[Vec<u8>], charset: &Charset) -> String {
+fn members(bits: u64, labels: &[Vec<u8>], charset: &Charset) -> Option<String> {
     let mut text = String::new();
-    for (_, label) in (0..64).zip(labels).filter(|(bit, _)| bits >> bit & 1 == 1) {
+    for bit in (0..64).filter(|bit| bits >> bit & 1 == 1) {
         text.extend((!text.is_empty()).then_some(','));
-        text.extend(charset.decode(label).cell().text());
+        text.push_str(charset.decode(labels.get(bit)?).cell().text()?);
     }
-    text
+    Some(text)
 }
 
 impl Stored {
+    /// Whether it is an enum or set whose labels are not in the table map.
+    pub(super) fn lacks_labels(&self) -> bool {
+        matches!(self, Self::Enum(_, labels) | Self::Set(_, labels) if labels.is_empty())
+    }
+
+    /// With the labels of a column in the catalog, in UTF-8. One that is not known for certain is invalid in it.
+    pub(super) fn labelled(&self, column: &Column) -> Self {
+        let mut own = self.clone();
+        if let Self::Enum(_, labels) | Self::Set(_, labels) = &mut own {
+            *labels = Vec::from_iter(
+                column
+                    .labels()
+                    .into_iter()
+                    .map(|label| label.map_or_else(|| vec![0xff], String::into_bytes)),
+            );
+        }
+        own
+    }
+
     /// Whether every value that is stored like this is one of a column of that kind.
     pub(super) fn fits(&self, kind: Kind) -> bool {
         match (self, kind) {
@@ -133,7 +155,12 @@ impl Stored {
             | (Self::Time(_), Kind::Time { .. })
             | (Self::Json(_), Kind::Json)
             | (Self::Enum(..) | Self::Set(..), Kind::Labels)
-            | (Self::Padded(_) | Self::Counted(_), Kind::Text | Kind::Binary) => true,
+            | (Self::Padded(16), Kind::Uuid)
+            | (Self::Padded(4 | 16), Kind::Inet)
+            | (
+                Self::Padded(_) | Self::Counted(_) | Self::Compressed(_),
+                Kind::Text | Kind::Binary,
+            ) => true,
             _ => false,
         }
     }
@@ -153,7 +180,9 @@ impl Stored {
             Self::Datetime(fraction) => 5 + fraction,
             Self::Timestamp(fraction) => 4 + fraction,
             Self::Time(fraction) => 3 + fraction,
-            Self::Json(width) | Self::Counted(width) => return fields.counted(width),
+            Self::Json(width) | Self::Counted(width) | Self::Compressed(width) => {
+                return fields.counted(width);
+            }
             Self::Padded(size) => return fields.counted(if size > 255 { 2 } else { 1 }),
         };
         fields.bytes(size)
@@ -167,6 +196,17 @@ impl Stored {
         charset: &Charset,
     ) -> Result<Value<'a>> {
         Ok(match (self, kind) {
+            (Self::Compressed(_), Kind::Text) => Value::text(
+                charset
+                    .decode(&inflate(bytes)?)
+                    .cell()
+                    .text()
+                    .map(Into::into),
+            ),
+            (Self::Compressed(_), _) => Value::Bytes(inflate(bytes)?),
+            (Self::Padded(size), Kind::Uuid | Kind::Inet) => {
+                Value::Text(identifiers::print(kind, *size, bytes))
+            }
             (_, Kind::Integer { is_unsigned, .. }) => Value::integer(bytes, is_unsigned),
             (_, Kind::Boolean) => Value::integer(bytes, true),
             (_, Kind::Text) => charset.decode(bytes),
@@ -204,16 +244,17 @@ impl Stored {
                 let (packed, micros) = split_fraction(value.unsigned_abs(), *width);
                 Value::Text(Clock::unpack(value < 0, packed, micros).text(digits))
             }
-            (Self::Json(_), _) => String::from_utf8(json::print(bytes)?)
-                .map_or(Value::Cell(Cell::Unrepresentable), Value::Text),
+            (Self::Json(_), _) => Value::text(String::from_utf8(json::print(bytes)?).ok()),
             (Self::Enum(_, labels), _) => match (little_endian(bytes) as usize).checked_sub(1) {
                 None => Value::Cell(Cell::Text("")),
-                Some(index) => {
-                    charset.decode(labels.get(index).ok_or_else(|| malformed("enum value"))?)
-                }
+                Some(index) => labels
+                    .get(index)
+                    .map_or(Value::Cell(Cell::Unrepresentable), |label| {
+                        charset.decode(label)
+                    }),
             },
             (Self::Set(_, labels), _) => {
-                Value::Text(members(little_endian(bytes), labels, charset))
+                Value::text(members(little_endian(bytes), labels, charset))
             }
             (Self::Padded(size), _) if bytes.len() < *size => {
                 let mut padded = bytes.to_vec();

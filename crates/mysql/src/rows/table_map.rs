@@ -3,7 +3,7 @@
 use tidegate_change::Result;
 
 use super::stored::Stored;
-use crate::wire::{Fields, malformed, utf8};
+use crate::wire::{Fields, Server, malformed, utf8};
 
 /// Fields of the optional metadata.
 const NAMES: u8 = 4;
@@ -55,6 +55,8 @@ fn stored(code: u8, metadata: &mut Fields<'_>) -> Result<Stored> {
         245 => Stored::Json(number(4)?),
         242 | 252 | 255 => Stored::Counted(number(4)?),
         15 => Stored::Counted(if metadata.uint(2)? > 255 { 2 } else { 1 }),
+        140 => Stored::Compressed(number(4)?),
+        141 => Stored::Compressed(if metadata.uint(2)? > 255 { 2 } else { 1 }),
         // The first byte is the real type, with two bits of a larger size inverted into it.
         254 => match (number(255)?, number(255)?) {
             (247, size @ 1..=2) => Stored::Enum(size, Vec::new()),
@@ -67,6 +69,17 @@ fn stored(code: u8, metadata: &mut Fields<'_>) -> Result<Stored> {
 }
 
 impl TableMap {
+    /// Where the `width` columns that the catalog shows begin; none if they do not fit. MySQL may hide a generated key
+    /// before them, and MariaDB the hashes of long unique indexes after them.
+    pub(super) fn first_visible(&self, width: usize, server: Server) -> Option<usize> {
+        let count = self.columns.len().checked_sub(width)?;
+        let (hidden, first) = match server.is_mariadb {
+            true => (&self.columns[width..], 0),
+            false => (&self.columns[..count], count),
+        };
+        (first <= 1 && hidden.iter().all(|own| *own == Stored::Integer(8))).then_some(first)
+    }
+
     /// Parses what follows [`table_name`].
     pub(super) fn parse(mut fields: Fields<'_>) -> Result<Self> {
         let (codes, mut metadata) = (fields.packed_bytes()?, Fields(fields.packed_bytes()?));

@@ -75,6 +75,10 @@ impl<'a> Value<'a> {
         Self::Cell(std::str::from_utf8(bytes).map_or(Cell::Unrepresentable, Cell::Text))
     }
 
+    pub(super) fn text(text: Option<String>) -> Self {
+        text.map_or(Self::Cell(Cell::Unrepresentable), Self::Text)
+    }
+
     pub(super) fn of(number: Option<i64>) -> Self {
         Self::Cell(number.map_or(Cell::Unrepresentable, Cell::Integer))
     }

@@ -2,7 +2,10 @@
 //!
 //! Client libraries allocate each value, and inflate a compressed transaction in memory, so packets are read here.
 
+mod authentication;
+mod cancel;
 mod fields;
+mod server;
 mod startup;
 
 use std::fmt;
@@ -10,11 +13,14 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use tidegate_capture::{Address, Dialect, SILENCE_MAX, Socket};
+use tidegate_capture::{Address, Dialect, Socket};
 use tidegate_change::{Code, Error, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use self::cancel::{Canceller, RECOGNIZED_CHARS};
+
 pub(crate) use fields::{Fields, big_endian, has_bit, little_endian, utf8};
+pub use server::Server;
 
 /// A packet of this size is continued by the next one.
 const PACKET_BYTES: usize = 0xff_ffff;
@@ -48,6 +54,11 @@ pub struct Connection {
     pub silence_max: Duration,
     /// The prepared statement that the server still holds.
     statement: Option<u32>,
+    /// The kind of server.
+    pub server: Server,
+    canceller: Option<Box<Canceller>>,
+    /// The start of the statement whose result has not ended.
+    running: Option<String>,
 }
 
 impl fmt::Debug for Connection {
@@ -113,7 +124,7 @@ impl Connection {
     /// Connects, with the session in UTC and UTF-8.
     ///
     /// # Errors
-    /// `UNAVAILABLE`, `TIMED_OUT`, `PERMISSION_DENIED`, or `UNSUPPORTED` for MariaDB.
+    /// `UNAVAILABLE`, `TIMED_OUT`, `PERMISSION_DENIED`, or `UNSUPPORTED` before MySQL 5.7.
     pub async fn open(address: &Address) -> Result<Self> {
         let connecting = Box::pin(startup::connect(address));
         let connected = Dialect::Mysql.within(address.timeout, connecting).await;
@@ -122,7 +133,10 @@ impl Connection {
 
     fn new(socket: Box<dyn Socket>, sequence: u8) -> Self {
         Self {
-            silence_max: SILENCE_MAX,
+            silence_max: Duration::MAX,
+            server: Server::default(),
+            canceller: None,
+            running: None,
             socket,
             input: BytesMut::new(),
             partial: BytesMut::new(),
@@ -170,6 +184,9 @@ impl Connection {
                     continue;
                 }
                 message = std::mem::take(&mut self.partial);
+            }
+            if message.first() == Some(&ERROR) || is_end(&message) {
+                self.running = None;
             }
             return match message.split_first() {
                 Some((&ERROR, body)) => Err(server_error(body)),
@@ -219,9 +236,11 @@ impl Connection {
     /// # Errors
     /// The server's error, or `UNAVAILABLE`.
     pub async fn query(&mut self, sql: &str) -> Result<Vec<Row>> {
+        self.running = Some(sql.chars().take(RECOGNIZED_CHARS).collect());
         self.command(QUERY, sql.as_bytes()).await?;
         let (count, mut rows) = (self.columns().await?.len(), Vec::new());
         if count == 0 {
+            self.running = None;
             return Ok(rows);
         }
         loop {
@@ -261,6 +280,7 @@ impl Connection {
         self.statement = Some(id);
         // No cursor, and one iteration.
         let request = [&id.to_le_bytes()[..], &[0, 1, 0, 0, 0]].concat();
+        self.running = Some(sql.chars().take(RECOGNIZED_CHARS).collect());
         self.command(EXECUTE, &request).await?;
         self.columns().await
     }

@@ -6,6 +6,7 @@
 //! - `session` is its target: `target` alters the tables, and `corrections` compares them with their source.
 //! - `transform` applies the query of a table entry, to files that `events` reads and writes.
 //! - `background` adds polls and scheduled comparisons, which use `reader`.
+//! - `rds` signs the tokens of IAM authentication.
 
 mod adapt;
 mod background;
@@ -13,19 +14,21 @@ mod corrections;
 pub(crate) mod events;
 pub(crate) mod mysql;
 pub(crate) mod postgres;
+mod rds;
 mod reader;
 mod release;
 mod session;
 pub(crate) mod target;
 mod transform;
 
-use tidegate_capture::Dialect;
 use tidegate_capture::mirror::{self, Database, SourceTable};
+use tidegate_capture::{Address, Dialect};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_rpc::v1;
 
 pub(crate) use corrections::{Corrector, Stored};
+pub(crate) use rds::RdsTokens;
 pub(crate) use reader::{Clock, Reader, Relation};
 pub(crate) use release::Release;
 pub(crate) use transform::Transform;
@@ -67,7 +70,14 @@ fn check_room<D: Database>(host: &Host, spec: &PipelineSpec, sources: &[D::Table
 
 /// Mirrors the database until the run is stopped or, in a single run, has caught up.
 pub(crate) async fn run(session: &mut Session, source: &DatabaseSpec) -> Result<()> {
-    let (name, address) = (session.spec.name().to_owned(), source.address()?);
+    let address = source.address()?;
+    let outcome = Box::pin(run_at(session, address.clone())).await;
+    address.wait_for_sessions().await;
+    outcome
+}
+
+async fn run_at(session: &mut Session, address: Address) -> Result<()> {
+    let name = session.spec.name().to_owned();
     let has_log = session
         .checkpoint
         .postgres
@@ -79,7 +89,7 @@ pub(crate) async fn run(session: &mut Session, source: &DatabaseSpec) -> Result<
     }
     let mut background = Background::open(session, &address).await?;
     let is_complete = !has_log && Box::pin(background.run_without_log(session)).await?;
-    let outcome = match source.dialect {
+    let outcome = match address.dialect {
         _ if is_complete => Ok(()),
         Dialect::Postgres => {
             Box::pin(mirror::run::<Postgres>(session, address, &mut background)).await
@@ -206,14 +216,15 @@ pub(crate) async fn measure(session: &mut Session, source: &DatabaseSpec) -> Res
 fn set_lags<D: Database<Target = Session>>(session: &mut Session) {
     let capture = D::capture(session);
     let copied = capture.tables.iter().filter(|(_, own)| !own.is_copying());
-    let lags = copied.map(|(name, own)| (name.clone(), D::end(&capture.log).since(own.next)));
+    let lags =
+        copied.map(|(name, own)| (name.clone(), D::distance(own.next, D::end(&capture.log))));
     for (name, pending) in Vec::from_iter(lags) {
         if let Some(table) = session.checkpoint.tables.get_mut(&name) {
             (table.lag.pending, table.lag.events) = (pending, None);
         }
     }
     let capture = D::capture_mut(session);
-    let pending = D::end(&capture.log).since(capture.position.unwrap_or_default());
+    let pending = D::distance(capture.position.unwrap_or_default(), D::end(&capture.log));
     if let Some(lag) = &mut capture.idle_lag {
         (lag.pending, lag.events) = (pending, None);
     }

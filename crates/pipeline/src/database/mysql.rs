@@ -14,8 +14,8 @@ use tidegate_capture::{
 };
 use tidegate_change::{Result, Warning};
 use tidegate_mysql::{
-    self as my, Bookmark, Charsets, Connection, Effect, Former, History, Name, Partitions,
-    Preflight, Route, Shape, Spool, Stream, Table, table_problems,
+    self as my, Bookmark, Connection, Effect, Former, History, Name, Partitions, Preflight,
+    Reading, Route, Shape, Spool, Stream, Table, table_problems,
 };
 
 use crate::host::{blocking, sleep};
@@ -83,8 +83,7 @@ pub(super) struct Mysql {
     spool: Spool,
     /// The end of the binlog before the latest cut.
     end: Lsn,
-    charsets: Charsets,
-    folds_names: bool,
+    reading: Reading,
 }
 
 /// The table that gh-ost or pt-online-schema-change would be altering with one of this name.
@@ -126,8 +125,8 @@ async fn select(
 }
 
 /// Fails with every problem of the server and the tables.
-fn check(preflight: &Preflight, tables: &[Table]) -> Result<()> {
-    let mut problems = preflight.problems();
+fn check(preflight: &Preflight, reached: Option<Lsn>, tables: &[Table]) -> Result<()> {
+    let mut problems = preflight.problems(reached.is_some_and(|own| !my::is_in_file(own)));
     for table in tables {
         problems.extend(
             table_problems(table)
@@ -147,13 +146,13 @@ pub(super) async fn survey(
     let preflight = Preflight::read(&mut connection, address.database()).await?;
     let (tables, others) = select(&mut connection, spec).await?;
     connection.close().await;
-    check(&preflight, &tables).map(|()| (tables, others))
+    check(&preflight, None, &tables).map(|()| (tables, others))
 }
 
 /// Checks that the binlog still has what the pipeline needs, and notes its end.
 pub(super) async fn measure(address: &Address, capture: &mut Capture) -> Result<()> {
     let mut connection = Connection::open(address).await?;
-    let history = History::read(&mut connection).await?;
+    let history = History::read(&mut connection, capture.position).await?;
     connection.close().await;
     capture.log.end = history.end();
     history.check_retains(&capture.log.bookmark(capture.position.unwrap_or_default()))
@@ -180,15 +179,15 @@ async fn begin(
     preflight: &Preflight,
 ) -> Result<()> {
     let (tables, _) = select(connection, &session.spec).await?;
-    check(preflight, &tables)?;
+    check(preflight, None, &tables)?;
     if tables.is_empty() {
         return Err(super::no_match());
     }
     super::check_room::<Mysql>(&session.host, &session.spec, &tables)?;
-    if let Some(warning) = preflight.warning() {
-        session.notify(Event::Notice(&warning));
+    for advice in preflight.advice(connection).await? {
+        session.notify(Event::Notice(&advice));
     }
-    let bookmark = History::read(connection).await?.bookmark();
+    let bookmark = History::read(connection, None).await?.bookmark();
     session.checkpoint.mysql = Capture::default();
     let capture = &mut session.checkpoint.mysql;
     (capture.position, capture.log.bookmarks) = (Some(bookmark.position()), vec![bookmark]);
@@ -205,11 +204,11 @@ async fn open_stream(
 ) -> Result<Stream> {
     let capture = &mut session.checkpoint.mysql;
     let read = capture.log.bookmark(capture.position.unwrap_or_default());
-    let mut history = History::read(connection).await?;
+    let mut history = History::read(connection, capture.position).await?;
     for attempt in 1..=VISIBILITY_POLLS {
         if history.check_contains(&read).is_err() {
             sleep(VISIBILITY_POLL * attempt).await;
-            history = History::read(connection).await?;
+            history = History::read(connection, capture.position).await?;
         }
     }
     history.check_contains(&read)?;
@@ -295,6 +294,10 @@ impl Database for Mysql {
 
     const LOGS_STATEMENTS: bool = true;
 
+    fn distance(from: Lsn, to: Lsn) -> u64 {
+        my::distance(from, to)
+    }
+
     fn capture(session: &Session) -> &Capture {
         &session.checkpoint.mysql
     }
@@ -309,11 +312,16 @@ impl Database for Mysql {
         let preflight = Preflight::read(&mut connection, address.database()).await?;
         match session.checkpoint.mysql.position {
             None => begin(session, &mut connection, &preflight).await?,
-            Some(_) => check(&preflight, &[])?,
+            reached => check(&preflight, reached, &[])?,
         }
         connection.silence_max = PROMPT_SILENCE_MAX;
         let position = session.checkpoint.mysql.needed();
         let stream = open_stream(session, &address, &mut connection, position, directory).await?;
+        let reading = Reading {
+            server: connection.server,
+            folds_names: preflight.folds_names(),
+            ..Reading::default()
+        };
         Ok(Self {
             address,
             directory: directory.to_owned(),
@@ -322,8 +330,7 @@ impl Database for Mysql {
             stream,
             spool: Spool::default(),
             end: position,
-            charsets: Charsets::default(),
-            folds_names: preflight.folds_names(),
+            reading,
         })
     }
 
@@ -346,7 +353,7 @@ impl Database for Mysql {
     }
 
     async fn mark(&mut self) -> Result<Lsn> {
-        my::executed(&mut self.connection).await
+        my::executed(&mut self.connection, Some(self.stream.position)).await
     }
 
     fn end(log: &Log) -> Lsn {
@@ -362,8 +369,7 @@ impl Database for Mysql {
     }
 
     async fn cut(&mut self) -> Result<Span> {
-        let history = History::read(&mut self.connection).await?;
-        self.end = history.end();
+        self.end = self.mark().await?;
         tokio::select! {
             () = self.stream.ready(Some(self.end)) => {}
             () = sleep(CATCH_UP_MAX) => {}
@@ -371,6 +377,7 @@ impl Database for Mysql {
         self.spool = self.stream.cut().await?;
         if self.spool.times_ms.is_none() && self.stream.position < self.end {
             // Setting gtid_purged adds transactions that the stream never delivers.
+            let history = History::read(&mut self.connection, Some(self.end)).await?;
             history.check_retains(&self.spool.end)?;
         }
         Ok(Span {
@@ -389,7 +396,7 @@ impl Database for Mysql {
     async fn record(&mut self, session: &mut Session) -> Result<()> {
         let capture = &mut session.checkpoint.mysql;
         capture.log.end = self.end;
-        if self.spool.times_ms.is_none() {
+        if self.spool.start == self.stream.position {
             return Ok(());
         }
         let tables = capture.tables.values().map(|mirror| mirror.next);
@@ -429,7 +436,8 @@ impl Database for Mysql {
             live,
         ) in mirrors
         {
-            self.charsets
+            self.reading
+                .charsets
                 .load(&mut self.connection, &source.shape)
                 .await?;
             routes.push(Route {
@@ -441,10 +449,8 @@ impl Database for Mysql {
             });
         }
         let (spool, directory) = (std::mem::take(&mut self.spool), self.directory.clone());
-        let (charsets, folds_names) = (self.charsets.clone(), self.folds_names);
-        let changes =
-            blocking(move || my::translate(spool, routes, (&charsets, folds_names), &directory))
-                .await?;
+        let reading = self.reading.clone();
+        let changes = blocking(move || my::translate(spool, routes, &reading, &directory)).await?;
         Ok(changes.into_iter().map(|own| (own, None)).collect())
     }
 
@@ -458,7 +464,9 @@ impl Database for Mysql {
     }
 
     async fn read_tables(&mut self, session: &mut Session) -> Result<Vec<Table>> {
-        check(&Preflight::read(&mut self.connection, "").await?, &[])?;
+        let preflight = Preflight::read(&mut self.connection, "").await?;
+        check(&preflight, Some(self.stream.position), &[])?;
+        self.reading.logs_names = preflight.logs_names();
         Ok(select(&mut self.connection, &session.spec).await?.0)
     }
 
@@ -477,7 +485,7 @@ impl Database for Mysql {
     async fn follow(&mut self, mirror: &mut Mirror<Tracked>, source: &Table) -> Result<Followed> {
         let (is_copying, known) = (mirror.is_copying(), &mut mirror.source);
         let concerns = |own: &&Effect| {
-            own.lsn >= known.examined && own.concerns(&known.shape, self.folds_names)
+            own.lsn >= known.examined && own.concerns(&known.shape, self.reading.folds_names)
         };
         let effects: Vec<_> = self.spool.effects.iter().filter(concerns).collect();
         let verdict = my::compare(&known.shape, &effects, source);
@@ -544,7 +552,7 @@ impl Database for Mysql {
     async fn is_visible(&mut self) -> Result<bool> {
         for attempt in 0..VISIBILITY_POLLS {
             sleep(VISIBILITY_POLL * attempt).await;
-            if self.mark().await? >= self.stream.position {
+            if self.stream.is_visible(&mut self.connection).await? {
                 return Ok(true);
             }
         }

@@ -9,7 +9,7 @@ use tidegate_capture::mirror::{
     self, Database, Distances, Followed, Mirror, Span, TableCopy, Tracking, Verdict,
 };
 use tidegate_capture::{Address, Changes, CopyPlan, Layout, Lsn, PROMPT_SILENCE_MAX, Problem};
-use tidegate_change::Result;
+use tidegate_change::{Code, Error, Result};
 use tidegate_postgres::{
     self as pg, Anchor, Barrier, Connection, Descriptions, Former, Moves, NewPartitions, Preflight,
     Relations, Retention, Route, Shape, Slot, Snapshot, Spool, Stream, Table, table_problems,
@@ -50,6 +50,9 @@ pub(crate) struct Tracked {
     /// The snapshot of an exact copy, until the stream has passed the copy's end.
     #[serde(skip_serializing_if = "Option::is_none")]
     snapshot: Option<Snapshot>,
+    /// The slot's position after the last `pg_upgrade` that the shape reflects.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    upgraded: Option<Lsn>,
 }
 
 pub(super) struct Postgres {
@@ -84,9 +87,14 @@ async fn select(
     }
     let mut tables = known.describe(connection, slot, &oids).await?;
     tables.sort_by_cached_key(|table| table.shape.source());
-    // A pattern means the application's tables. One that is mirrored already stays.
+    // A pattern means the application's tables, or those that an administrator has published.
+    let is_shared = slot.shared_publication().is_some();
     let is_foreign = |table: &mut Table| {
-        table.is_of_extension && !table.is_published() && !spec.names_table(&table.shape.source())
+        let is_left_out = match is_shared {
+            true => table.is_of_extension || (table.is_logged() && !table.is_published()),
+            false => table.is_of_extension && !table.is_published(),
+        };
+        is_left_out && !spec.names_table(&table.shape.source())
     };
     others.extend(
         tables
@@ -123,6 +131,16 @@ fn give_notices(session: &mut Session, tables: &[Table], others: &[String], stri
         let names = some_of(&Vec::from_iter(left_out));
         format!("these schemas are not mirrored: {names}; to add one, select it as in --tables 'public.*,SCHEMA.*'")
     });
+    let publication = session.checkpoint.postgres.log.slot.shared_publication();
+    let unpublished = Vec::from_iter(
+        others
+            .iter()
+            .filter(|name| session.spec.follows_log(name))
+            .cloned(),
+    );
+    let unpublished = publication.filter(|_| !unpublished.is_empty()).map(|name| {
+        format!("these tables are not mirrored, because publication {name} lacks them or they belong to an extension: {}", some_of(&unpublished))
+    });
     let script: Vec<String> = tables
         .iter()
         .filter_map(Table::identity_statement)
@@ -144,6 +162,7 @@ fn give_notices(session: &mut Session, tables: &[Table], others: &[String], stri
     });
     for (topic, text) in [
         ("schemas", left_out),
+        ("unpublished", unpublished),
         ("identities", identities),
         ("numerics", numerics),
     ] {
@@ -167,12 +186,34 @@ fn give_notices(session: &mut Session, tables: &[Table], others: &[String], stri
     }
 }
 
-/// Fails with every problem of the server and the tables.
-fn check(preflight: &Preflight, capture: &Capture, tables: &[Table]) -> Result<()> {
-    let mut problems = preflight.problems(capture.position.is_none());
-    let tables = tables.iter().filter(|table| table.is_logged());
-    problems.extend(tables.flat_map(table_problems));
-    Problem::check(&problems)
+/// Fails with every problem of the server and the tables. Gives a new slot its publication.
+async fn check(
+    (address, connection): (&Address, &mut Connection),
+    spec: &PipelineSpec,
+    slot: &mut Slot,
+    is_new: bool,
+) -> Result<(Preflight, Vec<Table>, Vec<String>)> {
+    let preflight = Preflight::read(connection).await?;
+    if is_new {
+        slot.choose_publication(connection, spec.publication())
+            .await?;
+    }
+    let (tables, others) = select(connection, spec, slot, &mut Descriptions::default()).await?;
+    let (mut problems, logged) = (
+        preflight.problems(is_new),
+        tables.iter().filter(|table| table.is_logged()),
+    );
+    match is_new {
+        true => problems.extend(preflight.problems_of(
+            slot,
+            spec.publication(),
+            &Vec::from_iter(logged),
+        )),
+        false => problems.extend(logged.flat_map(table_problems)),
+    }
+    Problem::check(&problems)?;
+    connection.check_replicates(address).await?;
+    Ok((preflight, tables, others))
 }
 
 /// Runs all checks. Returns the selected tables, and the names of the others.
@@ -181,22 +222,33 @@ pub(super) async fn survey(
     spec: &PipelineSpec,
     capture: &Capture,
 ) -> Result<(Vec<Table>, Vec<String>)> {
-    let mut connection = Connection::open(address).await?;
-    let preflight = Preflight::read(&mut connection).await?;
-    let (mut tables, others) = select(
-        &mut connection,
+    let (mut connection, mut slot) = (Connection::open(address).await?, capture.log.slot.clone());
+    let checked = check(
+        (address, &mut connection),
         spec,
-        &capture.log.slot,
-        &mut Descriptions::default(),
+        &mut slot,
+        capture.position.is_none(),
     )
-    .await?;
+    .await;
     connection.close().await;
-    check(&preflight, capture, &tables)?;
+    let (_, mut tables, others) = checked?;
     tables.retain(Table::is_logged);
     for table in &mut tables {
         spec.choose_decimals(table);
     }
     Ok((tables, others))
+}
+
+/// Checks that a slot that exists can still be read, with the publication that the pipeline file names.
+async fn check_again(connection: &mut Connection, spec: &PipelineSpec, slot: &Slot) -> Result<()> {
+    if let Some(name) = spec
+        .publication()
+        .filter(|name| slot.shared_publication() != Some(name))
+    {
+        let message = format!("the mirror began with another publication than {name}");
+        return Err(Error::new(Code::SourceReset, message));
+    }
+    Problem::check(&Preflight::read(connection).await?.problems(false))
 }
 
 /// Checks the slot, and notes what it retains.
@@ -226,28 +278,28 @@ pub(super) async fn remove_unused_slot(session: &mut Session, address: &Address)
 }
 
 /// Checks the database, and creates the slot. Nothing is created unless every table can be mirrored.
-async fn create_slot(session: &mut Session, connection: &mut Connection) -> Result<()> {
+async fn create_slot(
+    session: &mut Session,
+    address: &Address,
+    connection: &mut Connection,
+) -> Result<()> {
     let capture = &mut session.checkpoint.postgres;
     if !capture.log.slot.name.is_empty() {
         capture.log.slot.remove(connection).await?;
     }
-    let preflight = Preflight::read(connection).await?;
-    let (tables, _) = select(
-        connection,
-        &session.spec,
-        &capture.log.slot,
-        &mut Descriptions::default(),
-    )
-    .await?;
-    check(&preflight, capture, &tables)?;
+    let slot = &mut capture.log.slot;
+    let (preflight, tables, _) = check((address, connection), &session.spec, slot, true).await?;
     if tables.is_empty() {
-        return Err(super::no_match());
+        return Err(match slot.shared_publication() {
+            Some(name) => super::no_match().context(format!("publication {name}")),
+            None => super::no_match(),
+        });
     }
     super::check_room::<Postgres>(&session.host, &session.spec, &tables)?;
     drop(tables);
     if capture.log.slot.name.is_empty() {
         let unique = session.host.sink.options().random.next_u64() as u32;
-        capture.log.slot = Slot::new(session.spec.name(), unique);
+        capture.log.slot.set_name(session.spec.name(), unique);
     }
     let mut slot = capture.log.slot.clone();
     session.save().await?;
@@ -336,8 +388,11 @@ impl Database for Postgres {
         let stop = session.options.stop.clone();
         let mut connection = stop.guard(Connection::open(&address)).await?;
         match session.checkpoint.postgres.position {
-            None => create_slot(session, &mut connection).await?,
-            Some(_) => Problem::check(&Preflight::read(&mut connection).await?.problems(false))?,
+            None => create_slot(session, &address, &mut connection).await?,
+            Some(_) => {
+                let slot = &session.checkpoint.postgres.log.slot;
+                check_again(&mut connection, &session.spec, slot).await?;
+            }
         }
         connection.silence_max = PROMPT_SILENCE_MAX;
         let position = session.checkpoint.postgres.needed();
@@ -469,7 +524,7 @@ impl Database for Postgres {
     async fn read_tables(&mut self, session: &mut Session) -> Result<Vec<Table>> {
         let (connection, capture) = (&mut self.connection, &mut session.checkpoint.postgres);
         capture.log.retention = Some(self.slot.check(connection, capture.needed()).await?);
-        Problem::check(&Preflight::read(connection).await?.problems(false))?;
+        check_again(connection, &session.spec, &self.slot).await?;
         pg::forget_visible(connection, &mut self.unseen).await?;
         let (tables, others) = select(
             connection,
@@ -512,6 +567,9 @@ impl Database for Postgres {
 
     async fn follow(&mut self, mirror: &mut Mirror<Tracked>, source: &Table) -> Result<Followed> {
         let (known, mut unlogged) = (&mut mirror.source, None);
+        if std::mem::replace(&mut known.upgraded, self.slot.upgraded()) != known.upgraded {
+            known.shape.renumber(&source.shape);
+        }
         if source.shape.has_other_partitions(&known.shape) {
             let partitions = known.new_partitions.get_or_insert_default();
             let scope = partitions
@@ -532,7 +590,9 @@ impl Database for Postgres {
                 fills,
                 former,
             } => {
-                known.former.insert(former).until = self.mark().await?;
+                // The catalog is ahead of the stream, so the new columns are too.
+                mirror.complete = self.mark().await?;
+                known.former.insert(former).until = mirror.complete;
                 Verdict::Alter { renames, fills }
             }
         };
@@ -578,6 +638,7 @@ impl Database for Postgres {
             former: None,
             new_partitions: None,
             snapshot: None,
+            upgraded: self.slot.upgraded(),
         }
     }
 

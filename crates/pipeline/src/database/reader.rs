@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidegate_capture::{Address, Chunk, CopyPlan, Dialect, Layout, Staged};
+use tidegate_capture::{Address, Chunk, CopyPlan, Dialect, Layout, Lsn, Staged};
 use tidegate_change::{Code, Error, Result};
 use {tidegate_mysql as mysql, tidegate_postgres as postgres};
 
@@ -126,12 +126,12 @@ impl Reader {
         Ok(clock)
     }
 
-    /// The position that a table must reach to have every change so far.
-    pub(crate) async fn position(&mut self, is_polled: bool) -> Result<i64> {
+    /// The position that a table must reach to have every change so far. It is of the same kind as one that it has `reached`.
+    pub(crate) async fn position(&mut self, is_polled: bool, reached: Option<i64>) -> Result<i64> {
         Ok(match self {
             _ if is_polled => self.clock().await?.now,
             Self::Postgres(own) => postgres::mark(own).await?.0,
-            Self::Mysql(own) => mysql::executed(own).await?.0,
+            Self::Mysql(own) => mysql::executed(own, reached.map(Lsn)).await?.0,
         })
     }
 
@@ -152,32 +152,53 @@ impl Reader {
             catalog.names.insert(name);
             is_selected
         };
-        let tables: BTreeMap<String, Table> = match self {
+        let tables: BTreeMap<(String, bool), Table> = match self {
             Self::Postgres(own) => {
                 let listed = postgres::list_readable(own).await?.into_iter();
                 let oids =
                     listed.filter_map(|(oid, name, is_view)| select(name, is_view).then_some(oid));
-                let oids = Vec::from_iter(oids);
-                let found = postgres::describe(own, &postgres::Slot::default(), &oids).await?;
-                let named = |mut own: postgres::Table| {
-                    spec.choose_decimals(&mut own);
-                    (own.shape.source(), Table::Postgres(own.into()))
-                };
-                found.into_iter().map(named).collect()
+                let (oids, mut tables) = (Vec::from_iter(oids), BTreeMap::new());
+                for is_polled in
+                    BTreeSet::from_iter(wanted.iter().map(|(_, own)| own.poll.is_some()))
+                {
+                    // A publication selects rows and columns only for the tables that follow the log.
+                    let slot = match is_polled {
+                        true => postgres::Slot::default(),
+                        false => {
+                            postgres::Slot::like_that_of(own, spec.name(), spec.publication())
+                                .await?
+                        }
+                    };
+                    for mut table in postgres::describe(own, &slot, &oids).await? {
+                        spec.choose_decimals(&mut table);
+                        tables.insert(
+                            (table.shape.source(), is_polled),
+                            Table::Postgres(table.into()),
+                        );
+                    }
+                }
+                tables
             }
             Self::Mysql(own) => {
                 let mut names = mysql::list(own).await?;
                 names.retain(|name| select(name.source(), name.is_view));
-                let named = |own: mysql::Table| (own.shape.source(), Table::Mysql(own.into()));
+                let named = |own: mysql::Table| {
+                    [true, false].map(|is_polled| {
+                        (
+                            (own.shape.source(), is_polled),
+                            Table::Mysql(own.clone().into()),
+                        )
+                    })
+                };
                 mysql::describe(own, &names)
                     .await?
                     .into_iter()
-                    .map(named)
+                    .flat_map(named)
                     .collect()
             }
         };
         for (source, target) in wanted {
-            let Some(table) = tables.get(&source) else {
+            let Some(table) = tables.get(&(source.clone(), target.poll.is_some())) else {
                 continue;
             };
             let relation = match catalog.relations.contains_key(&target.name) {

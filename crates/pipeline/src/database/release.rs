@@ -47,7 +47,7 @@ impl Release {
         }
     }
 
-    /// Removes the slot and the publications.
+    /// Removes the slot and its own publications.
     pub(crate) async fn finish(self, name: &str) -> Result<()> {
         let Self { slot, connection } = self;
         let removed = async {

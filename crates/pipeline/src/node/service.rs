@@ -165,8 +165,9 @@ impl PipelineService for PipelineApi {
     ) -> Reply<v1::GetSourcePositionResponse> {
         let name = &request.get_ref().name;
         let position = async {
-            let spec = local::spec_of(&self.host, name, &*self.record(name).await?)?;
-            let position = Box::pin(source_position(&spec)).await?;
+            let record = self.record(name).await?;
+            let spec = local::spec_of(&self.host, name, &record)?;
+            let position = Box::pin(source_position(&spec, &record.checkpoint)).await?;
             Ok(v1::GetSourcePositionResponse { position })
         };
         reply(position.await)

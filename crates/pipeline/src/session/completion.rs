@@ -67,7 +67,7 @@ impl Session {
         }
         let position = position.map(|at| match self.checkpoint.mysql.is_unused() {
             true => (at.0, at.to_string()),
-            false => (at.0, self.checkpoint.mysql.log.bookmark(at).gtids()),
+            false => (at.0, self.checkpoint.mysql.log.bookmark(at).text()),
         });
         let known = self.checkpoint.completed.as_ref();
         let is_new = !changes.is_empty() || known.is_none_or(|own| own.position != position);

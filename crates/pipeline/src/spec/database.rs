@@ -1,22 +1,26 @@
 //! The `source.postgres` and `source.mysql` sections, and the pipeline file that `tidegate mirror` stands for.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tidegate_capture::{Address, Dialect};
+use tidegate_capture::{Address, Dialect, Host, Login, Secrets};
 use tidegate_change::spec::{OnTruncate, SourceFormat, TableMode};
 use tidegate_change::{Result, TableSpec, capture, types};
 use tidegate_server::config::SecretPlace;
 
 use super::{PipelineSpec, Source, Target, invalid, resolve};
+use crate::database::RdsTokens;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DatabaseSection {
     url: String,
     password: Option<SecretPlace>,
+    publication: Option<String>,
     compare: Option<CompareSpec>,
     #[serde(default)]
     numeric: BTreeMap<String, String>,
@@ -57,6 +61,7 @@ pub(crate) struct DatabaseSpec {
     /// A reference, or a URL without a password.
     url: String,
     password: Option<SecretPlace>,
+    publication: Option<String>,
     compare: Option<CompareSpec>,
     /// The types of `numeric` columns without a precision, by patterns of `schema.table.column`.
     numeric: BTreeMap<String, String>,
@@ -70,6 +75,7 @@ impl DatabaseSection {
             dialect,
             url: self.url,
             password: self.password,
+            publication: self.publication,
             compare: self.compare,
             numeric: self.numeric,
             given: None,
@@ -80,9 +86,11 @@ impl DatabaseSection {
 
 impl DatabaseSpec {
     pub(super) fn validate(&self) -> Result<()> {
-        if self.dialect == Dialect::Mysql && (self.compare.is_some() || !self.numeric.is_empty()) {
+        if self.dialect == Dialect::Mysql
+            && (self.compare.is_some() || self.publication.is_some() || !self.numeric.is_empty())
+        {
             return Err(invalid(
-                "source.mysql: compare and numeric apply only to PostgreSQL",
+                "source.mysql: compare, numeric and publication apply only to PostgreSQL",
             ));
         }
         for (columns, name) in &self.numeric {
@@ -94,7 +102,7 @@ impl DatabaseSpec {
                 return Err(invalid(message));
             }
         }
-        if SecretPlace::parse(&self.url).is_err() && self.parse(&self.url)?.password().is_some() {
+        if SecretPlace::parse(&self.url).is_err() && self.parse(&self.url)?.has_secret() {
             let message = format!("source.{}.url: found a password", self.dialect.word());
             return Err(invalid(message).with_hint(
                 "write url: env:NAME, or move the password to password: env:NAME or file:PATH",
@@ -120,19 +128,35 @@ impl DatabaseSpec {
         }
     }
 
-    /// Reads the references. It is called for each run, so a changed password needs no restart.
+    /// The address for one run. Its login is read again for each connection.
     pub(crate) fn address(&self) -> Result<Address> {
-        if let Some(address) = &self.given {
-            return Ok(address.clone());
+        if let Some(place) = self.password.as_ref().filter(|_| self.given.is_none()) {
+            place.read()?;
         }
-        let address = self.parse(&resolve(&self.url)?)?;
-        let variable = self.dialect.password_variable();
-        let password = match &self.password {
-            Some(place) => Some(place.read()?),
-            None if address.password().is_none() => std::env::var(variable).ok(),
-            None => None,
-        };
-        Ok(password.into_iter().fold(address, Address::with_password))
+        let address = self.read_url()?;
+        Ok(match address.is_on("aws_iam") {
+            true => address.with_secrets(Arc::new(RdsTokens::new()?)),
+            false => address.with_secrets(Arc::new(self.clone())),
+        })
+    }
+
+    fn read_url(&self) -> Result<Address> {
+        match &self.given {
+            Some(address) => Ok(address.unpinned()),
+            None => self.parse(&resolve(&self.url)?),
+        }
+    }
+}
+
+/// Only the login follows a changed URL, because all connections of a run must reach one server.
+#[async_trait]
+impl Secrets for DatabaseSpec {
+    async fn read(&self, _: &Address, host: &Host) -> Result<Login> {
+        let mut login = self.read_url()?.login(host).await?;
+        if let Some(place) = self.password.as_ref().filter(|_| self.given.is_none()) {
+            login.password = Some(place.read()?);
+        }
+        Ok(login)
     }
 }
 
@@ -199,8 +223,13 @@ impl MirrorFile {
     /// `url` may be a reference. The name defaults to the database's.
     ///
     /// # Errors
-    /// `INVALID_SPEC`, or `UNSUPPORTED` for MariaDB.
-    pub fn new(url: &str, name: Option<&str>, patterns: &[String]) -> Result<Self> {
+    /// `INVALID_SPEC`.
+    pub fn new(
+        url: &str,
+        name: Option<&str>,
+        publication: Option<&str>,
+        patterns: &[String],
+    ) -> Result<Self> {
         let is_reference = SecretPlace::parse(url).is_ok();
         let address = Address::parse(&resolve(url)?)?;
         let (dialect, database) = (address.dialect, address.database().to_owned());
@@ -224,9 +253,12 @@ impl MirrorFile {
             json!(name),
             dialect.word()
         );
-        let given = (!is_reference && address.password().is_some()).then_some(address);
+        let given = (!is_reference && address.has_secret()).then_some(address);
         if given.is_some() {
             text += &format!("    password: env:{}\n", dialect.password_variable());
+        }
+        if let Some(publication) = publication {
+            text += &format!("    publication: {}\n", json!(publication));
         }
         text += "tables:\n";
         for pattern in patterns {
@@ -266,6 +298,14 @@ impl PipelineSpec {
         match &self.source {
             Source::Database(source) => source.compare.unwrap_or_default(),
             _ => CompareSpec::default(),
+        }
+    }
+
+    /// The PostgreSQL publication that the file names.
+    pub(crate) fn publication(&self) -> Option<&str> {
+        match &self.source {
+            Source::Database(source) => source.publication.as_deref(),
+            _ => None,
         }
     }
 

@@ -231,9 +231,7 @@ impl Verifier<'_> {
         let table = &target.name;
         let (before, resolved) = self.mirrored.describe(table).await?;
         let columns = Columns::of(&resolved, &relation.layout)?;
-        let (files, goal) = self
-            .export(address, relation, target.poll.is_some())
-            .await?;
+        let (files, goal) = self.export(address, relation, target).await?;
         let files = Arc::new(files);
         let compare = async |version, ignored| {
             let ticket = Ticket::Read(ReadTicket {
@@ -291,7 +289,7 @@ impl Verifier<'_> {
         &self,
         address: &Address,
         relation: &Relation,
-        is_polled: bool,
+        target: &Target,
     ) -> Result<(Vec<Staged>, i64)> {
         let plan = CopyPlan {
             start: Lsn(1),
@@ -302,7 +300,8 @@ impl Verifier<'_> {
         };
         let scan = Reader::open(address).await?.scan(relation, plan).await?;
         let (mut reader, files) = scan.export().await?;
-        let goal = reader.position(is_polled).await?;
+        let reached = self.position(&target.name).await?;
+        let goal = reader.position(target.poll.is_some(), reached).await?;
         reader.close().await;
         Ok((files, goal))
     }

@@ -6,7 +6,7 @@ use tidegate_change::Result;
 
 use super::preflight::table_problems;
 use super::shape::Identity;
-use super::{Table, describe};
+use super::{Table, describe, for_server};
 use crate::Slot;
 use crate::wire::{Connection, cell};
 
@@ -30,7 +30,8 @@ impl Descriptions {
     ) -> Result<Vec<Table>> {
         let mut stamps = HashMap::<u32, (String, u64)>::new();
         // ORDER: a change between the two queries leaves an outdated stamp, so the table is described again.
-        for row in connection.query(include_str!("stamps.sql")).await? {
+        let sql = for_server(include_str!("stamps.sql"), connection, slot);
+        for row in connection.query(&sql).await? {
             stamps.insert(cell(&row, 0)?, (cell(&row, 1)?, cell(&row, 2)?));
         }
         let mut earlier = std::mem::take(&mut self.known);

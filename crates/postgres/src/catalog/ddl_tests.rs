@@ -19,7 +19,7 @@ fn alter(table: &mut Table, dice: &mut Dice) {
         }
         1 if position > 0 => drop(Arc::make_mut(&mut shape.columns).remove(position)),
         2 if is_free && position > 0 => {
-            Arc::make_mut(&mut shape.columns)[position].name = name.to_owned()
+            Arc::make_mut(&mut shape.columns)[position].name = name.to_owned();
         }
         _ => {}
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod ddl;
+mod membership;
 pub(crate) mod partitions;
 pub(crate) mod preflight;
 pub(crate) mod shape;
@@ -14,7 +15,9 @@ use tidegate_capture::{array_elements, source_name};
 use tidegate_change::Result;
 
 use crate::Slot;
-use crate::wire::{Connection, cell, literal};
+use crate::wire::{Connection, cell};
+use membership::Membership;
+pub(crate) use membership::Sharing;
 use preflight::Access;
 use shape::{Column, Identity, Shape};
 
@@ -50,6 +53,8 @@ pub struct Table {
     pub(crate) key_schemas: BTreeSet<String>,
     /// Those of our publications that have it.
     pub(crate) publications: Vec<String>,
+    /// Set if an administrator's publication decides what the mirror gets.
+    pub(crate) sharing: Option<Sharing>,
     pub(crate) access: Access,
 }
 
@@ -58,6 +63,7 @@ struct Attribute {
     column: Column,
     type_schema: String,
     is_omitted: bool,
+    is_generated: bool,
     /// An array of one element.
     missing: Option<String>,
 }
@@ -101,8 +107,7 @@ struct Description {
     missing_in_partitions: Vec<(String, Option<String>)>,
     bounds: BTreeMap<u32, String>,
     partition_column: Option<i16>,
-    /// A membership with a row filter or a column list has no OID.
-    memberships: Vec<(String, Option<u32>)>,
+    memberships: Vec<Membership>,
     has_heirs: bool,
     is_of_extension: bool,
     rows: u64,
@@ -170,7 +175,8 @@ impl Description {
         }
     }
 
-    fn into_table(self, slot: &Slot) -> Table {
+    fn into_table(mut self, slot: &Slot) -> Table {
+        let sharing = slot.shared_publication().map(|name| self.share(name));
         let (identity, identity_fix) = (self.identity(), self.identity_fix());
         let primary_key = self.primary_key.filter(|_| self.has_full_identity());
         let publication = slot.publication(&identity);
@@ -186,7 +192,7 @@ impl Description {
                 || self.unique_keys.iter().any(|(_, key)| key.contains(number))
         };
         let keys = kept.iter().filter(|own| is_key(&own.column.number));
-        let membership = self.memberships.iter().find(|own| own.0 == publication);
+        let membership = self.memberships.iter().find(|own| own.name == publication);
         Table {
             key_schemas: keys.map(|own| own.type_schema.clone()).collect(),
             shape: Shape {
@@ -199,7 +205,7 @@ impl Description {
                 columns: Arc::new(kept.iter().map(|own| own.column.clone()).collect()),
                 last_number: self.last_number,
                 files: self.files,
-                membership: membership.and_then(|(_, oid)| *oid),
+                membership: membership.and_then(|own| own.stamp(sharing.is_some())),
                 unique_key: Vec::new(),
                 has_heirs: self.has_heirs,
                 partition_column: self.partition_column.unwrap_or_default(),
@@ -215,7 +221,8 @@ impl Description {
             indexed_key: self.key,
             is_table: self.is_table,
             has_old_rows,
-            publications: self.memberships.into_iter().map(|own| own.0).collect(),
+            publications: self.memberships.into_iter().map(|own| own.name).collect(),
+            sharing,
             access: self.access,
         }
     }
@@ -319,6 +326,23 @@ pub async fn list(connection: &mut Connection) -> Result<Vec<(u32, String)>> {
     rows.iter().map(table).collect()
 }
 
+/// Fills in what a query needs to know about publications. Version 14 has no row filters, column lists or schemas in them.
+fn for_server(sql: &str, connection: &Connection, slot: &Slot) -> String {
+    let [filter, columns, schemas] = match connection.version {
+        ..=14 => [
+            "NULL",
+            "NULL",
+            "(SELECT 0::oid AS oid, 0::oid AS pnpubid, 0::oid AS pnnspid LIMIT 0)",
+        ],
+        _ => ["prqual", "prattrs", "pg_publication_namespace"],
+    };
+    let sql = sql
+        .replace("{prqual}", filter)
+        .replace("{prattrs}", columns)
+        .replace("{schemas}", schemas);
+    sql.replace("{publications}", &slot.listed_publications())
+}
+
 /// Describes those of the tables that still exist.
 ///
 /// # Errors
@@ -328,13 +352,11 @@ pub async fn describe(
     slot: &Slot,
     oids: &[u32],
 ) -> Result<Vec<Table>> {
-    let publications = slot.publications().map(|name| literal(&name));
+    let template = for_server(include_str!("tables.sql"), connection, slot);
     let mut tables = Vec::with_capacity(oids.len());
     for oids in oids.chunks(DESCRIBED_MAX) {
         let oids: Vec<_> = oids.iter().map(u32::to_string).collect();
-        let sql = include_str!("tables.sql")
-            .replace("{tables}", &format!("'{{{}}}'::oid[]", oids.join(",")))
-            .replace("{publications}", &publications.join(", "));
+        let sql = template.replace("{tables}", &format!("'{{{}}}'::oid[]", oids.join(",")));
         let found: Vec<Description> = connection.objects(&sql).await?;
         tables.extend(found.into_iter().map(|own| own.into_table(slot)));
     }

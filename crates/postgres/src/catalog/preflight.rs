@@ -8,11 +8,13 @@ use tidegate_change::{Code, Error, Result, Warning};
 use super::Table;
 use super::shape::{Column, Identity};
 use crate::Slot;
-use crate::wire::{Connection, cell, malformed};
+use crate::replication::publication::DEFAULT_NAME;
+use crate::wire::{Connection, identifier, malformed};
 
 const SETTINGS: &str = "SELECT quote_ident(current_user) AS role, quote_ident(current_database()) AS database, \
     current_setting('synchronous_standby_names') AS standby_names, current_setting('application_name') AS application, \
     current_setting('wal_level') AS wal_level, pg_is_in_recovery() AS is_standby, \
+    current_setting('hot_standby_feedback')::bool AS has_feedback, current_setting('server_version_num')::int / 10000 AS version, \
     current_setting('max_replication_slots')::int AS slots_max, (SELECT count(*) FROM pg_replication_slots) AS slots, \
     current_setting('max_wal_senders')::int AS senders_max, (SELECT count(*) FROM pg_stat_replication) AS senders, \
     current_setting('max_slot_wal_keep_size') <> '-1' AS limits_wal, \
@@ -49,6 +51,8 @@ pub struct Preflight {
     application: String,
     wal_level: String,
     is_standby: bool,
+    has_feedback: bool,
+    version: u32,
     slots_max: u32,
     slots: u32,
     senders_max: u32,
@@ -64,21 +68,25 @@ impl Preflight {
     /// Reads the settings.
     ///
     /// # Errors
-    /// `UNSUPPORTED` before PostgreSQL 15, or an error of the connection.
+    /// `SOURCE_NOT_READY` for a standby before PostgreSQL 16, or an error of the connection.
     pub async fn read(connection: &mut Connection) -> Result<Self> {
-        let version = cell::<u32>(&connection.row("SHOW server_version_num").await?, 0)? / 10_000;
-        if version < 15 {
-            let message = format!("expected PostgreSQL 15 or later, found {version}");
-            return Err(Error::new(Code::Unsupported, message));
-        }
         let settings = connection.objects(SETTINGS).await?.pop();
-        settings.ok_or_else(|| malformed("query result"))
+        let settings: Self = settings.ok_or_else(|| malformed("query result"))?;
+        if settings.is_standby && settings.version < 16 {
+            let message = format!(
+                "expected PostgreSQL 16 or later on a standby, found {}",
+                settings.version
+            );
+            return Err(Error::new(Code::SourceNotReady, message)
+                .with_hint("connect to the primary, or poll the tables"));
+        }
+        Ok(settings)
     }
 
-    /// What prevents mirroring any table. `is_new` also checks that a slot and publications can be created.
+    /// What prevents mirroring any table. `is_new` also checks that a slot can be created.
     #[must_use]
     pub fn problems(&self, is_new: bool) -> Vec<Problem> {
-        let Self { role, database, .. } = self;
+        let role = &self.role;
         let raise = |setting: &str, limit: u32, is_used_up: bool| {
             Problem::when(
                 is_new && is_used_up,
@@ -97,7 +105,11 @@ impl Preflight {
             ),
         };
         let problems = [
-            Problem::when(self.is_standby, "expected the primary, found a standby", ""),
+            Problem::when(
+                self.is_standby && !self.has_feedback,
+                "hot_standby_feedback is off, so vacuum on the primary would invalidate the slot",
+                "/* on the standby */ ALTER SYSTEM SET hot_standby_feedback = on; SELECT pg_reload_conf();",
+            ),
             Problem::when(
                 self.wal_level != "logical",
                 format!(
@@ -121,16 +133,58 @@ impl Preflight {
                 format!("role {role} may not replicate"),
                 grant,
             ),
-            Problem::when(
-                is_new && !self.may_create,
-                format!("role {role} may not create publications"),
-                format!("GRANT CREATE ON DATABASE {database} TO {role};"),
-            ),
         ];
         problems
             .into_iter()
             .chain([self.standby_problem()])
             .flatten()
+            .collect()
+    }
+
+    /// What prevents a new mirror of some tables. A role that cannot publish them is better served by an
+    /// administrator's publication than by the right to drop them.
+    #[must_use]
+    pub fn problems_of(&self, slot: &Slot, named: Option<&str>, tables: &[&Table]) -> Vec<Problem> {
+        let Self { role, database, .. } = self;
+        let unowned = tables.iter().find(|table| !table.access.is_owner);
+        let cause = match (named, unowned) {
+            _ if slot.shared_publication().is_some() => None,
+            (Some(name), _) => Some(format!("publication {name} does not exist")),
+            _ if self.is_standby => {
+                Some("a standby needs a publication that was created on its primary".to_owned())
+            }
+            (_, Some(table)) => Some(format!(
+                "role {role} must own {} to publish it",
+                table.access.table
+            )),
+            _ => (!self.may_create)
+                .then(|| format!("role {role} may not create publications in {database}")),
+        };
+        let Some(cause) = cause else {
+            return tables.iter().copied().flat_map(table_problems).collect();
+        };
+        // PostgreSQL would reject the updates of a published table without an identity.
+        let (mut names, mut fix) = (Vec::new(), String::new());
+        for table in tables {
+            let statement = table.identity_statement();
+            if statement.as_ref().is_none_or(|own| !own.starts_with("--")) {
+                names.push(format!("ONLY {}", table.access.table));
+                fix.extend(statement.map(|own| own + " "));
+            }
+        }
+        let name = named.map_or_else(|| DEFAULT_NAME.to_owned(), identifier);
+        let members = if names.is_empty() {
+            String::new()
+        } else {
+            format!(" FOR TABLE {}", names.join(", "))
+        };
+        let fix = format!(
+            "{fix}CREATE PUBLICATION {name}{members} WITH (publish_via_partition_root = true);"
+        );
+        let unreadable = tables.iter().flat_map(|table| read_problems(table, false));
+        Problem::when(true, cause, fix)
+            .into_iter()
+            .chain(unreadable)
             .collect()
     }
 
@@ -156,7 +210,7 @@ impl Preflight {
         )
     }
 
-    /// What may fill the server's disk.
+    /// What may fill the server's disk, or delay a new slot.
     #[must_use]
     pub fn warnings(&self, own: &Slot) -> Vec<String> {
         let unlimited = "max_slot_wal_keep_size is unlimited, so a stopped pipeline can fill the database's disk; to limit \
@@ -169,7 +223,12 @@ impl Preflight {
             )
         });
         let unlimited = (!self.limits_wal).then(|| unlimited.to_owned());
-        unlimited.into_iter().chain(idle).collect()
+        let standby = self.is_standby.then(|| {
+            "a slot on a standby waits for activity on the primary; if that is idle, run there: \
+             SELECT pg_log_standby_snapshot();"
+                .to_owned()
+        });
+        unlimited.into_iter().chain(idle).chain(standby).collect()
     }
 }
 
@@ -200,6 +259,11 @@ pub(crate) fn read_problems(table: &Table, is_granted: bool) -> Vec<Problem> {
 /// What prevents mirroring a table.
 #[must_use]
 pub fn table_problems(table: &Table) -> Vec<Problem> {
+    if let Some(sharing) = &table.sharing {
+        let mut problems = read_problems(table, false);
+        problems.extend(sharing.problem(table));
+        return problems;
+    }
     let access = &table.access;
     let (role, name) = (&access.role, &access.table);
     // Membership in a superuser's role would give far more than the table.

@@ -233,6 +233,12 @@ impl Shape {
         Layout::new(self.source(), fields, keys)
     }
 
+    /// Takes the OIDs that `pg_upgrade` does not keep from the table as it is now.
+    pub fn renumber(&mut self, live: &Self) {
+        self.membership = self.membership.and(live.membership);
+        self.primary_key = self.primary_key.and(live.primary_key);
+    }
+
     /// Whether it is the same table as an earlier shape, with other partitions or other files of them.
     #[must_use]
     pub fn has_other_partitions(&self, earlier: &Self) -> bool {

@@ -9,14 +9,18 @@ WITH labels AS (
   GROUP BY 1 HAVING bool_and(atttypid < 16384 OR stamp IS NOT NULL)
 ), indexes AS (
   SELECT indrelid, sum(xmin::text::int8 + indexrelid::int8 + indisvalid::int) AS stamp FROM pg_index GROUP BY 1
+), publications AS (
+  SELECT (SELECT sum(xmin::text::int8) FROM pg_publication WHERE pubname IN ({publications}))
+    + (SELECT coalesce(sum(oid::int8), 0) FROM {schemas} s) AS stamp
 ), memberships AS (
   SELECT prrelid, sum(xmin::text::int8 + oid::int8) AS stamp FROM pg_publication_rel GROUP BY 1
 )
-SELECT c.oid, format('%s %s %s %s %s %s', c.xmin, relfilenode, n.xmin, a.stamp, i.stamp, m.stamp),
+SELECT c.oid, format('%s %s %s %s %s %s %s', c.xmin, relfilenode, n.xmin, a.stamp, i.stamp, m.stamp, p.stamp),
   greatest(reltuples, pg_stat_get_live_tuples(c.oid))::int8
 FROM pg_class c
 JOIN pg_namespace n ON n.oid = relnamespace
 JOIN attributes a ON attrelid = c.oid
-JOIN memberships m ON prrelid = c.oid
+CROSS JOIN publications p
+LEFT JOIN memberships m ON prrelid = c.oid
 LEFT JOIN indexes i ON indrelid = c.oid
 WHERE relkind = 'r' AND NOT relhassubclass AND NOT relrowsecurity

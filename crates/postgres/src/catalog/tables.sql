@@ -53,6 +53,7 @@ WITH RECURSIVE tree(root, oid, attached, bound) AS (
       'labels', coalesce(labels, '{}')),
     'type_schema', typnamespace::regnamespace::text,
     'is_omitted', attgenerated = 'v' OR (attgenerated = 's' AND current_setting('server_version_num')::int < 180000),
+    'is_generated', attgenerated <> '',
     'missing', CASE WHEN atthasmissing THEN attmissingval::text END
   ) ORDER BY a.attnum) AS attributes
   FROM pg_attribute a
@@ -92,8 +93,13 @@ SELECT c.oid::int8, nspname AS schema, relname AS name, relkind = 'p' AS is_part
   ) AS missing_in_partitions,
   coalesce(bounds, '{}') AS bounds, (SELECT partattrs[0] FROM pg_partitioned_table WHERE partrelid = c.oid) AS partition_column,
   ARRAY(
-    SELECT json_build_array(pubname, CASE WHEN prqual IS NULL AND prattrs IS NULL THEN m.oid::int8 END)
-    FROM pg_publication_rel m JOIN pg_publication p ON p.oid = prpubid WHERE prrelid = c.oid AND pubname IN ({publications})
+    SELECT json_build_object('name', pubname, 'oid', coalesce(m.oid, s.oid, p.oid)::int8, 'version', p.xmin::text::int8,
+      'filter', CASE WHEN s.oid IS NULL THEN pg_get_expr({prqual}, prrelid) END, 'columns', {prattrs}::int2[],
+      'is_via_root', pubviaroot, 'has_generated', coalesce(to_jsonb(p) ->> 'pubgencols' = 's', false))
+    FROM pg_publication p
+    LEFT JOIN pg_publication_rel m ON prpubid = p.oid AND prrelid = c.oid
+    LEFT JOIN {schemas} s ON pnpubid = p.oid AND pnnspid = relnamespace
+    WHERE pubname IN ({publications}) AND (puballtables OR m.oid IS NOT NULL OR s.oid IS NOT NULL)
   ) AS memberships,
   activity IS NOT NULL AS has_heirs,
   EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e') AS is_of_extension,

@@ -2,5 +2,6 @@
 
 pub(crate) mod anchor;
 pub(crate) mod pgoutput;
+pub(crate) mod publication;
 pub(crate) mod slot;
 pub(crate) mod stream;

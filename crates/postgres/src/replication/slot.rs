@@ -7,16 +7,26 @@ use serde::{Deserialize, Serialize};
 use tidegate_capture::{Lsn, sleep};
 use tidegate_change::{Code, Error, Result};
 
+use super::publication::{IS_COMPLETE, Publication};
 use crate::wire::{Connection, cell, identifier, literal};
 use crate::{Identity, Table};
 
-/// A replication slot with two publications: one of all changes, and one for tables without a replica identity.
+/// A replication slot. It reads an administrator's publication, or two of its own: one of all changes, and one for
+/// tables without a replica identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slot {
     /// The name of the slot and of the first publication.
     pub name: String,
     /// The server's system identifier and timeline when it was last read.
     server: Option<(String, u32)>,
+    /// The server's major version then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    version: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) shared: Option<Publication>,
+    /// Where `pg_upgrade` last placed it. The old server had no change left to deliver.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    upgraded: Option<Lsn>,
 }
 
 /// How much WAL a slot holds back.
@@ -43,7 +53,7 @@ struct SlotState {
     publications: usize,
 }
 
-fn prefix(pipeline: &str) -> String {
+pub(super) fn prefix(pipeline: &str) -> String {
     let letter = |c: char| match c.is_ascii_alphanumeric() {
         true => c.to_ascii_lowercase(),
         false => '_',
@@ -53,63 +63,83 @@ fn prefix(pipeline: &str) -> String {
 }
 
 impl Slot {
-    /// A slot that does not exist yet. `unique` keeps pipelines of one name in different lakes apart.
-    #[must_use]
-    pub fn new(pipeline: &str, unique: u32) -> Self {
-        Self::named(&format!("{}{unique:08x}", prefix(pipeline)))
+    /// Names a slot that does not exist yet. `unique` keeps pipelines of one name in different lakes apart.
+    pub fn set_name(&mut self, pipeline: &str, unique: u32) {
+        self.name = format!("{}{unique:08x}", prefix(pipeline));
     }
 
     pub(crate) fn named(name: &str) -> Self {
         Self {
             name: name.to_owned(),
-            server: None,
+            ..Self::default()
         }
+    }
+
+    /// Its position after the last `pg_upgrade`.
+    #[must_use]
+    pub fn upgraded(&self) -> Option<Lsn> {
+        self.upgraded
     }
 
     pub(crate) fn publication(&self, identity: &Identity) -> String {
-        match identity {
-            Identity::Key(_) | Identity::Full => self.name.clone(),
-            Identity::None => format!("{}_inserts", self.name),
+        match (&self.shared, identity) {
+            (Some(shared), _) => shared.name.clone(),
+            (None, Identity::Key(_) | Identity::Full) => self.name.clone(),
+            (None, Identity::None) => format!("{}_inserts", self.name),
         }
     }
 
-    pub(crate) fn publications(&self) -> [String; 2] {
-        [Identity::Full, Identity::None].map(|identity| self.publication(&identity))
+    pub(crate) fn publications(&self) -> Vec<String> {
+        let mut names =
+            Vec::from([Identity::Full, Identity::None].map(|identity| self.publication(&identity)));
+        names.dedup();
+        names
+    }
+
+    /// Its publications as a list of strings in SQL.
+    pub(crate) fn listed_publications(&self) -> String {
+        Vec::from_iter(self.publications().iter().map(|name| literal(name))).join(", ")
     }
 
     async fn state(&self, connection: &mut Connection) -> Result<Option<SlotState>> {
-        let publications = self.publications().map(|name| literal(&name)).join(", ");
+        let is_intact = match &self.shared {
+            Some(shared) => format!("oid = {} AND {IS_COMPLETE}", shared.oid),
+            None => "pubinsert AND pubtruncate AND pubviaroot AND (pubname <> slot_name OR (pubupdate AND pubdelete))".into(),
+        };
         let sql = format!(
-            "SELECT greatest(pg_current_wal_lsn() - restart_lsn, 0) AS retained_bytes, \
+            "SELECT greatest(last - restart_lsn, 0) AS retained_bytes, \
              CASE WHEN safe_wal_size < 0 THEN 0 ELSE safe_wal_size END AS safe_bytes, \
-             pg_current_wal_lsn() - '0/0' AS end, confirmed_flush_lsn - '0/0' AS confirmed, \
-             coalesce(wal_status = 'lost', false) AS is_lost, \
-             (SELECT count(*) FROM pg_publication WHERE pubname IN ({publications}) AND pubinsert AND pubtruncate \
-             AND pubviaroot AND (pubname <> slot_name OR (pubupdate AND pubdelete))) AS publications \
-             FROM pg_replication_slots WHERE slot_name = {} AND database = current_database()",
+             last - '0/0' AS end, confirmed_flush_lsn - '0/0' AS confirmed, \
+             coalesce(wal_status = 'lost' OR to_jsonb(s) ->> 'conflicting' = 'true', false) AS is_lost, \
+             (SELECT count(*) FROM pg_publication WHERE pubname IN ({}) AND {is_intact}) AS publications \
+             FROM pg_replication_slots s, (SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() \
+                ELSE pg_current_wal_lsn() END) log(last) WHERE slot_name = {} AND database = current_database()",
+            self.listed_publications(),
             literal(&self.name)
         );
         Ok(connection.objects(&sql).await?.pop())
     }
 
-    /// Creates the publications and then the slot, which waits for all running transactions. Returns where the
+    /// Creates its own publications and then the slot, which waits for all running transactions. Returns where the
     /// stream starts.
     ///
     /// # Errors
     /// Those of the connection.
     pub async fn create(&mut self, connection: &mut Connection) -> Result<Lsn> {
-        let version: u32 = cell(&connection.row("SHOW server_version_num").await?, 0)?;
         let mut options = "publish_via_partition_root = true".to_owned();
-        if version >= 180_000 {
+        if connection.version >= 18 {
             options += ", publish_generated_columns = stored";
         }
-        let [all, inserts] = self.publications().map(|name| identifier(&name));
-        let sql = format!(
-            "CREATE PUBLICATION {all} WITH ({options}); \
-             CREATE PUBLICATION {inserts} WITH ({options}, publish = 'insert, truncate')"
-        );
-        connection.query(&sql).await?;
-        let failover = match version >= 170_000 {
+        if let [all, inserts] =
+            &Vec::from_iter(self.publications().iter().map(|name| identifier(name)))[..]
+        {
+            let sql = format!(
+                "CREATE PUBLICATION {all} WITH ({options}); \
+                 CREATE PUBLICATION {inserts} WITH ({options}, publish = 'insert, truncate')"
+            );
+            connection.query(&sql).await?;
+        }
+        let failover = match connection.version >= 17 && !connection.is_standby {
             true => ", failover => true",
             false => "",
         };
@@ -117,11 +147,11 @@ impl Slot {
             "SET LOCAL lock_timeout = 0; SELECT lsn FROM pg_create_logical_replication_slot({}, 'pgoutput'{failover})",
             literal(&self.name)
         );
-        self.server = None;
+        (self.server, self.upgraded) = (None, None);
         cell(&connection.row(&sql).await?, 0)
     }
 
-    /// Drops the slot and the publications, if they exist, ending the session that reads the slot.
+    /// Drops the slot and its own publications, if they exist, ending the session that reads the slot.
     ///
     /// # Errors
     /// Those of the connection.
@@ -140,15 +170,20 @@ impl Slot {
         connection.query(&self.removal()).await.map(drop)
     }
 
-    /// The statements that drop the slot and the publications.
+    /// The statements that drop the slot and its own publications.
     #[must_use]
     pub fn removal(&self) -> String {
-        format!(
-            "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = {}; \
-             DROP PUBLICATION IF EXISTS {};",
-            literal(&self.name),
-            self.publications().join(", ")
-        )
+        let slot = format!(
+            "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = {};",
+            literal(&self.name)
+        );
+        match self.shared {
+            Some(_) => slot,
+            None => format!(
+                "{slot} DROP PUBLICATION IF EXISTS {};",
+                self.publications().join(", ")
+            ),
+        }
     }
 
     /// Puts a table into the publication that its identity calls for, and takes it out of the other.
@@ -174,15 +209,18 @@ impl Slot {
         connection.query(&sql).await.map(drop)
     }
 
-    /// Takes all tables but these out of the publications.
+    /// Takes all tables but these out of its own publications.
     ///
     /// # Errors
     /// Those of the connection.
     pub async fn unpublish_others(&self, connection: &mut Connection, kept: &[u32]) -> Result<()> {
+        if self.shared.is_some() {
+            return Ok(());
+        }
         let sql = format!(
             "SELECT prrelid, format('ALTER PUBLICATION %I DROP TABLE ONLY %s', pubname, prrelid::regclass) \
              FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid WHERE pubname IN ({})",
-            self.publications().map(|name| literal(&name)).join(", ")
+            self.listed_publications()
         );
         let kept = BTreeSet::from_iter(kept);
         for row in connection.query(&sql).await? {
@@ -200,11 +238,14 @@ impl Slot {
     pub async fn check(&self, connection: &mut Connection, needed: Lsn) -> Result<Retention> {
         let problem = match self.state(connection).await? {
             None => "does not exist",
+            Some(state) if state.is_lost && connection.is_standby => {
+                "was invalidated, because it retained too much WAL or conflicted with recovery"
+            }
             Some(state) if state.is_lost => "was invalidated, because it retained too much WAL",
-            Some(state) if state.confirmed > Some(needed) => {
+            Some(state) if state.confirmed > Some(needed).max(self.upgraded) => {
                 "was advanced or recreated by another client"
             }
-            Some(state) if state.publications < 2 => {
+            Some(state) if state.publications < self.publications().len() => {
                 "has a publication that was dropped or altered"
             }
             Some(state) => {
@@ -230,7 +271,13 @@ impl Slot {
             (cell(&row, 0)?, cell(&row, 1)?, cell(&row, 2)?);
         let shared = match &self.server {
             None => Some(read),
-            Some((known, _)) if *known != system => None,
+            Some((known, _)) if *known != system => self.follow_upgrade(replication).await?,
+            Some((_, known)) if *known == timeline && end < read && replication.is_standby => {
+                return Err(Error::new(
+                    Code::Unavailable,
+                    "the standby has not received the changes that were already read",
+                ));
+            }
             Some((_, known)) if *known == timeline => Some(end),
             Some((_, known)) if *known > timeline => None,
             Some((_, known)) => {
@@ -241,8 +288,31 @@ impl Slot {
         if shared < Some(read) {
             return Err(diverged());
         }
-        self.server = Some((system, timeline));
+        (self.server, self.version) = (Some((system, timeline)), Some(replication.version));
         Ok(())
+    }
+
+    /// The slot's position, if `pg_upgrade` has kept it. That works from version 17, and only for a slot that has
+    /// delivered everything. A slot that was created again by hand lacks `failover` by default.
+    async fn follow_upgrade(&mut self, connection: &mut Connection) -> Result<Option<Lsn>> {
+        if !self
+            .version
+            .is_some_and(|known| (17..connection.version).contains(&known))
+        {
+            return Ok(None);
+        }
+        let sql = format!(
+            "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE failover AND slot_name = {}",
+            literal(&self.name)
+        );
+        self.upgraded = connection
+            .query(&sql)
+            .await?
+            .first()
+            .map(|row| cell(row, 0))
+            .transpose()?;
+        self.renumber_publication(connection).await?;
+        Ok(self.upgraded)
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::pgoutput::{self, Message, Transaction};
 use crate::Slot;
-use crate::wire::{Connection, Fields, literal, malformed, server_error};
+use crate::wire::{Connection, Fields, identifier, literal, malformed, server_error};
 
 /// Status updates keep `wal_sender_timeout` from ending the stream while nothing is read.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -117,7 +117,10 @@ impl Stream {
             settings += &format!("; SET client_encoding = {}", literal(&transcoder.name));
         }
         connection.query(&settings).await?;
-        let publications = literal(&slot.publications().join(","));
+        let publications =
+            Vec::from_iter(slot.publications().iter().map(|name| identifier(name))).join(",");
+        // The replication grammar has no escape strings.
+        let publications = format!("'{}'", publications.replace('\'', "''"));
         let sql = format!(
             "START_REPLICATION SLOT {name} LOGICAL {position} (proto_version '1', publication_names {publications})"
         );

@@ -10,7 +10,7 @@ use super::lookup::{self, Move};
 use crate::catalog::ddl::{Origin, bind};
 use crate::replication::pgoutput::{self, Message, Relation, Transaction};
 use crate::wire::{Connection, malformed};
-use crate::{Former, NewPartitions, Shape, Snapshot, Spool, Table, await_visible};
+use crate::{Former, Identity, NewPartitions, Shape, Snapshot, Spool, Table, await_visible};
 
 /// Most bytes of key changes that wait for a lookup in one batch.
 const MOVED_BYTES_MAX: usize = 32 << 20;
@@ -169,6 +169,9 @@ impl Translation {
             {
                 self.changes.doubt = Some("a partition was created and removed again".to_owned());
             }
+            // An administrator's publication may have them, but comparisons find them.
+            Message::Change { old, is_update, .. }
+                if route.shape.identity == Identity::None && (old.is_some() || *is_update) => {}
             Message::Change { .. } if is_doubted => {
                 self.changes.doubt = Some("a new partition may have been emptied again".to_owned());
             }
@@ -234,10 +237,15 @@ impl Translation {
             return Ok(());
         }
         let inherits = self.route.complete.is_some_and(|at| stamp.lsn >= at);
-        let moved = old.zip(new.as_deref()).filter(|(old, new)| {
-            !inherits && new.contains(&Cell::Unchanged) && self.changes.changes_key(old, new)
-        });
-        let Some((old, new)) = moved else {
+        let is_incomplete = |new: &&[Cell<'_>]| {
+            new.contains(&Cell::Unchanged)
+                && match old {
+                    Some(old) => !inherits && self.changes.changes_key(old, new),
+                    // A row filter turns an update into an insert if only the new row meets it.
+                    None => !is_update,
+                }
+        };
+        let Some(new) = new.as_deref().filter(is_incomplete) else {
             return self.changes.change(stamp, old, new.as_deref(), is_update);
         };
         let sizes = new.iter().map(|cell| cell.text().map_or(0, str::len) + 32);
@@ -246,7 +254,7 @@ impl Translation {
         if self.moves.bytes > MOVED_BYTES_MAX {
             self.changes.doubt = Some("too many keys changed while it was copied".to_owned());
         }
-        self.changes.file.delete(stamp, old)
+        old.map_or(Ok(()), |old| self.changes.file.delete(stamp, old))
     }
 }
 

@@ -19,28 +19,42 @@ pub struct TableCopy {
 }
 
 impl TableCopy {
-    /// Connects, and takes the snapshot of an exact copy.
+    /// Connects, and takes the snapshot of an exact copy, whose transactions the stream must skip.
     ///
     /// # Errors
     /// Those of the connection.
     pub async fn open(address: &Address, table: Table, plan: CopyPlan) -> Result<Self> {
-        Self::on(Connection::open(address).await?, table, plan).await
+        let (mut connection, mut snapshot) = (Connection::open(address).await?, None);
+        if plan.is_exact {
+            snapshot = Some(Snapshot::take(&mut connection, &begin(&table)).await?);
+        }
+        Self::begun(connection, table, plan, snapshot).await
     }
 
-    /// As [`Self::open`], on a connection that is open.
+    /// Starts a read without a stream, on a connection that is open.
     ///
     /// # Errors
     /// Those of the connection.
-    pub async fn on(connection: Connection, table: Table, plan: CopyPlan) -> Result<Self> {
+    pub async fn on(mut connection: Connection, table: Table, plan: CopyPlan) -> Result<Self> {
+        if plan.is_exact {
+            connection.query(&begin(&table)).await?;
+        }
+        Self::begun(connection, table, plan, None).await
+    }
+
+    async fn begun(
+        connection: Connection,
+        table: Table,
+        plan: CopyPlan,
+        snapshot: Option<Snapshot>,
+    ) -> Result<Self> {
         let mut copy = Self {
             connection,
             chunks: Chunks::new(table.shape.layout(), plan),
             table,
-            snapshot: None,
+            snapshot,
         };
         if copy.chunks.plan.is_exact {
-            copy.connection.query(&begin(&copy.table)).await?;
-            copy.snapshot = Some(Snapshot::current(&mut copy.connection).await?);
             copy.connection.start(&copy.statement()).await?;
         }
         Ok(copy)
@@ -101,7 +115,9 @@ impl TableCopy {
         let (columns, relation) = (shape.list(0..shape.columns.len()), shape.relation());
         let ranges = self.chunks.plan.ranges.as_ref();
         let within = ranges.map(|ranges| ranges.condition(&identifier(&ranges.column), literal));
-        let clauses = self.chunks.clauses([after, within], &keys);
+        let clauses = self
+            .chunks
+            .clauses(&[after, within, self.table.row_filter()], &keys);
         let encoding = self
             .connection
             .transcoder

@@ -1,5 +1,6 @@
 //! A connection that runs simple queries, `COPY` and replication commands.
 
+mod authentication;
 mod encoding;
 mod fields;
 mod startup;
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
-use tidegate_capture::{Address, Dialect, SILENCE_MAX, Socket};
+use tidegate_capture::{Address, Dialect, Socket};
 use tidegate_change::{Code, Error, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -33,6 +34,12 @@ pub struct Connection {
     pub(crate) transcoder: Option<Transcoder>,
     /// How long a statement may take.
     pub silence_max: Duration,
+    /// The server's major version.
+    pub(crate) version: u32,
+    /// Whether the server was a standby when the connection was opened.
+    pub(crate) is_standby: bool,
+    /// Behind a pooler: the settings, which precede each query.
+    prefix: String,
 }
 
 impl fmt::Debug for Connection {
@@ -88,11 +95,34 @@ impl Connection {
     /// # Errors
     /// `UNAVAILABLE`, `TIMED_OUT`, `PERMISSION_DENIED`, or `INVALID_SPEC` if a password is needed.
     pub async fn open(address: &Address) -> Result<Self> {
-        startup::connect(address, ("lock_timeout", "5s")).await
+        startup::connect(address, false).await
     }
 
     pub(crate) async fn open_replication(address: &Address) -> Result<Self> {
-        startup::connect(address, ("replication", "database")).await
+        startup::connect(address, true).await
+    }
+
+    /// Checks that a pooler in front of the server, if there is one, lets a replication connection pass.
+    ///
+    /// # Errors
+    /// `SOURCE_NOT_READY`.
+    pub async fn check_replicates(&self, address: &Address) -> Result<()> {
+        if !self.prefix.is_empty() {
+            let refused = |error| {
+                Error::new(
+                    Code::SourceNotReady,
+                    "the connection goes through a pooler that rejects replication",
+                )
+                .with_hint("connect to PostgreSQL directly, or poll the tables")
+                .with_source(error)
+            };
+            Self::open_replication(address)
+                .await
+                .map_err(refused)?
+                .close()
+                .await;
+        }
+        Ok(())
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Result<()> {
@@ -152,7 +182,11 @@ impl Connection {
 
     /// Sends statements without reading their results.
     pub(crate) async fn start(&mut self, sql: &str) -> Result<()> {
-        self.send(b'Q', &[sql.as_bytes(), &[0]].concat()).await
+        self.send(
+            b'Q',
+            &[self.prefix.as_bytes(), sql.as_bytes(), &[0]].concat(),
+        )
+        .await
     }
 
     /// Runs statements, as one transaction unless they begin their own, and returns the rows of all.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider};
 use object_store::azure::{AzureAccessKey, AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
 use object_store::client::{HttpConnector, ReqwestConnector};
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -90,34 +90,45 @@ impl RemoteStores {
     pub(crate) fn glue(&self) -> Result<Glue> {
         let invalid =
             |e| Error::new(Code::InvalidArgument, "Glue: invalid AWS configuration").with_source(e);
-        // A publication is retried later, so it must not keep a command waiting.
-        let retry = RetryConfig {
-            max_retries: 2,
-            ..RetryConfig::default()
-        };
-        let builder = self.s3_builder()?.with_retry(retry);
-        let region = builder
-            .get_config_value(&AmazonS3ConfigKey::Region)
-            .ok_or_else(|| {
-                Error::new(Code::InvalidArgument, "Glue: no AWS region is configured")
-                    .with_hint("set AWS_REGION or stores.s3.region")
-            })?;
+        let (credentials, region) = self.aws_identity()?;
+        let region = region.ok_or_else(|| {
+            Error::new(Code::InvalidArgument, "Glue: no AWS region is configured")
+                .with_hint("set AWS_REGION or stores.s3.region")
+        })?;
         let variables = ["AWS_ENDPOINT_URL_GLUE", "AWS_ENDPOINT_URL"].map(std::env::var);
         let custom = variables.into_iter().flatten().find(|url| !url.is_empty());
         let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
         let endpoint =
             custom.unwrap_or_else(|| format!("https://glue.{region}.amazonaws.com{suffix}"));
         let options = ClientOptions::new().with_allow_http(endpoint.starts_with("http://"));
-        // The builder resolves credentials only for a bucket, which is never contacted.
-        let s3 = builder.with_bucket_name("glue").build().map_err(invalid)?;
         Ok(Glue {
             client: ReqwestConnector::default()
                 .connect(&options)
                 .map_err(invalid)?,
-            credentials: Arc::clone(s3.credentials()),
+            credentials,
             endpoint,
             region,
         })
+    }
+
+    /// The credentials of S3 and its region, for other services of AWS.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the configuration is invalid.
+    pub fn aws_identity(&self) -> Result<(AwsCredentialProvider, Option<String>)> {
+        // The callers retry later, so this must not keep a command waiting.
+        let retry = RetryConfig {
+            max_retries: 2,
+            ..RetryConfig::default()
+        };
+        let builder = self.s3_builder()?.with_retry(retry);
+        let region = builder.get_config_value(&AmazonS3ConfigKey::Region);
+        // The builder resolves credentials only for a bucket, which is never contacted.
+        let s3 = builder.with_bucket_name("unused").build();
+        let s3 = s3.map_err(|e| {
+            Error::new(Code::InvalidArgument, "invalid AWS configuration").with_source(e)
+        })?;
+        Ok((Arc::clone(s3.credentials()), region))
     }
 
     fn s3(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {

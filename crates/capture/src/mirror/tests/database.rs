@@ -156,7 +156,7 @@ impl TableCopy for Reading {
             if !plan.is_exact {
                 let limit = self
                     .chunks
-                    .clauses([None, None], "")
+                    .clauses(&[None, None], "")
                     .rsplit(' ')
                     .next()
                     .unwrap()

@@ -17,6 +17,9 @@ use crate::render;
 pub(crate) struct Mirror {
     /// postgres://USER:PASSWORD@HOST:PORT/DATABASE or mysql://…, or env:NAME or file:PATH for a URL stored there.
     url: String,
+    /// A PostgreSQL publication that an administrator made [default: tidegate, if it exists].
+    #[arg(long, value_name = "NAME")]
+    publication: Option<String>,
     /// Tables to mirror, as schema.table patterns. A name without a schema is in public, or in the
     /// URL's MySQL database.
     #[arg(
@@ -53,7 +56,12 @@ pub(crate) struct Recopy {
 }
 
 pub(crate) async fn mirror(context: &Context, arguments: Mirror) -> Result<()> {
-    let file = MirrorFile::new(&arguments.url, arguments.name.as_deref(), &arguments.tables)?;
+    let file = MirrorFile::new(
+        &arguments.url,
+        arguments.name.as_deref(),
+        arguments.publication.as_deref(),
+        &arguments.tables,
+    )?;
     if arguments.print {
         let mut output = context.output();
         let written = output.write_all(file.text.as_bytes());

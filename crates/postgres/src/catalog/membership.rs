@@ -1,0 +1,99 @@
+//! What a publication has of a table. An administrator's publication may leave out rows and columns.
+
+use serde::Deserialize;
+use tidegate_capture::Problem;
+
+use super::{Description, Table};
+use crate::wire::identifier;
+
+#[derive(Deserialize)]
+pub(super) struct Membership {
+    pub(super) name: String,
+    /// Of the entry for the table, for its schema, or for all tables.
+    oid: u32,
+    /// Changes whenever the publication's options are altered.
+    version: u32,
+    filter: Option<String>,
+    columns: Option<Vec<i16>>,
+    is_via_root: bool,
+    has_generated: bool,
+}
+
+/// A table in an administrator's publication, or missing from it.
+#[derive(Clone, Debug)]
+pub(crate) struct Sharing {
+    publication: String,
+    /// The SQL condition of its row filter.
+    filter: Option<String>,
+    /// Whether the changes of partitions are logged as those of their root.
+    is_via_root: bool,
+}
+
+impl Membership {
+    /// A number that changes if changes may have been left out. In a slot's own publication, an entry with a row
+    /// filter or a column list has none, so that it is replaced.
+    pub(super) fn stamp(&self, is_shared: bool) -> Option<u32> {
+        match is_shared {
+            true => Some(self.oid.rotate_left(16) ^ self.version),
+            false => (self.filter.is_none() && self.columns.is_none()).then_some(self.oid),
+        }
+    }
+}
+
+impl Description {
+    /// Reduces it to the columns that a publication has, and the keys within them.
+    pub(super) fn share(&mut self, publication: &str) -> Sharing {
+        let membership = self.memberships.first();
+        if let Some(listed) = membership.and_then(|own| own.columns.as_ref()) {
+            let is_listed = |key: &[i16]| key.iter().all(|number| listed.contains(number));
+            self.attributes
+                .retain(|own| listed.contains(&own.column.number));
+            self.unique_keys.retain(|(_, key)| is_listed(key));
+            self.last_number = listed.iter().copied().max().unwrap_or(0);
+            self.partition_column = self
+                .partition_column
+                .filter(|number| listed.contains(number));
+            if !is_listed(&self.key) {
+                self.key.clear();
+            }
+        } else if membership.is_some_and(|own| !own.has_generated) {
+            for attribute in &mut self.attributes {
+                attribute.is_omitted |= attribute.is_generated;
+            }
+        }
+        Sharing {
+            publication: publication.to_owned(),
+            filter: membership.and_then(|own| own.filter.clone()),
+            is_via_root: membership.is_none_or(|own| own.is_via_root),
+        }
+    }
+}
+
+impl Sharing {
+    /// What keeps a table's changes out of the publication.
+    pub(super) fn problem(&self, table: &Table) -> Option<Problem> {
+        let (name, publication) = (&table.access.table, &self.publication);
+        let alter = format!("ALTER PUBLICATION {}", identifier(publication));
+        let missing = Problem::when(
+            !table.is_published(),
+            format!("publication {publication} lacks {name}"),
+            format!("{alter} ADD TABLE {name};"),
+        );
+        missing.or_else(|| {
+            Problem::when(
+                table.shape.is_partitioned && !self.is_via_root,
+                format!(
+                    "publication {publication} has the partitions of {name} as separate tables"
+                ),
+                format!("{alter} SET (publish_via_partition_root = true);"),
+            )
+        })
+    }
+}
+
+impl Table {
+    /// The SQL condition that its mirrored rows meet.
+    pub(crate) fn row_filter(&self) -> Option<String> {
+        self.sharing.as_ref()?.filter.clone()
+    }
+}

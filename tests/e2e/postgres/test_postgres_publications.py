@@ -1,0 +1,84 @@
+"""A role that may only replicate and read, with a publication that an administrator made."""
+
+import pytest
+from postgres_server import PASSWORD
+
+TABLES = """
+    CREATE TABLE a (id int PRIMARY KEY, v text, secret text); INSERT INTO a VALUES (1, 'a', 's'), (20, 'b', 's');
+    CREATE TABLE b (id int PRIMARY KEY); INSERT INTO b VALUES (1);
+"""
+LARGE = "(SELECT string_agg(md5(n::text), '') FROM generate_series(1, 300) n)"
+
+
+@pytest.fixture
+def db(db):
+    role = f"reader_{db.name}"
+    db.admin(f"CREATE ROLE {role} LOGIN REPLICATION PASSWORD '{PASSWORD}'; GRANT pg_read_all_data TO {role}")
+    db.cli.env["PG_URL"] = db.url.replace(f"//{db.name}:", f"//{role}:")
+    db.sql(TABLES)
+    return db
+
+
+def publications(db):
+    return db.admin("SELECT pubname FROM pg_publication").split("\n")
+
+
+def test_a_publication_of_all_tables_is_followed_and_left_in_place(db, cli):
+    assert "CREATE PUBLICATION tidegate FOR TABLE ONLY public.a, ONLY public.b WITH" in db.sync(code=1)
+    db.admin("CREATE PUBLICATION tidegate FOR ALL TABLES")
+    db.sync()
+    db.sql("""
+        UPDATE a SET v = 'c'; TRUNCATE b; ALTER TABLE a ADD n int DEFAULT 1; CREATE TABLE heir () INHERITS (b);
+        INSERT INTO b VALUES (2), (3); INSERT INTO heir VALUES (4);
+    """)
+    db.sync()
+    db.sql("""
+        UPDATE ONLY b SET id = 5 WHERE id = 2; CREATE TABLE parts (id int PRIMARY KEY) PARTITION BY RANGE (id);
+        CREATE TABLE part PARTITION OF parts DEFAULT; INSERT INTO parts VALUES (1);
+    """)
+    db.admin(db.sync(code=1).partition("run as an administrator: ")[2].partition("\n")[0])
+    db.sync()
+    db.sql("UPDATE parts SET id = 2")
+    db.sync()
+    db.assert_mirrored("a", "b", "parts")
+    cli.run("pipeline", "drop", "shop")
+    assert (db.slots(), publications(db)) == ([], ["tidegate"])
+
+
+def test_row_filters_and_column_lists_hold_in_the_copy_the_stream_and_verify(db, cli):
+    if db.server.version < 15:
+        pytest.skip("publications have filters from PostgreSQL 15")
+    db.admin("""CREATE PUBLICATION "The Shop's" FOR TABLE a (id, v) WHERE (id < 10)""")
+    command = ("mirror", "env:PG_URL", "--name", "shop", "--publication", "The Shop's", "--once")
+
+    def assert_selected(condition):
+        cli.run(*command)
+        rows = [f"{row['id']}|{row.pop('v')}" for row in cli.rows("shop.a") if list(row) == ["id", "v"]]
+        assert rows == db.sql(f"SELECT id, v FROM a WHERE {condition} ORDER BY id").split("\n")
+        assert [own["status"] for own in cli.json("pipeline", "verify", "shop")] == ["equal"]
+
+    assert "lacks them or they belong to an extension: public.b" in cli.run(*command).stderr
+    assert_selected("id < 10")
+    db.sql(f"ALTER TABLE a ADD other int; UPDATE a SET v = {LARGE} WHERE id = 20; UPDATE a SET id = 31 - id * 3 / 2")
+    assert_selected("id < 10")
+    assert db.recopies() == {}
+    db.admin("""ALTER PUBLICATION "The Shop's" SET TABLE a (id, v) WHERE (id > 10)""")
+    assert_selected("id > 10")
+
+
+def test_changes_that_the_publication_left_out_for_a_time_are_not_lost(db, cli):
+    db.admin("CREATE PUBLICATION tidegate FOR TABLE a, b")
+    db.sync()
+    for before, after in [("DROP TABLE a", "ADD TABLE a"), ("SET (publish = insert)", "SET (publish = '{}')")]:
+        after = after.format("insert, update, delete, truncate")
+        db.admin(f"ALTER PUBLICATION tidegate {before}; UPDATE a SET v = v || 'x'; ALTER PUBLICATION tidegate {after}")
+        db.sync()
+        db.assert_mirrored("a")
+    db.admin("ALTER PUBLICATION tidegate DROP TABLE b")
+    db.sync()
+    assert db.warnings("shop.b") == ["SOURCE_TABLE_MISSING"]
+    db.admin("DROP PUBLICATION tidegate; DELETE FROM a WHERE id = 1; CREATE PUBLICATION tidegate FOR TABLE a")
+    assert "pipeline recopy shop" in db.sync(code=None)
+    cli.run("pipeline", "recopy", "shop")
+    db.sync()
+    db.assert_mirrored("a")
