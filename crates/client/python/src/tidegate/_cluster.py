@@ -39,8 +39,8 @@ class Cluster:
         """Repeats an attempt after transient errors. One that is not idempotent is repeated only if it did nothing."""
         if self._closed:
             raise ValueError("the connection is closed")
-        deadline, backoff, tried = None, _FIRST_BACKOFF_SECONDS, set()
-        began = time.monotonic()
+        deadline, backoff, began = None, _FIRST_BACKOFF_SECONDS, time.monotonic()
+        tried: set[Node] = set()
         while True:
             node, sent = self.current, False
             marked = FIRST_ATTEMPT.set(began if tried else None)
