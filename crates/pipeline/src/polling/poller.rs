@@ -523,6 +523,10 @@ impl Poller {
         };
         let duration = now.saturating_sub(read.started_at);
         table.rests.insert(extent, now + duration);
+        if outcome.is_none() {
+            // A poll that is still running would clear the error of a failed comparison.
+            table.running.remove(&Extent::Poll);
+        }
         let Some((outcome, polled)) = outcome.zip(session.progress(name).poll.as_mut()) else {
             return;
         };
