@@ -153,17 +153,14 @@ impl<D: Database> Driver<'_, D> {
             }
             round.doubted.insert(table);
         }
-        if !round.done.is_empty() {
+        if round.reads > 0 {
+            // The rows of a repeated probe are ahead of the log too.
             let until = self.database.mark().await?;
-            for probe in round.done.drain(..) {
-                if let Some(share) = shares
-                    .get_mut(&probe.table)
-                    .filter(|share| !share.repairs.is_empty())
-                {
-                    share.complete = Some(until);
-                }
-                self.cascades.recent.push((until, probe));
+            for share in shares.values_mut().filter(|own| !own.repairs.is_empty()) {
+                share.complete = Some(until);
             }
+            let done = round.done.drain(..).map(|probe| (until, probe));
+            self.cascades.recent.extend(done);
         }
         self.spread_doubt(span, shares, &mut round.doubted);
         round.doubted.retain(|table| shares.contains_key(table));
