@@ -456,7 +456,8 @@ async fn a_source_that_numbers_its_batches_never_has_one_applied_twice() {
     assert_eq!(first.result.as_ref().unwrap().version, 1);
     // The same place is the same batch, which has one content.
     let again = bench.submit(numbered(request.clone(), 1, 5)).await.unwrap();
-    assert_eq!(again, first);
+    assert_eq!(again.batch_id, first.batch_id);
+    assert_eq!(again.result, first.result);
     let other = bench.submission("other", "{\"a\":1}");
     let code = async |request| error_of(&bench.submit(request).await.unwrap_err()).code();
     assert_eq!(

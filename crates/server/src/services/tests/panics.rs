@@ -34,12 +34,12 @@ impl StepHook for PanickingDisk {
     }
 }
 
-async fn start(directory: &Path, disk: &Arc<PanickingDisk>) -> Node {
+async fn start(directory: &Path, sources: &Path, disk: &Arc<PanickingDisk>) -> Node {
     let config = Config {
         listen: "127.0.0.1:0".parse().unwrap(),
         data: directory.join("data"),
         sources: Sources {
-            directories: vec![directory.to_owned()],
+            directories: vec![sources.to_owned()],
             ..Sources::default()
         },
         ..Config::default()
@@ -81,7 +81,7 @@ fn copy_directory(from: &Path, to: &Path) {
 async fn panic_at(step: i64) -> bool {
     let directory = tempfile::tempdir().unwrap();
     let disk = Arc::new(PanickingDisk::default());
-    let mut node = start(directory.path(), &disk).await;
+    let mut node = start(directory.path(), directory.path(), &disk).await;
     create(&channel(&node).await, "t").await;
     let text = "{\"id\":1,\"seq\":1}\n";
     let request = waiting(submission(directory.path(), "b", "b.jsonl", text));
@@ -97,8 +97,7 @@ async fn panic_at(step: i64) -> bool {
         // The process ends here, and with it whatever still holds the directory: another one begins with a copy.
         let copy = tempfile::tempdir().unwrap();
         copy_directory(&directory.path().join("data"), &copy.path().join("data"));
-        let node = start(copy.path(), &disk).await;
-        let request = waiting(submission(copy.path(), "b", "b.jsonl", text));
+        let node = start(copy.path(), directory.path(), &disk).await;
         let again = submit(&node, &request).await;
         assert!(is_in(again.clone()), "step {step}: {again:?}");
     }
