@@ -32,6 +32,8 @@ use crate::services::deadline;
 #[derive(Debug)]
 pub(crate) struct GatedWorkers {
     pub(crate) gate: Semaphore,
+    /// Notified when a batch reaches the gate.
+    pub(crate) reached: tokio::sync::Notify,
 }
 
 impl GatedWorkers {
@@ -39,6 +41,7 @@ impl GatedWorkers {
     pub(crate) fn new(permits_count: usize) -> Arc<Self> {
         Arc::new(Self {
             gate: Semaphore::new(permits_count),
+            reached: tokio::sync::Notify::new(),
         })
     }
 }
@@ -46,6 +49,7 @@ impl GatedWorkers {
 #[async_trait]
 impl Workers for GatedWorkers {
     async fn execute(&self, work: Work) -> Result<Manifest> {
+        self.reached.notify_one();
         let permit = self.gate.acquire().await;
         permit
             .map_err(|e| Error::internal("the gate").with_source(e))?
@@ -264,7 +268,7 @@ async fn a_stop_lets_running_batches_end() {
     let mut batches = BatchServiceClient::new(channel);
     let request = submission(dir.path(), "b", "a.jsonl", "{}");
     batches.submit_batch(request.clone()).await.unwrap();
-    until_executed(&mut batches).await;
+    workers.reached.notified().await;
     let stopping = tokio::spawn(node.stop());
     // The stop goes on only when the batch does.
     workers.gate.add_permits(1);
