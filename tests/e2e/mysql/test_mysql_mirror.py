@@ -26,7 +26,11 @@ def test_the_guide_works_as_written(repo, tmp_path, binary, mysql, monkeypatch):
     assert follow(text, tmp_path, binary) == text.count("\n$ ") > 0
 
 
-def test_copied_and_logged_values_of_all_types_equal_the_database(db):
+def test_copied_and_logged_values_of_all_types_equal_the_database(db, request):
+    if db.server.is_mariadb:
+        # A label has an emoji, which would cause a new copy.
+        db.sql("SET GLOBAL binlog_row_metadata = FULL")
+        request.addfinalizer(lambda: db.sql("SET GLOBAL binlog_row_metadata = DEFAULT"))
     db.sql(
         f"{LENIENT}; CREATE TABLE t (id int PRIMARY KEY, {COLUMNS}); INSERT INTO t VALUES {rows(0)};"
         "CREATE TABLE bag AS SELECT * FROM t; INSERT INTO bag SELECT * FROM t"

@@ -1,5 +1,15 @@
 """A table with every mapped type, and rows with their edge cases."""
 
+import os
+import subprocess
+
+
+def is_version_14():
+    """It has no negative scales."""
+    chosen = os.environ.get("TIDEGATE_TEST_POSTGRES")
+    return bool(chosen) and b" 14." in subprocess.check_output([f"{chosen}/psql", "--version"])
+
+
 SETUP = """
 CREATE TYPE mood AS ENUM ('sad', 'happy');
 CREATE TYPE pair AS (a int, b text);
@@ -18,7 +28,7 @@ TYPES = [
     ("double precision", "double", ["0.30000000000000004", "-0", "Infinity", "1.7976931348623157e308"]),
     ("numeric(38, 10)", "decimal(38,10)", ["-9999999999999999999999999999.9999999999", "0"]),
     ("numeric(50, 2)", "string", ["123456789012345678901234567890123456789012345.67"]),
-    ("numeric(3, -2)", "string", ["12300"]),
+    *([] if is_version_14() else [("numeric(3, -2)", "string", ["12300"])]),
     ("numeric", "string", ["1.500", "NaN"]),
     ("price", "decimal(10,2)", ["19.90"]),
     ("date", "date", ["0001-01-01", "9999-12-31"]),
