@@ -54,7 +54,7 @@ _STARTS: dict[str, Callable[..., Job[Any]]] = {
 
 
 def task_batch_id(context: Mapping[str, Any]) -> str:
-    """Returns an id that is the same for every try of a task instance, and different for every other instance."""
+    """Returns an id that is the same for every attempt of a task instance, and different for every other instance."""
     task = context["ti"]
     parts = [task.dag_id, task.task_id, task.run_id, str(-1 if task.map_index is None else task.map_index)]
     # Airflow's ids can exceed the 512 bytes of a batch id, so the digest is what keeps it unique.
@@ -274,7 +274,7 @@ class TidegateApplyOperator(_Operator):
         is_upload = not any("://" in path for path in paths_of(self.sources) or ())
         self._cancel = partial(_cancel_batch, self.table, batch_id)
         with self._connect() as connection:
-            # The id is the same for every try, so a retry gets the running or committed batch of an earlier one.
+            # Every attempt has the same id, so a retry gets the running or committed batch of an earlier one.
             batch = None if is_upload and not self.deferrable else connection.submit(*arguments, **options)
             if batch and batch.job_id:
                 self.log.info("table %s: batch %s is job %s", self.table, batch_id, batch.job_id)
