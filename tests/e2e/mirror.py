@@ -2,9 +2,11 @@
 
 import contextlib
 import io
+import itertools
 import json
 import os
 import random
+import re
 import signal
 import subprocess
 import threading
@@ -56,6 +58,84 @@ class Mirror:
     def assert_mirrored(self, *tables):
         differing = {table: found for table in tables if (found := self.differences(table))}
         assert not differing, differing
+
+    def assert_merged(self, table, *sources):
+        """Each source has exactly its rows in a merged table, with NULL in the columns that it lacks."""
+        stored = self.read(table).column_names
+        for source in sources:
+            own, rows = self.columns(source), f"FROM shop.{table} WHERE _source_table = '{source}'"
+            assert self.differences(source, f"SELECT {', '.join(own)} {rows}") == [], source
+            if others := set(stored) - {*own, "_source_table", "_row_id"}:
+                filled = " OR ".join(f"{name} IS NOT NULL" for name in others)
+                assert self.cli.json("sql", f"SELECT * {rows} AND ({filled})") == [], source
+
+    def assert_shards_are_independent(self):
+        """Three tables with equal keys, through a truncate, a repair and a new shard."""
+        one, two, three = shards = [self.pattern.replace("*", f"t_{n}") for n in (1, 2, 3)]
+        create = "CREATE TABLE {t} (id int PRIMARY KEY, v text); INSERT INTO {t} VALUES (1, '{t}'), (2, 'b');"
+        self.sql(create.format(t=one) + create.format(t=two))
+        history = "{match: 't_*', name: history, stored_as_scd_type: 2}"
+        self.pipeline(f"[{{match: '{self.pattern.replace('*', 't_*')}', name: shop.t}}, {history}]")
+        self.sync()
+        assert self.cli.json("table", "describe", "shop.t")["spec"]["keys"] == ["_source_table", "id"]
+        self.assert_merged("t", one, two)
+        self.sql(f"UPDATE {one} SET id = 5 WHERE id = 1; TRUNCATE {two}; INSERT INTO {two} VALUES (2, 'c');")
+        self.sql(create.format(t=three))
+        self.sync()
+        self.assert_merged("t", *shards)
+        for source in shards:
+            current = f"SELECT id, v FROM history WHERE _source_table = '{source}' AND __END_AT IS NULL"
+            assert self.differences(source, current) == []
+        assert self.recopies() == {}
+        self.cli.run("sql", f"DELETE FROM shop.t WHERE id = 2 AND _source_table <> '{two}'")
+        results = self.cli.json("pipeline", "verify", "shop", "--table", "shop.t", code=1)
+        assert [(own["source"], own["missing"]) for own in results] == [(one, 1), (two, 0), (three, 1)]
+        self.cli.run("pipeline", "recopy", "shop", "--source", one)
+        self.sync()
+        results = self.cli.json("pipeline", "verify", "shop", "--table", "shop.t", code=1)
+        assert [own["missing"] for own in results] == [0, 0, 1]
+        self.cli.run("pipeline", "verify", "shop", "--source", three, "--repair")
+        self.assert_merged("t", *shards)
+        self.sql(f"DROP TABLE {two}; DELETE FROM {one}")
+        self.sync()
+        assert [own["_source_table"] for own in self.cli.rows("shop.t")] == [two, three, three]
+        assert self.warnings("shop.t") == ["SOURCE_TABLE_MISSING"]
+
+    def assert_migrations_may_be_staggered(self, steps):
+        """Each step reaches two shards in different runs, between changes of their rows."""
+        shards = [self.pattern.replace("*", f"t_{n}") for n in (1, 2)]
+        for t in shards:
+            self.sql(f"CREATE TABLE {t} (id int PRIMARY KEY, n int, v text); INSERT INTO {t} VALUES (0, 1, 'a')")
+        self.pipeline(f"[{{match: '{self.pattern.replace('*', 't_*')}', name: shop.t}}]")
+        self.sync()
+        for key, (step, shard) in enumerate(itertools.product(steps, shards), 1):
+            insert = "".join(f"INSERT INTO {t} (id, n) VALUES ({{0}}, {key});" for t in shards)
+            self.sql(f"{insert.format(key)} ALTER TABLE {shard} {step}; {insert.format(-key)}")
+            self.sync()
+            self.assert_merged("t", *shards)
+            columns = {name for t in shards for name in self.columns(t)}
+            assert set(self.read("t").column_names) == columns | {"_source_table"}, step
+
+    def assert_workers_divide_a_copy(self, start_cluster, eventually):
+        """The table `t` has 100,000 rows or more, and the columns `id` and `v`."""
+        cluster = start_cluster(voters=1, roles={0: "meta,coordinator"})
+        workers = [cluster.start_worker(name) for name in ("one", "two")]
+        cluster.wait(workers=2)
+        self.cli, totals = cluster.nodes[0], "SELECT count(*), count(DISTINCT id), sum(v) FROM {}"
+
+        def is_equal():
+            found = self.cli.run("sql", totals.format("shop.t"), "-o", "csv", code=None).stdout.split()[-1:]
+            return found == [",".join(re.findall(r"\d+", self.sql(totals.format("t"))))]
+
+        self.cli.run("pipeline", "create", "-f", self.pipeline())
+        self.sql("UPDATE t SET v = v + 1 WHERE v % 1000 = 0")
+        eventually(is_equal)
+        assert all("copied a key range" in own.log.read_text() for own in workers)
+        self.cli.run("sql", "DELETE FROM shop.t WHERE v % 5000 = 7")
+        workers[0].process.kill()
+        self.cli.run("pipeline", "recopy", "shop", "--table", "shop.t")
+        eventually(is_equal)
+        eventually(lambda: not [own for own in self.cli.cwd.glob("lake/.uploads/*/*") if own.is_file()])
 
     def recopies(self):
         """The tables that were copied again, each with the reason."""

@@ -246,6 +246,7 @@ fn hand(
     let worker = Worker::new(WorkerParts {
         stores: Arc::new(Lake::new(data, None)?),
         gates: Gates {
+            copies: None,
             files: Arc::new(|path| Ok(path.to_owned())),
             objects: Arc::new(|_| {
                 Err(tidegate_change::Error::internal(

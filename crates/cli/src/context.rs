@@ -137,6 +137,7 @@ impl Context {
             wait_lock: self.wait_lock,
             lake: self.lake.clone(),
             stores: self.stores.clone(),
+            range_reader: Some(tidegate_pipeline::read_range),
             ..default
         }
     }

@@ -10,7 +10,7 @@ use tidegate_delta::TableSnapshot;
 ///
 /// A cluster has one active protocol, in its Raft state. A new entry, field of an entry, task or stored format needs a new
 /// protocol and a [`Feature`], because an older member would silently drop what it does not know.
-pub const PROTOCOL: u32 = 6;
+pub const PROTOCOL: u32 = 7;
 /// The oldest protocol that this build can run. It is also the active one of a directory that records none.
 pub const PROTOCOL_MIN: u32 = 5;
 /// The latest table format that this build writes to. Tables without [`TABLE_DOMAIN`] have format 1.
@@ -124,6 +124,16 @@ impl Feature {
     pub const PIPELINE_PARTS: Self = Self {
         name: "pipelines with more than 2 MiB of state",
         protocol: 6,
+    };
+    /// A table's key names the source of each row, and a truncate reaches only that source.
+    pub const MERGED_SOURCES: Self = Self {
+        name: "tables that merge several source tables",
+        protocol: 7,
+    };
+    /// Workers read the key ranges of a database copy.
+    pub const DIVIDED_COPIES: Self = Self {
+        name: "database copies on workers",
+        protocol: 7,
     };
 
     /// Whether a cluster with this active protocol has it.

@@ -18,6 +18,7 @@ pub(crate) enum MetadataField {
     Database,
     Schema,
     Table,
+    SourceTable,
     Snapshot,
     Sequence,
     Gtid,
@@ -35,7 +36,7 @@ pub(crate) enum MetadataField {
 
 use MetadataField as Field;
 
-const FIELDS: [(&str, MetadataField); 27] = [
+const FIELDS: [(&str, MetadataField); 28] = [
     ("op", Field::Op),
     ("lsn", Field::Lsn),
     ("commit_time", Field::CommitTime),
@@ -50,6 +51,7 @@ const FIELDS: [(&str, MetadataField); 27] = [
     ("database", Field::Database),
     ("schema", Field::Schema),
     ("table", Field::Table),
+    ("source_table", Field::SourceTable),
     ("snapshot", Field::Snapshot),
     ("sequence", Field::Sequence),
     ("gtid", Field::Gtid),

@@ -31,6 +31,8 @@ pub struct DecodePlan {
     pub(crate) renames: BTreeMap<String, String>,
     /// Positions in `columns` of the key columns, in key order.
     pub(crate) keys: Vec<usize>,
+    /// The position of the column for the metadata field `source_table`.
+    pub(crate) source_table: Option<usize>,
     pub(crate) envelope: Envelope,
     pub(crate) absent: AbsentFields,
     pub(crate) unrepresentable: OnUnrepresentable,
@@ -70,6 +72,10 @@ pub struct Decoded {
     pub batches: Vec<SourceBatch>,
     /// What the plan did not know.
     pub findings: Findings,
+}
+
+fn is_source_table(column: &PlanColumn) -> bool {
+    column.metadata == Some(MetadataField::SourceTable)
 }
 
 impl DecodePlan {
@@ -126,6 +132,7 @@ impl DecodePlan {
             .filter_map(|key| columns.iter().position(|c| c.name == *key));
         Ok(Self {
             keys: keys.collect(),
+            source_table: columns.iter().position(is_source_table),
             columns,
             names,
             files: FileOptions::of(spec)?,

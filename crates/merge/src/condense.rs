@@ -36,7 +36,8 @@ pub struct Condensed {
 /// # Errors
 /// `INTERNAL` when the stored parts disagree with the layout.
 pub fn condense(rules: &MergeRules, grouped: &Grouped, stored: &Stored<'_>) -> Result<Condensed> {
-    let state = State::new(rules, &grouped.events, grouped.len(), stored)?;
+    let keys = (grouped.key_columns(), grouped.len());
+    let state = State::new(rules, &grouped.events, keys, stored)?;
     let ties = StoredTies::find(rules, grouped, stored, &state)?;
     let counted = Counter {
         rules,

@@ -46,7 +46,7 @@ pub use feed::CHANGE_TYPE;
 pub use group::order::key_rows;
 pub use group::{Grouped, group};
 pub use resolve::{Merged, resolve};
-pub use rules::{FileBounds, MergeContext, MergeMode, MergeRules};
+pub use rules::{FileBounds, MergeContext, MergeMode, MergeRules, SourceTruncates};
 pub use stored::{RowHead, Spared, Stored, StoredRef};
 pub use tidegate_change::{Error, Result};
 pub use truncate::truncate;

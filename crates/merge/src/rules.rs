@@ -1,5 +1,6 @@
 //! The rules of one table for one batch: its spec, its layout, and what the table remembers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, StringArray};
@@ -32,10 +33,21 @@ pub struct MergeContext {
     pub truncates: Vec<SequenceBytes>,
     /// Truncates of this batch.
     pub new_truncates: Vec<SequenceBytes>,
+    /// Truncates that reach only the keys of one source table (R-X7).
+    pub source_truncates: BTreeMap<String, SourceTruncates>,
     /// The greatest purged delete (R-G4).
     pub horizon: Option<SequenceBytes>,
     /// The batch's clock, ms since the epoch: the arrival of its deletes (R-G2).
     pub now_ms: i64,
+}
+
+/// The truncates of one source table, each list ascending.
+#[derive(Clone, Debug, Default)]
+pub struct SourceTruncates {
+    /// Those of earlier batches.
+    pub earlier: Vec<SequenceBytes>,
+    /// Those of this batch.
+    pub new: Vec<SequenceBytes>,
 }
 
 /// What is known of the file that holds a key's stored row, without reading the row.
@@ -63,6 +75,8 @@ pub struct MergeRules {
     pub(crate) leaves: Leaves,
     pub(crate) context: MergeContext,
     pub(crate) revisions: Revisions,
+    /// The position of the key that names the source, if any source has truncates.
+    source_key: Option<usize>,
     late_policy: LatePolicy,
     partition_by: Vec<String>,
 }
@@ -91,6 +105,9 @@ impl MergeRules {
             encoder,
             leaves: leaves(layout, spec, &payload)?,
             payload,
+            source_key: layout
+                .source_key()
+                .filter(|_| !context.source_truncates.is_empty()),
             context,
             revisions: Revisions::default(),
             late_policy: spec.late_after_retention,
@@ -136,14 +153,49 @@ impl MergeRules {
         }
     }
 
-    /// All truncates, remembered and new.
-    pub fn truncates(&self) -> impl Iterator<Item = &SequenceBytes> {
-        let all = self
+    /// The source table of a key, if that has truncates of its own.
+    #[must_use]
+    pub fn truncated_source(&self, keys: &[ArrayRef], row: usize) -> Option<&str> {
+        let names = keys.get(self.source_key?)?.as_string_opt::<i32>()?;
+        let known = self
             .context
-            .truncates
-            .iter()
-            .chain(&self.context.new_truncates);
-        all.filter(|_| self.takes_deletes())
+            .source_truncates
+            .get_key_value(names.value(row));
+        known.map(|(name, _)| name.as_str())
+    }
+
+    /// Whether a truncate of this batch reaches a key.
+    #[must_use]
+    pub fn is_newly_truncated(&self, keys: &[ArrayRef], row: usize) -> bool {
+        let own = self.of_source(self.truncated_source(keys, row));
+        !self.context.new_truncates.is_empty() || own.is_some_and(|own| !own.new.is_empty())
+    }
+
+    fn of_source(&self, source: Option<&str>) -> Option<&SourceTruncates> {
+        self.context.source_truncates.get(source?)
+    }
+
+    /// The truncates of earlier batches that reach the keys of a source.
+    pub(crate) fn earlier_truncates(
+        &self,
+        source: Option<&str>,
+    ) -> impl Iterator<Item = &SequenceBytes> + use<'_> {
+        let own = self.of_source(source).into_iter();
+        let all = self.context.truncates.iter();
+        all.chain(own.flat_map(|own| &own.earlier))
+            .filter(|_| self.takes_deletes())
+    }
+
+    /// The truncates that reach the keys of a source, remembered and new. Without a source, those that reach all keys.
+    pub fn truncates(
+        &self,
+        source: Option<&str>,
+    ) -> impl Iterator<Item = &SequenceBytes> + use<'_> {
+        let own = self.of_source(source).into_iter();
+        let new = self.context.new_truncates.iter();
+        let new = new.chain(own.flat_map(|own| &own.new));
+        self.earlier_truncates(source)
+            .chain(new.filter(|_| self.takes_deletes()))
     }
 
     /// The values of a payload column as they read back: Delta stores an empty partition value as NULL.

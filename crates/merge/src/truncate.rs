@@ -18,12 +18,7 @@ pub fn truncate(rules: &MergeRules, rows: &RecordBatch) -> Result<Merged> {
     let affected = affected(rules, rows)?;
     let own = take_record_batch(rows, &UInt32Array::from(affected.clone()))
         .map_err(|e| Error::internal("stored rows cannot be gathered").with_source(e))?;
-    let keys: Vec<ArrayRef> = rules
-        .layout
-        .key_columns()
-        .map(|key| own.column_by_name(&key.name).cloned())
-        .collect::<Option<_>>()
-        .ok_or_else(|| Error::internal("stored rows lack a key column"))?;
+    let keys = key_columns(rules, &own)?;
     let grouped = Grouped::without_events(rules, keys, own.num_rows())?;
     let refs: Vec<StoredRef> = (0..own.num_rows())
         .map(|row| StoredRef::Row(handle(row)))
@@ -47,11 +42,16 @@ pub fn truncate(rules: &MergeRules, rows: &RecordBatch) -> Result<Merged> {
     Ok(merged)
 }
 
+fn key_columns(rules: &MergeRules, rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
+    let keys = rules.layout.key_columns();
+    keys.map(|key| rows.column_by_name(&key.name).cloned())
+        .collect::<Option<_>>()
+        .ok_or_else(|| Error::internal("stored rows lack a key column"))
+}
+
 /// Rows that a truncate may reach: those below one, and those with leaves below themselves.
 fn affected(rules: &MergeRules, rows: &RecordBatch) -> Result<Vec<u32>> {
-    let Some(greatest) = rules.truncates().max() else {
-        return Ok(Vec::new());
-    };
+    let keys = key_columns(rules, rows)?;
     let column = |name: &str| {
         rows.column_by_name(name)
             .ok_or_else(|| Error::internal(format!("stored rows lack {name}")))
@@ -62,7 +62,11 @@ fn affected(rules: &MergeRules, rows: &RecordBatch) -> Result<Vec<u32>> {
         std::slice::from_ref(column(hidden::SEQUENCE)?),
     )?;
     let all = 0..handle(rows.num_rows());
-    let reached =
-        |row: &u32| leaves.is_valid(position(*row)) || pool.compare_bytes(*row, greatest).is_lt();
+    let reached = |row: &u32| {
+        let source = rules.truncated_source(&keys, position(*row));
+        rules.truncates(source).max().is_some_and(|greatest| {
+            leaves.is_valid(position(*row)) || pool.compare_bytes(*row, greatest).is_lt()
+        })
+    };
     Ok(all.filter(reached).collect())
 }

@@ -26,5 +26,5 @@ pub use catalog::statement::Effect;
 pub use catalog::{Name, Table, describe, is_awaited, list};
 pub use rows::changes::{Reading, Route, translate};
 pub use rows::charset::Charsets;
-pub use rows::copy::{TableCopy, conditions};
+pub use rows::copy::{TableCopy, conditions, key_after};
 pub use wire::{Connection, Row, Server, identifier, literal};

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidegate_capture::Scope;
 use tidegate_change::{Digest, Error, LastingWarnings, Result, SharedMap};
 use tidegate_cluster::metadata::TableId;
 
@@ -67,6 +66,13 @@ pub(crate) struct TableProgress {
     pub(crate) id: Option<TableId>,
     pub(crate) batch: i64,
     pub(crate) sources: BTreeSet<String>,
+    /// Set if it merges the tables of a database. The number is in the names of their positions, and changes with the
+    /// stream, because a position never falls.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) merged: Option<i64>,
+    /// Whether it has several sources, and was checked for a key that tells them apart.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_checked_sources: bool,
     /// The settings that were last applied to the table's spec.
     pub(crate) settings: Option<Digest>,
     /// Logs: where the table must catch up from, by `topic/partition`.
@@ -176,15 +182,13 @@ impl Checkpoint {
             .collect()
     }
 
-    /// Has all rows of a table compared with its source database, and corrected.
+    /// Has all rows of a table or member compared with its source database, and corrected.
     pub(crate) fn request_comparison(&mut self, table: &str) {
         if let Some(polled) = self.tables.get_mut(table).and_then(|own| own.poll.as_mut()) {
             polled.request_comparison();
-        } else if let Some(mirror) = self.postgres.wake(table) {
-            mirror.doubt(Scope::Whole, mirror.next);
-        } else if let Some(mirror) = self.mysql.wake(table) {
-            mirror.doubt(Scope::Whole, mirror.next);
         }
+        self.postgres.request_comparison(table);
+        self.mysql.request_comparison(table);
     }
 
     /// How far a table has followed its source database; none until its copy has ended.
@@ -204,8 +208,10 @@ impl Checkpoint {
             .postgres
             .lag_of(table)
             .or_else(|| self.mysql.lag_of(table));
-        idle.or_else(|| Some(self.tables.get(table)?.lag))
-            .unwrap_or_default()
+        match (self.tables.get(table), idle) {
+            (Some(own), Some(_)) if own.merged.is_some() && own.lag.pending > 0 => own.lag,
+            (own, idle) => idle.or_else(|| Some(own?.lag)).unwrap_or_default(),
+        }
     }
 
     /// Whether its tables follow the log of a database.

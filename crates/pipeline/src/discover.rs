@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::FutureExt;
+use tidegate_change::spec::SOURCE_TABLE;
 use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result};
 use tidegate_rpc::v1;
@@ -10,6 +11,7 @@ use tidegate_server::Reader;
 
 use crate::host::Host;
 use crate::report::Failure;
+use crate::routing::names_its_table;
 use crate::spec::{PipelineSpec, Source, Target};
 use crate::{database, delta, files, kafka};
 
@@ -44,7 +46,13 @@ pub async fn discover(host: &Host, spec: &PipelineSpec) -> Result<Vec<v1::Pipeli
     };
     let reader = host.sink.tables().reader();
     let (mut routes, mut derived) = (Vec::new(), BTreeMap::new());
-    for (source, (keys, records_count)) in inventory.await?.0 {
+    let inventory = inventory.await?.0;
+    let mut counts = BTreeMap::<String, usize>::new();
+    for target in inventory.keys().flat_map(|source| spec.targets(source)) {
+        *counts.entry(target.name).or_default() += 1;
+    }
+    let names_sources = spec.reads_database() || names_its_table(spec.format);
+    for (source, (keys, records_count)) in inventory {
         let mut route = v1::PipelineRoute {
             source,
             keys,
@@ -65,6 +73,9 @@ pub async fn discover(host: &Host, spec: &PipelineSpec) -> Result<Vec<v1::Pipeli
                 table: Some(target.name.clone()),
                 ..route.clone()
             };
+            if names_sources && target.merges(counts.get(&target.name).copied().unwrap_or(0)) {
+                route.keys.insert(0, SOURCE_TABLE.to_owned());
+            }
             let mut checked = check(&reader, target, &mut route).await;
             if derived
                 .insert(target.name.clone(), target.derived_from.clone())

@@ -40,7 +40,7 @@ mod warnings;
 mod watch;
 
 pub use activity::Activity;
-pub use database::RECOPY;
+pub use database::{RECOPY, read_range};
 pub use delta::ExternalTable;
 pub use discover::discover;
 pub use host::{Host, ROW_NUMBER, TransformInput, Transformer};

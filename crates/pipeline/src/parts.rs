@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidegate_capture::mirror::CapturePart;
+use tidegate_capture::mirror::{CapturePart, split_member};
 use tidegate_change::{Code, Error, Result, SharedMap};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PartChanges, PipelineParts, PipelineRecord, State};
@@ -23,7 +23,7 @@ const ADMITTED_BYTES_MAX: usize = PipelineParts::TOTAL_BYTES_MAX / 2;
 
 pub(crate) type Parts = SharedMap<String, Arc<str>>;
 
-/// Everything about one target table.
+/// Everything about one target table, or about one member of a merged table.
 #[derive(Serialize, Deserialize)]
 struct TablePart {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -161,7 +161,8 @@ pub(crate) fn json_bytes(value: &impl Serialize) -> usize {
 /// The target tables that have a part.
 pub(crate) fn table_names(parts: &Parts) -> impl Iterator<Item = &str> {
     let parts = parts.iter_from(TABLE_PREFIX);
-    parts.map_while(|(name, _)| name.strip_prefix(TABLE_PREFIX))
+    let names = parts.map_while(|(name, _)| name.strip_prefix(TABLE_PREFIX));
+    names.filter(|name| split_member(name).1.is_none())
 }
 
 /// Checks that mirrored tables of so many bytes fit beside the checkpoints of all pipelines but `replaced`.

@@ -28,6 +28,6 @@ pub use replication::anchor::Anchor;
 pub use replication::slot::{Retention, Slot};
 pub use replication::stream::{Spool, Stream};
 pub use rows::changes::{Moves, Relations, Route, translate};
-pub use rows::copy::TableCopy;
+pub use rows::copy::{Selection, TableCopy};
 pub use visibility::{Barrier, Snapshot, await_visible, forget_visible, mark};
 pub use wire::{Connection, Row, identifier, literal};

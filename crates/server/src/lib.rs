@@ -53,6 +53,7 @@ pub use export::{Exported, export};
 pub use lake::Lake;
 pub use node::{Node, NodeEnd};
 pub use reads::{Opened, open as open_ticket};
+pub use spool::copies::{RangeReader, StagedRange};
 pub use stores::RemoteStores;
 pub use tidegate_apply::{BatchObserver, BatchPhase, BatchProgress, Limits, TableCheck};
 pub use tidegate_change::{Error, Result};

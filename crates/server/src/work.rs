@@ -31,6 +31,7 @@ use crate::config::{Config, NodeRole};
 use crate::embedded::OpenOptions;
 use crate::group::{Channels, LakeCheck, pause, within};
 use crate::lake::Lake;
+use crate::spool::copies::copy_gate;
 use crate::spool::staging::StagedFiles;
 use crate::threads::WorkThreads;
 
@@ -90,6 +91,9 @@ impl NodeWork {
             stores,
             gates: Gates {
                 files: gate_of(&config.sources),
+                copies: options
+                    .range_reader
+                    .map(|read| copy_gate(read, staged.clone(), &spill)),
                 objects: object_gate_of(&config.sources, &options.stores, staged, &spill),
             },
             links: Arc::clone(&links) as Arc<dyn WorkerLinks>,

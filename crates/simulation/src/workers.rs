@@ -81,6 +81,7 @@ impl SimulatedWorkers {
                 Worker::new(WorkerParts {
                     stores: Arc::clone(&lake) as _,
                     gates: Gates {
+                        copies: None,
                         files: Arc::new(|path| Ok(path.to_owned())),
                         objects: Arc::new(|_| Err(Error::internal("no object store is simulated"))),
                     },

@@ -181,6 +181,9 @@ class Database(Mirror):
             yield
             client.communicate(b"COMMIT;")
 
+    def columns(self, table):
+        return [line.split("\t")[0] for line in self.sql(f"SHOW COLUMNS FROM {table}").split("\n")]
+
     def differences(self, table, query=None):
         """Describes the rows that only one side has."""
         mirror = self.read(table, query)

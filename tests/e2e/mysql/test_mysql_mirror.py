@@ -46,3 +46,18 @@ def test_copied_and_logged_values_of_all_types_equal_the_database(db, request):
     db.sync()
     db.assert_mirrored("t", "bag")
     assert db.recopies() == {}
+
+
+def test_shards_are_independent(db):
+    db.assert_shards_are_independent()
+
+
+def test_migrations_may_be_staggered(db):
+    db.assert_migrations_may_be_staggered(["ADD w int DEFAULT 7 FIRST", "RENAME COLUMN v TO x", "MODIFY n bigint"])
+
+
+def test_workers_divide_a_copy(db, start_cluster, eventually):
+    numbers = "WITH RECURSIVE s(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM s WHERE n < 399)"
+    db.sql(f"""CREATE TABLE t (part int, id int, v int, PRIMARY KEY (part, id));
+        INSERT INTO t {numbers} SELECT a.n % 7, a.n * 400 + b.n, a.n * 400 + b.n FROM s a, s b; ANALYZE TABLE t""")
+    db.assert_workers_divide_a_copy(start_cluster, eventually)

@@ -166,7 +166,7 @@ def test_flat_records_are_routed_by_topic(cli, kafka):
 def test_one_name_for_two_source_tables_must_be_explicit(cli, kafka, db):
     kafka.send("shop.all", [db.change("a", 1, 1, "east"), db.change("a", 2, 2, "west")])
     assert "{schema}" in cli.fails("pipeline", "run", "--once", "-f", pipeline(cli, kafka.source()), code=2)
-    once(cli, pipeline(cli, kafka.source(), [{"name": "a"}]))
+    once(cli, pipeline(cli, kafka.source(), [{"name": "a", "merge": False}]))
     assert cli.rows("a") == db.rows("a")
 
 

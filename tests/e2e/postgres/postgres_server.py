@@ -131,14 +131,17 @@ class Database(Mirror):
             yield
             psql.communicate(b"COMMIT;")
 
+    def columns(self, table):
+        columns = f"SELECT attname FROM pg_attribute WHERE attrelid = '{table}'::regclass AND attnum > 0"
+        return self.admin(f"{columns} AND NOT attisdropped").splitlines()
+
     def differences(self, table, query=None):
         """Loads the mirror into the database, and returns the start of each row that only one side has."""
         mirror = self.read(table, query)
         if isinstance(mirror, str):
             return [mirror]
         names = [name for name in mirror.column_names if name != "_row_id"]
-        columns = f"SELECT attname FROM pg_attribute WHERE attrelid = '{table}'::regclass AND attnum > 0"
-        expected = self.admin(f"{columns} AND NOT attisdropped").splitlines()
+        expected = self.columns(table)
         if sorted(names) != sorted(expected):
             return [f"expected the columns {expected}, found {names}"]
         cells = [

@@ -160,3 +160,9 @@ def test_tls_verifies_the_server(tmp_path, cli):
             assert "failed to verify the server" in cli.fails("mirror", wrong, "--once")
     finally:
         server.close()
+
+
+def test_workers_divide_a_copy(db, start_cluster, eventually):
+    db.sql("CREATE TABLE t (id uuid PRIMARY KEY, v int)")
+    db.sql("INSERT INTO t SELECT md5(n::text)::uuid, n FROM generate_series(1, 110000) n; ANALYZE t")
+    db.assert_workers_divide_a_copy(start_cluster, eventually)

@@ -133,8 +133,11 @@ impl Composer {
         let rises = self.means.rules.mode() == MergeMode::Flagged
             || numbers.new_truncates.last() > numbers.truncates.iter().max();
         let sweeps = rises && !is_on(Mutant::TruncateOfNamedKeys);
-        if let Some(greatest) = numbers.new_truncates.last().filter(|_| sweeps) {
-            truncation::sweep(table, &numbers.sweep_rules(table)?, greatest, output).await?;
+        let greatest = numbers.new_truncates.last().filter(|_| sweeps);
+        let sources = Vec::from_iter(numbers.truncated_sources());
+        if greatest.is_some() || !sources.is_empty() {
+            let rules = numbers.sweep_rules(table)?;
+            truncation::sweep(table, &rules, (greatest, &sources), output).await?;
         }
         Ok(())
     }
@@ -176,6 +179,10 @@ impl Composer {
         }
         actions.extend(self.write_rejects().await?);
         actions.extend(Box::pin(self.advance_journal()).await?);
+        actions.extend(
+            self.numbers
+                .store_source_truncates(&table, self.means.rules.mode())?,
+        );
         let progress = self.next_progress()?;
         if progress != table.progress {
             actions.push(Action::Domain(DomainMetadata::of(

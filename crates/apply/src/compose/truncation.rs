@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use serde_json::Value;
 use tidegate_change::key::CanonicalKeys;
 use tidegate_change::sequence::SequenceBytes;
+use tidegate_change::spec::SOURCE_TABLE;
 use tidegate_change::{Error, Result};
 use tidegate_delta::actions::AddFile;
 use tidegate_delta::data::{FileBatch, ReadOptions, read_file};
@@ -22,14 +24,15 @@ const BATCH_ROWS: usize = 64 << 10;
 /// Bytes that these take at most, about.
 const BATCH_BYTES: usize = 64 << 20;
 
-/// Applies the batch's truncates to all rows that its events left alone, file by file.
+/// Applies the batch's truncates to all rows that its events left alone, file by file. `greatest` is that of the whole
+/// table, and `sources` are the source tables with truncates of their own.
 ///
 /// # Errors
 /// Failures of storage.
 pub(crate) async fn sweep(
     table: &Arc<TableView>,
     rules: &MergeRules,
-    greatest: &SequenceBytes,
+    (greatest, sources): (Option<&SequenceBytes>, &[&String]),
     output: &mut AttemptOutput,
 ) -> Result<()> {
     if matches!(rules.mode(), MergeMode::First | MergeMode::Once) {
@@ -45,15 +48,27 @@ pub(crate) async fn sweep(
             && bounds
                 .max_sequence
                 .as_ref()
-                .is_some_and(|max| max < greatest);
+                .is_some_and(|max| Some(max) < greatest);
         if dies_whole {
             // The index learns it from the file's absence.
             output.drop_file(&file)?;
-        } else {
+        } else if greatest.is_some() || may_have_sources(&file, sources) {
             sweep_file(table, rules, &file, output).await?;
         }
     }
     Ok(())
+}
+
+/// Whether a file's statistics allow rows of some source tables. A maximum may be a prefix of the true one.
+fn may_have_sources(file: &AddFile, sources: &[&String]) -> bool {
+    // Without readable statistics, the file is read.
+    let stats = file.stats.as_deref().map(serde_json::from_str::<Value>);
+    let stats = stats.and_then(std::result::Result::ok).unwrap_or_default();
+    let [min, max] = ["minValues", "maxValues"].map(|bound| stats[bound][SOURCE_TABLE].as_str());
+    sources.iter().any(|source| {
+        min.is_none_or(|min| min <= source.as_str())
+            && max.is_none_or(|max| source.as_str() <= max || source.starts_with(max))
+    })
 }
 
 async fn sweep_file(

@@ -73,7 +73,7 @@ pub(super) fn check_new_key(table: &TableView) -> Result<()> {
     let rejects_late = table.resolved.spec.late_after_retention == LatePolicy::Quarantine;
     let why = if !keeps_tombstones(table) {
         return Ok(());
-    } else if !table.progress.truncates.is_empty() {
+    } else if table.is_truncated() {
         "its source truncated the table"
     } else if rejects_late && !table.progress.horizon.is_null() {
         "tombstones have expired"

@@ -13,6 +13,7 @@ use tidegate_delta::actions::{AddFile, parse_commit};
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_index::{MergedRuns, OpenIndexes, RunDescriptor};
 
+use super::copy::{Copied, CopyTask};
 use super::pool::Peer;
 use crate::events::held::HeldOutline;
 use crate::events::ranges::key::{Key, KeyRange};
@@ -140,6 +141,8 @@ pub enum Task {
     MergeRuns(Range<usize>),
     /// Encodes rows as plain Parquet files.
     Export(Arc<ExportTask>),
+    /// Reads a key range of a database into a staged file.
+    Copy(CopyTask),
 }
 
 /// The result of a [`Task`], apart from its rows.
@@ -163,6 +166,7 @@ pub(crate) enum Outcome {
     MergeRuns(MergedRuns),
     /// The rows of its files.
     Export(u64),
+    Copy(Copied),
     /// The task did nothing, because the events on this worker could not be fetched.
     InputLost(Peer),
 }
@@ -190,6 +194,7 @@ impl Task {
             Self::Rewrite(_) | Self::Reshape(_) => "rewrite",
             Self::Index(_) | Self::MergeRuns(_) => "index",
             Self::Export(_) => "export",
+            Self::Copy(_) => "copy",
         }
     }
 
@@ -207,7 +212,12 @@ impl Task {
     pub(crate) fn needs_table(&self) -> bool {
         !matches!(
             self,
-            Self::Hash(_) | Self::Outline(_) | Self::Count(_) | Self::Read(_) | Self::WriteFeed(_)
+            Self::Hash(_)
+                | Self::Outline(_)
+                | Self::Count(_)
+                | Self::Read(_)
+                | Self::WriteFeed(_)
+                | Self::Copy(_)
         )
     }
 

@@ -11,13 +11,13 @@ use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 use tidegate_change::spec::{FeedMode, TableMode};
 use tidegate_change::{Error, Result};
 use tidegate_delta::TableDefinition;
-use tidegate_delta::actions::Action;
+use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_index::IndexManifest;
-use tidegate_merge::{MergeContext, MergeMode, MergeRules};
+use tidegate_merge::{MergeContext, MergeMode, MergeRules, SourceTruncates};
 
 use crate::read::settle::{Settled, known_or_empty};
 use crate::table::context::JobTable;
-use crate::table::progress::{sequence_from_json, sequence_to_json};
+use crate::table::progress::{SOURCE_TRUNCATES, sequence_from_json, sequence_to_json};
 use crate::table::timing::SourceTimes;
 use crate::table::{TableView, retention};
 
@@ -98,6 +98,8 @@ pub(crate) struct Numbers {
     pub truncates: Vec<SequenceBytes>,
     /// Truncates of this one that are not among them, ascending.
     pub new_truncates: Vec<SequenceBytes>,
+    /// The truncates of single source tables.
+    pub source_truncates: BTreeMap<String, SourceTruncates>,
     /// Greatest truncate of this one.
     pub max_truncate: Option<SequenceBytes>,
     /// Commit times of truncates in microseconds, for SCD 2 tables with timestamp bounds.
@@ -119,12 +121,15 @@ impl Numbers {
         own.sort();
         own.dedup();
         let (times, truncate_times) = source_times(table, &plan.settled)?;
+        let source_truncates = source_truncates(table, &plan.settled)?;
+        let of_sources = source_truncates.values().filter_map(|own| own.new.last());
         Ok(Self {
             horizon: sequence_from_json(encoder, &plan.horizon)?,
             truncate_times,
             times,
             snapshot: sequence_from_json(encoder, &plan.settled.snapshot)?,
-            max_truncate: own.last().cloned(),
+            max_truncate: of_sources.chain(own.last()).max().cloned(),
+            source_truncates,
             new_truncates: own
                 .into_iter()
                 .filter(|sequence| !truncates.contains(sequence))
@@ -163,26 +168,92 @@ impl Numbers {
         MergeContext {
             truncates: self.truncates.clone(),
             new_truncates: self.new_truncates.clone(),
+            source_truncates: self.source_truncates.clone(),
             horizon: self.horizon.clone(),
             now_ms: table.now_ms,
         }
     }
 
-    /// The truncates that the table remembers: the greatest with hard deletes, all with soft ones (R-X3).
+    /// The truncates of the whole table that it remembers.
     pub(crate) fn remembered(&self, table: &TableView, mode: MergeMode) -> Result<Vec<Value>> {
-        let all = self.truncates.iter().chain(&self.new_truncates);
-        let mut all: Vec<&SequenceBytes> = all.collect();
-        all.sort();
-        match mode {
-            MergeMode::First | MergeMode::Once => all.clear(),
-            MergeMode::Last if table.layout.history.is_some() => {}
-            MergeMode::Last => all = all.last().copied().into_iter().collect(),
-            MergeMode::Flagged => {}
-        }
-        all.into_iter()
-            .map(|sequence| sequence_to_json(&table.encoder, Some(sequence)))
-            .collect()
+        remembered(
+            table,
+            mode,
+            self.truncates.iter().chain(&self.new_truncates),
+        )
     }
+
+    /// The source tables that this batch truncates.
+    pub(crate) fn truncated_sources(&self) -> impl Iterator<Item = &String> {
+        let sources = self.source_truncates.iter();
+        sources.filter_map(|(name, own)| (!own.new.is_empty()).then_some(name))
+    }
+
+    /// The action that stores the truncates of single source tables, if the batch has any.
+    pub(crate) fn store_source_truncates(
+        &self,
+        table: &TableView,
+        mode: MergeMode,
+    ) -> Result<Option<Action>> {
+        if self.truncated_sources().next().is_none()
+            || matches!(mode, MergeMode::First | MergeMode::Once)
+        {
+            return Ok(None);
+        }
+        let mut stored = BTreeMap::new();
+        for (name, own) in &self.source_truncates {
+            stored.insert(
+                name,
+                remembered(table, mode, own.earlier.iter().chain(&own.new))?,
+            );
+        }
+        let domain = DomainMetadata::of(SOURCE_TRUNCATES, &stored)?;
+        Ok(Some(Action::Domain(domain)))
+    }
+}
+
+/// The truncates to remember: the greatest with hard deletes, all with soft ones (R-X3).
+fn remembered<'a>(
+    table: &TableView,
+    mode: MergeMode,
+    all: impl Iterator<Item = &'a SequenceBytes>,
+) -> Result<Vec<Value>> {
+    let mut all: Vec<&SequenceBytes> = all.collect();
+    all.sort();
+    match mode {
+        MergeMode::First | MergeMode::Once => all.clear(),
+        MergeMode::Last if table.layout.history.is_some() => {}
+        MergeMode::Last => all = all.last().copied().into_iter().collect(),
+        MergeMode::Flagged => {}
+    }
+    all.into_iter()
+        .map(|sequence| sequence_to_json(&table.encoder, Some(sequence)))
+        .collect()
+}
+
+/// The stored truncates of single source tables, and those that a batch adds.
+fn source_truncates(
+    table: &TableView,
+    settled: &Settled,
+) -> Result<BTreeMap<String, SourceTruncates>> {
+    let stored: BTreeMap<String, Vec<Value>> = table.snapshot.domain(SOURCE_TRUNCATES)?;
+    let mut all = BTreeMap::<String, SourceTruncates>::new();
+    for (name, values) in stored {
+        all.entry(name).or_default().earlier = sequences(&table.encoder, values.into_iter())?;
+    }
+    for (name, text) in &settled.source_truncates {
+        let own = all.entry(name.clone()).or_default();
+        let sequence = sequence_from_json(&table.encoder, &parse_truncate(text)?)?;
+        own.new
+            .extend(sequence.filter(|new| !own.earlier.contains(new)));
+        own.new.sort();
+    }
+    Ok(all)
+}
+
+fn parse_truncate(text: &str) -> Result<Value> {
+    serde_json::from_str(text)
+        .map_err(|e| Error::corrupt("invalid sequence of a truncate").with_source(e))
 }
 
 /// The source times after a batch, and the commit time of each truncate.
@@ -199,9 +270,7 @@ fn source_times(
             .unwrap_or_else(|| times.snapshot_time(table.now_ms));
         let stated = times.truncates.iter().chain(&own.times.truncates);
         for (text, time) in stated.chain(settled.truncates.iter().map(|text| (text, &snapshot))) {
-            let value = serde_json::from_str(text)
-                .map_err(|e| Error::corrupt("invalid sequence of a truncate").with_source(e))?;
-            if let Some(sequence) = sequence_from_json(&table.encoder, &value)? {
+            if let Some(sequence) = sequence_from_json(&table.encoder, &parse_truncate(text)?)? {
                 by_sequence.entry(sequence).or_insert(*time);
             }
         }

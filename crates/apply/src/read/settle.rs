@@ -56,6 +56,9 @@ pub struct Settled {
     pub has_open_changes: bool,
     /// Sequences of truncates, as JSON text.
     pub truncates: BTreeSet<String>,
+    /// Those of single source tables, each after its table's name (R-X7).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub source_truncates: BTreeSet<(String, String)>,
     /// Counts.
     pub counts: ReadCounts,
     /// What is known about the source's log after the batch.
@@ -190,6 +193,7 @@ fn conclude(
         carried: all.carried,
         has_open_changes: all.has_open_changes,
         truncates: all.truncates,
+        source_truncates: all.source_truncates,
         source,
         counts: ReadCounts {
             events: all.events,

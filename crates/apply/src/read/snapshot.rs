@@ -239,6 +239,7 @@ impl Settled {
         })?;
         let sequence = json::value_at(&snapshot.given.sequence(table, &data_type)?, 0)?;
         self.truncates.clear();
+        self.source_truncates.clear();
         if table.mode == TableMode::Cdc {
             self.truncates.insert(sequence.to_string());
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use arrow::array::{Array, ArrayRef};
+use arrow::array::{Array, ArrayRef, AsArray};
 use serde::{Deserialize, Serialize};
 use tidegate_change::sequence::SequenceEncoder;
 use tidegate_change::source::InvalidEvent;
@@ -53,6 +53,9 @@ pub(crate) struct ReadSummary {
     pub unrepresentable: u64,
     /// Sequences of truncates, as JSON text.
     pub truncates: BTreeSet<String>,
+    /// Those of single source tables, each after its table's name.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub source_truncates: BTreeSet<(String, String)>,
     /// The first event that must not be set apart (R-S2).
     pub refused: Option<RefusedEvent>,
     /// Which payload columns the source carries, in table order (R-N5).
@@ -154,8 +157,19 @@ impl ReadSummary {
         self.valid += classified
             .events
             .saturating_sub(classified.rejects.len() as u64);
-        self.truncates
-            .append(&mut texts(encoder, &classified.truncates)?);
+        let sources = classified.truncated_sources.as_ref();
+        let sources = sources.and_then(|own| own.as_string_opt::<i32>());
+        for (row, text) in texts(encoder, &classified.truncates)?
+            .into_iter()
+            .enumerate()
+        {
+            match sources.filter(|own| own.is_valid(row)) {
+                Some(own) => self
+                    .source_truncates
+                    .insert((own.value(row).to_owned(), text)),
+                None => self.truncates.insert(text),
+            };
+        }
         for event in &classified.rejects {
             self.refuse(event, on_invalid);
         }
@@ -208,6 +222,7 @@ impl ReadSummary {
         self.warnings.add(&other.warnings);
         self.unrepresentable += other.unrepresentable;
         self.truncates.extend(other.truncates);
+        self.source_truncates.extend(other.source_truncates);
         if let Some(own) = other.refused
             && self
                 .refused
@@ -227,9 +242,9 @@ impl ReadSummary {
 }
 
 /// Sequences as JSON text, in the one form of each.
-fn texts(encoder: &SequenceEncoder, sequences: &ArrayRef) -> Result<BTreeSet<String>> {
+fn texts(encoder: &SequenceEncoder, sequences: &ArrayRef) -> Result<Vec<String>> {
     if sequences.is_empty() {
-        return Ok(BTreeSet::new());
+        return Ok(Vec::new());
     }
     let canonical = encoder.decode(encoder.encode(sequences)?.iter())?;
     let text = |row| Ok(json::value_at(&canonical, row)?.to_string());

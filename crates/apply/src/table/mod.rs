@@ -155,6 +155,12 @@ impl TableView {
         }
     }
 
+    /// Whether a truncate hides the lowest sequences of some or all keys.
+    pub(crate) fn is_truncated(&self) -> bool {
+        let domains = &self.snapshot.domains;
+        !self.progress.truncates.is_empty() || domains.contains_key(progress::SOURCE_TRUNCATES)
+    }
+
     /// [`Self::presence`] as the index takes it.
     pub(crate) fn presence_of(&self) -> impl Fn(&FileRef) -> Presence + Send + Sync + '_ {
         |file| self.presence(file)

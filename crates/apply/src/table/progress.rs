@@ -15,6 +15,9 @@ use tidegate_index::IndexManifest;
 
 /// Domain of [`Progress`].
 pub const PROGRESS: &str = "tidegate.progress";
+/// Domain of the truncates of single source tables (R-X7): lists like [`Progress::truncates`], by source. It is separate
+/// because it grows with the sources, and rarely changes.
+pub(crate) const SOURCE_TRUNCATES: &str = "tidegate.source_truncates";
 /// Domain of the hidden state files.
 pub const STATE: &str = "tidegate.state.0";
 /// Domain of the index runs.

@@ -2,6 +2,7 @@
 
 pub(crate) mod address;
 mod defaults;
+pub(crate) mod input;
 pub(crate) mod socket;
 pub(crate) mod tls;
 mod tunnel;

@@ -30,7 +30,7 @@ pub(super) struct Share {
 
 impl Share {
     /// Takes its events; none if it has none to commit.
-    fn delivery(&mut self, mirror: &Mirror<impl Tracking>) -> Option<Delivery> {
+    fn delivery(&mut self, mirror: &Mirror<impl Tracking>, is_joint: bool) -> Option<Delivery> {
         // An append table identifies copied rows by their file, so each chunk needs its own name.
         let name = |number: u64| match mirror.copy.as_ref().map_or(0, |copy| copy.rows) + number {
             0 => "copy".to_owned(),
@@ -46,29 +46,32 @@ impl Share {
             .into_iter()
             .chain((0..).map(name).zip(read))
             .collect();
-        let unrepresentable = files
-            .iter()
-            .flat_map(|(_, file)| file.unrepresentable.iter().copied());
+        let remote = self
+            .chunk
+            .as_mut()
+            .map(|chunk| std::mem::take(&mut chunk.remote));
+        let remote = remote.unwrap_or_default();
+        let local = files.iter().flat_map(|(_, file)| &file.unrepresentable);
+        let unrepresentable = local.chain(remote.iter().flat_map(|file| &file.unrepresentable));
+        let unrepresentable = unrepresentable.copied().collect();
         let positions = [
             (mirror.next_name(), self.next),
             (mirror.complete_name(), self.complete),
         ];
         let is_whole_copy = mirror.phase() == Phase::Replacing
             && self.chunk.as_ref().is_some_and(|chunk| chunk.is_last);
-        (is_whole_copy || !files.is_empty())
-            .then(|| Delivery {
-                invalid_rows: mirror
-                    .source
-                    .unrepresentable_rows(&unrepresentable.collect()),
-                files: Vec::new(),
-                positions: positions
-                    .into_iter()
-                    .filter_map(|(name, at)| Some((name, at?.0)))
-                    .collect(),
-                layout: mirror.source.layout(),
-                is_whole_copy,
-            })
-            .map(|delivery| Delivery { files, ..delivery })
+        (is_whole_copy || !files.is_empty() || !remote.is_empty()).then(|| Delivery {
+            invalid_rows: mirror.source.unrepresentable_rows(&unrepresentable),
+            files,
+            remote,
+            positions: positions
+                .into_iter()
+                .filter_map(|(name, at)| Some((name, at?.0)))
+                .collect(),
+            layout: mirror.source.layout(),
+            is_whole_copy,
+            is_joint,
+        })
     }
 }
 
@@ -176,7 +179,7 @@ impl<D: Database> Driver<'_, D> {
                 self.reads.gather(table, chunk);
             }
         }
-        Ok(share.delivery(mirror))
+        Ok(share.delivery(mirror, self.reads.is_joint(table)))
     }
 
     /// The changes of each table that the spool continues.

@@ -1,6 +1,6 @@
 //! Follows the database's catalog: tables that appear, change or disappear.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidegate_change::{Code, Error, Result, Warning};
@@ -8,8 +8,8 @@ use tokio::task::{JoinError, JoinSet};
 
 use super::driver::Driver;
 use super::source::{Database, Followed, SourceTable, Tracking, Verdict};
-use super::target::{Altered, Target};
-use crate::sleep;
+use super::target::{Alteration, Altered, Target};
+use crate::{Scope, sleep};
 
 /// How long all tables wait for one to be altered. After that it continues in the background.
 const ALTER_WAIT: Duration = Duration::from_secs(2);
@@ -18,7 +18,15 @@ impl<D: Database> Driver<'_, D> {
     pub(super) async fn read_catalog(&mut self) -> Result<()> {
         let tables = self.database.read_tables(self.target).await?;
         Box::pin(self.route(tables)).await?;
+        let untidy = Box::pin(self.describe_members()).await;
+        self.index_sources();
         for table in Vec::from_iter(self.capture().iter().map(|(table, _)| table.clone())) {
+            // Its table has begun or ceased to merge sources.
+            if !self.target.follows_log(&table) {
+                self.forget(&table);
+                self.capture_mut().uncopied.remove(&table);
+                continue;
+            }
             let was_idle = !self.mirrors().contains_key(&table);
             self.capture_mut().wake(&table);
             let followed = match self.sources.get(&table).cloned() {
@@ -33,6 +41,9 @@ impl<D: Database> Driver<'_, D> {
             if was_idle {
                 self.rest(&table);
             }
+        }
+        for table in untidy {
+            Box::pin(self.tidy(&table)).await?;
         }
         Ok(())
     }
@@ -71,9 +82,11 @@ impl<D: Database> Driver<'_, D> {
         let routes = self.target.route(&names);
         self.sources.clear();
         self.lookup.rejected.clear();
-        let targets = self.target.tables();
+        let uncopied = self.capture().uncopied.keys();
+        let mut targets = BTreeSet::from_iter(self.target.tables());
+        targets.extend(uncopied.filter(|own| self.target.follows_log(own)).cloned());
         let uncopied = &mut self.capture_mut().uncopied;
-        uncopied.retain(|table, ()| targets.binary_search(table).is_ok());
+        uncopied.retain(|table, ()| targets.contains(table));
         for table in targets {
             self.want_copy(&table);
             let source = match routes.get(&table).map(Vec::as_slice) {
@@ -84,7 +97,7 @@ impl<D: Database> Driver<'_, D> {
                         names[*first], names[*second]
                     );
                     Err(Error::new(Code::InvalidSpec, message).with_hint(
-                        "add {schema} to `name`, or give each its own entry and narrow the pattern, as in public.[a-z]*",
+                        "add {schema} to `name`, narrow `match`, or set `merge: true` to keep both in one table",
                     ))
                 }
                 // Without a source, nothing is left that could fail.
@@ -105,17 +118,19 @@ impl<D: Database> Driver<'_, D> {
             }
             match source {
                 Ok(source) => drop(self.sources.insert(table, source)),
-                Err(error) => {
-                    self.forget(&table);
-                    if self.target.is_due(&table) {
-                        self.target.fail(&table, &error);
-                    }
-                    self.lookup.rejected.insert(table);
-                }
+                Err(error) => self.reject(table, &error),
             }
         }
-        self.index_sources();
         Ok(())
+    }
+
+    /// Stops following a table whose source exists, but cannot be used.
+    pub(super) fn reject(&mut self, table: String, error: &Error) {
+        self.forget(&table);
+        if self.target.is_due(&table) {
+            self.target.fail(&table, error);
+        }
+        self.lookup.rejected.insert(table);
     }
 
     async fn follow(&mut self, table: &str, source: &D::Table) -> Result<()> {
@@ -125,6 +140,7 @@ impl<D: Database> Driver<'_, D> {
         let Followed {
             verdict,
             unlogged,
+            suspicion,
             has_lost_cascades,
         } = self.database.follow(&mut mirror, source).await?;
         let reason = match &verdict {
@@ -149,10 +165,16 @@ impl<D: Database> Driver<'_, D> {
             return Ok(());
         }
         let was_gone = mirror.gone.take().is_some();
-        self.capture_mut().tables.insert(table.to_owned(), mirror);
+        let before = self.capture_mut().tables.insert(table.to_owned(), mirror);
         if let Some((scope, reason)) = unlogged {
             let until = self.database.mark().await?;
             self.doubt(table, scope, until, reason);
+        }
+        if let Some(reason) = suspicion
+            && self.target.profile(table).await?.can_compare
+        {
+            let until = self.database.mark().await?;
+            self.doubt(table, Scope::Whole, until, reason);
         }
         if has_lost_cascades {
             self.doubt_descendants(table).await?;
@@ -162,19 +184,19 @@ impl<D: Database> Driver<'_, D> {
                 .withdraw(table, &["SOURCE_TABLE_MISSING"])
                 .await?;
         }
-        if let Verdict::Alter { renames, fills } = verdict {
-            self.alter(table, source, renames, fills).await?;
+        if let (Verdict::Alter { renames, fills }, Some(before)) = (verdict, before) {
+            let alteration = Alteration {
+                before: before.source.layout(),
+                layout: source.layout(),
+                renames,
+                fills,
+            };
+            self.alter(table, alteration).await?;
         }
         self.watch_activity(table, source).await
     }
 
-    async fn alter(
-        &mut self,
-        table: &str,
-        source: &D::Table,
-        renames: Vec<(String, String)>,
-        fills: BTreeMap<String, String>,
-    ) -> Result<()> {
+    async fn alter(&mut self, table: &str, alteration: Alteration) -> Result<()> {
         // A running comparison has the old columns.
         self.interrupt_read(table);
         self.cascades.forget(table);
@@ -188,11 +210,7 @@ impl<D: Database> Driver<'_, D> {
         self.cascades.note_copied(table, complete);
         self.target.save().await?;
         let mut task = JoinSet::new();
-        task.spawn(
-            self.target
-                .alter(table, source.layout(), renames, fills)
-                .await?,
-        );
+        task.spawn(self.target.alter(table, alteration).await?);
         tokio::select! {
             Some(ended) = task.join_next() => return self.end_alter(table, ended).await,
             () = sleep(ALTER_WAIT) => {}

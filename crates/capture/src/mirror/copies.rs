@@ -12,7 +12,7 @@ use tidegate_change::Result;
 use super::driver::Driver;
 use super::source::{Database, SourceTable};
 use super::state::{CopyProgress, Mirror};
-use super::target::{News, Target};
+use super::target::{News, Prepared, Target};
 use crate::{CopyPlan, Lsn, Problem};
 
 const BARRIER_POLL: Duration = Duration::from_millis(100);
@@ -105,7 +105,7 @@ impl<D: Database> Driver<'_, D> {
         self.publish().await?;
         let may_start = self.pass_barriers().await?;
         let (mut has_started, mut failed) = (false, BTreeSet::new());
-        while self.reads.has_room()
+        while self.has_room()
             && let Some((table, source)) = self.next_copy(may_start, &failed)
         {
             has_started = true;
@@ -259,9 +259,14 @@ impl<D: Database> Driver<'_, D> {
     /// Starts a table's copy, or resumes it.
     async fn start_copy(&mut self, table: &str, source: D::Table) -> Result<()> {
         let is_new = self.copies.waiting.contains_key(table);
-        let mirror = match is_new {
-            true => Some(self.new_mirror(table, &source).await?),
-            false => self.mirrors().get(table).cloned(),
+        let (mirror, is_joint) = match is_new {
+            true => {
+                let (layout, is_indexed) = (source.layout(), source.has_ordered_key());
+                let prepared = self.target.prepare(table, &layout, is_indexed).await?;
+                let mirror = self.new_mirror(table, &source, prepared).await?;
+                (Some(mirror), prepared.is_joint)
+            }
+            false => (self.mirrors().get(table).cloned(), false),
         };
         self.copies.cancel(table);
         let Some((progress, mut mirror)) =
@@ -283,6 +288,7 @@ impl<D: Database> Driver<'_, D> {
             cursor: progress.cursor,
             ordinal: self.target.next_version(table),
             replaces: progress.replaces,
+            may_divide: !progress.is_exact && self.target.takes_remote_files(table),
             ..self.plan(&mirror)
         };
         let copy = self.database.copy(source, plan, &mut mirror.source).await?;
@@ -290,6 +296,9 @@ impl<D: Database> Driver<'_, D> {
         self.capture_mut().uncopied.remove(table);
         self.capture_mut().tables.insert(table.to_owned(), mirror);
         self.reads.spawn(table, copy, progress.is_exact, None);
+        if is_joint {
+            self.join_copy(table);
+        }
         Ok(())
     }
 
@@ -305,13 +314,13 @@ impl<D: Database> Driver<'_, D> {
         }
     }
 
-    /// Prepares the target for a copy that starts at the stream's position.
-    async fn new_mirror(&mut self, table: &str, source: &D::Table) -> Result<Mirror<D::Tracking>> {
-        let is_indexed = source.has_ordered_key();
-        let prepared = self
-            .target
-            .prepare(table, &source.layout(), is_indexed)
-            .await?;
+    /// The mirror for a copy that starts at the stream's position.
+    async fn new_mirror(
+        &mut self,
+        table: &str,
+        source: &D::Table,
+        prepared: Prepared,
+    ) -> Result<Mirror<D::Tracking>> {
         let warnings = source.warnings(self.target.profile(table).await?.can_compare);
         let has_ended = |code: &&str| warnings.iter().all(|warning| warning.code != *code);
         let ended = Vec::from_iter(SOURCE_WARNINGS.into_iter().filter(has_ended));
@@ -333,7 +342,7 @@ impl<D: Database> Driver<'_, D> {
             copy: Some(CopyProgress {
                 start,
                 time_ms,
-                is_exact: !is_indexed || prepared.needs_snapshot,
+                is_exact: !source.has_ordered_key() || prepared.needs_snapshot,
                 is_atomic: prepared.is_atomic,
                 replaces: prepared.replaces,
                 cursor: None,

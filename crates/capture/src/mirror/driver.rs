@@ -158,7 +158,8 @@ impl<'a, D: Database> Driver<'a, D> {
         }
         self.yield_locks().await?;
         let has_altered = self.finish_alters().await?;
-        let chunks = self.take_chunks(span).await?;
+        let mut chunks = self.take_chunks(span).await?;
+        chunks.append(&mut self.take_joint_chunks());
         // After the spool and the chunks were read, so that it shows all DDL that they reflect.
         let reads_catalog = self.catalog_due <= began
             || (once && !self.copies.has_waiting() && self.reads.is_empty())
@@ -231,10 +232,7 @@ impl<'a, D: Database> Driver<'a, D> {
             true => interval,
             false => interval.min(WORK_INTERVAL),
         };
-        let polling = self
-            .copies
-            .poll_interval(now)
-            .filter(|_| self.reads.has_room());
+        let polling = self.copies.poll_interval(now).filter(|_| self.has_room());
         let interval = polling.map_or(interval, |polling| polling.min(interval));
         let position = self.database.position();
         let due = resting.map_or(began + interval, |until| until.min(began + interval));
@@ -292,7 +290,7 @@ impl<'a, D: Database> Driver<'a, D> {
     fn release_positions(&mut self) {
         let read = self.database.position();
         let held = self.mirrors().iter().filter(|(table, mirror)| {
-            self.target.has_failed(table) && D::distance(mirror.next, read) > D::DISTANCES.held_max
+            D::distance(mirror.next, read) > D::DISTANCES.held_max && self.is_stuck(table, mirror)
         });
         for table in Vec::from_iter(held.map(|(name, _)| name.clone())) {
             let distance = D::DISTANCES.held_text;
@@ -338,11 +336,12 @@ impl<'a, D: Database> Driver<'a, D> {
                 }
                 _ => (None, Some(0), None),
             };
-            *self.target.lag(&table) = Lag {
+            let lag = Lag {
                 pending: pending.map_or(0, |count| count.max(1)),
                 events,
                 since_ms,
             };
+            self.target.set_lag(&table, lag);
         }
     }
 

@@ -83,7 +83,7 @@ impl<D: Database> Driver<'_, D> {
             && self.capture_mut().rest(table)
             && self.target.follows_log(table)
         {
-            *self.target.lag(table) = Lag::NONE;
+            self.target.set_lag(table, Lag::NONE);
         }
     }
 

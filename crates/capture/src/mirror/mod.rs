@@ -4,6 +4,7 @@
 //! - `driver` is the loop, and `batch` commits one spool together with the rows that were read.
 //! - `catalog` follows the source's tables and their DDL, and `state` is the progress in the checkpoint.
 //! - `idle` sets aside the tables that have no work, so that a batch costs only as much as the tables that it changes.
+//! - `members` gives each source of a merged table a mirror of its own.
 //! - `copies` starts copies, and `reads` runs them in the background.
 //! - Where the log lacks a change, rows are read again: `cascades` reads the children of changed parents within the
 //!   batch, and `repairs` compares ranges or whole tables in the background.
@@ -17,6 +18,7 @@ mod catalog;
 mod copies;
 mod driver;
 mod idle;
+mod members;
 mod reads;
 mod repairs;
 mod source;
@@ -27,9 +29,10 @@ mod tests;
 
 pub use catalog::missing_source;
 pub use driver::run;
+pub use members::{member_name, members_of, split_member};
 pub use source::{Database, Distances, Followed, SourceTable, Span, TableCopy, Tracking, Verdict};
 pub use state::{Capture, CapturePart, Mirror, Phase};
 pub use target::{
-    Altered, Background, Comparer, Delivery, Lag, Level, News, Options, Prepared, Profile,
-    Refreshed, Target,
+    Alteration, Altered, Background, Comparer, Delivery, Lag, Level, Merged, News, Options,
+    Prepared, Profile, Refreshed, Target,
 };

@@ -1,6 +1,6 @@
 //! Runs copies and comparisons in the background, and hands their chunks to the loop.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidegate_change::{Error, Result};
@@ -8,13 +8,11 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
 use super::driver::Driver;
+use super::members::split_member;
 use super::source::{Database, Span, TableCopy};
 use super::state::Phase;
 use super::target::{Comparer, Target};
-use crate::{Chunk, Lsn, Staged};
-
-/// Each read uses one connection.
-const RUNNING_MAX: usize = 4;
+use crate::{Chunk, Lsn};
 
 struct Running {
     chunks: mpsc::Receiver<Result<Chunk>>,
@@ -28,9 +26,11 @@ struct Running {
 pub(super) struct Reads {
     running: BTreeMap<String, Running>,
     /// The chunks so far of each atomic copy.
-    gathered: BTreeMap<String, Vec<Staged>>,
+    gathered: BTreeMap<String, Chunk>,
     /// Corrections that wait for the stream to pass the end of their read, so that no table is ahead of it.
     finished: BTreeMap<String, (Lsn, Chunk)>,
+    /// The members whose copies are committed together, each with its last chunk once that was read.
+    joint: BTreeMap<String, Option<Chunk>>,
     has_chunk: Arc<Notify>,
 }
 
@@ -52,18 +52,45 @@ impl Reads {
         self.running.remove(table);
         self.gathered.remove(table);
         self.finished.remove(table);
+        self.joint.remove(table);
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.running.is_empty() && self.finished.is_empty()
-    }
-
-    pub(super) fn has_room(&self) -> bool {
-        self.running.len() < RUNNING_MAX
+        self.running.is_empty() && self.finished.is_empty() && self.joint.is_empty()
     }
 
     pub(super) fn is_running(&self, table: &str) -> bool {
-        self.running.contains_key(table)
+        self.running.contains_key(table) || self.is_joint(table)
+    }
+
+    pub(super) fn join(&mut self, member: &str) {
+        self.joint.insert(member.to_owned(), None);
+    }
+
+    pub(super) fn is_joint(&self, member: &str) -> bool {
+        self.joint.contains_key(member)
+    }
+
+    /// Whether a member's joint copy has been read to its end.
+    pub(super) fn has_ended(&self, member: &str) -> bool {
+        self.joint.get(member).is_some_and(Option::is_some)
+    }
+
+    /// The tables with a joint copy that has ended.
+    pub(super) fn joint_tables(&self) -> BTreeSet<String> {
+        let ended = self.joint.iter().filter(|(_, last)| last.is_some());
+        ended
+            .map(|(name, _)| split_member(name).0.to_owned())
+            .collect()
+    }
+
+    /// The last chunks of a table's joint copies.
+    pub(super) fn take_ended(&mut self, table: &str) -> Vec<(String, Chunk)> {
+        let members = self.joint.iter_mut();
+        let members = members.filter(|(name, _)| split_member(name).0 == table);
+        members
+            .filter_map(|(name, last)| Some((name.clone(), last.take()?)))
+            .collect()
     }
 
     /// The positions that corrections wait for.
@@ -80,10 +107,12 @@ impl Reads {
 
     /// Keeps a chunk of an atomic copy. Returns all its files after the last.
     pub(super) fn gather(&mut self, table: &str, chunk: &mut Chunk) {
-        let files = self.gathered.entry(table.to_owned()).or_default();
-        files.append(&mut chunk.files);
+        let all = self.gathered.entry(table.to_owned()).or_default();
+        all.files.append(&mut chunk.files);
+        all.remote.append(&mut chunk.remote);
         if chunk.is_last {
-            chunk.files = self.gathered.remove(table).unwrap_or_default();
+            let all = self.gathered.remove(table).unwrap_or_default();
+            (chunk.files, chunk.remote) = (all.files, all.remote);
         }
     }
 
@@ -136,6 +165,11 @@ impl Reads {
 }
 
 impl<D: Database> Driver<'_, D> {
+    /// Whether another read may start.
+    pub(super) fn has_room(&self) -> bool {
+        self.reads.running.len() < self.target.options().reads_max
+    }
+
     /// The chunks that can be committed with a span, by table.
     pub(super) async fn take_chunks(
         &mut self,
@@ -149,12 +183,17 @@ impl<D: Database> Driver<'_, D> {
         reads
             .gathered
             .retain(|table, _| mirrors.contains_key(table));
+        reads.joint.retain(|table, _| mirrors.contains_key(table));
         let mut chunks = BTreeMap::new();
         for (table, chunk) in reads.receive() {
             let mirror = mirrors.get(&table);
             let may_wait =
                 mirror.is_some_and(|own| own.phase() == Phase::Comparing && !own.awaits_snapshot());
             match chunk {
+                Ok(chunk) if chunk.is_last && reads.is_joint(&table) => {
+                    reads.running.remove(&table);
+                    reads.joint.insert(table, Some(chunk));
+                }
                 Ok(chunk) if may_wait && !chunk.files.is_empty() => {
                     reads.running.remove(&table);
                     reads

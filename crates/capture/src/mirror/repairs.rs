@@ -148,12 +148,12 @@ impl<D: Database> Driver<'_, D> {
                     .then(|| (repair.since, table.clone()))
             });
         let due: BTreeSet<_> = due.collect();
-        if due.is_empty() || !self.reads.has_room() || !self.database.is_visible().await? {
+        if due.is_empty() || !self.has_room() || !self.database.is_visible().await? {
             return Ok(false);
         }
         for (_, table) in due {
             let started = match (self.mirrors().get(&table), self.sources.get(&table)) {
-                _ if !self.reads.has_room() => break,
+                _ if !self.has_room() => break,
                 (Some(mirror), Some(source)) => {
                     self.start_comparison(&table, mirror.clone(), source.clone())
                         .await

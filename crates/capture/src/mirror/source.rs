@@ -50,6 +50,8 @@ pub struct Followed {
     pub verdict: Verdict,
     /// Rows that changed without a trace in the log, and why.
     pub unlogged: Option<(Scope, &'static str)>,
+    /// Why the log may lack changes, although nothing shows that. A table whose settings allow it is compared.
+    pub suspicion: Option<&'static str>,
     /// Whether a foreign key may have changed rows while it was not followed.
     pub has_lost_cascades: bool,
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{SharedMap, shared_map};
 
+use super::members::{member_name, members_of};
 use super::source::Tracking;
 use super::target::Lag;
 use crate::{Lsn, Scope};
@@ -155,20 +156,52 @@ impl<L, T> Capture<L, T> {
         self.tables.iter().chain(&self.idle)
     }
 
-    /// Whether the log has all changes of a table; none unless the table follows it and its source exists.
-    pub fn is_logged(&self, table: &str) -> Option<bool> {
-        self.get(table)
-            .filter(|mirror| mirror.gone.is_none())
-            .map(|mirror| mirror.compared.is_none())
+    /// The names of a table's mirrors, also of those that wait for a copy: its own, or those of its members.
+    pub fn mirror_names(&self, table: &str) -> Vec<String> {
+        let prefix = member_name(table, "");
+        let is_member = |name: &&String| name.starts_with(&prefix);
+        let idle = self.idle.iter_from(&prefix).map(|(name, _)| name);
+        let uncopied = self.uncopied.iter_from(&prefix).map(|(name, _)| name);
+        let active = members_of(&self.tables, table).map(|(name, _)| name);
+        let members = active
+            .chain(idle.take_while(is_member))
+            .chain(uncopied.take_while(is_member));
+        let has_own = self.get(table).is_some() || self.uncopied.contains_key(table);
+        members
+            .cloned()
+            .chain(has_own.then(|| table.to_owned()))
+            .collect()
     }
 
-    /// The lag of a table, if it is idle.
+    /// Whether the log has all changes of a table; none unless the table follows it and a source of it exists.
+    pub fn is_logged(&self, table: &str) -> Option<bool> {
+        let names = self.mirror_names(table);
+        let mirrors = names.iter().filter_map(|name| self.get(name));
+        let live = mirrors.filter(|mirror| mirror.gone.is_none());
+        live.map(|mirror| mirror.compared.is_none()).min()
+    }
+
+    /// Whether a member of a table is in an atomic copy.
+    pub fn is_replacing(&self, table: &str) -> bool {
+        members_of(&self.tables, table).any(|(_, own)| own.phase() == Phase::Replacing)
+    }
+
+    /// The lag of a table, if it or one of its members is idle.
     pub fn lag_of(&self, table: &str) -> Option<Lag> {
-        self.idle_lag.filter(|_| self.idle.contains_key(table))
+        let prefix = member_name(table, "");
+        let next = self.idle.iter_from(&prefix).next();
+        let has_member = next.is_some_and(|(name, _)| name.starts_with(&prefix));
+        self.idle_lag
+            .filter(|_| has_member || self.idle.contains_key(table))
     }
 
     /// Up to where a table has every change, once it is copied. Rows that were read later may be ahead of that.
     pub fn reached(&self, table: &str) -> Option<i64> {
+        let names = self.mirror_names(table);
+        names.iter().map(|name| self.reached_by(name)).min()?
+    }
+
+    fn reached_by(&self, table: &str) -> Option<i64> {
         if self.idle.contains_key(table) {
             return self.position.map(|position| position.0);
         }
@@ -188,10 +221,10 @@ impl<L, T> Capture<L, T> {
 }
 
 impl<L: Clone, T: Tracking> Capture<L, T> {
-    /// Makes one table wait for a new copy, or all of them together with the stream.
+    /// Makes one table or member wait for a new copy, or all of them together with the stream.
     pub fn reset(&mut self, table: Option<&String>) {
         let tables = match table {
-            Some(table) => vec![table.clone()],
+            Some(table) => self.mirror_names(table),
             None => self.iter().map(|(name, _)| name.clone()).collect(),
         };
         for table in tables {
@@ -215,6 +248,15 @@ impl<L: Clone, T: Tracking> Capture<L, T> {
             self.tables.insert(table.to_owned(), mirror);
         }
         self.tables.get_mut(table)
+    }
+
+    /// Has all rows of a table or member compared with the source.
+    pub fn request_comparison(&mut self, table: &str) {
+        for name in self.mirror_names(table) {
+            if let Some(mirror) = self.wake(&name) {
+                mirror.doubt(Scope::Whole, mirror.next);
+            }
+        }
     }
 
     /// Makes all tables active.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tidegate_change::{Error, Result, Warning};
 
-use crate::{CopyPlan, Layout, Lsn, Ranges, Staged};
+use crate::{CopyPlan, Layout, Lsn, Ranges, RemoteFile, Staged};
 
 /// How a pipeline runs.
 #[derive(Clone, Copy, Debug)]
@@ -20,6 +20,8 @@ pub struct Options {
     pub once: bool,
     /// The time between two batches.
     pub interval: Duration,
+    /// Most tables that are read at once, each on its own connection.
+    pub reads_max: usize,
     /// Most rows in a chunk.
     pub rows_max: usize,
     /// How often a table whose updates are not in the log is compared, even if it seems idle.
@@ -98,6 +100,30 @@ pub struct Prepared {
     pub needs_snapshot: bool,
     /// Whether readers would see false rows during the copy, so that all of it must be one commit.
     pub is_atomic: bool,
+    /// Whether that commit must also have the copies of all other members of the table.
+    pub is_joint: bool,
+}
+
+/// A change of a source's columns that needs no copy.
+#[derive(Debug)]
+pub struct Alteration {
+    /// The columns before it.
+    pub before: Layout,
+    /// The columns after it.
+    pub layout: Layout,
+    /// Old and new names.
+    pub renames: Vec<(String, String)>,
+    /// The text of each added column's value in existing rows, unless it is NULL.
+    pub fills: BTreeMap<String, String>,
+}
+
+/// How the sources of a merged table fit it.
+#[derive(Debug, Default)]
+pub struct Merged {
+    /// The members that it cannot take now.
+    pub rejected: Vec<(String, Error)>,
+    /// Whether it has columns that no source has.
+    pub has_unused_columns: bool,
 }
 
 /// The result of altering a table.
@@ -114,12 +140,16 @@ pub struct Altered {
 pub struct Delivery {
     /// The events, each file with its name.
     pub files: Vec<(String, Staged)>,
+    /// Further events, of a divided copy.
+    pub remote: Vec<RemoteFile>,
     /// The positions that it has after them, by name.
     pub positions: BTreeMap<String, i64>,
     /// Its source.
     pub layout: Layout,
     /// Whether this is the whole of an atomic copy.
     pub is_whole_copy: bool,
+    /// Whether that copy is [joint](Prepared::is_joint).
+    pub is_joint: bool,
     /// A query that finds the rows with invalid values in the database.
     pub invalid_rows: Option<String>,
 }
@@ -127,7 +157,7 @@ pub struct Delivery {
 /// Turns the rows of the source into the events that correct one version of a table.
 pub type Comparer = Box<dyn FnOnce(Vec<Staged>) -> BoxFuture<'static, Result<Vec<Staged>>> + Send>;
 
-/// The tables of a pipeline, and its checkpoint.
+/// The tables of a pipeline, and its checkpoint. A `table` may be a [member](super::member_name) of a merged one.
 #[async_trait]
 pub trait Target: Send + Sync {
     /// How it runs.
@@ -192,7 +222,10 @@ pub trait Target: Send + Sync {
     fn succeed(&mut self, table: &str);
 
     /// A table's lag.
-    fn lag(&mut self, table: &str) -> &mut Lag;
+    fn lag(&self, table: &str) -> Lag;
+
+    /// Records a table's lag.
+    fn set_lag(&mut self, table: &str, lag: Lag);
 
     /// A position that was committed to a table.
     fn position(&self, table: &str, name: &str) -> Option<i64>;
@@ -206,6 +239,11 @@ pub trait Target: Send + Sync {
     /// Whether a query computes a table's columns.
     fn has_transform(&self, table: &str) -> bool;
 
+    /// Whether a table takes copied rows as they are, so that they need not pass through this node.
+    fn takes_remote_files(&self, _table: &str) -> bool {
+        false
+    }
+
     /// What an existing table's settings allow.
     async fn profile(&self, table: &str) -> Result<Profile>;
 
@@ -217,10 +255,14 @@ pub trait Target: Send + Sync {
     async fn alter(
         &mut self,
         table: &str,
-        layout: Layout,
-        renames: Vec<(String, String)>,
-        fills: BTreeMap<String, String>,
+        alteration: Alteration,
     ) -> Result<BoxFuture<'static, Result<Altered>>>;
+
+    /// Notes the columns of all members of a merged table.
+    async fn describe_members(&mut self, table: &str, layouts: BTreeMap<String, Layout>) -> Merged;
+
+    /// Removes the columns of a merged table that none of its members has.
+    async fn remove_unused_columns(&mut self, table: &str) -> Result<()>;
 
     /// Applies a table's settings to logged changes, or to copied rows.
     async fn convert(

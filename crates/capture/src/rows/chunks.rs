@@ -3,20 +3,21 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use serde::{Deserialize, Serialize};
 use tidegate_change::Result;
 use tidegate_change::source::SourceOperation;
 
 use super::multiset;
-use crate::{Cell, EventFile, Layout, Lsn, Staged, Stamp};
+use crate::{Cell, EventFile, Layout, Lsn, RemoteFile, Staged, Stamp};
 use crate::{Ranges, Tuple};
 
 /// The size that chunks aim for.
-const CHUNK_BYTES: usize = 64 << 20;
+pub const CHUNK_BYTES: usize = 64 << 20;
 /// The rows of the first key range, whose width is not known yet.
-const FIRST_ROWS: usize = 20_000;
+pub const FIRST_ROWS: usize = 20_000;
 
 /// How to copy a table.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct CopyPlan {
     /// The first member of the rows' sequence.
     pub epoch: i64,
@@ -28,13 +29,18 @@ pub struct CopyPlan {
     pub is_exact: bool,
     /// The last key that was copied.
     pub cursor: Option<Vec<String>>,
-    /// Exceeds the ordinal of every chunk committed so far, so that a chunk that is read again does not tie.
+    /// The last key to copy, if this is one part of a divided copy.
+    pub until: Option<Vec<String>>,
+    /// Whether other nodes may read its ranges.
+    pub may_divide: bool,
+    /// Exceeds the ordinal of every chunk that an earlier try committed, so that a chunk that is read again does not tie.
     pub ordinal: i64,
     /// Whether the target has older rows, which the copy must remove unless it has them too.
     pub replaces: bool,
     /// Most rows in a chunk.
     pub rows_max: usize,
     /// Where to write chunks.
+    #[serde(skip)]
     pub directory: PathBuf,
     /// An SQL condition that the rows must meet.
     pub filter: Option<String>,
@@ -45,7 +51,7 @@ pub struct CopyPlan {
 }
 
 /// Why rows are read, which orders the reads that start at one position.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rank {
     /// For a copy, whose epoch has no earlier events.
     #[default]
@@ -79,6 +85,8 @@ impl CopyPlan {
 pub struct Chunk {
     /// The events.
     pub files: Vec<Staged>,
+    /// Further events, of a divided copy.
+    pub remote: Vec<RemoteFile>,
     /// The number of rows.
     pub rows: usize,
     /// Where a copy by key ranges continues.
@@ -206,7 +214,7 @@ impl Chunks {
         let next = EventFile::new(&self.layout, self.plan.epoch, &self.plan.directory);
         let mut file = std::mem::replace(&mut self.file, next);
         let is_first = self.copied == rows as i64;
-        (self.size, self.plan.ordinal) = ((0, 0), self.plan.ordinal + 1);
+        self.size = (0, 0);
         // Rows without a key get new ids, so the old ones go first.
         if self.plan.replaces
             && if self.layout.has_key {
@@ -219,6 +227,7 @@ impl Chunks {
         }
         Ok(Some(Chunk {
             files: Vec::from_iter(file.finish()?),
+            remote: Vec::new(),
             rows,
             cursor: self.plan.cursor.clone(),
             is_last,

@@ -1,5 +1,6 @@
 //! Temporary Arrow files in which events wait for their batch.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
@@ -19,6 +20,15 @@ pub struct Staged {
     /// An Arrow IPC stream.
     pub path: TempPath,
     /// The positions of the columns with a value that Delta cannot represent.
+    pub unrepresentable: BTreeSet<usize>,
+}
+
+/// A file of events that another node wrote, and that only the target can read.
+#[derive(Debug)]
+pub struct RemoteFile {
+    /// What the target needs for that.
+    pub handle: Box<dyn Any + Send + Sync>,
+    /// As [`Staged::unrepresentable`].
     pub unrepresentable: BTreeSet<usize>,
 }
 

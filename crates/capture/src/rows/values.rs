@@ -237,6 +237,17 @@ impl Values {
     }
 }
 
+/// Appends a UUID as both databases print it.
+pub fn write_uuid(bytes: &[u8; 16], text: &mut String) {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    for (at, byte) in bytes.iter().enumerate() {
+        if matches!(at, 4 | 6 | 8 | 10) {
+            text.push('-');
+        }
+        text.extend([byte >> 4, byte & 15].map(|half| char::from(DIGITS[usize::from(half)])));
+    }
+}
+
 /// A value as a column default in a table spec; none if Delta cannot represent it.
 #[must_use]
 pub fn json_value(data_type: &DataType, text: &str) -> Option<Value> {

@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::layout::ResolvedColumn;
-use super::{ColumnSpec, IgnoreNull, OneOrMany, ResolvedSpec, SourceFormat, TableSpec};
+use super::{
+    ColumnSpec, IgnoreNull, OneOrMany, ResolvedSpec, SOURCE_TABLE, SourceFormat, TableSpec,
+};
 use crate::{Code, Error, Result, types};
 
 /// Marks a column of a history table that the source no longer has. A number may follow.
@@ -112,7 +114,10 @@ impl TableSpec {
             None => false,
         };
         let settings = [
-            ("keys", !is_renamed && has(&self.keys)),
+            (
+                "keys",
+                (!is_renamed || name == SOURCE_TABLE) && has(&self.keys),
+            ),
             ("partition_by", !is_renamed && has(&self.partition_by)),
             ("sequence_by", is_sequence),
             ("columns_to_update", is(&self.columns_to_update)),

@@ -10,6 +10,9 @@ use crate::history::HistoryLayout;
 use crate::position::POSITION_TYPE;
 use crate::{Code, Error, Result, hidden, types};
 
+/// The column that names each row's source in a table that merges several. As a key, it limits truncates (R-X7).
+pub const SOURCE_TABLE: &str = "_source_table";
+
 /// A source column with the schema number that it came with (R-E1).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(from = "StoredColumn", into = "StoredColumn")]
@@ -398,6 +401,13 @@ impl TableLayout {
             .iter()
             .filter_map(|position| self.columns.get(*position))
             .chain(&self.position)
+    }
+
+    /// The position of [`SOURCE_TABLE`] among the keys.
+    #[must_use]
+    pub fn source_key(&self) -> Option<usize> {
+        self.key_columns()
+            .position(|key| key.name == SOURCE_TABLE && key.data_type == DataType::Utf8)
     }
 
     /// The columns that are no keys, in table order: the payload of ties (R-T2).

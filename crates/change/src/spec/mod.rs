@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 pub use column_changes::{ChangeKind, ColumnChange, RETIRED};
 pub use duration::{Retention, parse_duration_ms};
 pub use expectations::Expectation;
-pub use layout::{ResolvedSpec, TableLayout};
+pub use layout::{ResolvedSpec, SOURCE_TABLE, TableLayout};
 pub use options::{
     AbsentFields, Buckets, DeleteMode, Dialect, FeedMode, IgnoreNull, LatePolicy, MaintenanceMode,
     OnInvalid, OnTruncate, OnUnrepresentable, OnViolation, OneOrMany, ScdType, SchemaEvolution,

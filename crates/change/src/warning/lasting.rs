@@ -85,8 +85,12 @@ impl LastingWarnings {
 
     /// Removes a warning whose condition has ended without any effect on the data.
     pub fn withdraw(&mut self, warning: &Warning) {
-        self.0
-            .retain(|known| known.warning.identity() != warning.identity());
+        self.withdraw_if(|known| known.identity() == warning.identity());
+    }
+
+    /// Removes the warnings whose cause has ended.
+    pub fn withdraw_if(&mut self, has_ended: impl Fn(&Warning) -> bool) {
+        self.0.retain(|known| !has_ended(&known.warning));
     }
 
     /// Whether there is nothing to acknowledge.

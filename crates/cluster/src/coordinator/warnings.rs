@@ -60,6 +60,18 @@ impl Coordinator {
             .1)
     }
 
+    /// Removes warnings whose cause has ended.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
+    pub async fn withdraw(&self, name: &str, has_ended: impl Fn(&Warning) -> bool) -> Result<()> {
+        let remove = |stored: &mut LastingWarnings| stored.withdraw_if(&has_ended);
+        let edited = self
+            .edit_warnings(name, "ACKNOWLEDGE WARNINGS", remove)
+            .await;
+        edited.map(drop)
+    }
+
     async fn edit_warnings<T>(
         &self,
         name: &str,

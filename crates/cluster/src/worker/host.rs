@@ -5,9 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
-use tidegate_apply::job::{CallError, Called, Fetched, HeldBudget, Host, Peer, Rows};
+use futures::future::BoxFuture;
+use tidegate_apply::job::{
+    CallError, Called, Copied, CopyTask, Fetched, HeldBudget, Host, Peer, Rows,
+};
 use tidegate_apply::{ObjectVersion, RemoteObject};
-use tidegate_change::Result;
+use tidegate_change::{Code, Error, Result};
 
 use super::{Fetch, Worker};
 use crate::placement::Seat;
@@ -18,6 +21,9 @@ pub type SourceGate = Arc<dyn Fn(&Path) -> Result<PathBuf> + Send + Sync>;
 /// Opens an object that another node names, if this node may read it.
 pub type ObjectGate = Arc<dyn Fn(ObjectVersion) -> Result<Arc<dyn RemoteObject>> + Send + Sync>;
 
+/// Reads a range of a source database into a staged file.
+pub type CopyGate = Arc<dyn Fn(CopyTask) -> BoxFuture<'static, Result<Copied>> + Send + Sync>;
+
 /// The sources that a worker may read.
 #[derive(Clone)]
 pub struct Gates {
@@ -25,6 +31,8 @@ pub struct Gates {
     pub files: SourceGate,
     /// For objects.
     pub objects: ObjectGate,
+    /// For databases.
+    pub copies: Option<CopyGate>,
 }
 
 impl fmt::Debug for Gates {
@@ -56,6 +64,11 @@ impl Host for JobHost {
 
     fn object(&self, version: ObjectVersion) -> Result<Arc<dyn RemoteObject>> {
         (self.gates.objects)(version)
+    }
+
+    async fn copy(&self, task: &CopyTask) -> Result<Copied> {
+        let unsupported = || Error::new(Code::Unsupported, "this worker reads no databases");
+        self.gates.copies.as_ref().ok_or_else(unsupported)?(task.clone()).await
     }
 
     async fn fetch(&self, from: &Peer, what: Fetched) -> Called<Rows> {

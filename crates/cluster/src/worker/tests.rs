@@ -54,6 +54,7 @@ fn worker(clock: Arc<dyn Clock>) -> Arc<Worker> {
     let outside = || Error::new(Code::PermissionDenied, "outside");
     Worker::new(WorkerParts {
         gates: Gates {
+            copies: None,
             files: Arc::new(move |path| {
                 path.starts_with("/in")
                     .then(|| path.to_owned())

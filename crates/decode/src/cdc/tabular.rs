@@ -19,7 +19,7 @@ use super::object::Object;
 use super::{before_image, captured, dms, flattened, parse_micros};
 use crate::chunk::{Chunk, Content};
 use crate::column::Column;
-use crate::debezium::{Record, SourceBlock, Tables, envelope_value, plain};
+use crate::debezium::{Record, SourceBlock, Tables, envelope_value, plain, source_table};
 use crate::findings::{FoundAt, two_positions};
 use crate::order::{
     Digests, LogEntry, Member, OtherKind, PositionKind, Positions, StreamFile, Tracker,
@@ -355,12 +355,12 @@ impl Reader<'_> {
                 })
             })?;
         }
+        let name = source_table(self.plan, &record, &source);
         for (planned, column) in &mut self.metadata {
             let commit_micros = entry.and_then(|entry| entry.commit_micros);
-            match planned
-                .metadata
-                .and_then(|field| envelope_value(field, &record, &source, commit_micros))
-            {
+            match planned.metadata.and_then(|field| {
+                envelope_value(field, &record, &source, commit_micros, name.as_deref())
+            }) {
                 Some(value) => column.append(value).map_err(|_| {
                     let message = format!(
                         "{file} {place}: a value does not fit the type of metadata column {}",

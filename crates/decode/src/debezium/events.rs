@@ -8,7 +8,7 @@ use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Error, Result};
 
 use super::decoder::Decoder;
-use super::envelope::envelope_value;
+use super::envelope::{envelope_value, source_table};
 use super::image::{Image, unwrapped};
 use super::key_change::{FirstHalf, old_key_header, unnamed_old_key};
 use super::record::{Record, RowFields};
@@ -23,6 +23,7 @@ use crate::scan::{Malformed, Raw, Scanned};
 struct Context<'r, 'a> {
     record: &'r Record<'a>,
     source: &'r SourceBlock<'a>,
+    source_table: Option<&'r str>,
     place: Place,
     position: Option<&'r Position<'r>>,
     commit_micros: Option<i64>,
@@ -41,9 +42,15 @@ impl<'r, 'a> Context<'r, 'a> {
 
     /// The cell of a metadata column.
     #[inline]
-    fn metadata(&self, plan: &DecodePlan, column: usize) -> Option<Cell<'a>> {
+    fn metadata(&self, plan: &DecodePlan, column: usize) -> Option<Cell<'r>> {
         let field = plan.columns.get(column)?.metadata?;
-        let value = envelope_value(field, self.record, self.source, self.commit_micros);
+        let value = envelope_value(
+            field,
+            self.record,
+            self.source,
+            self.commit_micros,
+            self.source_table,
+        );
         Some(Cell::Envelope(value))
     }
 }
@@ -83,12 +90,13 @@ impl Decoder<'_> {
             self.check_update_key(record, place);
         }
         let (before, after) = (record.before.take(), record.after.take());
+        let source = record.source.as_ref();
+        let source = source.ok_or_else(|| Error::internal("a change has no source"))?;
+        let name = source_table(self.plan, record, source);
         let context = Context {
             record,
-            source: record
-                .source
-                .as_ref()
-                .ok_or_else(|| Error::internal("a change has no source"))?,
+            source,
+            source_table: name.as_deref(),
             place,
             position,
             commit_micros: entry.as_ref().and_then(|entry| entry.commit_micros),
@@ -327,9 +335,12 @@ impl Decoder<'_> {
         key: &Image<'_>,
     ) -> Result<()> {
         self.first_half = None;
+        let source = &SourceBlock::default();
+        let name = source_table(self.plan, record, source);
         let context = Context {
             record,
-            source: &SourceBlock::default(),
+            source,
+            source_table: name.as_deref(),
             place,
             position,
             commit_micros: None,
@@ -409,7 +420,7 @@ impl Decoder<'_> {
 /// old record tells nothing.
 fn old_cells<'c>(
     plan: &DecodePlan,
-    context: &Context<'_, 'c>,
+    context: &Context<'c, '_>,
     old: &'c Image<'c>,
 ) -> Option<Vec<Cell<'c>>> {
     let cell = |key: &usize| {

@@ -27,7 +27,7 @@ mod types;
 
 pub(crate) use avro_json::has_wrapped_field;
 pub(crate) use decoder::{Decoder, decode_lines};
-pub(crate) use envelope::envelope_value;
+pub(crate) use envelope::{envelope_value, source_table};
 pub(crate) use image::unwrapped;
 pub(crate) use placeholder::Placeholder;
 pub(crate) use record::{Record, RowFields};

@@ -15,6 +15,8 @@ use crate::scan::{Malformed, Raw, Scanned, Scanner};
 #[derive(Debug, Default)]
 pub(crate) struct Record<'a> {
     pub(crate) topic: Option<Raw<'a>>,
+    /// The source table to which a pipeline has routed it.
+    pub(crate) routed_table: Option<Raw<'a>>,
     pub(crate) partition: Option<Raw<'a>>,
     pub(crate) offset: Option<Raw<'a>>,
     pub(crate) key: Option<Raw<'a>>,

@@ -307,6 +307,7 @@ impl<'l> Learner<'l> {
             "op" => |record| &mut record.op,
             "ts_ms" => |record| &mut record.ts_ms,
             "transaction" => |record| &mut record.transaction,
+            "routed_table" if depth == 0 => |record| &mut record.routed_table,
             "topic" if depth == 0 => |record| &mut record.topic,
             "partition" if depth == 0 => |record| &mut record.partition,
             "offset" if depth == 0 => |record| &mut record.offset,

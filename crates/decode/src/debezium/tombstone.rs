@@ -105,7 +105,9 @@ impl<'p> Decoder<'p> {
             .run_of(record)
             .is_some_and(|(run, _)| !run.follows_delete(digest));
         let is_orphan = is_orphan && original_topic(&key).is_none_or(|name| self.may_select(name));
-        let image = is_orphan.then(|| self.key_columns(Raw(&key))).flatten();
+        let image = is_orphan
+            .then(|| self.key_columns(record, Raw(&key)))
+            .flatten();
         let orphan = is_orphan.then(|| Orphan {
             key: digest,
             has_key_columns: image.is_some(),
@@ -133,7 +135,7 @@ impl<'p> Decoder<'p> {
     }
 
     /// A record's key, if it has all key columns of the table.
-    fn key_columns<'a>(&mut self, key: Raw<'a>) -> Option<Image<'a>> {
+    fn key_columns<'a>(&mut self, record: &Record<'_>, key: Raw<'a>) -> Option<Image<'a>> {
         let image = self.key_image(key, None).ok()?;
         let has_default = |key: usize| {
             self.plan
@@ -141,11 +143,12 @@ impl<'p> Decoder<'p> {
                 .get(key)
                 .is_some_and(|own| own.default.is_some())
         };
+        let is_routed = |key| self.plan.source_table == Some(key) && record.routed_table.is_some();
         let keys = &self.plan.keys;
         let is_complete = keys.iter().any(|key| image.raw(*key).is_some())
             && keys
                 .iter()
-                .all(|key| image.raw(*key).is_some() || has_default(*key));
+                .all(|key| image.raw(*key).is_some() || has_default(*key) || is_routed(*key));
         is_complete.then_some(image)
     }
 

@@ -175,7 +175,7 @@ impl Departure {
             payload: Vec::new(),
             payload_rows: None,
         };
-        let state = State::new(rules, &none, departures.len(), stored)?;
+        let state = State::new(rules, &none, (&[], departures.len()), stored)?;
         let encoded = state.pool.encoded(&rules.encoder)?;
         let bytes =
             |at: u32| (at != NONE).then(|| SequenceBytes::from_row(encoded.row(at as usize)));
@@ -270,7 +270,9 @@ impl Departure {
         rules: &MergeRules,
         awaits_earlier: bool,
     ) -> Result<Option<Carried>> {
-        let truncate = rules.truncates().filter(|own| **own < self.sequence).max();
+        let key = self.old_key.as_deref().or_else(|| self.new_key());
+        let truncates = rules.truncates(key.and_then(|key| rules.truncated_source(key, 0)));
+        let truncate = truncates.filter(|own| **own < self.sequence).max();
         self.raise_cut(truncate.cloned());
         let values = self.values();
         let Some(change) = &mut self.change else {

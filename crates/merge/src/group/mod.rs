@@ -55,6 +55,14 @@ impl Grouped {
         &self.keys
     }
 
+    fn truncates<'a>(
+        &self,
+        rules: &'a MergeRules,
+        group: usize,
+    ) -> impl Iterator<Item = &'a SequenceBytes> + use<'a> {
+        rules.truncates(rules.truncated_source(&self.keys, group))
+    }
+
     /// The events that were grouped.
     #[must_use]
     pub fn events(&self) -> &Events {
@@ -122,7 +130,7 @@ impl Grouped {
             MergeMode::Flagged => true,
             MergeMode::Last if rules.feed => true,
             MergeMode::Last => {
-                let truncates = || rules.truncates().any(|truncate| truncate > newest);
+                let truncates = || self.truncates(rules, group).any(|own| own > newest);
                 let supplied = || self.reduced.supplies_all(group) || truncates();
                 !self.deletes(group) && (is_sparse || !supplied())
             }
@@ -150,7 +158,7 @@ impl Grouped {
             .rows(group)
             .iter()
             .any(|event| self.revisions.contains(event));
-        if is_revised || rules.truncates().any(|truncate| *truncate > head.sequence) {
+        if is_revised || self.truncates(rules, group).any(|own| *own > head.sequence) {
             return None;
         }
         let order = |event| self.pool.compare_bytes(event, &head.sequence);

@@ -12,9 +12,10 @@ mod sink;
 mod timeline;
 mod versions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use arrow::array::ArrayRef;
 use tidegate_change::TableSpec;
 use tidegate_change::history::HistoryLayout;
 use tidegate_change::sequence::SequenceBytes;
@@ -42,8 +43,12 @@ pub struct HistoryRules {
     defaults: Arc<Page>,
     /// Positions of the leaves whose changes open a version.
     tracked: Vec<usize>,
-    /// All truncates, ascending. Each acts as a delete of every key.
+    /// The truncates that reach all keys, ascending. Each acts as a delete.
     truncates: Vec<Bound>,
+    /// Those of the source tables that have their own, in addition.
+    source_truncates: BTreeMap<String, Vec<Bound>>,
+    /// The batch's truncates of all sources, ascending.
+    new_truncates: Vec<SequenceBytes>,
     /// Snapshot versions only increase, so a snapshot table needs no hidden events (R-H4).
     takes_late_events: bool,
 }
@@ -67,8 +72,13 @@ impl HistoryRules {
             sequence: sequence.clone(),
             time: truncate_times.get(sequence).copied(),
         };
-        let mut truncates: Vec<Bound> = merge.truncates().map(bound).collect();
-        truncates.sort_by(|a, b| a.sequence.cmp(&b.sequence));
+        let bounds = |source: Option<&str>| {
+            let all = BTreeSet::from_iter(merge.truncates(source));
+            Vec::from_iter(all.into_iter().map(bound))
+        };
+        let sources = &merge.context.source_truncates;
+        let new = sources.values().flat_map(|own| &own.new);
+        let new = BTreeSet::from_iter(new.chain(&merge.context.new_truncates));
         Ok(Self {
             tracked: (0..visible).filter(is_tracked).collect(),
             merge: Arc::clone(merge),
@@ -76,21 +86,26 @@ impl HistoryRules {
             layout,
             defaults: Page::new(leaves.iter().map(Leaf::unset).collect()),
             leaves,
-            truncates,
+            truncates: bounds(None),
+            source_truncates: sources
+                .keys()
+                .map(|name| (name.clone(), bounds(Some(name))))
+                .collect(),
+            new_truncates: new.into_iter().cloned().collect(),
         })
     }
 
     /// The truncates of this batch, ascending.
     #[must_use]
     pub fn new_truncates(&self) -> &[SequenceBytes] {
-        &self.merge.context.new_truncates
+        &self.new_truncates
     }
 
-    fn truncate_after(&self, sequence: &SequenceBytes) -> Option<&Bound> {
-        let first = self
-            .truncates
-            .partition_point(|own| own.sequence <= *sequence);
-        self.truncates.get(first)
+    /// The truncates that reach a key, ascending.
+    fn truncates(&self, keys: &[ArrayRef], key: usize) -> &[Bound] {
+        let source = self.merge.truncated_source(keys, key);
+        let own = source.and_then(|source| self.source_truncates.get(source));
+        own.unwrap_or(&self.truncates)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Folds the stored records and the events of one key into versions.
 
+use arrow::array::ArrayRef;
 use tidegate_change::history::NEVER_PURGED;
 use tidegate_change::sequence::SequenceBytes;
 
@@ -30,6 +31,7 @@ struct Instant {
 pub struct Timeline<'a> {
     rules: &'a HistoryRules,
     key: u32,
+    truncates: &'a [Bound],
     state: KeyState,
     /// The sequence of the head before the batch.
     head: Option<SequenceBytes>,
@@ -43,13 +45,19 @@ pub struct Timeline<'a> {
 }
 
 impl<'a> Timeline<'a> {
-    /// Starts the timeline of the key with this number.
+    /// Starts the timeline of the key in this row of the key columns.
     #[must_use]
-    pub fn new(rules: &'a HistoryRules, key: u32, head: Option<&Record>) -> Self {
+    pub fn new(
+        rules: &'a HistoryRules,
+        keys: &[ArrayRef],
+        key: u32,
+        head: Option<&Record>,
+    ) -> Self {
         let state = head.and_then(Record::key_state).cloned();
         Self {
             rules,
             key,
+            truncates: rules.truncates(keys, key as usize),
             state: state.unwrap_or_else(|| KeyState {
                 slots: 0,
                 floor: rules.merge.rejecting_horizon().cloned(),
@@ -142,7 +150,7 @@ impl<'a> Timeline<'a> {
     pub fn finish(mut self, sink: &mut Sink) -> Result<()> {
         self.complete(sink)?;
         if let Some(last) = self.previous.take() {
-            let end = self.rules.truncate_after(&last.at.sequence).cloned();
+            let end = self.truncate_after(&last.at.sequence).cloned();
             let span = self.start.take().map(|start| Span { start, end });
             self.emit(last, span, Some(Slot::Head(self.state.clone())), sink)?;
         }
@@ -188,10 +196,15 @@ impl<'a> Timeline<'a> {
         Ok(())
     }
 
+    fn truncate_after(&self, sequence: &SequenceBytes) -> Option<&'a Bound> {
+        let all = self.truncates;
+        all.get(all.partition_point(|own| own.sequence <= *sequence))
+    }
+
     /// Lets an instant inherit from its predecessor (R-H11). Returns the end of the predecessor's version, if it ends.
     fn link(&self, previous: Option<&Instant>, next: &mut Instant) -> Result<Option<Bound>> {
         let rules = self.rules;
-        let truncate = previous.and_then(|own| rules.truncate_after(&own.at.sequence));
+        let truncate = previous.and_then(|own| self.truncate_after(&own.at.sequence));
         let truncate = truncate.filter(|truncate| truncate.sequence <= next.at.sequence);
         let before = previous.and_then(|own| own.image.as_ref());
         if let Some(image) = &mut next.image {

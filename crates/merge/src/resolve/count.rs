@@ -39,7 +39,12 @@ impl Counter<'_> {
             match *own {
                 StoredRef::Absent => {
                     self.reject(&mut counted, group);
-                    self.count_late(&mut counted, group, *own, self.state.truncated_before);
+                    self.count_late(
+                        &mut counted,
+                        group,
+                        *own,
+                        self.state.truncates(group).before,
+                    );
                 }
                 StoredRef::Unread | StoredRef::Floored(_) => {}
                 StoredRef::Newer | StoredRef::Raised => self.count_older(&mut counted, group),
@@ -137,9 +142,9 @@ impl Counter<'_> {
             counted,
             group,
             own,
-            pool.greater(top, self.state.truncated_before),
+            pool.greater(top, self.state.truncates(group).before),
         );
-        if pool.is_below(top, self.state.truncated_before) {
+        if pool.is_below(top, self.state.truncates(group).before) {
             return;
         }
         let is_upsert_on_top = pool.is_equal(top, upsert);
@@ -158,9 +163,9 @@ impl Counter<'_> {
             counted,
             group,
             own,
-            pool.greater(top, self.state.truncated_before),
+            pool.greater(top, self.state.truncates(group).before),
         );
-        if !pool.is_below(top, self.state.truncated_before) {
+        if !pool.is_below(top, self.state.truncates(group).before) {
             self.count_meeting(counted, group, top, |_, is_upsert| !is_upsert);
         }
     }

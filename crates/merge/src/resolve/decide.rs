@@ -248,7 +248,7 @@ impl Decider<'_> {
             .copied()
             .unwrap_or(NONE);
         let delete = pool.greater(stored_delete, self.taken(sides.own, delete));
-        let cut = pool.greater(delete, self.state.truncated());
+        let cut = pool.greater(delete, self.state.truncates(sides.group).greatest());
         let upsert = pool.greater(sides.stored_upsert, sides.upsert);
         let spoiled = is_on(Mutant::DeleteWinsTie) && pool.is_equal(upsert, cut);
         if upsert != NONE && !pool.is_below(upsert, cut) && !spoiled {
@@ -322,15 +322,13 @@ impl Decider<'_> {
             .and_then(|at| deletes.get(at))
             .copied()
             .unwrap_or(NONE);
-        let truncates = &self.state.truncates;
-        let truncated = at_or_below(truncates)
-            .checked_sub(1)
-            .and_then(|at| truncates.get(at));
-        let cut = pool.greater(floor, truncated.copied().unwrap_or(NONE));
+        let mut truncates = self.state.truncates(sides.group).all.clone();
+        let truncated = truncates.rfind(|own| !pool.is_below(upsert, *own));
+        let cut = pool.greater(floor, truncated.unwrap_or(NONE));
         plan.deletes.extend(deletes.iter().skip(floors));
         let own = start..plan.deletes.len();
         let greatest = deletes.last().copied().unwrap_or(NONE);
-        let greatest = pool.greater(greatest, self.state.truncated());
+        let greatest = pool.greater(greatest, self.state.truncates(sides.group).greatest());
         let stored = sides
             .row
             .map_or(0, |row| self.state.rows.deletes(row).len());

@@ -60,7 +60,8 @@ pub struct Merged {
 /// # Errors
 /// `INTERNAL` when the stored parts disagree with the layout.
 pub fn resolve(rules: &MergeRules, grouped: &Grouped, stored: &Stored<'_>) -> Result<Merged> {
-    let state = State::new(rules, &grouped.events, grouped.len(), stored)?;
+    let keys = (grouped.key_columns(), grouped.len());
+    let state = State::new(rules, &grouped.events, keys, stored)?;
     let ties = StoredTies::find(rules, grouped, stored, &state)?;
     let horizon = rules.rejecting_horizon();
     let decider = Decider {

@@ -1,5 +1,6 @@
 //! The stored side of the join: hidden columns of rows and tombstones as positions in one pool.
 
+use std::collections::hash_map::{Entry, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -18,12 +19,41 @@ pub(crate) struct State {
     pub(crate) pool: Pool,
     pub(crate) rows: Rows,
     pub(crate) tombstones: Tombstones,
-    /// Truncates ascending, remembered and new ones.
-    pub(crate) truncates: Vec<u32>,
-    /// The greatest truncate of earlier batches.
-    pub(crate) truncated_before: u32,
+    /// The truncates that reach all keys.
+    truncates: Truncates,
+    /// By key, unless no source table has truncates of its own.
+    source_truncates: Vec<Truncates>,
     /// The purge horizon, if events below it are rejected (R-G4).
     pub(crate) horizon: u32,
+}
+
+/// The truncates that reach a key.
+#[derive(Clone, Debug)]
+pub(crate) struct Truncates {
+    /// Ascending, remembered and new ones.
+    pub(crate) all: Range<u32>,
+    /// The greatest of earlier batches.
+    pub(crate) before: u32,
+}
+
+impl Truncates {
+    fn new(rules: &MergeRules, source: Option<&str>, parts: &mut Parts<'_>) -> Result<Self> {
+        let mut bytes: Vec<_> = rules.truncates(source).collect();
+        bytes.sort();
+        bytes.dedup();
+        let first = parts.push(&rules.encoder.decode_bytes(bytes.iter().map(|b| Some(*b)))?)?;
+        let before = rules.earlier_truncates(source).max();
+        let before = bytes.iter().position(|own| Some(*own) == before);
+        Ok(Self {
+            all: first..first + handle(bytes.len()),
+            before: before.map_or(NONE, |at| first + handle(at)),
+        })
+    }
+
+    /// The greatest of all.
+    pub(crate) fn greatest(&self) -> u32 {
+        self.all.clone().next_back().unwrap_or(NONE)
+    }
 }
 
 /// Stored rows.
@@ -58,15 +88,15 @@ pub(crate) struct Tombstones {
 struct Lists(Option<(u32, ListArray)>);
 
 impl State {
-    /// Reads the stored state of `keys` keys; events keep their positions, so that an event's row names its
+    /// Reads the stored state of `count` keys; events keep their positions, so that an event's row names its
     /// sequence.
     pub(crate) fn new(
         rules: &MergeRules,
         events: &Events,
-        keys: usize,
+        (keys, count): (&[ArrayRef], usize),
         stored: &Stored<'_>,
     ) -> Result<Self> {
-        check(rules, keys, stored)?;
+        check(rules, count, stored)?;
         let mut parts = Parts {
             rules,
             columns: Vec::new(),
@@ -75,18 +105,17 @@ impl State {
         parts.push(&events.sequence)?;
         let rows = Rows::new(rules, stored.rows, &mut parts)?;
         let tombstones = Tombstones::new(stored.tombstones, &mut parts)?;
-        let mut bytes: Vec<_> = rules.truncates().collect();
-        bytes.sort();
-        bytes.dedup();
-        let first = parts.push(&rules.encoder.decode_bytes(bytes.iter().map(|b| Some(*b)))?)?;
-        let truncates: Vec<u32> = (first..first + handle(bytes.len())).collect();
-        let greatest_before = rules.context.truncates.iter().max();
-        let before = bytes
-            .iter()
-            .position(|bytes| Some(*bytes) == greatest_before);
-        let truncated_before = before
-            .and_then(|at| truncates.get(at).copied())
-            .unwrap_or(NONE);
+        let truncates = Truncates::new(rules, None, &mut parts)?;
+        let (mut known, mut source_truncates) = (HashMap::new(), Vec::new());
+        for key in (0..count).take_while(|_| !rules.context.source_truncates.is_empty()) {
+            let source = rules.truncated_source(keys, key);
+            source_truncates.push(match known.entry(source) {
+                Entry::Occupied(own) => Truncates::clone(own.get()),
+                Entry::Vacant(own) => own
+                    .insert(Truncates::new(rules, source, &mut parts)?)
+                    .clone(),
+            });
+        }
         let horizon = match rules.rejecting_horizon() {
             Some(horizon) => parts.push(&rules.encoder.decode_bytes([Some(horizon)])?)?,
             None => NONE,
@@ -97,14 +126,13 @@ impl State {
             rows,
             tombstones,
             truncates,
-            truncated_before,
+            source_truncates,
             horizon,
         })
     }
 
-    /// The greatest truncate of all.
-    pub(crate) fn truncated(&self) -> u32 {
-        self.truncates.last().copied().unwrap_or(NONE)
+    pub(crate) fn truncates(&self, key: usize) -> &Truncates {
+        self.source_truncates.get(key).unwrap_or(&self.truncates)
     }
 }
 

@@ -137,6 +137,7 @@ impl Table {
             new_truncates,
             horizon: self.horizon.clone(),
             now_ms,
+            ..MergeContext::default()
         };
         MergeRules::new(&self.layout, &self.spec, context).unwrap()
     }

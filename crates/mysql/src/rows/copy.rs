@@ -10,7 +10,7 @@ use tidegate_change::{Code, Error, Result};
 use super::value::{Clock, Moment, Value, cells};
 use crate::catalog::shape::Kind;
 use crate::wire::{Connection, Fields, has_bit, identifier, is_end, literal, malformed};
-use crate::{Shape, Table, executed};
+use crate::{Shape, executed};
 
 /// The locks to try, for a second each. Overlapping writers starve `READ`. They queue behind `WRITE`, but that waits
 /// for readers too, and a replica rejects it. `FLUSH TABLES` could block the table for as long as a query runs.
@@ -34,17 +34,17 @@ impl TableCopy {
     ///
     /// # Errors
     /// Those of the connection.
-    pub async fn open(address: &Address, table: Table, plan: CopyPlan) -> Result<Self> {
-        Ok(Self::on(Connection::open(address).await?, table, plan))
+    pub async fn open(address: &Address, shape: Shape, plan: CopyPlan) -> Result<Self> {
+        Ok(Self::on(Connection::open(address).await?, shape, plan))
     }
 
     /// Uses a connection that is open.
     #[must_use]
-    pub fn on(connection: Connection, table: Table, plan: CopyPlan) -> Self {
+    pub fn on(connection: Connection, shape: Shape, plan: CopyPlan) -> Self {
         Self {
             connection,
-            chunks: Chunks::new(table.shape.layout(), plan),
-            shape: table.shape,
+            chunks: Chunks::new(shape.layout(), plan),
+            shape,
             columns: None,
         }
     }
@@ -127,23 +127,9 @@ impl TableCopy {
 
     /// Columns are listed, because `*` omits invisible ones.
     fn statement(&self) -> String {
-        let keys: Vec<_> = self
-            .shape
-            .key_columns()
-            .map(|own| identifier(&own.name))
-            .collect();
-        // The server would scan the whole index for a comparison of rows.
-        let after = self.chunks.plan.cursor.as_ref().and_then(|cursor| {
-            keys.iter()
-                .zip(cursor)
-                .rev()
-                .fold(None, |rest, (key, value)| {
-                    Some(match rest {
-                        None => format!("{key} > {value}"),
-                        Some(rest) => format!("{key} > {value} OR {key} = {value} AND ({rest})"),
-                    })
-                })
-        });
+        let (keys, plan) = (key_names(&self.shape), &self.chunks.plan);
+        let after = compare(&keys, plan.cursor.as_ref(), (">", ">"));
+        let until = compare(&keys, plan.until.as_ref(), ("<", "<="));
         let columns: Vec<_> = self
             .shape
             .columns
@@ -157,7 +143,9 @@ impl TableCopy {
         };
         let ranges = self.chunks.plan.ranges.as_ref();
         let within = ranges.map(|ranges| ranges.condition(&identifier(&ranges.column), bound));
-        let clauses = self.chunks.clauses(&[after, within], &keys.join(", "));
+        let clauses = self
+            .chunks
+            .clauses(&[after, until, within], &keys.join(", "));
         format!(
             "SELECT {} FROM {} {clauses}",
             columns.join(", "),
@@ -174,6 +162,65 @@ impl TableCopy {
     /// Ends the session.
     pub async fn close(self) {
         self.connection.close().await;
+    }
+}
+
+fn key_names(shape: &Shape) -> Vec<String> {
+    shape
+        .key_columns()
+        .map(|own| identifier(&own.name))
+        .collect()
+}
+
+/// The condition that compares a key with some values, by one operator for its last column and one for the others. The
+/// server would scan the whole index for a comparison of rows.
+fn compare(
+    keys: &[String],
+    values: Option<&Vec<String>>,
+    (leading, last): (&str, &str),
+) -> Option<String> {
+    keys.iter()
+        .zip(values?)
+        .rev()
+        .fold(None, |rest, (key, value)| {
+            Some(match rest {
+                None => format!("{key} {last} {value}"),
+                Some(rest) => format!("{key} {leading} {value} OR {key} = {value} AND ({rest})"),
+            })
+        })
+}
+
+/// The key of the row that is so many rows after a key; none if there are fewer.
+///
+/// # Errors
+/// Those of the connection.
+pub async fn key_after(
+    connection: &mut Connection,
+    shape: &Shape,
+    key: Option<&Vec<String>>,
+    rows: usize,
+) -> Result<Option<Vec<String>>> {
+    let (keys, relation, skipped) = (key_names(shape), shape.relation(), rows.saturating_sub(1));
+    let filter = compare(&keys, key, (">", ">")).map(|own| format!("WHERE {own}"));
+    let (keys, filter) = (keys.join(", "), filter.unwrap_or_default());
+    let sql =
+        format!("SELECT {keys} FROM {relation} {filter} ORDER BY {keys} LIMIT 1 OFFSET {skipped}");
+    let codes = connection.start_select(&sql).await?.into_iter();
+    let (columns, mut found) = (
+        Vec::from_iter(codes.zip(shape.key_columns().map(|own| own.kind()))),
+        None,
+    );
+    loop {
+        let message = connection.receive().await?;
+        if is_end(&message) {
+            return found.transpose();
+        }
+        let row = decode(&message, &columns)?;
+        let literals = row
+            .iter()
+            .zip(&columns)
+            .map(|(value, (_, kind))| key_literal(value.cell(), *kind));
+        found = Some(literals.collect());
     }
 }
 

@@ -10,10 +10,8 @@ pub(super) fn print(kind: Kind, size: usize, logged: &[u8]) -> String {
     let bits = u128::from_be_bytes(bytes);
     match (kind, size) {
         (Kind::Uuid, _) => {
-            let mut text = format!("{bits:032x}");
-            [20, 16, 12, 8]
-                .into_iter()
-                .for_each(|at| text.insert(at, '-'));
+            let mut text = String::new();
+            tidegate_capture::write_uuid(&bytes, &mut text);
             text
         }
         (_, 4) => Ipv4Addr::from((bits >> 96) as u32).to_string(),

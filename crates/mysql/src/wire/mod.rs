@@ -13,9 +13,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use tidegate_capture::{Address, Dialect, Socket};
+use tidegate_capture::{Address, Dialect, Input, Socket};
 use tidegate_change::{Code, Error, Result};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 
 use self::cancel::{Canceller, RECOGNIZED_CHARS};
 
@@ -26,7 +26,6 @@ pub use server::Server;
 const PACKET_BYTES: usize = 0xff_ffff;
 /// The server's limit on a row or an event, and room for its header.
 pub(crate) const MESSAGE_BYTES_MAX: usize = (1 << 30) + (1 << 20);
-const READ_BYTES: usize = 256 << 10;
 
 const QUIT: u8 = 0x01;
 const QUERY: u8 = 0x03;
@@ -45,7 +44,7 @@ pub type Row = Vec<Option<String>>;
 /// An authenticated connection.
 pub struct Connection {
     socket: Box<dyn Socket>,
-    input: BytesMut,
+    input: Input,
     /// The start of a message of several packets.
     partial: BytesMut,
     /// The number of the next packet of this exchange.
@@ -138,7 +137,7 @@ impl Connection {
             canceller: None,
             running: None,
             socket,
-            input: BytesMut::new(),
+            input: Input::default(),
             partial: BytesMut::new(),
             sequence,
             statement: None,
@@ -157,6 +156,7 @@ impl Connection {
             output.extend(packet);
             self.sequence = self.sequence.wrapping_add(1);
         }
+        self.input.expect_response();
         self.socket.write_all(&output).await.map_err(broken)?;
         self.socket.flush().await.map_err(broken)
     }
@@ -198,13 +198,7 @@ impl Connection {
 
     /// Waits for more input. Cancelling it loses nothing.
     pub(crate) async fn fill(&mut self) -> Result<()> {
-        if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
-            self.input.reserve(READ_BYTES);
-        }
-        match self.socket.read_buf(&mut self.input).await {
-            Ok(0) => Err(broken("the server closed it")),
-            read => read.map(drop).map_err(broken),
-        }
+        self.input.fill(&mut self.socket, Dialect::Mysql).await
     }
 
     pub(crate) async fn receive(&mut self) -> Result<Bytes> {

@@ -1,6 +1,8 @@
 //! Fits a source table to the settings and the key of a target that follows the log.
 
+use tidegate_capture::mirror::split_member;
 use tidegate_change::Result;
+use tidegate_change::spec::SOURCE_TABLE;
 
 use crate::session::Session;
 use crate::spec::Target;
@@ -15,6 +17,7 @@ pub(super) trait Adapt: Sized {
 
 /// Adapts a source to one of the pipeline's tables.
 pub(super) async fn to_table<T: Adapt>(session: &Session, table: &str, source: T) -> Result<T> {
+    let (table, _) = split_member(table);
     let Some(target) = session.target(table) else {
         return Ok(source);
     };
@@ -26,10 +29,8 @@ pub(super) async fn to_table<T: Adapt>(session: &Session, table: &str, source: T
         let renamed = spec.source.columns.iter().find(|(_, to)| *to == key);
         renamed.map_or(key, |(from, _)| from).clone()
     };
-    source.adapt(
-        target,
-        Some(&Vec::from_iter(spec.keys.iter().map(original))),
-    )
+    let keys = spec.keys.iter().filter(|key| *key != SOURCE_TABLE);
+    source.adapt(target, Some(&Vec::from_iter(keys.map(original))))
 }
 
 impl Adapt for tidegate_postgres::Table {

@@ -10,7 +10,7 @@ use arrow::datatypes::{Field, SchemaRef};
 use futures::{StreamExt, TryStreamExt};
 use tidegate_capture::{CopyPlan, Layout, Ranges, Staged, StagedWriter};
 use tidegate_change::source::SourceOperation;
-use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
 use tidegate_change::{Result, TableSpec, capture, types};
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_query::compare::{Comparison, Correction, Join, live_filter};
@@ -27,6 +27,8 @@ pub(crate) struct Stored {
     root: TableRoot,
     snapshot: Arc<TableSnapshot>,
     pub(crate) resolved: ResolvedSpec,
+    /// The source to whose rows it is limited.
+    source: Option<String>,
 }
 
 pub(crate) struct Corrector {
@@ -37,6 +39,13 @@ pub(crate) struct Corrector {
     memory: QueryMemory,
 }
 
+/// The condition for a table's live rows, or for those of one of its sources.
+pub(crate) fn row_filter(resolved: &ResolvedSpec, source: Option<&str>) -> Result<Option<String>> {
+    let own = source.map(|name| format!("{SOURCE_TABLE} = '{}'", name.replace('\'', "''")));
+    let conditions = live_filter(resolved)?.into_iter().chain(own);
+    Ok(conditions.reduce(|live, own| format!("({live}) AND {own}")))
+}
+
 impl Stored {
     pub(crate) async fn open(host: &Host, table: &str) -> Result<Self> {
         let (snapshot, _) = host.sink.latest(table).await?;
@@ -44,12 +53,19 @@ impl Stored {
             root: host.sink.tables().reader().root(table)?,
             resolved: host.sink.resolved(table).await?,
             snapshot,
+            source: None,
         })
+    }
+
+    /// Limits a merged table to the rows of one source.
+    pub(crate) fn of_source(self, source: Option<&str>) -> Self {
+        let source = source.map(str::to_owned);
+        Self { source, ..self }
     }
 
     /// The number of its live rows. Only a table with history or soft deletes is read for that.
     pub(crate) async fn count(&self) -> Result<u64> {
-        if live_filter(&self.resolved)?.is_none() {
+        if row_filter(&self.resolved, self.source.as_deref())?.is_none() {
             let files = self.snapshot.files.iter();
             return files
                 .map(|file| Ok(file.num_records()?.saturating_sub(file.deleted_count())))
@@ -72,7 +88,8 @@ impl Stored {
             };
             ranges.condition(&format!("\"{}\"", name.replace('"', "\"\"")), literal)
         });
-        let conditions = live_filter(&self.resolved)?.into_iter().chain(within);
+        let conditions = row_filter(&self.resolved, self.source.as_deref())?;
+        let conditions = conditions.into_iter().chain(within);
         let conditions: Vec<_> = conditions
             .map(|condition| format!("({condition})"))
             .collect();
@@ -86,19 +103,14 @@ impl Stored {
 }
 
 impl Corrector {
-    /// Compares with the latest version of a table. The plan is that of the source's read.
-    pub(crate) async fn new(
-        host: &Host,
-        table: &str,
-        layout: &Layout,
-        plan: CopyPlan,
-    ) -> Result<Self> {
-        Ok(Self {
-            stored: Stored::open(host, table).await?,
+    /// The plan is that of the source's read.
+    pub(crate) fn new(host: &Host, stored: Stored, layout: &Layout, plan: CopyPlan) -> Self {
+        Self {
+            stored,
             layout: layout.clone(),
             plan,
             memory: host.sink.tables().memory().queries(),
-        })
+        }
     }
 
     pub(crate) fn spec(&self) -> &TableSpec {
@@ -132,7 +144,7 @@ impl Corrector {
         let keys = if layout.has_key {
             0..columns.keys
         } else {
-            compared..compared + 1
+            compared..compared + layout.key_positions.len()
         };
         let [mut upserts, mut deletes] = [(); 2].map(|()| StagedWriter::new(&self.plan.directory));
         let mut correct = |correction| match correction {

@@ -4,6 +4,8 @@
 //!
 //! - `postgres` and `mysql` are its databases, and `adapt` gives their tables the keys of the targets.
 //! - `session` is its target: `target` alters the tables, and `corrections` compares them with their source.
+//! - `divided` has the workers of a cluster read the key ranges of a copy.
+//! - `merged` keeps several source tables in one target.
 //! - `transform` applies the query of a table entry, to files that `events` reads and writes.
 //! - `background` adds polls and scheduled comparisons, which use `reader`.
 //! - `rds` signs the tokens of IAM authentication.
@@ -11,7 +13,9 @@
 mod adapt;
 mod background;
 mod corrections;
+mod divided;
 pub(crate) mod events;
+mod merged;
 pub(crate) mod mysql;
 pub(crate) mod postgres;
 mod rds;
@@ -21,13 +25,15 @@ mod session;
 pub(crate) mod target;
 mod transform;
 
-use tidegate_capture::mirror::{self, Database, SourceTable};
+use tidegate_capture::mirror::{self, Database, SourceTable, member_name, split_member};
 use tidegate_capture::{Address, Dialect};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_rpc::v1;
 
-pub(crate) use corrections::{Corrector, Stored};
+pub(crate) use corrections::{Corrector, Stored, row_filter};
+pub use divided::read_range;
+pub(crate) use merged::{MemberEvents, Members};
 pub(crate) use rds::RdsTokens;
 pub(crate) use reader::{Clock, Reader, Relation};
 pub(crate) use release::Release;
@@ -118,7 +124,9 @@ pub(crate) async fn inventory(
     let mut inventory = Inventory::default();
     if spec.polls() {
         let mut reader = Reader::open(&address).await?;
-        let catalog = reader.catalog(spec, |own| own.poll.is_some()).await?;
+        let catalog = reader
+            .catalog(spec, |own| own.poll.is_some(), false)
+            .await?;
         reader.close().await;
         for (table, (target, relation)) in catalog.relations {
             let checked = async {
@@ -218,8 +226,11 @@ fn set_lags<D: Database<Target = Session>>(session: &mut Session) {
     let copied = capture.tables.iter().filter(|(_, own)| !own.is_copying());
     let lags =
         copied.map(|(name, own)| (name.clone(), D::distance(own.next, D::end(&capture.log))));
-    for (name, pending) in Vec::from_iter(lags) {
-        if let Some(table) = session.checkpoint.tables.get_mut(&name) {
+    let mut lags = Vec::from_iter(lags);
+    // A merged table has the lag of its slowest member.
+    lags.sort_by_key(|(_, pending)| *pending);
+    for (name, pending) in lags {
+        if let Some(table) = session.checkpoint.tables.get_mut(split_member(&name).0) {
             (table.lag.pending, table.lag.events) = (pending, None);
         }
     }
@@ -230,52 +241,75 @@ fn set_lags<D: Database<Target = Session>>(session: &mut Session) {
     }
 }
 
-/// Marks one table to be copied again, or all of them together with the stream.
+/// Marks one table or one source to be copied again, or all of them together with the stream. The request's `topic`
+/// is the source.
 pub(crate) fn recopy(
     session: &mut Session,
     request: &v1::SeekPipelineRequest,
     by: Option<&str>,
 ) -> Result<Vec<v1::PipelineMove>> {
-    let name = &request.name;
-    if request.to != RECOPY || request.topic.is_some() || request.partition.is_some() {
+    let (name, table, source) = (
+        &request.name,
+        request.table.as_ref(),
+        request.topic.as_ref(),
+    );
+    if request.to != RECOPY || request.partition.is_some() {
         let message = format!("pipeline {name}: a database source has no positions to move");
         return Err(Error::new(Code::Unsupported, message).with_hint(format!(
             "to copy its tables again, run `tidegate pipeline recopy {name}`"
         )));
     }
-    let is_selected = |table: &String| request.table.as_ref().is_none_or(|own| own == table);
-    let tables = session.checkpoint.tables.iter();
-    let moves: Vec<_> = tables
-        .filter(|(table, _)| is_selected(table))
-        .map(|(table, progress)| v1::PipelineMove {
-            table: Some(table.clone()),
-            topic: progress.sources.first().cloned().unwrap_or_default(),
+    let (state, checkpoint) = (session.host.sink.local_state(), &mut session.checkpoint);
+    let (is_all, mut moves) = (table.is_none() && source.is_none(), Vec::new());
+    for (own, progress) in checkpoint.tables.iter_mut() {
+        if table.is_some_and(|table| table != own)
+            || source.is_some_and(|source| !progress.sources.contains(source))
+        {
+            continue;
+        }
+        (progress.poll, progress.verification) = (None, None);
+        let member = source.filter(|_| progress.merged.is_some());
+        let mirror = member.map_or_else(|| own.clone(), |source| member_name(own, source));
+        checkpoint.postgres.reset(Some(&mirror));
+        checkpoint.mysql.reset(Some(&mirror));
+        if let Some((stream, (_, stored))) = progress
+            .merged
+            .as_mut()
+            .filter(|_| is_all)
+            .zip(state.table_named(own))
+        {
+            *stream = stored.next_version().0.cast_signed();
+        }
+        let count = progress.merged.map_or(1, |_| usize::MAX);
+        let sources = progress
+            .sources
+            .iter()
+            .filter(|own| source.is_none_or(|source| source == *own));
+        moves.extend(sources.take(count).map(|source| v1::PipelineMove {
+            table: Some(own.clone()),
+            topic: source.clone(),
             ..v1::PipelineMove::default()
-        })
-        .collect();
-    if let Some(table) = request.table.as_ref().filter(|_| moves.is_empty()) {
-        let message = format!("pipeline {name}: it has no table {table}");
+        }));
+    }
+    if is_all {
+        // A new stream may have other positions.
+        checkpoint.completed = None;
+        checkpoint.postgres.reset(None);
+        checkpoint.mysql.reset(None);
+    } else if moves.is_empty() {
+        let source = source.map(|own| format!("with source {own}"));
+        let wanted = Vec::from_iter(table.cloned().into_iter().chain(source)).join(" ");
+        let message = format!("pipeline {name}: it has no table {wanted}");
         return Err(Error::new(Code::NotFound, message));
     }
-    for (_, progress) in session
-        .checkpoint
-        .tables
-        .iter_mut()
-        .filter(|(table, _)| is_selected(table))
-    {
-        (progress.poll, progress.verification) = (None, None);
-    }
-    // A new stream may have other positions.
-    session
-        .checkpoint
-        .completed
-        .take_if(|_| request.table.is_none());
-    session.checkpoint.postgres.reset(request.table.as_ref());
-    session.checkpoint.mysql.reset(request.table.as_ref());
-    let (now_ms, message) = (session.host.now_ms(), "a new copy was requested");
+    let of_source = source.map(|own| format!(" of {own}")).unwrap_or_default();
+    let (now_ms, message) = (
+        session.host.now_ms(),
+        format!("a new copy{of_source} was requested"),
+    );
     session.note(PipelineEvent {
-        table: request.table.clone(),
-        ..history::requested(now_ms, PipelineEventKind::Seek, message, by)
+        table: table.cloned(),
+        ..history::requested(now_ms, PipelineEventKind::Seek, &message, by)
     });
     Ok(moves)
 }

@@ -18,6 +18,8 @@ use tidegate_mysql::{
     Reading, Route, Shape, Spool, Stream, Table, table_problems,
 };
 
+use super::divided::Divider;
+use super::reader::Selection;
 use crate::host::{blocking, sleep};
 use crate::parts::json_bytes;
 use crate::run::Event;
@@ -74,6 +76,7 @@ pub(crate) struct Tracked {
 
 pub(super) struct Mysql {
     address: Address,
+    divider: Divider,
     directory: PathBuf,
     /// For SQL queries. The stream and the copies have their own connections.
     connection: Connection,
@@ -323,6 +326,7 @@ impl Database for Mysql {
             ..Reading::default()
         };
         Ok(Self {
+            divider: Divider::new(session, &address),
             address,
             directory: directory.to_owned(),
             connection,
@@ -545,6 +549,7 @@ impl Database for Mysql {
         Ok(Followed {
             verdict,
             unlogged,
+            suspicion: None,
             has_lost_cascades,
         })
     }
@@ -585,8 +590,11 @@ impl Database for Mysql {
         plan: CopyPlan,
         tracking: &mut Tracked,
     ) -> Result<Box<dyn TableCopy>> {
-        let is_exact = plan.is_exact;
-        let mut copy = my::TableCopy::open(&self.address, source, plan).await?;
+        let (is_exact, selection) = (plan.is_exact, || Selection::Mysql(source.shape.clone()));
+        if let Some(copy) = self.divider.start(&source, selection, &plan).await? {
+            return Ok(copy);
+        }
+        let mut copy = my::TableCopy::open(&self.address, source.shape, plan).await?;
         if is_exact {
             tracking.snapshot = Some(copy.take_snapshot(&mut self.connection).await?);
         }
@@ -621,7 +629,7 @@ impl Database for Mysql {
                 filter: Some(condition),
                 ..plan.clone()
             };
-            let mut copy = my::TableCopy::on(connection, source.clone(), plan);
+            let mut copy = my::TableCopy::on(connection, source.shape.clone(), plan);
             loop {
                 let chunk = copy.next_chunk().await?;
                 files.extend(chunk.files);

@@ -16,6 +16,8 @@ use tidegate_postgres::{
     table_warnings,
 };
 
+use super::divided::Divider;
+use super::reader::Selection;
 use crate::host::blocking;
 use crate::parts::json_bytes;
 use crate::run::Event;
@@ -57,6 +59,7 @@ pub(crate) struct Tracked {
 
 pub(super) struct Postgres {
     address: Address,
+    divider: Divider,
     directory: PathBuf,
     /// For SQL queries. The stream and the copies have their own connections.
     connection: Connection,
@@ -413,6 +416,7 @@ impl Database for Postgres {
         };
         let stream = stop.guard(Box::pin(opening)).await?;
         Ok(Self {
+            divider: Divider::new(session, &address),
             address,
             directory: directory.to_owned(),
             connection,
@@ -567,7 +571,9 @@ impl Database for Postgres {
 
     async fn follow(&mut self, mirror: &mut Mirror<Tracked>, source: &Table) -> Result<Followed> {
         let (known, mut unlogged) = (&mut mirror.source, None);
-        if std::mem::replace(&mut known.upgraded, self.slot.upgraded()) != known.upgraded {
+        let is_upgraded =
+            std::mem::replace(&mut known.upgraded, self.slot.upgraded()) != known.upgraded;
+        if is_upgraded {
             known.shape.renumber(&source.shape);
         }
         if source.shape.has_other_partitions(&known.shape) {
@@ -600,6 +606,8 @@ impl Database for Postgres {
         Ok(Followed {
             verdict,
             unlogged,
+            // A slot that was created again by hand looks like one that pg_upgrade kept.
+            suspicion: is_upgraded.then_some("the server was upgraded"),
             has_lost_cascades: false,
         })
     }
@@ -648,7 +656,11 @@ impl Database for Postgres {
         plan: CopyPlan,
         tracking: &mut Tracked,
     ) -> Result<Box<dyn TableCopy>> {
-        let mut copy = pg::TableCopy::open(&self.address, source, plan).await?;
+        let selection = || Selection::Postgres((&source).into());
+        if let Some(copy) = self.divider.start(&source, selection, &plan).await? {
+            return Ok(copy);
+        }
+        let mut copy = pg::TableCopy::open(&self.address, (&source).into(), plan).await?;
         tracking.snapshot = copy.snapshot.take();
         Ok(Box::new(copy))
     }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+use tidegate_capture::mirror::member_name;
 use tidegate_capture::{Address, Chunk, CopyPlan, Dialect, Layout, Lsn, Staged};
 use tidegate_change::{Code, Error, Result};
 use {tidegate_mysql as mysql, tidegate_postgres as postgres};
@@ -20,6 +22,13 @@ enum Table {
     Mysql(Box<mysql::Table>),
 }
 
+/// What a read needs to know about a table.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Selection {
+    Postgres(postgres::Selection),
+    Mysql(mysql::Shape),
+}
+
 /// A table or view, with the key that one target uses.
 #[derive(Clone, Debug)]
 pub(crate) struct Relation {
@@ -34,7 +43,7 @@ pub(crate) struct Relation {
 /// What a pipeline file selects in a database.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
-    /// By target table. An error belongs to that table alone.
+    /// By target table, or by member if the table merges sources. An error belongs to that one alone.
     pub(crate) relations: BTreeMap<String, (Target, Result<Relation>)>,
     /// The names of all tables and views.
     pub(crate) names: BTreeSet<String>,
@@ -62,11 +71,17 @@ pub(crate) enum Scan {
     Mysql(Box<mysql::TableCopy>),
 }
 
+const POSTGRES_SERVER: &str = "SELECT extract(epoch FROM pg_catalog.pg_postmaster_start_time()), pg_catalog.current_database()";
+const MYSQL_SERVER: &str = "SELECT @@server_id, @@hostname, @@port, @@datadir";
 const MYSQL_NOW: &str =
     "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)), @@global.read_only + 0";
 /// Autocommitted reads, such as our own, never write.
 const MYSQL_OLDEST: &str = "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', \
     CONVERT_TZ(MIN(trx_started), 'SYSTEM', '+00:00')) FROM information_schema.innodb_trx WHERE NOT trx_is_read_only";
+
+fn other_database() -> Error {
+    Error::internal("a table belongs to another database")
+}
 
 impl Reader {
     pub(crate) async fn open(address: &Address) -> Result<Self> {
@@ -140,6 +155,7 @@ impl Reader {
         &mut self,
         spec: &PipelineSpec,
         is_wanted: impl Fn(&Target) -> bool,
+        are_merged: bool,
     ) -> Result<Catalog> {
         let (mut catalog, mut wanted) = (Catalog::default(), Vec::new());
         let mut select = |name: String, is_view: bool| {
@@ -201,27 +217,69 @@ impl Reader {
             let Some(table) = tables.get(&(source.clone(), target.poll.is_some())) else {
                 continue;
             };
-            let relation = match catalog.relations.contains_key(&target.name) {
-                true => Err(Target::collision(&target.name, &source)),
+            let name = match are_merged {
+                true => member_name(&target.name, &source),
+                false => target.name.clone(),
+            };
+            let relation = match catalog.relations.contains_key(&name) {
+                true => Err(Target::collision(&name, &source)),
                 false => Relation::of(table.clone(), &target),
             };
-            catalog
-                .relations
-                .insert(target.name.clone(), (target, relation));
+            catalog.relations.insert(name, (target, relation));
         }
         Ok(catalog)
     }
 
     pub(crate) async fn scan(self, relation: &Relation, plan: CopyPlan) -> Result<Scan> {
-        Ok(match (self, relation.table.clone()) {
-            (Self::Postgres(own), Table::Postgres(table)) => {
-                Scan::Postgres(postgres::TableCopy::on(own, *table, plan).await?.into())
+        let selection = match &relation.table {
+            Table::Postgres(table) => Selection::Postgres((&**table).into()),
+            Table::Mysql(table) => Selection::Mysql(table.shape.clone()),
+        };
+        self.select(selection, plan).await
+    }
+
+    pub(super) async fn select(self, selection: Selection, plan: CopyPlan) -> Result<Scan> {
+        Ok(match (self, selection) {
+            (Self::Postgres(own), Selection::Postgres(table)) => {
+                Scan::Postgres(postgres::TableCopy::on(own, table, plan).await?.into())
             }
-            (Self::Mysql(own), Table::Mysql(table)) => {
-                Scan::Mysql(mysql::TableCopy::on(own, *table, plan).into())
+            (Self::Mysql(own), Selection::Mysql(shape)) => {
+                Scan::Mysql(mysql::TableCopy::on(own, shape, plan).into())
             }
-            _ => return Err(Error::internal("a table belongs to another database")),
+            _ => return Err(other_database()),
         })
+    }
+
+    /// The key of the row that is so many rows after a key; none if there are fewer.
+    pub(super) async fn key_after(
+        &mut self,
+        selection: &Selection,
+        key: Option<&Vec<String>>,
+        rows: usize,
+    ) -> Result<Option<Vec<String>>> {
+        match (self, selection) {
+            (Self::Postgres(own), Selection::Postgres(table)) => {
+                table.key_after(own, key, rows).await
+            }
+            (Self::Mysql(own), Selection::Mysql(shape)) => {
+                mysql::key_after(own, shape, key, rows).await
+            }
+            _ => Err(other_database()),
+        }
+    }
+
+    /// Whether [`Self::key_after`] can read every key.
+    pub(super) fn can_divide(&self) -> bool {
+        !matches!(self, Self::Postgres(own) if own.may_fail_to_convert())
+    }
+
+    /// Text that tells the server and the database from any other, such as a replica.
+    pub(super) async fn server(&mut self) -> Result<String> {
+        let rows = match self {
+            Self::Postgres(own) => own.query(POSTGRES_SERVER).await?,
+            Self::Mysql(own) => own.query(MYSQL_SERVER).await?,
+        };
+        Ok(format!("{rows:?}"))
     }
 }
 

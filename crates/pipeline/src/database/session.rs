@@ -11,24 +11,23 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use tempfile::TempDir;
-use tidegate_apply::SourceInput;
 use tidegate_capture::mirror::{
-    self, Altered, Comparer, Lag, Level, News, Options, Prepared, Profile, Refreshed,
+    self, Alteration, Altered, Comparer, Lag, Level, Merged, News, Options, Prepared, Profile,
+    Refreshed, member_name, split_member,
 };
 use tidegate_capture::{CopyPlan, Layout, Ranges, Staged};
-use tidegate_change::spec::{OnInvalid, OnTruncate, OnUnrepresentable, ScdType, TableMode};
+use tidegate_change::spec::{OnInvalid, OnTruncate, OnUnrepresentable, TableMode};
 use tidegate_change::{Code, Error, Result, Warning};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
-use tidegate_decode::FileFormat;
 
 use super::corrections::{Corrector, Stored};
+use super::merged::{MemberEvents, is_of_source, of_source};
 use super::transform::Transform;
 use super::{events, target};
 use crate::parts;
 use crate::run::Event;
-use crate::session::{Delivery, Session};
+use crate::session::Session;
 use crate::staging::failed;
-use crate::staging::source_file;
 use crate::verify::filter_of;
 
 impl Session {
@@ -41,38 +40,32 @@ impl Session {
     }
 
     /// The columns of the events that a table receives from such a source.
-    async fn received(&self, table: &str, layout: &Layout) -> Result<Layout> {
+    pub(super) async fn received(&self, table: &str, layout: &Layout) -> Result<Layout> {
         let transform = self.transform(table, layout).await?;
         Ok(transform.map_or_else(|| layout.clone(), |transform| transform.output))
     }
 
-    async fn delivery(&mut self, table: &str, delivered: &mirror::Delivery) -> Result<Delivery> {
-        let replacement = match delivered.is_whole_copy {
-            true => {
-                target::end_atomic_copy(
-                    self,
-                    table,
-                    &self.received(table, &delivered.layout).await?,
-                    !delivered.files.is_empty(),
-                )
-                .await?
-            }
-            false => None,
-        };
-        let file = |(name, file): &(String, Staged)| {
-            source_file(
-                name,
-                SourceInput::Path(file.path.to_path_buf()),
-                Some(FileFormat::Arrow),
-            )
-        };
-        Ok(Delivery {
-            files: delivered.files.iter().map(file).collect(),
-            positions: delivered.positions.clone(),
-            keys: delivered.layout.keys(),
-            invalid_rows: delivered.invalid_rows.clone(),
-            replacement: replacement.map(Box::new),
-            ..Delivery::default()
+    /// The mirrors of some tables.
+    fn mirrors_of(&self, tables: impl IntoIterator<Item = String>) -> BTreeSet<String> {
+        let (postgres, mysql) = (&self.checkpoint.postgres, &self.checkpoint.mysql);
+        let names = |table: String| [postgres.mirror_names(&table), mysql.mirror_names(&table)];
+        tables.into_iter().flat_map(names).flatten().collect()
+    }
+
+    async fn prepare_table(&mut self, table: &str, layout: &Layout) -> Result<Prepared> {
+        let layout = self.received(table, layout).await?;
+        let (spec, existed, is_atomic) =
+            match target::begin_atomic_copy(self, table, &layout).await? {
+                Some(spec) => (spec, true, true),
+                None => {
+                    let (spec, existed) = target::prepare(self, table, &layout).await?;
+                    // Rows without a key get new ids, so the old ones would go first.
+                    (spec, existed, existed && !layout.has_key)
+                }
+            };
+        Ok(Prepared {
+            is_atomic,
+            ..target::prepared(&spec, existed)
         })
     }
 }
@@ -84,6 +77,7 @@ impl mirror::Target for Session {
         Options {
             once: self.options.once,
             interval: trigger.interval,
+            reads_max: self.spec.copy_connections(),
             rows_max: trigger.max_events.get(),
             compare_interval: compare.interval,
             once_rows_max: compare.once_max_rows,
@@ -114,9 +108,11 @@ impl mirror::Target for Session {
     }
 
     async fn refresh(&mut self) -> Result<Refreshed> {
+        let rewound = Self::refresh(self).await?;
+        let changed = std::mem::take(&mut self.checked);
         Ok(Refreshed {
-            rewound: BTreeSet::from_iter(Self::refresh(self).await?),
-            changed: std::mem::take(&mut self.checked),
+            rewound: self.mirrors_of(rewound),
+            changed: self.mirrors_of(changed),
         })
     }
 
@@ -137,14 +133,18 @@ impl mirror::Target for Session {
     }
 
     fn report(&mut self, news: News<'_>) {
-        match news {
-            News::Notice(text) => self.notify(Event::Notice(text)),
-            News::Progress(table, message) | News::Event(table, message) => {
-                self.notify(Event::Progress(&format!("table {table}: {message}")));
-            }
-        }
-        if let News::Event(table, message) = news {
-            let event = PipelineEvent::new(self.host.now_ms(), PipelineEventKind::Schema, message);
+        let (name, message) = match news {
+            News::Notice(text) => return self.notify(Event::Notice(text)),
+            News::Progress(name, message) | News::Event(name, message) => (name, message),
+        };
+        let (table, source) = split_member(name);
+        let message = match source.filter(|own| !message.contains(own)) {
+            Some(source) => format!("{source}: {message}"),
+            None => message.to_owned(),
+        };
+        self.notify(Event::Progress(&format!("table {table}: {message}")));
+        if matches!(news, News::Event(..)) {
+            let event = PipelineEvent::new(self.host.now_ms(), PipelineEventKind::Schema, &message);
             self.note(PipelineEvent {
                 table: Some(table.to_owned()),
                 ..event
@@ -152,27 +152,50 @@ impl mirror::Target for Session {
         }
     }
 
-    async fn warn(&mut self, table: &str, warning: Warning) -> Result<()> {
-        Self::warn(self, Some(table), warning).await
+    async fn warn(&mut self, name: &str, warning: Warning) -> Result<()> {
+        match split_member(name) {
+            (table, Some(source)) => {
+                Self::warn(self, Some(table), of_source(source, warning)).await
+            }
+            (table, None) => Self::warn(self, Some(table), warning).await,
+        }
     }
 
-    async fn withdraw(&mut self, table: &str, codes: &[&str]) -> Result<()> {
-        let codes: Vec<String> = codes.iter().map(|code| (*code).to_owned()).collect();
-        Box::pin(self.host.sink.tables().acknowledge(table, &codes))
-            .await
-            .map(drop)
+    async fn withdraw(&mut self, name: &str, codes: &[&str]) -> Result<()> {
+        let (table, source) = split_member(name);
+        let has_ended = |warning: &Warning| {
+            codes.contains(&warning.code.as_str())
+                && source.is_none_or(|own| is_of_source(own, warning))
+        };
+        Box::pin(self.host.sink.tables().withdraw(table, has_ended)).await
     }
 
     fn tables(&self) -> Vec<String> {
-        self.logged_tables()
+        let tables = self.logged_tables().into_iter();
+        tables
+            .flat_map(|table| self.wanted_mirrors(table))
+            .collect()
     }
 
-    fn follows_log(&self, table: &str) -> bool {
+    fn follows_log(&self, name: &str) -> bool {
+        let (table, source) = split_member(name);
         self.target(table).is_some_and(|own| own.poll.is_none())
+            && self.is_merged(table) == source.is_some()
+            && self.is_selected(name)
     }
 
-    fn is_selected(&self, table: &str) -> bool {
-        self.target(table).is_some()
+    fn is_selected(&self, name: &str) -> bool {
+        let (table, Some(source)) = split_member(name) else {
+            return self.target(name).is_some();
+        };
+        let progress = self.checkpoint.tables.get(table);
+        // A source that was dropped is no longer listed, but its last changes are still to come.
+        progress.is_some_and(|own| own.sources.contains(source))
+            || self
+                .spec
+                .targets(source)
+                .iter()
+                .any(|own| own.name == table)
     }
 
     fn route(&mut self, sources: &[String]) -> BTreeMap<String, Vec<usize>> {
@@ -189,6 +212,16 @@ impl mirror::Target for Session {
                 routes.entry(table).or_default().push(position);
             }
         }
+        for (table, positions) in std::mem::take(&mut routes) {
+            match self.decide_merge(&table, positions.len()) {
+                true => routes.extend(
+                    positions
+                        .into_iter()
+                        .map(|at| (member_name(&table, &sources[at]), vec![at])),
+                ),
+                false => drop(routes.insert(table, positions)),
+            }
+        }
         routes
     }
 
@@ -197,10 +230,7 @@ impl mirror::Target for Session {
     }
 
     fn has_failed(&self, table: &str) -> bool {
-        self.checkpoint
-            .tables
-            .get(table)
-            .is_some_and(|progress| progress.error.is_some())
+        Self::has_failed(self, table)
     }
 
     fn fail(&mut self, table: &str, error: &Error) {
@@ -211,28 +241,53 @@ impl mirror::Target for Session {
         Self::succeed(self, table);
     }
 
-    fn lag(&mut self, table: &str) -> &mut Lag {
-        &mut self.progress(table).lag
+    fn lag(&self, name: &str) -> Lag {
+        match split_member(name) {
+            (table, Some(_)) => self.member_lag(table, name),
+            (table, None) => self
+                .checkpoint
+                .tables
+                .get(table)
+                .map(|own| own.lag)
+                .unwrap_or_default(),
+        }
     }
 
-    fn position(&self, table: &str, name: &str) -> Option<i64> {
-        Self::position(self, table, name)
+    fn set_lag(&mut self, name: &str, lag: Lag) {
+        match split_member(name) {
+            (table, Some(_)) => self.set_member_lag(table, name, lag),
+            (table, None) => self.progress(table).lag = lag,
+        }
     }
 
-    fn next_version(&self, table: &str) -> i64 {
-        self.stored(table)
+    fn position(&self, mirror: &str, name: &str) -> Option<i64> {
+        Self::position(
+            self,
+            split_member(mirror).0,
+            &self.position_name(mirror, name),
+        )
+    }
+
+    fn next_version(&self, name: &str) -> i64 {
+        self.stored(split_member(name).0)
             .map_or(0, |state| state.next_version().0.cast_signed())
     }
 
-    fn selection(&self, table: &str) -> u64 {
-        self.selection_of(table)
+    fn selection(&self, name: &str) -> u64 {
+        self.selection_of(split_member(name).0)
     }
 
-    fn has_transform(&self, table: &str) -> bool {
-        self.transform_of(table).is_some()
+    fn has_transform(&self, name: &str) -> bool {
+        self.transform_of(split_member(name).0).is_some()
     }
 
-    async fn profile(&self, table: &str) -> Result<Profile> {
+    fn takes_remote_files(&self, name: &str) -> bool {
+        self.target(name)
+            .is_some_and(|own| own.transform.is_none() && !own.appends())
+    }
+
+    async fn profile(&self, name: &str) -> Result<Profile> {
+        let (table, _) = split_member(name);
         let (_, spec) = self.host.sink.latest(table).await?;
         let target = self
             .target(table)
@@ -249,22 +304,12 @@ impl mirror::Target for Session {
         })
     }
 
-    async fn prepare(
-        &mut self,
-        table: &str,
-        layout: &Layout,
-        is_indexed: bool,
-    ) -> Result<Prepared> {
-        let layout = self.received(table, layout).await?;
-        let (spec, existed, is_atomic) =
-            match target::begin_atomic_copy(self, table, &layout).await? {
-                Some(spec) => (spec, true, true),
-                None => {
-                    let (spec, existed) = target::prepare(self, table, &layout).await?;
-                    // Rows without a key get new ids, so the old ones would go first.
-                    (spec, existed, existed && !layout.has_key)
-                }
-            };
+    async fn prepare(&mut self, name: &str, layout: &Layout, is_indexed: bool) -> Result<Prepared> {
+        let (table, source) = split_member(name);
+        let prepared = match source {
+            Some(source) => Box::pin(self.prepare_member(table, source)).await?,
+            None => Box::pin(self.prepare_table(table, layout)).await?,
+        };
         let chosen = self
             .target(table)
             .map(crate::spec::Target::source_keys)
@@ -274,35 +319,41 @@ impl mirror::Target for Session {
                 key overwrite each other, which `tidegate pipeline verify` reports";
             Self::warn(self, Some(table), Warning::new("UNCHECKED_KEY", message)).await?;
         }
-        Ok(Prepared {
-            // The other modes never raise the sequence of a stored row, so the copy's truncate would remove it.
-            replaces: existed && spec.mode == TableMode::Cdc,
-            needs_snapshot: spec.stored_as_scd_type != ScdType::One
-                || spec.mode == TableMode::Append,
-            is_atomic,
-        })
+        Ok(prepared)
     }
 
     async fn alter(
         &mut self,
-        table: &str,
-        layout: Layout,
-        renames: Vec<(String, String)>,
-        fills: BTreeMap<String, String>,
+        name: &str,
+        alteration: Alteration,
     ) -> Result<BoxFuture<'static, Result<Altered>>> {
-        self.ensure_table(table, &layout.keys()).await?;
-        let (sink, table) = (self.host.sink.clone(), table.to_owned());
-        Ok(async move { target::alter(&sink, &table, &layout, &renames, &fills).await }.boxed())
+        if let (table, Some(_)) = split_member(name) {
+            let altered = Box::pin(self.alter_member(table, alteration)).await;
+            return Ok(std::future::ready(altered).boxed());
+        }
+        self.ensure_table(name, &alteration.layout.keys()).await?;
+        let (sink, table) = (self.host.sink.clone(), name.to_owned());
+        Ok(async move { target::alter(&sink, &table, &alteration).await }.boxed())
+    }
+
+    async fn describe_members(&mut self, table: &str, layouts: BTreeMap<String, Layout>) -> Merged {
+        Box::pin(self.note_members(table, layouts)).await
+    }
+
+    async fn remove_unused_columns(&mut self, table: &str) -> Result<()> {
+        self.ensure_table(table, &[]).await?;
+        Box::pin(self.drop_unused_columns(table)).await
     }
 
     /// Applies the settings that the table itself cannot: `on_truncate: fail`, `transform` and `mode: append`.
     async fn convert(
         &self,
-        table: &str,
+        name: &str,
         layout: &Layout,
         file: Staged,
         is_logged: bool,
     ) -> Result<Option<Staged>> {
+        let (table, source) = split_member(name);
         let Some(target) = self.target(table) else {
             return Ok(Some(file));
         };
@@ -311,8 +362,11 @@ impl mirror::Target for Session {
             && events::has_truncate(&file).await?
         {
             let name = self.spec.name();
+            let source = source
+                .map(|own| format!(" --source {own}"))
+                .unwrap_or_default();
             return Err(Error::new(Code::TruncateRefused, "the source table was truncated").with_hint(format!(
-                "to accept that, run `tidegate pipeline recopy {name} --table {table}`; to keep the rows, set on_truncate: ignore"
+                "to accept that, run `tidegate pipeline recopy {name} --table {table}{source}`; to keep the rows, set on_truncate: ignore"
             )));
         }
         let directory = file
@@ -338,11 +392,18 @@ impl mirror::Target for Session {
 
     async fn stored_rows(
         &self,
-        table: &str,
+        name: &str,
         columns: &[String],
         ranges: Option<&Ranges>,
     ) -> Result<Option<BoxStream<'static, Result<RecordBatch>>>> {
-        let stored = Stored::open(&self.host, table).await?;
+        let (table, source) = split_member(name);
+        let stored = Stored::open(&self.host, table).await?.of_source(source);
+        if columns
+            .iter()
+            .any(|own| self.has_other_type(name, &stored, own))
+        {
+            return Ok(None);
+        }
         let (spec, kept) = (&stored.resolved.spec, stored.resolved.layout()?.columns);
         let names: Vec<String> = columns
             .iter()
@@ -365,17 +426,22 @@ impl mirror::Target for Session {
         Ok(Some(rows.into_stream().map(rename).boxed()))
     }
 
-    async fn comparer(&self, table: &str, layout: &Layout, plan: &CopyPlan) -> Result<Comparer> {
+    async fn comparer(&self, name: &str, layout: &Layout, plan: &CopyPlan) -> Result<Comparer> {
+        let (table, source) = split_member(name);
         let (transform, directory) = (self.transform(table, layout).await?, plan.directory.clone());
-        let received = transform
-            .as_ref()
-            .map_or(layout, |transform| &transform.output);
-        let corrector = Corrector::new(&self.host, table, received, plan.clone()).await?;
+        let stored = Stored::open(&self.host, table).await?.of_source(source);
+        let received = transform.as_ref().map_or(layout, |own| &own.output);
+        let member = source.map(|own| MemberEvents::of(own, received, &stored.resolved));
+        let received = member.as_ref().map_or(received, |own| &own.layout);
+        let corrector = Corrector::new(&self.host, stored, received, plan.clone());
         let compare = move |mut files: Vec<Staged>| async move {
             if let Some(transform) = transform {
                 for file in std::mem::take(&mut files) {
                     files.extend(transform.apply(&file, false, &directory).await?);
                 }
+            }
+            if let Some(member) = member {
+                files = member.convert_files(files).await?;
             }
             Ok(corrector.run(files).await?.0)
         };
@@ -386,16 +452,6 @@ impl mirror::Target for Session {
         &mut self,
         delivered: BTreeMap<String, mirror::Delivery>,
     ) -> Result<BTreeSet<String>> {
-        let mut deliveries = BTreeMap::new();
-        for (table, delivery) in &delivered {
-            match Box::pin(self.delivery(table, delivery)).await {
-                Ok(delivery) => drop(deliveries.insert(table.clone(), delivery)),
-                Err(error) if matches!(error.code(), Code::Cancelled | Code::Fenced) => {
-                    return Err(error);
-                }
-                Err(error) => Self::fail(self, table, &error),
-            }
-        }
-        Self::commit(self, deliveries).await
+        Box::pin(self.commit_mirrors(delivered)).await
     }
 }

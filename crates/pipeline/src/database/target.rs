@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidegate_capture::mirror::Altered;
+use arrow::datatypes::DataType;
+use tidegate_capture::mirror::{Alteration, Altered, Prepared};
 use tidegate_capture::{Layout, json_value};
 use tidegate_change::spec::{
-    ColumnSpec, OnTruncate, RETIRED, ResolvedSpec, ScdType, SchemaEvolution, SourceFormat,
-    TableMode,
+    ColumnSpec, OnTruncate, RETIRED, ResolvedSpec, SOURCE_TABLE, ScdType, SchemaEvolution,
+    SourceFormat, TableMode,
 };
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, types};
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
@@ -14,7 +15,7 @@ use tidegate_decode::is_added_by_batch;
 use tidegate_server::Sink;
 
 use crate::session::Session;
-use crate::spec::invalid;
+use crate::spec::{invalid, is_merged};
 
 /// When a table gets the columns that it lacks.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,6 +39,28 @@ fn is_widened(spec: &TableSpec) -> bool {
     !is_plain(spec)
         || spec.mode == TableMode::Append
         || spec.schema_evolution == SchemaEvolution::WidenTypes
+}
+
+/// Whether a later event can change a stored row.
+pub(super) fn updates_rows(spec: &TableSpec) -> bool {
+    spec.stored_as_scd_type != ScdType::Zero
+        && !matches!(spec.mode, TableMode::InsertOnly | TableMode::Append)
+}
+
+/// How a table takes a copy that is committed in chunks. `has_rows` if it may have older rows of the source.
+pub(super) fn prepared(spec: &TableSpec, has_rows: bool) -> Prepared {
+    Prepared {
+        // The other modes never raise the sequence of a stored row, so the copy's truncate would remove it.
+        replaces: has_rows && spec.mode == TableMode::Cdc,
+        needs_snapshot: spec.stored_as_scd_type != ScdType::One || spec.mode == TableMode::Append,
+        is_atomic: false,
+        is_joint: false,
+    }
+}
+
+pub(super) fn history_gap() -> Warning {
+    let message = "the table is copied again, so changes that it had not received yet are merged and dated at the copy";
+    Warning::new("HISTORY_GAP", message)
 }
 
 pub(super) fn renamed<'a>(spec: &'a TableSpec, name: &'a str) -> &'a str {
@@ -73,7 +96,9 @@ enum Change {
 /// Fails if the table cannot take the change.
 fn change_of(session: &Session, stored: &ResolvedSpec, layout: &Layout) -> Result<Change> {
     check_writer(session, &stored.spec)?;
-    if let Some(change) = fixed_change(stored, layout)? {
+    let doubling = (stored.spec.mode == TableMode::Append)
+        .then(|| "a new copy would append the source's rows again".to_owned());
+    if let Some(change) = doubling.or(fixed_change(stored, layout)?) {
         if !is_plain(&stored.spec) {
             let message = format!("{change}, and the table's history cannot follow that");
             return Err(Error::new(Code::InvalidAlter, message)
@@ -87,9 +112,7 @@ fn change_of(session: &Session, stored: &ResolvedSpec, layout: &Layout) -> Resul
             .map(|own| own.column.data_type())
             .transpose()?;
         let data_type = column.data_type()?;
-        let fits = |known| {
-            known == data_type || (is_widened(&stored.spec) && types::widens_to(&known, &data_type))
-        };
+        let fits = |known| can_become(&stored.spec, &known, &data_type);
         if !stored.columns.is_empty() && !known.is_some_and(fits) {
             return check_evolution(stored).map(|()| Change::Columns);
         }
@@ -279,8 +302,7 @@ async fn prepare_with(
     let mut warnings = reconcile(&sink, table, columns_of(layout, &spec)?, new_columns).await?;
     warnings.extend(replaced);
     if existed && spec.stored_as_scd_type == ScdType::Two {
-        let message = "the table is copied again, so changes that it had not received yet are merged and dated at the copy";
-        warnings.push(Warning::new("HISTORY_GAP", message));
+        warnings.push(history_gap());
     }
     for warning in warnings {
         session.warn(Some(table), warning).await?;
@@ -309,12 +331,10 @@ fn check_writer(session: &Session, spec: &TableSpec) -> Result<()> {
 /// What the source changed that no alter can follow.
 fn fixed_change(stored: &ResolvedSpec, layout: &Layout) -> Result<Option<String>> {
     let (spec, keys) = (&stored.spec, layout.keys());
-    if spec.mode == TableMode::Append {
-        return Ok(Some(
-            "a new copy would append the source's rows again".to_owned(),
-        ));
+    if is_merged(spec) != keys.iter().any(|key| key == SOURCE_TABLE) {
+        return Ok(Some(format!("the key gains or loses {SOURCE_TABLE}")));
     }
-    if !keys.iter().map(|key| renamed(spec, key)).eq(&spec.keys) {
+    if spec.mode != TableMode::Append && !keys.iter().map(|key| renamed(spec, key)).eq(&spec.keys) {
         return Ok(Some("the source changed its key".to_owned()));
     }
     for column in columns_of(layout, spec)? {
@@ -345,13 +365,13 @@ fn is_excluded(spec: &TableSpec, name: &String) -> bool {
 }
 
 /// Follows a change without a copy.
-pub(super) async fn alter(
-    sink: &Sink,
-    table: &str,
-    layout: &Layout,
-    renames: &[(String, String)],
-    fills: &BTreeMap<String, String>,
-) -> Result<Altered> {
+pub(super) async fn alter(sink: &Sink, table: &str, alteration: &Alteration) -> Result<Altered> {
+    let Alteration {
+        layout,
+        renames,
+        fills,
+        ..
+    } = alteration;
     let before = sink.resolved(table).await?;
     let spec = before.spec.clone();
     let mut columns = columns_of(layout, &spec)?;
@@ -422,16 +442,55 @@ async fn reconcile(
         let stored = sink.resolved(table).await?;
         columns.retain(|own| !is_added_by_batch(&stored, &own.name));
     }
+    let widened = declare_columns(sink, table, columns, selected).await?;
+    Ok(widened
+        .into_iter()
+        .map(|own| widened_warning(table, own))
+        .collect())
+}
+
+fn widened_warning(table: &str, column: String) -> Warning {
     let message = format!(
         "it was widened, which enables the Delta reader feature typeWidening; delta-rs and Polars reject that. \
          To copy the table again without it and without its history, run `tidegate table drop {table}`"
     );
-    let widened = declare_columns(sink, table, columns, selected)
-        .await?
-        .into_iter();
-    Ok(widened
-        .map(|column| Warning::new("READER_FEATURE", &message).in_column(column))
-        .collect())
+    Warning::new("READER_FEATURE", message).in_column(column)
+}
+
+/// Adds and widens columns, and removes none. Returns false, and changes nothing, if that does not give the table all
+/// columns of a layout.
+pub(super) async fn grow(
+    session: &mut Session,
+    table: &str,
+    layout: &Layout,
+    warnings: &mut Vec<Warning>,
+) -> Result<bool> {
+    let sink = session.host.sink.clone();
+    let stored = sink.resolved(table).await?;
+    check_writer(session, &stored.spec)?;
+    let columns = columns_of(layout, &stored.spec)?;
+    check_names(&columns)?;
+    let mut fits = fixed_change(&stored, layout)?.is_none();
+    for column in &columns {
+        if let Some(known) = stored.column(&column.name) {
+            fits &= can_become(
+                &stored.spec,
+                &known.column.data_type()?,
+                &column.data_type()?,
+            );
+        }
+    }
+    if fits {
+        session.ensure_table(table, &layout.keys()).await?;
+        let widened = declare_columns(&sink, table, columns, stored.spec.column_list).await?;
+        warnings.extend(widened.into_iter().map(|own| widened_warning(table, own)));
+    }
+    Ok(fits)
+}
+
+/// Whether a column can have a type without a new copy.
+fn can_become(spec: &TableSpec, known: &DataType, wanted: &DataType) -> bool {
+    known == wanted || (is_widened(spec) && types::widens_to(known, wanted))
 }
 
 /// Maps each field that has a renamed column's former name to itself, so that the next batch adds it as a new column.
@@ -463,23 +522,43 @@ fn check_names(columns: &[ColumnSpec]) -> Result<()> {
     }
 }
 
+/// Whether a column stays although the source lacks it.
+fn outlives_source(spec: &TableSpec, name: &String) -> bool {
+    let mut metadata = spec.source.metadata_columns.values();
+    name.contains(RETIRED) || is_excluded(spec, name) || metadata.any(|own| own == name)
+}
+
+/// The columns of a table that came from its source, and that a layout lacks.
+pub(super) fn unused_columns(stored: &ResolvedSpec, layout: &Layout) -> Vec<String> {
+    let spec = &stored.spec;
+    let used = BTreeSet::from_iter(layout.fields.iter().map(|own| renamed(spec, own.name())));
+    let names = stored.columns.iter().map(|own| &own.column.name);
+    let unused = names.filter(|name| !used.contains(name.as_str()) && !outlives_source(spec, name));
+    unused.cloned().collect()
+}
+
 async fn remove_columns(sink: &Sink, table: &str, columns: &[ColumnSpec]) -> Result<()> {
-    let stored = sink.resolved(table).await?;
-    let mut spec = stored.spec.clone();
+    let (stored, mut removed) = (sink.resolved(table).await?, Vec::new());
     for known in stored.columns.iter().map(|own| &own.column) {
-        let name = &known.name;
-        let is_kept = match columns.iter().find(|own| own.name == *name) {
+        let is_kept = match columns.iter().find(|own| own.name == known.name) {
             Some(own) => types::widens_to(&known.data_type()?, &own.data_type()?),
-            None => {
-                let mut metadata = spec.source.metadata_columns.values();
-                name.contains(RETIRED)
-                    || is_excluded(&spec, name)
-                    || metadata.any(|own| own == name)
-            }
+            None => outlives_source(&stored.spec, &known.name),
         };
-        if !is_kept && is_plain(&spec) {
+        removed.extend((!is_kept).then(|| known.name.clone()));
+    }
+    drop_columns(sink, &stored, &removed).await
+}
+
+pub(super) async fn drop_columns(
+    sink: &Sink,
+    stored: &ResolvedSpec,
+    names: &[String],
+) -> Result<()> {
+    let (table, mut spec) = (&stored.spec.name, stored.spec.clone());
+    for name in names {
+        if is_plain(&spec) {
             spec.drop_column(name);
-        } else if !is_kept {
+        } else {
             // History keeps the values, under a name that a new column cannot take.
             let count = stored.column_changes.len();
             let unique = if count > 0 {
@@ -493,7 +572,7 @@ async fn remove_columns(sink: &Sink, table: &str, columns: &[ColumnSpec]) -> Res
         }
     }
     if spec != stored.spec {
-        check_evolution(&stored)?;
+        check_evolution(stored)?;
         Box::pin(sink.tables().alter_table(table, spec)).await?;
     }
     Ok(())

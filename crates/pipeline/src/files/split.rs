@@ -156,7 +156,7 @@ fn route_records(
                 }
                 Route::Null if format == SourceFormat::Debezium => {
                     for (table, line) in tombstones.route(record, previous) {
-                        take(&table, &line)?;
+                        take(&table, &routed(&line, &table))?;
                     }
                 }
                 Route::Null | Route::Control => {}
@@ -167,7 +167,7 @@ fn route_records(
     Ok(FileFormat::JsonLines)
 }
 
-/// A DDL record, marked with the source for which it is delivered.
+/// A DDL record or a tombstone, marked with the source for which it is delivered.
 fn routed(record: &[u8], source: &str) -> Vec<u8> {
     match record.trim_ascii_end().strip_suffix(b"}") {
         Some(members) => [members, b",", routed_members(source).as_bytes(), b"}"].concat(),

@@ -151,7 +151,7 @@ struct Line<'a> {
     /// Why the value could not be converted. The decoder reports it as the detail of the invalid event.
     problem: Option<&'a str>,
     is_inline: bool,
-    /// The source for which a DDL record is delivered.
+    /// The source for which a DDL record or a tombstone is delivered.
     routed: Option<&'a str>,
 }
 
@@ -289,8 +289,10 @@ impl Encoder {
         if !owners.is_certain || !line.key.starts_with(b"{") {
             line.key = UNKNOWN_KEY;
         }
-        let tables = owners.tables.into_iter();
-        tables.map(|table| buffer.push(Some(table), &line)).sum()
+        let tables = owners.tables.into_iter().map(|own| Some(own.as_str()));
+        tables
+            .map(|routed| buffer.push(routed, &Line { routed, ..line }))
+            .sum()
     }
 
     /// The key and the value, converted to JSON if they are in Confluent's wire format. A key that cannot be

@@ -290,7 +290,7 @@ impl Poller {
     async fn read_catalog(&mut self, session: &mut Session) -> Result<()> {
         let catalog = self
             .reader
-            .catalog(&session.spec, |own| own.poll.is_some())
+            .catalog(&session.spec, |own| own.poll.is_some(), false)
             .await?;
         self.catalog_due = session.host.elapsed() + CATALOG_INTERVAL;
         self.needs_log = catalog.needs_log;

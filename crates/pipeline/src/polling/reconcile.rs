@@ -8,13 +8,12 @@ use tidegate_query::compare::Comparison;
 
 use super::reads::{Outcome, Read};
 use super::watermark::Watermark;
-use crate::database::{Corrector, target};
+use crate::database::{Corrector, Stored, target};
 
 impl Read {
     pub(super) async fn compare(&self) -> Result<Outcome> {
         let (files, watermark) = self.export().await?;
-        let corrector =
-            Corrector::new(&self.host, &self.table, self.source.layout(), self.plan()).await?;
+        let corrector = self.corrector().await?;
         let (files, comparison) = corrector.run(files).await?;
         check_deletes(corrector.spec().max_delete_fraction, &comparison)?;
         Ok(Outcome {
@@ -39,15 +38,24 @@ impl Read {
         })
     }
 
+    async fn corrector(&self) -> Result<Corrector> {
+        let stored = Stored::open(&self.host, &self.table).await?;
+        Ok(Corrector::new(
+            &self.host,
+            stored,
+            self.source.layout(),
+            self.plan(),
+        ))
+    }
+
     /// Enforces `max_delete_fraction` on a replacement. A table with history keeps its rows, so it needs the deletes.
     async fn with_deletes(&self, files: Vec<Staged>, rows: u64) -> Result<Vec<Staged>> {
-        let layout = self.source.layout();
-        let corrector = Corrector::new(&self.host, &self.table, layout, self.plan()).await?;
+        let corrector = self.corrector().await?;
         // The table takes a changed setting only with its replacement.
         let limit = self
             .source
             .target
-            .spec(None, &layout.keys())?
+            .spec(None, &self.source.layout().keys())?
             .max_delete_fraction;
         let limit = limit.or_else(|| corrector.spec().max_delete_fraction);
         let keeps_rows = !target::is_plain(corrector.spec());

@@ -36,9 +36,9 @@ pub(crate) fn altered_table(source: &str) -> Option<&str> {
     source.strip_prefix(SCHEMA_CHANGES)
 }
 
-/// The JSON members that tell the decoder for which source table a DDL record was delivered.
+/// The JSON members that tell the decoder for which source table a DDL record or a tombstone was delivered.
 pub(crate) fn routed_members(source: &str) -> String {
-    let table = serde_json::json!(altered_table(source));
+    let table = serde_json::json!(altered_table(source).unwrap_or(source));
     format!("\"routed\":true,\"routed_table\":{table}")
 }
 

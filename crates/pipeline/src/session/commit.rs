@@ -57,19 +57,31 @@ impl Session {
     /// Returns the tables that committed. The failures of the others are recorded.
     pub(crate) async fn commit(
         &mut self,
-        mut deliveries: BTreeMap<String, Delivery>,
+        deliveries: BTreeMap<String, Delivery>,
     ) -> Result<BTreeSet<String>> {
-        let mut batches = Vec::new();
+        let mut committed = BTreeSet::from_iter(deliveries.keys().cloned());
+        for (table, error) in self.try_commit(deliveries).await? {
+            committed.remove(&table);
+            self.fail(&table, &error);
+        }
+        Ok(committed)
+    }
+
+    /// Returns the errors of the tables that did not commit.
+    pub(crate) async fn try_commit(
+        &mut self,
+        mut deliveries: BTreeMap<String, Delivery>,
+    ) -> Result<BTreeMap<String, Error>> {
+        let (mut batches, mut errors) = (Vec::new(), BTreeMap::new());
         for (table, delivery) in &mut deliveries {
             match self.batch(table, delivery).await {
                 Ok(batch) => batches.push(batch),
                 Err(error) if self.is_stop(&error) => return Err(error),
-                Err(error) => self.fail(table, &error),
+                Err(error) => drop(errors.insert(table.clone(), error)),
             }
         }
-        let mut committed = BTreeSet::new();
         if batches.is_empty() {
-            return Ok(committed);
+            return Ok(errors);
         }
         let tables: Vec<_> = batches.iter().map(|batch| batch.table.clone()).collect();
         let mut results = Vec::new();
@@ -84,12 +96,14 @@ impl Session {
                     self.progress(&table).batch = self.batch_number(&table).cast_signed();
                     self.succeed(&table);
                     results.push(result);
-                    committed.insert(table);
                 }
                 Err(error) if error.code() == Code::Fenced || self.is_stop(&error) => {
                     return Err(error);
                 }
-                Err(error) => self.fail(&table, &locate(error, deliveries.get(&table))),
+                Err(error) => {
+                    let error = locate(error, deliveries.get(&table));
+                    errors.insert(table, error);
+                }
             }
         }
         self.release_ddl();
@@ -101,7 +115,7 @@ impl Session {
             self.reports
                 .insert(result.table.clone(), TableReport::after(earlier, result));
         }
-        Ok(committed)
+        Ok(errors)
     }
 
     /// The sums of a table's batches in this run.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidegate_capture::Lsn;
-use tidegate_capture::mirror::Level;
+use tidegate_capture::mirror::{Level, split_member};
 use tidegate_change::SharedMap;
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{State, TableId, TableState};
@@ -59,10 +59,11 @@ impl Session {
         let written = written.filter_map(|(_, old, new)| Some(&new.or(old)?.name));
         let changed = self.checkpoint.changed_tables(&self.basis.checkpoint);
         let mut changes = Vec::new();
-        for table in BTreeSet::from_iter(written.chain(changed)) {
+        let tables = written.chain(changed).map(|name| split_member(name).0);
+        for table in BTreeSet::from_iter(tables) {
             if let Some(progress) = self.checkpoint.tables.get(table) {
                 let now = self.completed_table(state, table)?;
-                changes.extend((now != progress.completed).then(|| (table.clone(), now)));
+                changes.extend((now != progress.completed).then(|| (table.to_owned(), now)));
             }
         }
         let position = position.map(|at| match self.checkpoint.mysql.is_unused() {

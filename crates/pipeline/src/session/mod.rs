@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidegate_capture::mirror::{members_of, split_member};
 use tidegate_change::{Code, Error, Result, SharedMap};
 use tidegate_cluster::metadata::{
     Outcome, PIPELINE_PREFIX, PipelineChange, PipelineRecord, TableId, TableState,
@@ -26,6 +27,7 @@ use self::completion::Basis;
 use self::history::{Journal, claim_event};
 use self::saving::Saving;
 use crate::checkpoint::{Checkpoint, TableProgress};
+use crate::database::Members;
 use crate::host::{Host, backoff, sleep};
 use crate::local::StatusFiles;
 use crate::manage;
@@ -35,6 +37,14 @@ use crate::spec::{PipelineSpec, Target};
 
 /// The position that every commit compares and advances.
 const BATCH: &str = "batch";
+
+/// Consecutive failures of a table.
+struct Retry {
+    count: u32,
+    /// When to try again.
+    due: Duration,
+    last: Failure,
+}
 
 pub(crate) struct Session {
     pub(crate) host: Host,
@@ -58,8 +68,10 @@ pub(crate) struct Session {
     targets: BTreeMap<String, Target>,
     /// Targets whose name was derived from a second source table, with that table.
     collisions: BTreeMap<String, String>,
-    /// Consecutive failures of a table, and when to try again.
-    retries: BTreeMap<String, (u32, Duration)>,
+    /// The sources of each table that merges those of a database.
+    pub(crate) merged: BTreeMap<String, Members>,
+    /// By table, or by member of a merged table.
+    retries: BTreeMap<String, Retry>,
     reports: BTreeMap<String, TableReport>,
     /// The number of source tables when the `match` patterns were last checked.
     matched_sources: Option<usize>,
@@ -127,6 +139,7 @@ impl Session {
             routes: BTreeMap::new(),
             targets: BTreeMap::new(),
             collisions: BTreeMap::new(),
+            merged: BTreeMap::new(),
             retries: BTreeMap::new(),
             reports: BTreeMap::new(),
             matched_sources: None,
@@ -145,6 +158,7 @@ impl Session {
         (self.matched_sources, self.basis) = (None, Basis::default());
         self.routes.clear();
         self.targets.clear();
+        self.merged.clear();
     }
 
     /// Reads the tables' positions. Returns the tables that must rewind to them, because they were dropped,
@@ -310,33 +324,54 @@ impl Session {
     /// Whether a table may be written now. A single run does not retry.
     pub(crate) fn is_due(&self, table: &str) -> bool {
         let retry = self.retries.get(table);
-        retry.is_none_or(|(_, at)| !self.options.once && *at <= self.host.elapsed())
+        retry.is_none_or(|own| !self.options.once && own.due <= self.host.elapsed())
     }
 
-    /// Records a table's failure and schedules its retry.
-    pub(crate) fn fail(&mut self, table: &str, error: &Error) {
-        let mut failure = Failure::from(error);
+    /// Whether a table has an error. A member's error is known only to the run that met it.
+    pub(crate) fn has_failed(&self, name: &str) -> bool {
+        let progress = self.checkpoint.tables.get(name);
+        self.retries.contains_key(name) || progress.is_some_and(|own| own.error.is_some())
+    }
+
+    /// The members of a table that have an error.
+    pub(crate) fn failed_members(&self, table: &str) -> Vec<String> {
+        members_of(&self.retries, table)
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
+    /// Records the failure of a table or member, and schedules its retry.
+    pub(crate) fn fail(&mut self, name: &str, error: &Error) {
+        let ((table, source), mut failure) = (split_member(name), Failure::from(error));
         if !failure.message.starts_with(&format!("table {table}")) {
             failure.message = format!("table {table}: {}", failure.message);
         }
-        let failures = self
-            .retries
-            .get(table)
-            .map_or(1, |(count, _)| count.saturating_add(1));
-        self.retries.insert(
-            table.to_owned(),
-            (failures, self.host.elapsed() + backoff(failures)),
-        );
-        if failures == 1 || self.progress(table).error.as_ref() != Some(&failure) {
+        if let Some(source) = source.filter(|own| !failure.message.contains(own)) {
+            failure.message = format!("{} (source {source})", failure.message);
+        }
+        let earlier = self.retries.get(name);
+        let count = earlier.map_or(1, |own| own.count.saturating_add(1));
+        if earlier.is_none_or(|own| own.last != failure) {
             self.notify(Event::Failed(&failure));
         }
-        self.progress(table).error = Some(failure);
+        let (due, last) = (self.host.elapsed() + backoff(count), failure);
+        self.retries
+            .insert(name.to_owned(), Retry { count, due, last });
+        self.show_failure(table);
     }
 
-    /// Clears a table's failure.
-    pub(crate) fn succeed(&mut self, table: &str) {
-        self.retries.remove(table);
-        self.progress(table).error = None;
+    /// Clears the failure of a table or member.
+    pub(crate) fn succeed(&mut self, name: &str) {
+        self.retries.remove(name);
+        self.show_failure(split_member(name).0);
+    }
+
+    /// Makes a table's error its own, or else that of its first failing member.
+    fn show_failure(&mut self, table: &str) {
+        let members = members_of(&self.retries, table).map(|(_, own)| own);
+        let first = self.retries.get(table).into_iter().chain(members).next();
+        let error = first.map(|own| own.last.clone());
+        self.progress(table).error = error;
     }
 
     pub(crate) fn notify(&self, event: Event<'_>) {

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidegate_change::{Error, Result, TableSpec};
+use tidegate_change::spec::{SOURCE_TABLE, TableMode};
+use tidegate_change::{Error, Result, TableSpec, Warning};
+use tidegate_cluster::format::Feature;
 
 use super::{Session, producer};
 use crate::routing::{altered_table, names_its_table};
@@ -165,7 +167,7 @@ impl Session {
             .ok_or_else(|| Error::internal("unknown target table"))?;
         let (sink, digest) = (&self.host.sink, target.digest());
         if !self.stored.contains_key(table) {
-            let spec = complete(target.spec(None, source_keys)?)?;
+            let spec = complete(target.spec(None, &self.new_keys(target, source_keys)?)?)?;
             let omissions =
                 producer::omissions(&spec, matches!(self.spec.source, Source::Kafka(_)));
             Box::pin(sink.tables().create_table(spec)).await?;
@@ -177,11 +179,7 @@ impl Session {
                     )));
                 }
             }
-            self.unchecked.insert(table.to_owned());
-            if let Some((id, state)) = sink.state().await?.table_named(table) {
-                self.stored
-                    .insert(table.to_owned(), (id.clone(), Arc::clone(state)));
-            }
+            self.reread(table).await?;
         } else if applied != Some(digest) {
             let existing = sink.resolved(table).await?;
             let spec = target.altering(&existing, source_keys)?;
@@ -192,6 +190,61 @@ impl Session {
         let id = self.stored.get(table).map(|(id, _)| id.clone());
         let progress = self.progress(table);
         (progress.id, progress.settings) = (id, Some(digest));
+        self.check_sources(table).await
+    }
+
+    /// Reads a table's state before the next refresh.
+    pub(crate) async fn reread(&mut self, table: &str) -> Result<()> {
+        self.unchecked.insert(table.to_owned());
+        if let Some((id, state)) = self.host.sink.state().await?.table_named(table) {
+            self.stored
+                .insert(table.to_owned(), (id.clone(), Arc::clone(state)));
+        }
+        Ok(())
+    }
+
+    /// Whether a table that is created now, with so many sources, has the source in its key.
+    pub(crate) fn would_merge(&self, target: &Target, sources: usize) -> bool {
+        let is_supported = Feature::MERGED_SOURCES.is_in(self.host.sink.local_state().protocol);
+        target.merges(sources) && (is_supported || target.merge.is_some())
+    }
+
+    /// The default keys of a new table. Those of a mirror name the source already if they must.
+    fn new_keys(&self, target: &Target, source_keys: &[String]) -> Result<Vec<String>> {
+        let progress = self.checkpoint.tables.get(&target.name);
+        let sources = progress.map_or(0, |own| own.sources.len());
+        let mut keys = source_keys.to_vec();
+        if names_its_table(self.spec.format) && self.would_merge(target, sources) {
+            Feature::MERGED_SOURCES.require(self.host.sink.local_state().protocol)?;
+            keys.insert(0, SOURCE_TABLE.to_owned());
+        }
+        Ok(keys)
+    }
+
+    /// Warns once if a table has several sources, and a key that does not tell them apart.
+    async fn check_sources(&mut self, table: &str) -> Result<()> {
+        let is_wanted = names_its_table(self.spec.format)
+            && self
+                .target(table)
+                .is_some_and(|own| own.merge != Some(false));
+        let progress = self.progress(table);
+        if !is_wanted || progress.has_checked_sources || progress.sources.len() < 2 {
+            return Ok(());
+        }
+        let names = Vec::from_iter(progress.sources.iter().take(2).cloned()).join(" and ");
+        let spec = self.host.sink.resolved(table).await?.spec;
+        let mut metadata = spec.source.metadata_columns.values();
+        if spec.mode != TableMode::Append && !metadata.any(|name| spec.keys.contains(name)) {
+            let message = format!(
+                "{names} share this table's key, so their rows overwrite each other if they have equal keys, and a truncate \
+                 removes the rows of both; to keep them apart, set `merge: true` and load the table again under a new name; \
+                 if their keys never collide, set `merge: false`"
+            );
+            self.warn(Some(table), Warning::new("SHARED_KEY", message))
+                .await?;
+            self.reread(table).await?;
+        }
+        self.progress(table).has_checked_sources = true;
         Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! The `source.postgres` and `source.mysql` sections, and the pipeline file that `tidegate mirror` stands for.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU8;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use tidegate_server::config::SecretPlace;
 use super::{PipelineSpec, Source, Target, invalid, resolve};
 use crate::database::RdsTokens;
 
+const COPY_CONNECTIONS: usize = 4;
+
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DatabaseSection {
@@ -22,6 +25,7 @@ pub(super) struct DatabaseSection {
     password: Option<SecretPlace>,
     publication: Option<String>,
     compare: Option<CompareSpec>,
+    copy_connections: Option<NonZeroU8>,
     #[serde(default)]
     numeric: BTreeMap<String, String>,
 }
@@ -63,6 +67,7 @@ pub(crate) struct DatabaseSpec {
     password: Option<SecretPlace>,
     publication: Option<String>,
     compare: Option<CompareSpec>,
+    copy_connections: Option<NonZeroU8>,
     /// The types of `numeric` columns without a precision, by patterns of `schema.table.column`.
     numeric: BTreeMap<String, String>,
     /// From the command line, with its password. It is never stored.
@@ -77,6 +82,7 @@ impl DatabaseSection {
             password: self.password,
             publication: self.publication,
             compare: self.compare,
+            copy_connections: self.copy_connections,
             numeric: self.numeric,
             given: None,
         };
@@ -298,6 +304,16 @@ impl PipelineSpec {
         match &self.source {
             Source::Database(source) => source.compare.unwrap_or_default(),
             _ => CompareSpec::default(),
+        }
+    }
+
+    /// Most tables that are read at once, and most ranges of them that workers read at once.
+    pub(crate) fn copy_connections(&self) -> usize {
+        match &self.source {
+            Source::Database(source) => source
+                .copy_connections
+                .map_or(COPY_CONNECTIONS, |own| own.get().into()),
+            _ => COPY_CONNECTIONS,
         }
     }
 

@@ -23,7 +23,7 @@ pub use database::MirrorFile;
 pub(crate) use exports::{Export, ExportNames};
 pub(crate) use kafka::{KafkaSpec, RegistrySpec, Start, is_secret, resolve};
 pub(crate) use polling::PollSpec;
-pub(crate) use rules::{Target, pattern};
+pub(crate) use rules::{Target, is_merged, pattern};
 
 use database::DatabaseSection;
 use polling::VerifySpec;

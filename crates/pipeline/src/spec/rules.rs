@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use globset::{GlobBuilder, GlobMatcher};
 use serde_json::{Map, Value, json};
-use tidegate_change::spec::{OnTruncate, ResolvedSpec, SourceFormat, TableMode};
+use tidegate_change::spec::{OnTruncate, ResolvedSpec, SOURCE_TABLE, SourceFormat, TableMode};
 use tidegate_change::{Code, Digest, Error, Result, TableSpec, yaml};
 
 use super::{ExportNames, PipelineSpec, PollSpec, Source, invalid};
@@ -36,6 +36,10 @@ pub(crate) struct Target {
     pub(crate) on_truncate: OnTruncate,
     /// The source table that the name was derived from; none if the name is literal.
     pub(crate) derived_from: Option<String>,
+    /// The `merge` setting: whether each row's source is part of its key.
+    pub(crate) merge: Option<bool>,
+    /// Whether its `match` describes a family of tables, such as `tenant_*.orders`, that all get this name.
+    pub(crate) expects_several: bool,
     /// As the entries give them, for a later entry to override.
     given: Fields,
     fields: Fields,
@@ -223,8 +227,13 @@ impl PipelineSpec {
             true => take_truncate_policy(&mut fields),
             false => OnTruncate::Apply,
         };
-        let derived_from = (name != rule.name).then(|| source.to_owned());
+        let merge = fields.remove("merge").and_then(|own| own.as_bool());
+        let derived_from = (name != rule.name && merge != Some(true)).then(|| source.to_owned());
+        let is_family = |part: &str| part != "*" && part.contains(['*', '?', '[']);
         Target {
+            merge,
+            expects_several: name == rule.name
+                && rule.matcher.glob().glob().split('.').any(is_family),
             name,
             transform,
             exports: rule.exports.clone().or(inherited),
@@ -251,6 +260,21 @@ impl PipelineSpec {
         self.targets(source).iter().any(|own| own.poll.is_none())
     }
 
+    fn check_merge(&self, target: &Target) -> Result<()> {
+        let names_sources =
+            (self.reads_database() && target.poll.is_none()) || names_its_table(self.format);
+        match target.given.get("merge") {
+            None | Some(Value::Null | Value::Bool(false)) => Ok(()),
+            Some(Value::Bool(true)) if names_sources => Ok(()),
+            Some(Value::Bool(true)) => Err(invalid(
+                "tables: merge requires the log of a database, or format debezium, maxwell, canal or goldengate",
+            )),
+            Some(other) => Err(invalid(format!(
+                "tables: merge: expected true or false, found {other}"
+            ))),
+        }
+    }
+
     pub(super) fn validate_rules(&self) -> Result<()> {
         if self.rules.is_empty() {
             return Err(invalid("tables: expected at least one entry"));
@@ -270,6 +294,7 @@ impl PipelineSpec {
                     "load the events into a table, and transform its feed in a second pipeline",
                 ));
             }
+            self.check_merge(&target)?;
             let spec = parse(&target.fields)?;
             if self.reads_database() {
                 super::database::check_table(&spec, &target)?;
@@ -319,7 +344,13 @@ impl Target {
         invalid(format!(
             "table {table}: {source} and another source table both map to this name"
         ))
-        .with_hint("add {schema} to `name`, or use a name without placeholders to merge them")
+        .with_hint("add {schema} to `name`; or, unless it is polled, set `merge: true` to keep both in one table")
+    }
+
+    /// Whether a new table with so many sources has the source in its key.
+    pub(crate) fn merges(&self, sources: usize) -> bool {
+        let has_several = self.expects_several || (sources > 1 && self.derived_from.is_none());
+        self.poll.is_none() && self.merge.unwrap_or(has_several)
     }
 
     /// Identifies the settings, so that a table is altered only when the pipeline file changes.
@@ -350,7 +381,8 @@ impl Target {
             let renamed = spec.source.columns.iter().find(|(_, to)| *to == key);
             renamed.map_or(key, |(from, _)| from).clone()
         };
-        Ok(spec.keys.iter().map(original).collect())
+        let keys = spec.keys.iter().filter(|key| *key != SOURCE_TABLE);
+        Ok(keys.map(original).collect())
     }
 
     /// Whether it needs every value of an updated row, also those that did not change.
@@ -379,13 +411,15 @@ impl Target {
         }
     }
 
-    /// The table's spec: these settings on top of the existing spec, with the source's keys as the default.
+    /// The table's spec: these settings on top of the existing spec, with the source's keys as the default. It
+    /// merges sources if they include [`SOURCE_TABLE`].
     pub(crate) fn spec(
         &self,
         existing: Option<&TableSpec>,
         source_keys: &[String],
     ) -> Result<TableSpec> {
-        self.complete(self.over(existing)?, source_keys)
+        let merges = source_keys.iter().any(|key| key == SOURCE_TABLE);
+        self.complete(self.over(existing)?, source_keys, merges)
     }
 
     /// As [`Self::spec`] for an existing table. The settings may call a renamed column by a former name.
@@ -403,7 +437,7 @@ impl Target {
             }
         }
         spec.renamed_columns = requested;
-        self.complete(spec, source_keys)
+        self.complete(spec, source_keys, is_merged(&existing.spec))
     }
 
     fn over(&self, existing: Option<&TableSpec>) -> Result<TableSpec> {
@@ -412,10 +446,16 @@ impl Target {
         parse(&fields)
     }
 
-    fn complete(&self, mut spec: TableSpec, source_keys: &[String]) -> Result<TableSpec> {
+    fn complete(
+        &self,
+        mut spec: TableSpec,
+        source_keys: &[String],
+        merges: bool,
+    ) -> Result<TableSpec> {
         if spec.keys.is_empty() && spec.mode != TableMode::Append {
             let renamed = |key| spec.source.columns.get(key).unwrap_or(key).clone();
-            spec.keys = source_keys.iter().map(renamed).collect();
+            let keys = source_keys.iter().filter(|key| *key != SOURCE_TABLE);
+            spec.keys = keys.map(renamed).collect();
             if spec.keys.is_empty() {
                 let message = format!("table {}: the source does not provide keys", self.name);
                 return Err(Error::new(Code::EmptyKeys, message).with_hint(
@@ -423,7 +463,35 @@ impl Target {
                 ));
             }
         }
+        if merges || spec.keys.iter().any(|key| key == SOURCE_TABLE) {
+            add_source_column(&mut spec);
+        }
         spec.validate()?;
         Ok(spec)
+    }
+}
+
+/// Whether a table has each row's source in a column.
+pub(crate) fn is_merged(spec: &TableSpec) -> bool {
+    let is_source = |name: &String| name == SOURCE_TABLE;
+    match spec.mode {
+        TableMode::Append => {
+            spec.declares(SOURCE_TABLE) || spec.source.metadata_columns.values().any(is_source)
+        }
+        _ => spec.keys.iter().any(is_source),
+    }
+}
+
+/// Makes the source's name a column, and the first of the key. A mirror's events have that column already.
+fn add_source_column(spec: &mut TableSpec) {
+    let keys = (spec.mode != TableMode::Append).then_some(&mut spec.keys);
+    for names in keys.into_iter().chain(&mut spec.column_list) {
+        if !names.iter().any(|name| name == SOURCE_TABLE) {
+            names.insert(0, SOURCE_TABLE.to_owned());
+        }
+    }
+    if names_its_table(spec.source.format) {
+        let columns = &mut spec.source.metadata_columns;
+        columns.insert("source_table".to_owned(), SOURCE_TABLE.to_owned());
     }
 }

@@ -17,10 +17,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde::Serialize;
+use tidegate_capture::mirror::split_member;
 use tidegate_capture::{Address, CopyPlan, Lsn, Staged};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result};
-use tidegate_query::compare::{Comparison, Difference, Join, live_filter};
+use tidegate_query::compare::{Comparison, Difference, Join};
 use tidegate_query::{QueryMemory, Rows};
 use tidegate_rpc::flight::{ChangesTicket, ReadTicket, Ticket};
 use tidegate_rpc::v1;
@@ -28,10 +29,10 @@ use tidegate_rpc::v1;
 pub(crate) use columns::{Columns, explain_duplicate, filter_of};
 pub(crate) use schedule::{Schedule, Verification};
 
-use crate::database::{Reader, Relation, events};
+use crate::database::{MemberEvents, Reader, Relation, events, row_filter};
 use crate::host::sleep;
 use crate::report::Failure;
-use crate::spec::{PipelineSpec, Source, Target};
+use crate::spec::{PipelineSpec, Source, Target, is_merged};
 
 const ROUNDS: usize = 3;
 /// A round with more differences than this is final.
@@ -59,6 +60,9 @@ pub trait Mirrored: Send + Sync {
 pub struct Verified {
     /// The target table.
     pub table: String,
+    /// The source table, if the target merges several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
     /// `equal`, `different`, `skipped` or `failed`.
     pub status: &'static str,
     /// Why it was skipped or failed, or what may explain its differences.
@@ -69,9 +73,14 @@ pub struct Verified {
 }
 
 impl Verified {
+    fn failed(table: &str, error: &Error) -> Self {
+        Self::without_comparison(table, "failed", Failure::from(error).to_string())
+    }
+
     fn without_comparison(table: &str, status: &'static str, reason: String) -> Self {
         Self {
             table: table.to_owned(),
+            source: None,
             status,
             reason: Some(reason),
             comparison: Comparison::default(),
@@ -121,34 +130,35 @@ fn address(spec: &PipelineSpec) -> Result<Address> {
 }
 
 impl Verifier<'_> {
-    /// Compares one table, or all. The failure of a table is in its result.
+    /// Compares one table or all, with one source or all. The failure of a table is in its result.
     ///
     /// # Errors
     /// `UNSUPPORTED` if the source is not a database, `NOT_FOUND` for an unknown table, or an error of the pipeline.
-    pub async fn verify(&self, only: Option<&str>) -> Result<Vec<Verified>> {
+    pub async fn verify(&self, only: Option<&str>, source: Option<&str>) -> Result<Vec<Verified>> {
         let address = address(self.spec)?;
         self.mirrored.run_if_stopped().await?;
         let mut results = Vec::new();
         for v1::PipelineTable { table, .. } in self.mirrored.status().await?.tables {
-            if only.is_none_or(|own| own == table) {
-                let result = Box::pin(self.verify_table(&address, &table)).await;
-                let failed = |error| {
-                    Verified::without_comparison(
-                        &table,
-                        "failed",
-                        Failure::from(&error).to_string(),
-                    )
-                };
-                results.push(result.unwrap_or_else(failed));
+            let has_source = |own| self.spec.targets(own).iter().any(|own| own.name == table);
+            if only.is_none_or(|own| own == table) && source.is_none_or(has_source) {
+                let verified = Box::pin(self.verify_table(&address, &table, source)).await;
+                results.extend(
+                    verified.unwrap_or_else(|error| vec![Verified::failed(&table, &error)]),
+                );
             }
         }
         if results.is_empty() {
-            let message = format!(
-                "pipeline {}: it has no table {}",
-                self.spec.name(),
-                only.unwrap_or("yet")
-            );
-            return Err(Error::new(Code::NotFound, message));
+            let source = source.map(|own| format!("with source {own}"));
+            let wanted = only
+                .map(str::to_owned)
+                .into_iter()
+                .chain(source)
+                .reduce(|one, other| one + " " + &other);
+            let (name, wanted) = (self.spec.name(), wanted.as_deref().unwrap_or("yet"));
+            return Err(Error::new(
+                Code::NotFound,
+                format!("pipeline {name}: it has no table {wanted}"),
+            ));
         }
         Ok(results)
     }
@@ -167,35 +177,75 @@ impl Verifier<'_> {
         }
     }
 
-    async fn verify_table(&self, address: &Address, table: &str) -> Result<Verified> {
+    /// One result, or one for each source of a merged table.
+    async fn verify_table(
+        &self,
+        address: &Address,
+        table: &str,
+        only: Option<&str>,
+    ) -> Result<Vec<Verified>> {
         let skipped = |reason: &str| {
-            Ok(Verified::without_comparison(
+            Ok(vec![Verified::without_comparison(
                 table,
                 "skipped",
                 reason.to_owned(),
-            ))
+            )])
         };
         let tables = self.mirrored.status().await?.tables.into_iter();
         let names = tables.map(|own| (own.table, BTreeSet::new()));
         let spec = self.spec.clone().keeping_names(names);
+        let stored = self.mirrored.describe(table).await;
+        let is_merged = stored.as_ref().is_ok_and(|(_, own)| is_merged(&own.spec));
         let mut reader = Reader::open(address).await?;
-        let catalog = reader.catalog(&spec, |own| own.name == table).await;
+        let catalog = reader
+            .catalog(&spec, |own| own.name == table, is_merged)
+            .await;
         reader.close().await;
-        let Some((target, relation)) = catalog?.relations.remove(table) else {
+        let mut relations = catalog?.relations;
+        relations.retain(|name, _| {
+            split_member(name)
+                .1
+                .zip(only)
+                .is_none_or(|(own, only)| own == only)
+        });
+        let Some((target, _)) = relations.values().next() else {
             return skipped("its source no longer exists");
         };
         if self.position(table).await?.is_none() {
             return skipped("it is being copied");
         }
-        let relation = relation?;
-        if let Some(setting) = filter_of(&self.mirrored.describe(table).await?.1.spec, &target) {
+        if let Some(setting) = filter_of(&stored?.1.spec, target) {
             return skipped(&format!(
                 "its `{setting}` setting makes it differ from the source"
             ));
         }
+        let mut results = Vec::new();
+        for (name, (target, relation)) in relations {
+            let source = split_member(&name).1;
+            let verified = async {
+                self.verify_source(address, &target, &relation?, source)
+                    .await
+            };
+            results.push(Verified {
+                source: source.map(str::to_owned),
+                ..Box::pin(verified)
+                    .await
+                    .unwrap_or_else(|error| Verified::failed(table, &error))
+            });
+        }
+        Ok(results)
+    }
+
+    async fn verify_source(
+        &self,
+        address: &Address,
+        target: &Target,
+        relation: &Relation,
+        source: Option<&str>,
+    ) -> Result<Verified> {
         let mut comparison = Comparison::default();
         for round in 0..ROUNDS {
-            let next = Box::pin(self.round(address, &target, &relation)).await;
+            let next = Box::pin(self.round(address, target, relation, source)).await;
             let earlier = std::mem::replace(&mut comparison, next.map_err(explain_duplicate)?);
             if comparison.total() > TRACKED_MAX as u64 {
                 break;
@@ -210,7 +260,8 @@ impl Verifier<'_> {
         comparison.differences.truncate(LISTED_MAX);
         let is_explained = comparison.extra > 0 && target.defers_deletes();
         Ok(Verified {
-            table: table.to_owned(),
+            table: target.name.clone(),
+            source: None,
             status: if comparison.total() == 0 {
                 "equal"
             } else {
@@ -227,22 +278,31 @@ impl Verifier<'_> {
         address: &Address,
         target: &Target,
         relation: &Relation,
+        source: Option<&str>,
     ) -> Result<Comparison> {
         let table = &target.name;
         let (before, resolved) = self.mirrored.describe(table).await?;
-        let columns = Columns::of(&resolved, &relation.layout)?;
+        let member = source.map(|own| MemberEvents::of(own, &relation.layout, &resolved));
+        let layout = member
+            .as_ref()
+            .map_or(&relation.layout, |own| &own.layout)
+            .clone();
+        let columns = Columns::of(&resolved, &layout)?;
         let (files, goal) = self.export(address, relation, target).await?;
-        let files = Arc::new(files);
+        let files = Arc::new(match member {
+            Some(member) => member.convert_files(files).await?,
+            None => files,
+        });
         let compare = async |version, ignored| {
             let ticket = Ticket::Read(ReadTicket {
                 table: table.clone(),
                 version: Some(version),
                 columns: Some(columns.stored.clone()),
-                filter: live_filter(&resolved)?,
+                filter: row_filter(&resolved, source)?,
                 ..ReadTicket::default()
             });
             let source = Rows::new(
-                events::schema(&relation.layout),
+                events::schema(&layout),
                 events::read_all(Arc::clone(&files)),
             );
             let join = Join {

@@ -5,8 +5,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::FutureExt;
 use serde::{Deserialize, Serialize};
-use tidegate_change::Result;
+use tidegate_capture::mirror::member_name;
 use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::{Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_query::Rows;
 use tidegate_rpc::flight::Ticket;
@@ -16,7 +17,6 @@ use tokio::task::JoinSet;
 
 use super::{Mirrored, Verified, Verifier};
 use crate::host::Host;
-use crate::report::Failure;
 use crate::run::Event;
 use crate::session::Session;
 use crate::spec::{PipelineSpec, Target};
@@ -48,7 +48,7 @@ impl From<Verification> for v1::PipelineVerification {
 pub(crate) struct Schedule {
     interval: Duration,
     /// The table that is being compared. Dropping its task stops that.
-    running: Option<(String, JoinSet<Result<Verified>>)>,
+    running: Option<(String, JoinSet<Result<Vec<Verified>>>)>,
 }
 
 /// The pipeline that this process runs.
@@ -84,7 +84,7 @@ impl Mirrored for Own {
 }
 
 impl Own {
-    async fn verify(self, table: String) -> Result<Verified> {
+    async fn verify(self, table: String) -> Result<Vec<Verified>> {
         let scratch = self.host.scratch()?;
         let verifier = Verifier {
             spec: &self.spec,
@@ -93,7 +93,7 @@ impl Own {
             directory: scratch.path().to_owned(),
         };
         verifier
-            .verify_table(&super::address(&self.spec)?, &table)
+            .verify_table(&super::address(&self.spec)?, &table, None)
             .await
     }
 }
@@ -121,14 +121,13 @@ impl Schedule {
             let Some(ended) = task.try_join_next() else {
                 return false;
             };
-            let failed = |reason| Verified::without_comparison(table, "failed", reason);
-            let verified = match ended {
-                Ok(result) => {
-                    result.unwrap_or_else(|error| failed(Failure::from(&error).to_string()))
-                }
-                Err(error) => failed(error.to_string()),
-            };
-            record(session, verified);
+            let results =
+                ended.map_err(|e| Error::internal("a verification panicked").with_source(e));
+            let results = results.and_then(|own| own);
+            record(
+                session,
+                results.unwrap_or_else(|error| vec![Verified::failed(table, &error)]),
+            );
             self.running = None;
             return true;
         }
@@ -162,7 +161,32 @@ impl Schedule {
     }
 }
 
-fn record(session: &mut Session, mut verified: Verified) {
+/// The results for all sources of a table as one, with the worst status.
+fn summarize(mut results: Vec<Verified>) -> Option<Verified> {
+    results.sort_by_key(|own| {
+        ["equal", "skipped", "different", "failed"]
+            .iter()
+            .position(|status| *status == own.status)
+    });
+    let mut worst = results.pop()?;
+    for Verified { comparison, .. } in results {
+        worst.comparison.equal += comparison.equal;
+        worst.comparison.missing += comparison.missing;
+        worst.comparison.extra += comparison.extra;
+        worst.comparison.different += comparison.different;
+    }
+    Some(worst)
+}
+
+fn record(session: &mut Session, results: Vec<Verified>) {
+    let different = results.iter().filter(|own| own.status == "different");
+    let different = Vec::from_iter(different.map(|own| match &own.source {
+        Some(source) => member_name(&own.table, source),
+        None => own.table.clone(),
+    }));
+    let Some(mut verified) = summarize(results) else {
+        return;
+    };
     let (table, now_ms) = (verified.table, session.host.now_ms());
     let counts = &mut verified.comparison;
     // The next reconciliation removes these rows, so they are no reason for an alert.
@@ -195,8 +219,8 @@ fn record(session: &mut Session, mut verified: Verified) {
     } else {
         message
     };
-    if repairs {
-        session.checkpoint.request_comparison(&table);
+    for name in different.iter().filter(|_| repairs) {
+        session.checkpoint.request_comparison(name);
     }
     let text = format!("table {table}: {message}");
     session.notify(match verified.status {

@@ -1,19 +1,95 @@
 //! Reads a table's rows with `COPY`.
 
-use std::ops::Range;
-
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use tidegate_capture::{Address, Cell, Chunk, Chunks, CopyPlan};
-use tidegate_change::Result;
+use tidegate_change::{Code, Error, Result};
 
-use crate::wire::{Connection, INVALID_CELL, identifier, literal, malformed, server_error, utf8};
-use crate::{Snapshot, Table};
+use super::binary::{RowDecoder, select_list};
+use crate::wire::{Connection, identifier, literal, server_error};
+use crate::{Shape, Snapshot, Table};
+
+/// What a read needs to know about a table.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Selection {
+    shape: Shape,
+    /// The condition of an administrator's publication.
+    row_filter: Option<String>,
+    search_path: String,
+    is_table: bool,
+}
+
+impl From<&Table> for Selection {
+    fn from(table: &Table) -> Self {
+        Self {
+            shape: table.shape.clone(),
+            row_filter: table.row_filter(),
+            search_path: table.search_path(),
+            is_table: table.is_table,
+        }
+    }
+}
+
+impl Selection {
+    /// Locks before the snapshot is taken, because an older snapshot sees a rewritten table as empty.
+    fn begin(&self) -> String {
+        let relation = self.shape.relation();
+        match self.is_table {
+            true => format!(
+                "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; LOCK TABLE {relation} IN ACCESS SHARE MODE"
+            ),
+            // Not every view can be locked. At this level, a statement takes its snapshot after its own locks.
+            false => "BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY".to_owned(),
+        }
+    }
+
+    fn keys(&self) -> String {
+        self.shape.list(self.shape.key_positions())
+    }
+
+    /// The condition that compares the key with some values.
+    fn compare(&self, operator: &str, key: Option<&Vec<String>>) -> Option<String> {
+        let values = Vec::from_iter(key?.iter().map(|value| literal(value)));
+        Some(format!(
+            "({}) {operator} ({})",
+            self.keys(),
+            values.join(", ")
+        ))
+    }
+
+    /// The key of the row that is so many rows after a key; none if there are fewer. It reads only the index.
+    ///
+    /// # Errors
+    /// Those of the connection.
+    pub async fn key_after(
+        &self,
+        connection: &mut Connection,
+        key: Option<&Vec<String>>,
+        rows: usize,
+    ) -> Result<Option<Vec<String>>> {
+        let (keys, relation, skipped) =
+            (self.keys(), self.shape.relation(), rows.saturating_sub(1));
+        let filter = self
+            .compare(">", key)
+            .map(|own| format!("WHERE {own}"))
+            .unwrap_or_default();
+        let path = &self.search_path;
+        let sql = format!(
+            "BEGIN READ ONLY; {path}; SELECT {keys} FROM {relation} {filter} ORDER BY {keys} OFFSET {skipped} LIMIT 1; COMMIT"
+        );
+        let row = connection.query(&sql).await?.pop();
+        Ok(row.map(|row| row.into_iter().flatten().collect()))
+    }
+}
 
 /// A copy in progress, on its own connection.
 #[derive(Debug)]
 pub struct TableCopy {
     connection: Connection,
-    table: Table,
+    table: Selection,
     chunks: Chunks,
+    columns: String,
+    decoder: RowDecoder,
     /// The transactions that an exact copy contains.
     pub snapshot: Option<Snapshot>,
 }
@@ -23,10 +99,10 @@ impl TableCopy {
     ///
     /// # Errors
     /// Those of the connection.
-    pub async fn open(address: &Address, table: Table, plan: CopyPlan) -> Result<Self> {
+    pub async fn open(address: &Address, table: Selection, plan: CopyPlan) -> Result<Self> {
         let (mut connection, mut snapshot) = (Connection::open(address).await?, None);
         if plan.is_exact {
-            snapshot = Some(Snapshot::take(&mut connection, &begin(&table)).await?);
+            snapshot = Some(Snapshot::take(&mut connection, &table.begin()).await?);
         }
         Self::begun(connection, table, plan, snapshot).await
     }
@@ -35,22 +111,25 @@ impl TableCopy {
     ///
     /// # Errors
     /// Those of the connection.
-    pub async fn on(mut connection: Connection, table: Table, plan: CopyPlan) -> Result<Self> {
+    pub async fn on(mut connection: Connection, table: Selection, plan: CopyPlan) -> Result<Self> {
         if plan.is_exact {
-            connection.query(&begin(&table)).await?;
+            connection.query(&table.begin()).await?;
         }
         Self::begun(connection, table, plan, None).await
     }
 
     async fn begun(
         connection: Connection,
-        table: Table,
+        table: Selection,
         plan: CopyPlan,
         snapshot: Option<Snapshot>,
     ) -> Result<Self> {
+        let (columns, encodings) = select_list(&table.shape);
         let mut copy = Self {
+            decoder: RowDecoder::new(encodings, connection.transcoder.clone()),
             connection,
             chunks: Chunks::new(table.shape.layout(), plan),
+            columns,
             table,
             snapshot,
         };
@@ -75,23 +154,25 @@ impl TableCopy {
     /// Reads up to the end of a chunk or a key range.
     async fn read(&mut self) -> Result<Option<Chunk>> {
         if !self.chunks.plan.is_exact {
-            let (begin, path) = (begin(&self.table), self.table.search_path());
+            let (begin, path) = (self.table.begin(), &self.table.search_path);
             let sql = format!("{begin}; {path}; {}", self.statement());
             self.connection.start(&sql).await?;
         }
-        let (shape, mut line) = (&self.table.shape, Line::default());
+        let mut last = Bytes::new();
         let has_ended = loop {
-            match self.connection.receive().await? {
+            let message = match self.connection.buffered()? {
+                Some(message) => message,
+                None => self.connection.receive().await?,
+            };
+            match message {
                 (b'd', body) => {
-                    let converted = self
-                        .connection
-                        .transcoder
-                        .as_ref()
-                        .and_then(|own| own.line(&body));
-                    line.parse(converted.as_deref().unwrap_or(&body), shape.columns.len())?;
-                    if self.chunks.push(&line.cells(), body.len())? {
+                    let Some(row) = self.decoder.decode(&body)? else {
+                        continue;
+                    };
+                    if self.chunks.push(&row, body.len())? {
                         break false;
                     }
+                    last = body;
                 }
                 (b'E', body) => return Err(server_error(&body)),
                 (b'Z', _) => break true,
@@ -99,32 +180,42 @@ impl TableCopy {
             }
         };
         self.chunks.cut(has_ended, || {
-            let (row, keys) = (line.cells(), shape.key_positions());
-            let key = keys.iter().filter_map(|at| row.get(*at)?.text());
-            Ok(key.map(str::to_owned).collect())
+            let row = self.decoder.decode(&last)?.unwrap_or_default();
+            let text = |position: usize| match row.get(position) {
+                Some(Cell::Integer(number)) => Ok(number.to_string()),
+                Some(Cell::Text(text)) => Ok((*text).to_owned()),
+                _ => Err(Error::new(
+                    Code::InvalidValue,
+                    "a key is NULL, or is not valid text",
+                )),
+            };
+            self.table
+                .shape
+                .key_positions()
+                .into_iter()
+                .map(text)
+                .collect()
         })
     }
 
     fn statement(&self) -> String {
-        let shape = &self.table.shape;
-        let keys = shape.list(shape.key_positions());
-        let after = self.chunks.plan.cursor.as_ref().map(|cursor| {
-            let values: Vec<_> = cursor.iter().map(|value| literal(value)).collect();
-            format!("({keys}) > ({})", values.join(", "))
-        });
-        let (columns, relation) = (shape.list(0..shape.columns.len()), shape.relation());
-        let ranges = self.chunks.plan.ranges.as_ref();
-        let within = ranges.map(|ranges| ranges.condition(&identifier(&ranges.column), literal));
-        let clauses = self
-            .chunks
-            .clauses(&[after, within, self.table.row_filter()], &keys);
-        let encoding = self
-            .connection
-            .transcoder
-            .as_ref()
-            .map(|own| format!(" (ENCODING {})", literal(&own.name)));
+        let (table, plan) = (&self.table, &self.chunks.plan);
+        let ranges = plan.ranges.as_ref();
+        let conditions = [
+            table.compare(">", plan.cursor.as_ref()),
+            table.compare("<=", plan.until.as_ref()),
+            ranges.map(|ranges| ranges.condition(&identifier(&ranges.column), literal)),
+            table.row_filter.clone(),
+        ];
+        let (columns, relation) = (&self.columns, table.shape.relation());
+        let clauses = self.chunks.clauses(&conditions, &table.keys());
+        let transcoder = self.connection.transcoder.as_ref();
+        let encoding =
+            transcoder.map(|own| format!("SET LOCAL client_encoding = {}; ", literal(&own.name)));
         let encoding = encoding.unwrap_or_default();
-        format!("COPY (SELECT {columns} FROM {relation} {clauses}) TO STDOUT{encoding}; COMMIT")
+        format!(
+            "{encoding}COPY (SELECT {columns} FROM {relation} {clauses}) TO STDOUT (FORMAT binary); COMMIT"
+        )
     }
 
     /// The connection, which can run other queries after the last chunk.
@@ -136,85 +227,5 @@ impl TableCopy {
     /// Ends the session.
     pub async fn close(self) {
         self.connection.close().await;
-    }
-}
-
-/// Locks before the snapshot is taken, because an older snapshot sees a rewritten table as empty.
-fn begin(table: &Table) -> String {
-    let relation = table.shape.relation();
-    match table.is_table {
-        true => format!(
-            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; LOCK TABLE {relation} IN ACCESS SHARE MODE"
-        ),
-        // Not every view can be locked. At this level, a statement takes its snapshot after its own locks.
-        false => "BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY".to_owned(),
-    }
-}
-
-/// A row in the text format of `COPY`, without its escapes.
-#[derive(Debug, Default)]
-pub(super) struct Line {
-    text: String,
-    /// A cell without text is NULL, or could not be converted.
-    cells: Vec<Result<Range<usize>, Cell<'static>>>,
-}
-
-impl Line {
-    pub(super) fn parse(&mut self, bytes: &[u8], columns: usize) -> Result<()> {
-        self.text.clear();
-        self.cells.clear();
-        let line = utf8(bytes)?.strip_suffix('\n');
-        let line = line.ok_or_else(|| malformed("row"))?;
-        self.text.push_str(line);
-        let (mut start, mut is_escaped) = (0, false);
-        let marks = memchr::memchr2_iter(b'\t', b'\\', line.as_bytes());
-        for at in marks.chain([line.len()]).filter(|_| columns > 0) {
-            if line.as_bytes().get(at) == Some(&b'\\') {
-                is_escaped = true;
-                continue;
-            }
-            let cell = match &line[start..at] {
-                _ if !is_escaped => Ok(start..at),
-                "\\N" => Err(Cell::Null),
-                INVALID_CELL => Err(Cell::Unrepresentable),
-                escaped => Ok(self.unescape(escaped)?),
-            };
-            self.cells.push(cell);
-            (start, is_escaped) = (at + 1, false);
-        }
-        match self.cells.len() == columns {
-            true => Ok(()),
-            false => Err(malformed("number of columns")),
-        }
-    }
-
-    /// Appends a cell's value after the line.
-    fn unescape(&mut self, mut rest: &str) -> Result<Range<usize>> {
-        let start = self.text.len();
-        while let Some((plain, escaped)) = rest.split_once('\\') {
-            let mut characters = escaped.chars();
-            self.text.push_str(plain);
-            self.text.push(match characters.next() {
-                Some('b') => '\u{8}',
-                Some('f') => '\u{c}',
-                Some('n') => '\n',
-                Some('r') => '\r',
-                Some('t') => '\t',
-                Some('v') => '\u{b}',
-                Some('\\') => '\\',
-                _ => return Err(malformed("escape sequence")),
-            });
-            rest = characters.as_str();
-        }
-        self.text.push_str(rest);
-        Ok(start..self.text.len())
-    }
-
-    pub(super) fn cells(&self) -> Vec<Cell<'_>> {
-        let cell = |cell: &Result<Range<usize>, Cell<'static>>| match cell {
-            Ok(range) => Cell::of(self.text.get(range.clone())),
-            Err(cell) => *cell,
-        };
-        self.cells.iter().map(cell).collect()
     }
 }

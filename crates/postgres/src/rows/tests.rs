@@ -9,7 +9,6 @@ use serde_json::Value;
 use tidegate_capture::{Cell, Changes, Lsn, Values};
 use tidegate_change::{Result, capture, json, types};
 
-use super::copy::Line;
 use crate::samples::{Dice, begin, change, relation, table};
 use crate::{Identity, Moves, Relations, Route, Spool, translate};
 
@@ -97,7 +96,7 @@ fn malformed_text_is_an_error_that_keeps_the_columns_aligned() {
         (DataType::Decimal128(5, 2), "-123.45"),
     ];
     for (data_type, text) in samples {
-        let (mut values, mut line) = (Values::new(&data_type), Line::default());
+        let mut values = Values::new(&data_type);
         let mut failures = 0;
         for seed in 0..3_000 {
             let mut bytes = text.as_bytes().to_vec();
@@ -107,8 +106,6 @@ fn malformed_text_is_an_error_that_keeps_the_columns_aligned() {
                     .push(Cell::Text(&String::from_utf8_lossy(&bytes)))
                     .is_err(),
             );
-            bytes.push(b'\n');
-            assert!(line.parse(&bytes, 1).is_err() || line.cells().len() == 1);
         }
         assert_eq!(values.finish().len(), 3_000);
         assert!(failures > 1_000, "{data_type}: {failures}");

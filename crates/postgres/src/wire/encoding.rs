@@ -10,9 +10,7 @@ use tidegate_change::Result;
 
 use super::{Fields, malformed};
 
-/// Takes the place of a value that is not text, in a line of `COPY`.
-pub(crate) const INVALID_CELL: &str = "\\?";
-/// The kind of such a value in a `pgoutput` row.
+/// The kind of a value that is not text, in a `pgoutput` row.
 pub(crate) const INVALID_VALUE: u8 = b'?';
 
 #[derive(Clone, Debug)]
@@ -35,18 +33,10 @@ impl Transcoder {
         })
     }
 
-    fn text<'a>(&self, bytes: &'a [u8]) -> Option<Cow<'a, str>> {
+    /// None if the bytes are not text in the encoding.
+    pub(crate) fn text<'a>(&self, bytes: &'a [u8]) -> Option<Cow<'a, str>> {
         self.encoding
             .decode_without_bom_handling_and_without_replacement(bytes)
-    }
-
-    /// Converts a line of `COPY`; none if it is ASCII.
-    pub(crate) fn line(&self, line: &[u8]) -> Option<Vec<u8>> {
-        let line = line.strip_suffix(b"\n").filter(|line| !line.is_ascii())?;
-        let cells = line
-            .split(|byte| *byte == b'\t')
-            .map(|cell| self.text(cell).unwrap_or_else(|| INVALID_CELL.into()));
-        Some((Vec::from_iter(cells).join("\t") + "\n").into_bytes())
     }
 
     /// Converts the values in a `pgoutput` message; none if it has no rows.

@@ -9,19 +9,18 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 use serde::de::DeserializeOwned;
-use tidegate_capture::{Address, Dialect, Socket};
+use tidegate_capture::{Address, Dialect, Input, Socket};
 use tidegate_change::{Code, Error, Result};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 
-pub(crate) use encoding::{INVALID_CELL, INVALID_VALUE, Transcoder};
+pub(crate) use encoding::{INVALID_VALUE, Transcoder};
 pub(crate) use fields::{Fields, utf8};
 pub use postgres_protocol::escape::{escape_identifier as identifier, escape_literal as literal};
 
 /// PostgreSQL allocates at most this much for one message.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
-const READ_BYTES: usize = 256 << 10;
 
 /// The cells of a result row, as text.
 pub type Row = Vec<Option<String>>;
@@ -29,7 +28,7 @@ pub type Row = Vec<Option<String>>;
 /// An authenticated connection.
 pub struct Connection {
     socket: Box<dyn Socket>,
-    input: BytesMut,
+    input: Input,
     /// Set if the server may fail to convert the text of rows.
     pub(crate) transcoder: Option<Transcoder>,
     /// How long a statement may take.
@@ -125,7 +124,14 @@ impl Connection {
         Ok(())
     }
 
+    /// Whether the database may hold text that the server cannot convert to UTF-8.
+    #[must_use]
+    pub fn may_fail_to_convert(&self) -> bool {
+        self.transcoder.is_some()
+    }
+
     async fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        self.input.expect_response();
         self.socket.write_all(bytes).await.map_err(broken)?;
         self.socket.flush().await.map_err(broken)
     }
@@ -158,13 +164,7 @@ impl Connection {
 
     /// Waits for more input. Cancelling it loses nothing.
     pub(crate) async fn fill(&mut self) -> Result<()> {
-        if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
-            self.input.reserve(READ_BYTES);
-        }
-        match self.socket.read_buf(&mut self.input).await {
-            Ok(0) => Err(broken("the server closed it")),
-            read => read.map(drop).map_err(broken),
-        }
+        self.input.fill(&mut self.socket, Dialect::Postgres).await
     }
 
     pub(crate) async fn receive(&mut self) -> Result<(u8, Bytes)> {

@@ -194,7 +194,7 @@ impl Attempt<'_> {
         let Encrypted { socket, end_point } = self.open(wants_tls, has_tls).await?;
         let mut connection = Connection {
             socket,
-            input: BytesMut::new(),
+            input: tidegate_capture::Input::default(),
             transcoder: None,
             silence_max: Duration::MAX,
             version: 0,

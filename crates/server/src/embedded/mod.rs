@@ -74,6 +74,8 @@ pub struct OpenOptions {
     pub stores: RemoteStores,
     /// Make sure that the lake's store is safe also where it was found to be so before.
     pub probe_lake: bool,
+    /// How a worker reads a range of a source database.
+    pub range_reader: Option<crate::RangeReader>,
 }
 
 impl Default for OpenOptions {
@@ -97,6 +99,7 @@ impl OpenOptions {
             lake: None,
             stores: RemoteStores::default(),
             probe_lake: false,
+            range_reader: None,
         }
     }
 
@@ -306,6 +309,16 @@ impl Embedded {
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
     pub async fn warn(&self, name: &str, warning: &Warning) -> Result<()> {
         self.coordinator.warn(name, warning).await?;
+        self.after_commit(name).await;
+        Ok(())
+    }
+
+    /// Removes a table's warnings whose cause has ended.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
+    pub async fn withdraw(&self, name: &str, has_ended: impl Fn(&Warning) -> bool) -> Result<()> {
+        self.coordinator.withdraw(name, has_ended).await?;
         self.after_commit(name).await;
         Ok(())
     }

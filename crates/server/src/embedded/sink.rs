@@ -19,6 +19,8 @@ use crate::embedded::description::resolved_spec;
 use crate::embedded::entrance::Origin;
 use crate::embedded::{Embedded, OpenOptions};
 use crate::extension::NodeHandle;
+use crate::spool::copies::{StagedRange, copy_on_worker};
+use crate::spool::staging::Staging;
 use crate::stores::Address;
 use crate::threads::WorkThreads;
 use crate::upkeep::optimize::BackgroundUpkeep;
@@ -31,6 +33,8 @@ pub struct Sink {
     maintenance: Option<Arc<BackgroundUpkeep>>,
     /// Without it, any source may be read.
     sources: Option<Sources>,
+    /// Set in a cluster.
+    staging: Option<Arc<Staging>>,
 }
 
 /// One table's part of a batch.
@@ -62,6 +66,7 @@ impl Sink {
             embedded,
             maintenance: None,
             sources: None,
+            staging: None,
         }
     }
 
@@ -72,6 +77,7 @@ impl Sink {
             embedded: Arc::clone(node.embedded()),
             maintenance: None,
             sources: Some(node.config().sources.clone()),
+            staging: node.serving.staging.clone(),
         }
     }
 
@@ -193,6 +199,30 @@ impl Sink {
             Some(sources) => sources.confined(url),
             None => Address::parse(url),
         }
+    }
+
+    /// The number of workers that share the work of a job.
+    #[must_use]
+    pub fn workers(&self) -> usize {
+        self.options().workers.count()
+    }
+
+    /// Has the worker whose turn it is read a range of a database with its [`RangeReader`](crate::RangeReader). Returns the
+    /// file and the reader's reply; none without other workers.
+    ///
+    /// # Errors
+    /// Those of the reader, or `UNAVAILABLE` if the worker is lost.
+    pub async fn copy_range(
+        &self,
+        table: &str,
+        turn: usize,
+        request: String,
+    ) -> Result<Option<(StagedRange, String)>> {
+        let Some(staging) = &self.staging else {
+            return Ok(None);
+        };
+        let workers = &*self.options().workers;
+        copy_on_worker((workers, staging), (table, turn), request, &self.scratch()).await
     }
 
     /// Commits the batches with one Raft entry, leaving out those that fail. Results are in the same order.

@@ -1,5 +1,6 @@
 //! Input that came by stream, on disk until its batch is done, and bounded.
 
+pub(crate) mod copies;
 pub(crate) mod staging;
 pub(crate) mod upload;
 

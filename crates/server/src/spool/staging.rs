@@ -1,4 +1,4 @@
-//! The directory of the lake that holds a cluster's large uploads until their batches end. Workers read them there.
+//! The directory of the lake that holds a cluster's large uploads and copied ranges until their batches end. Workers read them there.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,10 +30,12 @@ const PART_BYTES_MIN: u64 = 8 << 20;
 /// The age at which another node's files are deleted: that node was lost, because no batch runs this long.
 const ABANDONED_MS: i64 = 7 * 24 * 3_600_000;
 
-/// Reads staged files.
+/// Reads and writes staged files by their key.
 #[derive(Clone, Debug)]
 pub(crate) struct StagedFiles {
     store: Arc<dyn ObjectStore>,
+    /// The same store, for writes.
+    lake: Arc<dyn ObjectStore>,
     directory: StorePath,
 }
 
@@ -41,6 +43,7 @@ impl StagedFiles {
     pub(crate) fn new(lake: &Lake, stores: &RemoteStores) -> Result<Self> {
         Ok(Self {
             store: lake.download_store(stores)?,
+            lake: Arc::clone(lake.top().store()),
             directory: lake.top().path().clone().join(DIRECTORY),
         })
     }
@@ -52,11 +55,34 @@ impl StagedFiles {
         layout: Option<StreamLayout>,
         directory: &Path,
     ) -> Result<Arc<dyn RemoteObject>> {
-        if !StorePath::parse(&version.key).is_ok_and(|key| key.prefix_matches(&self.directory)) {
-            let message = format!("object {} is not a staged upload", version.key);
-            return Err(Error::new(Code::PermissionDenied, message));
-        }
+        self.confined(&version.key)?;
         downloaded(Arc::clone(&self.store), version, layout, directory)
+    }
+
+    /// Writes a file that another node has named.
+    pub(super) fn create(&self, key: &str) -> Result<StagedWriter> {
+        Ok(self.writer(self.confined(key)?, PART_BYTES_MIN as usize))
+    }
+
+    fn writer(&self, path: StorePath, part_bytes: usize) -> StagedWriter {
+        StagedWriter {
+            store: Arc::clone(&self.lake),
+            path,
+            part_bytes,
+            part: Vec::new(),
+            multipart: None,
+        }
+    }
+
+    fn confined(&self, key: &str) -> Result<StorePath> {
+        let path = StorePath::parse(key).ok();
+        path.filter(|own| own.prefix_matches(&self.directory))
+            .ok_or_else(|| {
+                Error::new(
+                    Code::PermissionDenied,
+                    format!("object {key} is not a staged upload"),
+                )
+            })
     }
 }
 
@@ -97,15 +123,13 @@ impl Staging {
 
     /// A new file.
     pub(super) fn create(&self) -> StagedWriter {
+        self.files.writer(self.next_key(), self.part_bytes)
+    }
+
+    pub(super) fn next_key(&self) -> StorePath {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let directory = self.files.directory.clone().join(self.process.as_str());
-        StagedWriter {
-            store: Arc::clone(&self.store),
-            path: directory.join(number.to_string()),
-            part_bytes: self.part_bytes,
-            part: Vec::new(),
-            multipart: None,
-        }
+        directory.join(number.to_string())
     }
 
     pub(super) async fn delete(&self, paths: Vec<StorePath>) -> Result<()> {

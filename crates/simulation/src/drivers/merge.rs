@@ -162,6 +162,7 @@ impl MergeDriver {
             new_truncates: new.to_vec(),
             horizon,
             now_ms,
+            ..MergeContext::default()
         })
     }
 

@@ -10,6 +10,7 @@ mod splitting;
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Result, TableSpec};
 use tidegate_decode::DecodePlan;
@@ -35,8 +36,8 @@ use crate::work::{Manifest, PhaseMeans, Work};
 /// # Errors
 /// What the batch breaks (`NULL_KEY`, `INVALID_VALUE`, …), failures of storage; `STORAGE_FULL` or
 /// `RESOURCE_EXHAUSTED` when it exceeds its limits; `UNAVAILABLE` if all workers are lost.
-pub async fn execute(work: &Work, pool: Option<Arc<dyn Pool>>) -> Result<Manifest> {
-    Box::pin(run(work, pool)).await
+pub fn execute(work: &Work, pool: Option<Arc<dyn Pool>>) -> BoxFuture<'_, Result<Manifest>> {
+    Box::pin(run(work, pool))
 }
 
 async fn run(work: &Work, pool: Option<Arc<dyn Pool>>) -> Result<Manifest> {

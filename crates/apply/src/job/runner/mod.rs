@@ -19,6 +19,7 @@ use tidegate_change::{Error, Result};
 use tidegate_delta::TableSnapshot;
 use tokio::sync::OnceCell;
 
+use super::copy::{Copied, CopyTask};
 use super::pool::{CallError, Called, Peer, Rows};
 use super::task::{Fetched, Order, Outcome, Reply, Task};
 use crate::events::backlog::Backlog;
@@ -47,6 +48,9 @@ pub trait Host: Debug + Send + Sync {
     /// # Errors
     /// `PERMISSION_DENIED` if this node may not read it.
     fn object(&self, version: ObjectVersion) -> Result<Arc<dyn RemoteObject>>;
+
+    /// Reads a range of a source database.
+    async fn copy(&self, task: &CopyTask) -> Result<Copied>;
 
     /// Fetches rows of this job from a node, which may be this one.
     async fn fetch(&self, from: &Peer, what: Fetched) -> Called<Rows>;
@@ -194,6 +198,7 @@ impl Runner {
         let table = || table.ok_or_else(|| Error::internal("a task has no table"));
         let outcome = match &order.task {
             Task::Hash(task) => self.hash(task).await?,
+            Task::Copy(task) => Outcome::Copy(self.host()?.copy(task).await?),
             Task::Outline(task) => self.outline(task, &directory).await?,
             Task::Count(task) => self.count(task, &directory).await?,
             Task::Read(task) => {

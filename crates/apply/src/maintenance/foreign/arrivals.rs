@@ -165,7 +165,7 @@ impl Pass<'_> {
             return Ok(());
         }
         let progress = &self.table.progress;
-        if !progress.truncates.is_empty() {
+        if self.table.is_truncated() {
             return Err(rewritten(
                 "another engine inserted new keys into a truncated table; the truncate would override them",
             ));

@@ -33,8 +33,8 @@ pub(super) struct KeyPlan {
 }
 
 impl KeyPlan {
-    pub(super) fn timeline<'a>(&self, rules: &'a HistoryRules) -> Timeline<'a> {
-        Timeline::new(rules, self.key, self.head.as_ref())
+    pub(super) fn timeline<'a>(&self, rules: &'a HistoryRules, keys: &[ArrayRef]) -> Timeline<'a> {
+        Timeline::new(rules, keys, self.key, self.head.as_ref())
     }
 }
 

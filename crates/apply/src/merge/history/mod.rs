@@ -74,7 +74,7 @@ pub(crate) async fn merge_hot_key(
         .pop_front()
         .filter(|_| plans.is_empty())
         .ok_or_else(mixed)?;
-    let mut timeline = plan.timeline(rules);
+    let mut timeline = plan.timeline(rules, &keys);
     let mut piece = Some(first);
     while let Some((changes, places)) = piece {
         if changes.grouped().key_columns() != keys {
@@ -106,7 +106,7 @@ async fn fold_keys<'a>(
             return Ok(fold);
         }
         for mut plan in plans {
-            let mut timeline = plan.timeline(rules);
+            let mut timeline = plan.timeline(rules, keys);
             if let Some(changes) = changes {
                 fold.push_events(&mut plan, &mut timeline, changes).await?;
             }

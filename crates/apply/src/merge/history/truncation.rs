@@ -53,6 +53,8 @@ async fn truncate(
     output: &mut AttemptOutput,
 ) -> Result<()> {
     let keys = means.table.keys_of(heads)?;
+    let reached = (0..heads.num_rows()).map(|row| Some(means.rules.is_newly_truncated(&keys, row)));
+    let keys = means.table.keys_of(&filtered(heads, reached.collect())?)?;
     let mut fold = fold_keys(means, rules, &keys, None).await?;
     fold.flush().await?;
     let mut written = fold.into_output();

@@ -52,6 +52,8 @@ pub(crate) struct Classified {
     pub rows: Vec<u64>,
     /// Sequences of truncates.
     pub truncates: ArrayRef,
+    /// The source table of each, if the key has one (R-X7).
+    pub truncated_sources: Option<ArrayRef>,
     /// Events that are kept apart.
     pub rejects: Vec<InvalidEvent>,
     /// Values that cannot be stored exactly.
@@ -195,11 +197,11 @@ impl Classifier {
             expectations: checked.report,
             rows: places(batch, &changes),
             truncates: taken(&sequence, &truncated)?,
+            truncated_sources: (self.layout.source_key())
+                .map(|at| taken(&keys[at], &truncated))
+                .transpose()?,
             events: (batch.len() + batch.invalid.len()) as u64,
-            ignored: classes
-                .iter()
-                .filter(|class| **class == Class::Ignored)
-                .count() as u64,
+            ignored: picked(|class| class == Class::Ignored).len() as u64,
             rejects,
         })
     }

@@ -405,6 +405,7 @@ impl Database for Fake {
         Ok(Followed {
             verdict,
             has_lost_cascades: false,
+            suspicion: None,
             unlogged: (!dropped.is_empty())
                 .then_some((Scope::Ranges(ranges), "a range was dropped")),
         })

@@ -18,8 +18,8 @@ use tidegate_change::{Code, Error, Result, Warning, capture};
 use super::database::{Tracked, is_within};
 use super::world::{PERMANENT, Row, World};
 use crate::mirror::{
-    Altered, Capture, Comparer, Delivery, Lag, Level, News, Options, Prepared, Profile, Refreshed,
-    Target,
+    Alteration, Altered, Capture, Comparer, Delivery, Lag, Level, Merged, News, Options, Prepared,
+    Profile, Refreshed, Target,
 };
 use crate::{Cell, CopyPlan, EventFile, Layout, Ranges, Staged, sleep};
 
@@ -217,6 +217,7 @@ impl Target for Tables {
         Options {
             once: self.once,
             interval,
+            reads_max: 4,
             rows_max: 4,
             compare_interval,
             once_rows_max: 0,
@@ -324,8 +325,12 @@ impl Target for Tables {
         self.failed.remove(table);
     }
 
-    fn lag(&mut self, table: &str) -> &mut Lag {
-        self.lags.entry(table.to_owned()).or_default()
+    fn lag(&self, table: &str) -> Lag {
+        self.lags.get(table).copied().unwrap_or_default()
+    }
+
+    fn set_lag(&mut self, table: &str, lag: Lag) {
+        self.lags.insert(table.to_owned(), lag);
     }
 
     fn position(&self, table: &str, name: &str) -> Option<i64> {
@@ -370,19 +375,26 @@ impl Target for Tables {
             replaces,
             needs_snapshot: false,
             is_atomic: replaces && (stored.layout != *layout || !layout.has_key),
+            is_joint: false,
         })
     }
 
     async fn alter(
         &mut self,
         table: &str,
-        layout: Layout,
-        _: Vec<(String, String)>,
-        _: BTreeMap<String, String>,
+        Alteration { layout, .. }: Alteration,
     ) -> Result<BoxFuture<'static, Result<Altered>>> {
         let duration = Duration::from_secs(self.world.step()?.below(6));
         self.stored.get_mut(table).unwrap().layout = layout;
         Ok(sleep(duration).map(|()| Ok(Altered::default())).boxed())
+    }
+
+    async fn describe_members(&mut self, table: &str, _: BTreeMap<String, Layout>) -> Merged {
+        panic!("{table} has one source")
+    }
+
+    async fn remove_unused_columns(&mut self, table: &str) -> Result<()> {
+        panic!("{table} has one source")
     }
 
     async fn convert(&self, _: &str, _: &Layout, file: Staged, _: bool) -> Result<Option<Staged>> {

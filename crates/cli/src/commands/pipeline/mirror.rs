@@ -50,9 +50,12 @@ impl std::fmt::Debug for Mirror {
 pub(crate) struct Recopy {
     /// Pipeline name.
     name: String,
-    /// Copy only this table. Without it, the log is read from its end, with a new replication slot.
+    /// Copy only this table. Without it and --source, the log is read from its end, with a new replication slot.
     #[arg(long)]
     table: Option<String>,
+    /// Copy only this source table, such as one tenant of a merged table.
+    #[arg(long, value_name = "SCHEMA.TABLE")]
+    source: Option<String>,
 }
 
 pub(crate) async fn mirror(context: &Context, arguments: Mirror) -> Result<()> {
@@ -85,6 +88,7 @@ pub(super) async fn recopy(context: &Context, arguments: Recopy) -> Result<()> {
         name: arguments.name,
         to: RECOPY.to_owned(),
         table: arguments.table,
+        topic: arguments.source,
         ..v1::SeekPipelineRequest::default()
     };
     let moves = seek::send(context, &request).await?.into_iter();

@@ -22,6 +22,9 @@ pub(crate) struct Verify {
     /// Compare only this table.
     #[arg(long)]
     table: Option<String>,
+    /// Compare only this source table, such as one tenant of a merged table.
+    #[arg(long, value_name = "SCHEMA.TABLE")]
+    source: Option<String>,
     /// Read the tables that differ again.
     #[arg(long)]
     repair: bool,
@@ -73,17 +76,18 @@ pub(super) async fn run(context: &Context, arguments: Verify) -> Result<()> {
         memory: context.open_options().memory().queries.into(),
         directory: directory.path().to_owned(),
     };
-    let outcomes = verifier.verify(arguments.table.as_deref()).await?;
+    let outcomes = verifier
+        .verify(arguments.table.as_deref(), arguments.source.as_deref())
+        .await?;
     print(context, &outcomes)?;
-    let with_status = |status| {
-        let tables = outcomes.iter().filter(|own| own.status == status);
-        Vec::from_iter(tables.map(|own| own.table.as_str()))
-    };
+    let with_status = |status| Vec::from_iter(outcomes.iter().filter(|own| own.status == status));
+    let names =
+        |outcomes: &[&Verified]| Vec::from_iter(outcomes.iter().copied().map(label)).join(", ");
     let (different, failed) = (with_status("different"), with_status("failed"));
     if !different.is_empty() && !arguments.repair {
         let message = format!(
             "these tables differ from the database: {}",
-            different.join(", ")
+            names(&different)
         );
         return Err(Error::new(Code::TableDiffers, message).with_hint("--repair reads them again"));
     }
@@ -93,18 +97,26 @@ pub(super) async fn run(context: &Context, arguments: Verify) -> Result<()> {
     if failed.is_empty() {
         return Ok(());
     }
-    let message = format!("failed to compare these tables: {}", failed.join(", "));
+    let message = format!("failed to compare these tables: {}", names(&failed));
     Err(Error::new(Code::Unavailable, message))
 }
 
-async fn repair(pipeline: &Pipeline<'_>, tables: &[&str]) -> Result<()> {
+fn label(outcome: &Verified) -> String {
+    match &outcome.source {
+        Some(source) => format!("{} ({source})", outcome.table),
+        None => outcome.table.clone(),
+    }
+}
+
+async fn repair(pipeline: &Pipeline<'_>, outcomes: &[&Verified]) -> Result<()> {
     let Pipeline { context, spec, .. } = pipeline;
-    for table in tables {
-        context.say(&format!("table {table}: reading it again"));
+    for outcome in outcomes {
+        context.say(&format!("table {}: reading it again", label(outcome)));
         let request = v1::SeekPipelineRequest {
             name: spec.name().to_owned(),
             to: RECOPY.to_owned(),
-            table: Some((*table).to_owned()),
+            table: Some(outcome.table.clone()),
+            topic: outcome.source.clone(),
             ..v1::SeekPipelineRequest::default()
         };
         seek::send(context, &request).await?;
@@ -136,7 +148,7 @@ fn print(context: &Context, outcomes: &[Verified]) -> Result<()> {
     }
     let mut lines = Vec::new();
     for outcome in outcomes {
-        let (table, counts) = (&outcome.table, &outcome.comparison);
+        let (table, counts) = (label(outcome), &outcome.comparison);
         lines.push(serde_json::json!({
             "table": table, "status": outcome.status, "equal": counts.equal, "missing": counts.missing,
             "extra": counts.extra, "different": counts.different, "reason": outcome.reason,

@@ -37,6 +37,8 @@ use crate::table::TableView;
 struct Subject {
     head: Option<Head>,
     events: Vec<KeyEvent>,
+    /// Its source table, if that has truncates of its own.
+    source: Option<String>,
 }
 
 /// A digest of a key. The bucket hash would not do, because neighbouring integers share it.
@@ -67,17 +69,30 @@ pub(super) async fn check(
     let watched: HashMap<_, _> = watched.iter().map(|own| (own.key(), own)).collect();
     let mut subjects = find_subjects(table, backlog, &watched, may_overlap).await?;
     if !subjects.is_empty() {
-        backlog.visit(|part| collect_events(table, part, &mut subjects, may_overlap))?;
+        backlog.visit(|part| collect_events(means, part, &mut subjects, may_overlap))?;
     }
     let keeps_rows = !replaces || means.history.is_some();
     let mut displacing = HashSet::new();
-    for (key, Subject { head, mut events }) in subjects {
-        events.extend(means.rules.truncates().map(|sequence| KeyEvent {
-            sequence: sequence.clone(),
-            step: Step::Truncate,
-            commit_time: None,
-            values: None,
-        }));
+    for (
+        key,
+        Subject {
+            head,
+            mut events,
+            source,
+        },
+    ) in subjects
+    {
+        events.extend(
+            means
+                .rules
+                .truncates(source.as_deref())
+                .map(|sequence| KeyEvent {
+                    sequence: sequence.clone(),
+                    step: Step::Truncate,
+                    commit_time: None,
+                    values: None,
+                }),
+        );
         events.sort_by(|a, b| (&a.sequence, a.step).cmp(&(&b.sequence, b.step)));
         // Copies of an event need not all name the old key.
         events.dedup_by(|b, a| {
@@ -153,12 +168,12 @@ async fn find_subjects(
 }
 
 fn collect_events(
-    table: &TableView,
+    means: &SliceMeans,
     part: &EventPart,
     subjects: &mut Subjects,
     may_overlap: bool,
 ) -> Result<()> {
-    let keys = key_digests(part)?;
+    let (table, keys) = (&*means.table, key_digests(part)?);
     if !keys.iter().any(|key| subjects.contains_key(key)) {
         return Ok(());
     }
@@ -174,6 +189,10 @@ fn collect_events(
             _ if part.is_incomplete(event) && !part.is_key_change(event) => Step::Incomplete,
             EventKind::Upsert => Step::Upsert,
         };
+        subject.source = means
+            .rules
+            .truncated_source(&part.keys, event)
+            .map(str::to_owned);
         subject.events.push(KeyEvent {
             sequence: SequenceBytes::from_row(sequences.row(event)),
             step,

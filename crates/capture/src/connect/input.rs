@@ -1,0 +1,71 @@
+//! The bytes that a server has sent, read in few system calls.
+
+use std::ops::{Deref, DerefMut};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use futures::FutureExt;
+use tidegate_change::Result;
+use tokio::io::AsyncReadExt;
+
+use super::{Socket, sleep};
+use crate::Dialect;
+
+const READ_BYTES: usize = 256 << 10;
+/// A response for which a reader has waited this often is a stream.
+const WAITS_MAX: u32 = 16;
+const PAUSE: Duration = Duration::from_millis(1);
+
+/// Unread input. A server streams rows and changes in small writes, and waking for each costs more than decoding it. So
+/// a reader that has drained a stream pauses, and lets the socket fill.
+#[derive(Debug, Default)]
+pub struct Input {
+    bytes: BytesMut,
+    /// How often the socket was empty since the last request.
+    waits: u32,
+}
+
+impl Input {
+    /// Notes a request, whose response is awaited without a pause.
+    pub fn expect_response(&mut self) {
+        self.waits = 0;
+    }
+
+    /// Waits for more input. Cancelling it loses nothing.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE`.
+    pub async fn fill(&mut self, socket: &mut Box<dyn Socket>, dialect: Dialect) -> Result<()> {
+        if self.bytes.capacity() - self.bytes.len() < READ_BYTES / 4 {
+            self.bytes.reserve(READ_BYTES);
+        }
+        let read = match socket.read_buf(&mut self.bytes).now_or_never() {
+            Some(read) => read,
+            None => {
+                self.waits = self.waits.saturating_add(1);
+                if self.waits > WAITS_MAX {
+                    sleep(PAUSE).await;
+                }
+                socket.read_buf(&mut self.bytes).await
+            }
+        };
+        match read {
+            Ok(0) => Err(dialect.broken("the server closed it")),
+            read => read.map(drop).map_err(|e| dialect.broken(e)),
+        }
+    }
+}
+
+impl Deref for Input {
+    type Target = BytesMut;
+
+    fn deref(&self) -> &BytesMut {
+        &self.bytes
+    }
+}
+
+impl DerefMut for Input {
+    fn deref_mut(&mut self) -> &mut BytesMut {
+        &mut self.bytes
+    }
+}

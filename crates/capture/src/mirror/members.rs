@@ -1,0 +1,134 @@
+//! Tables that merge several sources. Each source is a member, with a mirror of its own under the name `TABLE@SOURCE`.
+//!
+//! Members are copied, compared and truncated one by one. Only when the table's definition changes are all of them
+//! copied jointly, and committed as one batch.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use tidegate_change::{Code, Error, Result};
+
+use super::driver::Driver;
+use super::source::{Database, SourceTable, Tracking};
+use super::state::Mirror;
+use super::target::Target;
+use crate::Chunk;
+
+/// No table has it in its name.
+const SEPARATOR: char = '@';
+
+/// The name of the mirror of one source in a merged table.
+#[must_use]
+pub fn member_name(table: &str, source: &str) -> String {
+    format!("{table}{SEPARATOR}{source}")
+}
+
+/// The table of a mirror, and its source if it is a member.
+#[must_use]
+pub fn split_member(name: &str) -> (&str, Option<&str>) {
+    let parts = name.split_once(SEPARATOR);
+    parts.map_or((name, None), |(table, source)| (table, Some(source)))
+}
+
+/// The entries of a table's members.
+pub fn members_of<'a, V>(
+    map: &'a BTreeMap<String, V>,
+    table: &str,
+) -> impl Iterator<Item = (&'a String, &'a V)> + use<'a, V> {
+    let prefix = member_name(table, "");
+    let later = map.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+    later.take_while(move |(name, _)| name.starts_with(&prefix))
+}
+
+impl<D: Database> Driver<'_, D> {
+    /// Tells the merged tables the columns of their sources. Returns those with columns that no source has any more.
+    pub(super) async fn describe_members(&mut self) -> Vec<String> {
+        let mut tables = BTreeMap::<String, BTreeMap<_, _>>::new();
+        for (name, source) in &self.sources {
+            if let (table, Some(_)) = split_member(name) {
+                let layouts = tables.entry(table.to_owned()).or_default();
+                layouts.insert(name.clone(), source.layout());
+            }
+        }
+        let mut untidy = Vec::new();
+        for (table, layouts) in tables {
+            let merged = self.target.describe_members(&table, layouts).await;
+            for (name, error) in merged.rejected {
+                self.sources.remove(&name);
+                self.reject(name, &error);
+            }
+            untidy.extend(merged.has_unused_columns.then_some(table));
+        }
+        untidy
+    }
+
+    /// Removes a table's unused columns, unless the rows of a member may still need them.
+    pub(super) async fn tidy(&mut self, table: &str) -> Result<()> {
+        let is_level = |(name, source): (&String, &D::Table)| {
+            self.capture().get(name).is_some_and(|own| {
+                !own.is_copying() && !own.is_held() && own.source.layout() == source.layout()
+            })
+        };
+        let mut rejected = self.lookup.rejected.iter();
+        if rejected.any(|name| split_member(name).0 == table)
+            || !members_of(&self.sources, table).all(is_level)
+        {
+            return Ok(());
+        }
+        let Err(error) = self.target.remove_unused_columns(table).await else {
+            return Ok(());
+        };
+        let first = members_of(&self.sources, table).next();
+        match first.map(|(name, _)| name.clone()) {
+            Some(name) => self.fail(&name, error).await,
+            None => Err(error),
+        }
+    }
+
+    /// Has the other members of a table copied jointly with one whose copy has begun.
+    pub(super) fn join_copy(&mut self, name: &str) {
+        self.reads.join(name);
+        let mut others = self.capture().mirror_names(split_member(name).0);
+        others.retain(|own| !self.reads.is_joint(own) && self.capture().get(own).is_some());
+        for other in others {
+            self.recopy(&other, "the merged table gets another key or other types");
+        }
+    }
+
+    /// The last chunks of the joint copies that no longer wait for another member.
+    pub(super) fn take_joint_chunks(&mut self) -> BTreeMap<String, Result<Chunk>> {
+        let mut chunks = BTreeMap::new();
+        for table in self.reads.joint_tables() {
+            let is_awaited = |name: &&String| match self.reads.is_joint(name) {
+                true => !self.reads.has_ended(name),
+                false => self.capture().get(name).is_none(),
+            };
+            let members = members_of(&self.sources, &table).map(|(name, _)| name);
+            let awaited = Vec::from_iter(members.filter(is_awaited));
+            // A single run does not retry.
+            let is_lost = |name: &&&String| self.target.options().once && !self.target.is_due(name);
+            let lost = awaited.iter().find(is_lost).map(|name| {
+                let source = split_member(name).1.unwrap_or_default();
+                format!("all sources must be copied together, and {source} failed")
+            });
+            if awaited.is_empty() || lost.is_some() {
+                for (name, chunk) in self.reads.take_ended(&table) {
+                    let error = lost
+                        .as_ref()
+                        .map(|text| Error::new(Code::Unavailable, text));
+                    chunks.insert(name, error.map_or(Ok(chunk), Err));
+                }
+            }
+        }
+        chunks
+    }
+
+    /// Whether a mirror holds its position for a reason that may last.
+    pub(super) fn is_stuck(&self, name: &str, mirror: &Mirror<D::Tracking>) -> bool {
+        let mut members = members_of(&self.sources, split_member(name).0);
+        self.target.has_failed(name)
+            || (mirror.is_held()
+                && self.reads.has_ended(name)
+                && members.any(|(other, _)| self.target.has_failed(other)))
+    }
+}

@@ -1,0 +1,182 @@
+//! Commits the deliveries of a mirror. Those of a merged table's members become one batch.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tidegate_apply::{SourceFile, SourceInput};
+use tidegate_capture::Staged;
+use tidegate_capture::mirror::{self, split_member};
+use tidegate_change::{Code, Error, Kind, Result};
+use tidegate_decode::FileFormat;
+use tidegate_server::StagedRange;
+
+use super::MemberEvents;
+use crate::database::target;
+use crate::host::blocking;
+use crate::session::{Delivery, Session};
+use crate::staging::source_file;
+
+/// What a table receives, by the name of each mirror.
+type Shares = Vec<(String, Arc<mirror::Delivery>)>;
+
+fn arrow_file(name: &str, file: &Staged) -> SourceFile {
+    let input = SourceInput::Path(file.path.to_path_buf());
+    source_file(name, input, Some(FileFormat::Arrow))
+}
+
+impl Session {
+    /// Returns the mirrors that committed. The failures of the others are recorded.
+    pub(in crate::database) async fn commit_mirrors(
+        &mut self,
+        delivered: BTreeMap<String, mirror::Delivery>,
+    ) -> Result<BTreeSet<String>> {
+        let mut committed = BTreeSet::from_iter(delivered.keys().cloned());
+        let mut tables = BTreeMap::<String, Shares>::new();
+        for (name, delivery) in delivered {
+            let shares = tables.entry(split_member(&name).0.to_owned()).or_default();
+            shares.push((name, Arc::new(delivery)));
+        }
+        let mut errors = Vec::new();
+        for (table, error) in Box::pin(self.commit_shares(&tables)).await? {
+            let shares = tables.remove(&table).unwrap_or_default();
+            let is_joint = shares.iter().any(|(_, own)| own.is_joint);
+            if shares.len() == 1 || is_joint || error.kind() != Kind::Invalid {
+                errors.push((shares, error));
+                continue;
+            }
+            // The rows of one source may be the cause, and must not stop the others.
+            for share in shares {
+                self.reread(&table).await?;
+                let mut alone = BTreeMap::from([(table.clone(), vec![share])]);
+                let error = Box::pin(self.commit_shares(&alone)).await?.remove(&table);
+                errors.extend(alone.remove(&table).zip(error));
+            }
+        }
+        for (shares, error) in errors {
+            for (name, _) in shares {
+                committed.remove(&name);
+                self.fail(&name, &error);
+            }
+        }
+        Ok(committed)
+    }
+
+    /// Returns the errors of the tables that did not commit.
+    async fn commit_shares(
+        &mut self,
+        tables: &BTreeMap<String, Shares>,
+    ) -> Result<BTreeMap<String, Error>> {
+        let (mut deliveries, mut errors, mut converted) =
+            (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        for (table, shares) in tables {
+            let delivery = match shares.as_slice() {
+                [(name, only)] if name == table => Box::pin(self.delivery(table, only)).await,
+                _ => Box::pin(self.merged_delivery(table, shares, &mut converted)).await,
+            };
+            match delivery {
+                Ok(delivery) => drop(deliveries.insert(table.clone(), delivery)),
+                Err(error) if matches!(error.code(), Code::Cancelled | Code::Fenced) => {
+                    return Err(error);
+                }
+                Err(error) => drop(errors.insert(table.clone(), error)),
+            }
+        }
+        errors.append(&mut self.try_commit(deliveries).await?);
+        Ok(errors)
+    }
+
+    async fn delivery(&mut self, table: &str, delivered: &mirror::Delivery) -> Result<Delivery> {
+        let files = delivered
+            .files
+            .iter()
+            .map(|(name, file)| arrow_file(name, file));
+        let (mut files, mut replacement) = (Vec::from_iter(files), None);
+        for file in &delivered.remote {
+            let range = file.handle.downcast_ref::<StagedRange>();
+            let input = range.and_then(|own| own.input.clone());
+            let input = input.ok_or_else(|| Error::internal("a copied range has no file"))?;
+            files.push(source_file("copy", input, Some(FileFormat::Arrow)));
+        }
+        if delivered.is_whole_copy {
+            let layout = self.received(table, &delivered.layout).await?;
+            replacement = target::end_atomic_copy(self, table, &layout, !files.is_empty()).await?;
+        }
+        Ok(Delivery {
+            files,
+            positions: delivered.positions.clone(),
+            keys: delivered.layout.keys(),
+            invalid_rows: delivered.invalid_rows.clone(),
+            replacement: replacement.map(Box::new),
+            ..Delivery::default()
+        })
+    }
+
+    /// `converted` keeps the files that it writes.
+    async fn merged_delivery(
+        &mut self,
+        table: &str,
+        shares: &Shares,
+        converted: &mut Vec<Staged>,
+    ) -> Result<Delivery> {
+        let mut delivery = Delivery::default();
+        let joint = self.joint_layout(table, shares)?;
+        if let Some(union) = &joint {
+            let has_events = shares.iter().any(|(_, own)| !own.files.is_empty());
+            let is_append = self.target(table).is_some_and(crate::spec::Target::appends);
+            if is_append || target::needs_replacement(self, table, union).await? {
+                let replacement = target::end_atomic_copy(self, table, union, has_events).await?;
+                delivery.replacement = replacement.map(Box::new);
+            }
+        }
+        let stored = self.host.sink.resolved(table).await?;
+        for (name, share) in shares {
+            let source = split_member(name).1.unwrap_or_default();
+            let layout = self.received(table, &share.layout).await?;
+            let events = match &joint {
+                Some(union) => MemberEvents::new(source, &layout, |name| {
+                    let field = union.fields.iter().find(|own| own.name() == name)?;
+                    Some(field.data_type().clone())
+                }),
+                None => MemberEvents::of(source, &layout, &stored),
+            };
+            delivery.keys = events.layout.keys();
+            let own = Arc::clone(share);
+            let files = blocking(move || {
+                let files = own.files.iter().map(|(_, file)| events.convert_file(file));
+                files.collect::<Result<Vec<_>>>()
+            });
+            for ((label, _), file) in share.files.iter().zip(files.await?) {
+                delivery.files.extend(
+                    file.iter()
+                        .map(|own| arrow_file(&format!("{label} of {source}"), own)),
+                );
+                converted.extend(file);
+            }
+            let positions = share.positions.iter();
+            delivery
+                .positions
+                .extend(positions.map(|(own, at)| (self.position_name(name, own), *at)));
+            delivery.invalid_rows = delivery.invalid_rows.or_else(|| share.invalid_rows.clone());
+        }
+        Ok(delivery)
+    }
+
+    /// The columns of all sources, if the shares are a joint copy of all of them.
+    fn joint_layout(
+        &self,
+        table: &str,
+        shares: &Shares,
+    ) -> Result<Option<tidegate_capture::Layout>> {
+        let joint = shares.iter().filter(|(_, own)| own.is_joint);
+        let joint = BTreeSet::from_iter(joint.map(|(name, _)| name));
+        if joint.is_empty() {
+            return Ok(None);
+        }
+        let (members, union) = self.members(table)?;
+        if members.layouts.keys().all(|name| joint.contains(name)) {
+            return Ok(Some(union.clone()));
+        }
+        let message = "a source changed while all of them were copied";
+        Err(Error::new(Code::Unavailable, message).with_hint("the copy is repeated"))
+    }
+}

@@ -1,0 +1,118 @@
+//! Turns the events of one source into those of the table that merges it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, RecordBatch, StringArray};
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use tidegate_capture::{Layout, Staged, StagedWriter};
+use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
+use tidegate_change::{Code, Error, Result, capture};
+
+use super::union::with_source;
+use crate::database::events;
+use crate::database::target::renamed;
+use crate::host::blocking;
+use crate::staging::failed;
+
+#[derive(Clone, Debug)]
+pub(crate) struct MemberEvents {
+    source: String,
+    /// The source's columns in the table's types, and its name.
+    pub(crate) layout: Layout,
+    schema: SchemaRef,
+}
+
+impl MemberEvents {
+    /// `type_of` gives the table's type for a field, if it has the field.
+    pub(super) fn new(
+        source: &str,
+        layout: &Layout,
+        type_of: impl Fn(&str) -> Option<DataType>,
+    ) -> Self {
+        let mut layout = layout.clone();
+        for field in &mut layout.fields {
+            if let Some(data_type) = type_of(field.name()) {
+                field.set_data_type(data_type);
+            }
+        }
+        let layout = with_source(layout);
+        Self {
+            source: source.to_owned(),
+            schema: events::schema(&layout),
+            layout,
+        }
+    }
+
+    /// For a table with this spec.
+    pub(crate) fn of(source: &str, layout: &Layout, stored: &ResolvedSpec) -> Self {
+        Self::new(source, layout, |name| {
+            let column = stored.column(renamed(&stored.spec, name))?;
+            column.column.data_type().ok()
+        })
+    }
+
+    /// Converts events. Those that name their source already, as corrections do, only get the table's types.
+    fn convert(&self, events: &RecordBatch) -> Result<RecordBatch> {
+        let is_named = events.column_by_name(SOURCE_TABLE).is_some();
+        let old_keys = Vec::from_iter((0..self.layout.key_positions.len()).map(capture::old_key));
+        let (mut fields, mut columns) = (Vec::new(), Vec::new());
+        for field in self.schema.fields() {
+            let column = match old_keys.iter().position(|name| name == field.name()) {
+                _ if is_named => events.column_by_name(field.name()).cloned(),
+                // The first column of an old key says whether there is one.
+                Some(0) => events
+                    .column_by_name(&old_keys[0])
+                    .map(|old| self.names(old.len(), Some(old))),
+                Some(position) => events.column_by_name(&old_keys[position - 1]).cloned(),
+                None if field.name() == SOURCE_TABLE => Some(self.names(events.num_rows(), None)),
+                None => events.column_by_name(field.name()).cloned(),
+            };
+            if let Some(column) = column {
+                columns.push(cast(&column, field)?);
+                fields.push(Arc::clone(field));
+            }
+        }
+        RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).map_err(failed)
+    }
+
+    /// The source's name in each row, or only where another column has a value.
+    fn names(&self, rows: usize, like: Option<&ArrayRef>) -> ArrayRef {
+        let name = |row| {
+            like.is_none_or(|own| own.is_valid(row))
+                .then_some(&self.source)
+        };
+        Arc::new(StringArray::from_iter((0..rows).map(name)))
+    }
+
+    pub(crate) async fn convert_files(self, files: Vec<Staged>) -> Result<Vec<Staged>> {
+        blocking(move || {
+            let converted = files.into_iter().map(|file| self.convert_file(&file));
+            converted.filter_map(Result::transpose).collect()
+        })
+        .await
+    }
+
+    pub(super) fn convert_file(&self, file: &Staged) -> Result<Option<Staged>> {
+        let mut output = StagedWriter::new(file.path.parent().unwrap_or_else(|| Path::new(".")));
+        for events in file.batches() {
+            output.write(&self.convert(&events?)?)?;
+        }
+        output.finish()
+    }
+}
+
+fn cast(column: &ArrayRef, field: &Field) -> Result<ArrayRef> {
+    let options = CastOptions {
+        safe: false,
+        ..CastOptions::default()
+    };
+    // The cause is left out, because it quotes the value.
+    cast_with_options(column, field.data_type(), &options).map_err(|_| {
+        let (name, from, to) = (field.name(), column.data_type(), field.data_type());
+        let message = format!("column {name}: failed to convert a value of type {from} to {to}");
+        Error::new(Code::InvalidValue, message)
+            .with_hint("give the column one type in all source tables")
+    })
+}

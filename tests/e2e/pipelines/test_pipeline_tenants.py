@@ -1,0 +1,56 @@
+"""Change events of several tenants in one table."""
+
+import pytest
+from pipeline_events import dump, once, pipeline
+
+
+@pytest.fixture(params=["kafka", "files"])
+def deliver(request, cli, kafka):
+    """Sends records, and runs a pipeline with one entry."""
+    source = kafka.source() if request.param == "kafka" else {"format": "debezium", "path": "in", "settle": "0s"}
+
+    def run(records, entry):
+        if request.param == "kafka":
+            kafka.send("shop.all", records, 0)
+        else:
+            cli.files += 1
+            cli.write(f"in/{cli.files}.jsonl", dump(records))
+        once(cli, pipeline(cli, source, [entry]))
+
+    return run
+
+
+def truncate(db, schema):
+    _, event = db.change("a", 0, None, schema)
+    return None, event | {"op": "t", "before": None}
+
+
+def tenants(cli):
+    return [(row["_source_table"].split(".")[1], row["id"], row["v"]) for row in cli.rows("a")]
+
+
+def warnings(cli):
+    return [own["code"] for own in cli.json("table", "describe", "a")["warnings"]]
+
+
+@pytest.mark.parametrize("entry", [{"match": "t_*.a", "name": "a"}, {"merge": True}])
+def test_equal_keys_deletes_and_truncates_stay_with_their_tenant(cli, db, deliver, entry):
+    deliver([db.change("a", key, 1, "t_1") for key in (1, 2)], entry)
+    late = db.change("a", 3, 2, "t_2")
+    deliver([*(db.change("a", key, 2, "t_2") for key in (1, 2)), db.change("a", 1, None, "t_2"), ({"id": 1}, None)], entry)
+    assert tenants(cli) == [("t_1", 1, 1), ("t_1", 2, 1), ("t_2", 2, 2)]
+    assert cli.rows("a")[0]["_source_table"] == "shop.t_1.a"
+    early = db.change("a", 4, 1, "t_1")
+    deliver([truncate(db, "t_2"), db.change("a", 5, 2, "t_2")], entry)
+    deliver([late, early], entry)
+    assert tenants(cli) == [("t_1", 1, 1), ("t_1", 2, 1), ("t_1", 4, 1), ("t_2", 5, 2)]
+    assert "SHARED_KEY" not in warnings(cli)
+    cli.run("verify", "a")
+
+
+def test_a_table_without_the_source_in_its_key_keeps_it_and_warns(cli, db, deliver):
+    deliver([db.change("a", 1, 1, "east")], {"name": "a"})
+    assert "SHARED_KEY" not in warnings(cli)
+    deliver([db.change("a", 1, 2, "west")], {"name": "a"})
+    assert cli.rows("a") == [{"id": 1, "v": 2}]
+    assert "SHARED_KEY" in warnings(cli)
