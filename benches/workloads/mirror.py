@@ -37,9 +37,19 @@ UPDATE branches SET balance = balance + 1 WHERE id = 1 + n % 10;
 INSERT INTO history VALUES (n, 1 + n * 7919 % {rows}, n % 5000, now());
 COMMIT;
 """
+# Twenty columns of about 300 bytes in total, whose random key is the order of neither database's inserts.
+WIDE_TEXTS, WIDE_NUMBERS = [f"text_{n}" for n in range(7)], [f"number_{n}" for n in range(10)]
+WIDE_COLUMNS = ", ".join([*(f"{name} varchar(40)" for name in WIDE_TEXTS), *(f"{name} int" for name in WIDE_NUMBERS)])
+WIDE_VALUES = ", ".join(
+    [*(f"left(md5(concat(id, '{name}')), 4 + id % 28)" for name in WIDE_TEXTS), *(f"id % {3**n}" for n in range(10))]
+)
+WIDE = f"""
+CREATE TABLE {{name}} (id {{key_type}} PRIMARY KEY, {WIDE_COLUMNS}, amount decimal(12, 2), created timestamp(6) NULL);
+INSERT INTO {{name}} SELECT {{key}}, {WIDE_VALUES}, id % 99991 / 7.0, now() FROM accounts WHERE id <= {{rows}} ORDER BY 1;
+"""
 PEER_COPY = """
 import sys, apitap, deltalake, pyarrow
-rows = pyarrow.RecordBatchReader.from_stream(apitap.read(sys.argv[1], table="accounts"))
+rows = pyarrow.RecordBatchReader.from_stream(apitap.read(sys.argv[1], table=sys.argv[3]))
 deltalake.write_deltalake(sys.argv[2], rows)
 """
 PEER_LOG = f"import sys, apitap; apitap.transfer(sys.argv[1], sys.argv[2], tables={TABLES}, mode='log_based')"
@@ -58,6 +68,8 @@ class Source:
     name: str
     server: Any
     url: str
+    uuid_type: str
+    uuid: str
 
     def sql(self, text: str) -> str:
         return str(self.server.sql(text, "shop"))
@@ -91,7 +103,7 @@ class Source:
 
 
 class Postgres(Source):
-    name = "PostgreSQL"
+    name, uuid_type, uuid = "PostgreSQL", "uuid", "md5(id::text)::uuid"
 
     def __init__(self, directory: Path, rows: int) -> None:
         self.server = import_module("postgres_server").Server(directory, shared_buffers="256MB")
@@ -120,7 +132,7 @@ class Postgres(Source):
 
 
 class Mysql(Source):
-    name = "MySQL"
+    name, uuid_type, uuid = "MySQL", "char(36)", "bin_to_uuid(unhex(md5(id)))"
 
     def __init__(self, directory: Path, rows: int) -> None:
         self.server = import_module("mysql_server").Server(directory, innodb_buffer_pool_size="256M")
@@ -174,7 +186,7 @@ class Bench:
         peer_log = [sys.executable, "-c", PEER_LOG, source.url, peer_target]
         name, command = source.export()
         copy = {name: source.measure(command), "Tidegate": source.measure(once)}
-        peer_copy = [sys.executable, "-c", PEER_COPY, source.url, self.directory / "peer"]
+        peer_copy = [sys.executable, "-c", PEER_COPY, source.url, self.directory / "peer", "accounts"]
         copy["apitap and delta-rs, without keys"] = source.measure(peer_copy)
         source.measure(peer_log)
         source.mark_log()
@@ -188,6 +200,20 @@ class Bench:
             for phase, costs in [("copy", copy), ("backlog", backlog)]
             for tool, cost in costs.items()
         ]
+
+    def wide_copy(self, rows: int) -> list[list[object]]:
+        """Copies a new wide table with UUID keys."""
+        source, name = self.source, f"wide_{rows}"
+        source.sql(WIDE.format(name=name, key_type=source.uuid_type, key=source.uuid, rows=rows))
+        peer_copy = [sys.executable, "-c", PEER_COPY, source.url, self.directory / name, name]
+        costs = {
+            "Tidegate": source.measure([*self.tidegate, "mirror", self.url, "--name", name, "--tables", name, "--once"]),
+            "apitap and delta-rs, without keys": source.measure(peer_copy),
+        }
+        if self.json("table", "describe", f"{name}.{name}")[0]["rows"] != rows:
+            sys.exit(f"expected {rows} rows in {name}")
+        phase = f"wide copy, {rows:,} rows"
+        return [[source.name, phase, tool, cost.cpu, cost.server_cpu, cost.peak_mib] for tool, cost in costs.items()]
 
     def freshness(self, first: int, count: int) -> list[object]:
         """Seconds from each commit in the database to the commit of its row in the table."""
@@ -244,6 +270,7 @@ def main() -> None:
             bench = Bench(options.bin, source, directory)
             costs += bench.throughput(transactions, target.url("postgres"))
             delays.append(bench.freshness(transactions + 1, 5_000))
+            costs += bench.wide_copy(options.rows // 10) + bench.wide_copy(options.rows)
     size = f"{options.rows:,} rows are copied, and the backlog has {4 * transactions:,} changes."
     cost_table = table(["Database", "Phase", "Tool", "CPU (s)", "Source's CPU (s)", "Peak (MiB)"], costs)
     delay_table = table(["Database", "Commit to commit, p50 (s)", "p99 (s)"], delays)

@@ -183,6 +183,14 @@ groups:
           summary: "Iceberg readers of {{ $labels.table }} are more than 15 minutes behind."
           description: Run `tidegate table describe {{ $labels.table }}` for the error. Vacuum is held back meanwhile.
 
+      - alert: TidegateCatalogLagging
+        expr: max by (job, table) (max_over_time(tidegate_catalog_lag_seconds[1m])) > 900
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A catalog entry of {{ $labels.table }} is more than 15 minutes behind."
+          description: Run `tidegate table describe {{ $labels.table }}` for the error.
+
       - alert: TidegateCompactionBacklog
         expr: max by (job, table) (tidegate_compaction_backlog_files) > 200
         for: 30m

@@ -77,7 +77,7 @@ class Mirror:
         history = "{match: 't_*', name: history, stored_as_scd_type: 2}"
         self.pipeline(f"[{{match: '{self.pattern.replace('*', 't_*')}', name: shop.t}}, {history}]")
         self.sync()
-        assert self.cli.json("table", "describe", "shop.t")["spec"]["keys"] == ["_source_table", "id"]
+        assert self.cli.json("table", "describe", "shop.t")["spec"]["spec"]["keys"] == ["_source_table", "id"]
         self.assert_merged("t", one, two)
         self.sql(f"UPDATE {one} SET id = 5 WHERE id = 1; TRUNCATE {two}; INSERT INTO {two} VALUES (2, 'c');")
         self.sql(create.format(t=three))
@@ -119,7 +119,7 @@ class Mirror:
     def assert_workers_divide_a_copy(self, start_cluster, eventually):
         """The table `t` has 100,000 rows or more, and the columns `id` and `v`."""
         cluster = start_cluster(voters=1, roles={0: "meta,coordinator"})
-        workers = [cluster.start_worker(name) for name in ("one", "two")]
+        workers = [cluster.start_worker(name, env={"TIDEGATE_LOG": "tidegate_server=info"}) for name in ("one", "two")]
         cluster.wait(workers=2)
         self.cli, totals = cluster.nodes[0], "SELECT count(*), count(DISTINCT id), sum(v) FROM {}"
 

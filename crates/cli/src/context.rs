@@ -48,7 +48,10 @@ pub(crate) struct Context {
 impl Context {
     pub(crate) fn new(options: &GlobalOptions) -> Result<Self> {
         // Without a file, the variables of a node do not redirect other commands.
-        let applies = |name: &str| options.config.is_some() || name.starts_with("TIDEGATE_STORES_");
+        let is_shared = |name: &str| {
+            name.starts_with("TIDEGATE_STORES_") || name.starts_with("TIDEGATE_CATALOGS_")
+        };
+        let applies = |name: &str| options.config.is_some() || is_shared(name);
         let config = Config::read(options.config.as_deref(), |name| {
             std::env::var(name).ok().filter(|_| applies(name))
         })?;
@@ -62,7 +65,7 @@ impl Context {
         memory.validate()?;
         Ok(Self {
             config: options.config.clone(),
-            stores: RemoteStores::new(config.stores),
+            stores: RemoteStores::new(config.stores).with_catalogs(config.catalogs),
             client: client(options)?,
             local: options.local.clone().unwrap_or(config.data),
             local_is_named: options.local.is_some(),

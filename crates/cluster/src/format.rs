@@ -136,6 +136,26 @@ impl Feature {
         protocol: 7,
     };
 
+    /// An older node cannot read a spec with these fields.
+    pub const OPEN_TABLES: Self = Self {
+        name: "column_mapping, iceberg_catalog and unity_catalog",
+        protocol: 7,
+    };
+
+    /// Checks that a cluster with this active protocol has all features that a spec uses.
+    ///
+    /// # Errors
+    /// As [`Self::require`].
+    pub fn require_for(spec: &tidegate_change::TableSpec, active: u32) -> Result<()> {
+        if !spec.column_mapping.is_off()
+            || spec.iceberg_catalog.is_some()
+            || spec.unity_catalog.is_some()
+        {
+            Self::OPEN_TABLES.require(active)?;
+        }
+        Ok(())
+    }
+
     /// Whether a cluster with this active protocol has it.
     #[must_use]
     pub fn is_in(self, active: u32) -> bool {

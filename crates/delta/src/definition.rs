@@ -16,8 +16,8 @@ use crate::actions::{
 };
 use crate::log::TableSnapshot;
 use crate::schema::{
-    Assigned, Column, TableSchema, assign, assign_field_ids, check_promotions, forbidden_column,
-    needs_mapping, remove_field_ids, uses_type, was_widened,
+    Assigned, Column, Mapping, TableSchema, assign, assign_field_ids, check_promotions,
+    follow_changes, forbidden_column, needs_mapping, remove_field_ids, uses_type, was_widened,
 };
 
 /// Names of the table properties that Tidegate sets.
@@ -44,6 +44,8 @@ pub mod properties {
     pub const MAPPING_MAX_ID: &str = "delta.columnMapping.maxColumnId";
     /// Highest field id so far. A table has it from its first version with `iceberg: true` on, even after a restore.
     pub const MAX_FIELD_ID: &str = "tidegate.maxFieldId";
+    /// A table has it from its first version with `unity_catalog` on.
+    pub const UNITY_CATALOG: &str = "tidegate.unityCatalog";
 }
 
 /// Most clustering columns that Delta for Spark reads.
@@ -138,6 +140,7 @@ impl TableDefinition {
         let previous = from.map_or(&[][..], |from| from.schema().columns());
         let mapping = mapping_start(spec, from, &arrow)?;
         refuse_mapped_partitions(spec, &arrow, mapping)?;
+        let previous = renamed_columns(previous, spec, from, (&arrow, mapping.is_some()))?;
         let previous = typed_columns(previous, spec, from)?;
         let mut assigned = assign_all(spec, (&previous, &arrow), table_id, mapping, from)
             .map_err(|e| e.context(format!("table {name}")))?;
@@ -186,7 +189,12 @@ fn assign_all(
     let used = used.map_or(Ok(0), str::parse::<i64>).map_err(|e| {
         Error::corrupt(format!("{} is not a number", properties::MAX_FIELD_ID)).with_source(e)
     })?;
-    let mut assigned = assign(previous, arrow, table_id, mapping.map(|max| max.max(used)))?;
+    let mapping = mapping.map(|max| Mapping {
+        table_id,
+        max_id: max.max(used),
+        changes: &spec.column_changes,
+    });
+    let mut assigned = assign(previous, arrow, mapping)?;
     if !spec.spec.iceberg {
         remove_field_ids(&mut assigned.columns);
         return Ok(assigned);
@@ -199,22 +207,30 @@ fn assign_all(
     Ok(assigned)
 }
 
-/// The previous columns whose types are final. Until the first event shows the type of a derived sequence, columns that
-/// hold sequences, such as `deleted_at`, have a placeholder type.
-fn typed_columns(
+/// The previous columns after the renames and drops that the spec adds.
+fn renamed_columns(
     previous: &[Column],
     spec: &ResolvedSpec,
     from: Option<&TableSnapshot>,
+    (wanted, is_mapped): (&Schema, bool),
 ) -> Result<Vec<Column>> {
     let mut columns = previous.to_vec();
-    // All files are rewritten for a rename, so its target has no earlier type.
     if let Some(from) = from.filter(|_| !spec.column_changes.is_empty()) {
         let stored: Option<ResolvedSpec> = from.domain(SPEC_DOMAIN)?;
         let known = stored.map_or(0, |stored| stored.column_changes.len());
-        for change in spec.column_changes.iter().skip(known) {
-            columns.retain(|column| Some(column.name.as_str()) != change.target());
-        }
+        let changes = spec.column_changes.get(known..).unwrap_or_default();
+        follow_changes(&mut columns, changes, wanted, is_mapped);
     }
+    Ok(columns)
+}
+
+/// The previous columns whose types are final. Until the first event shows the type of a derived sequence, columns that
+/// hold sequences, such as `deleted_at`, have a placeholder type.
+fn typed_columns(
+    mut columns: Vec<Column>,
+    spec: &ResolvedSpec,
+    from: Option<&TableSnapshot>,
+) -> Result<Vec<Column>> {
     if spec.sequence_type.is_some() && from.is_some_and(|from| from.files.iter().next().is_none()) {
         let schema = visible_schema(spec)?;
         columns.retain(|column| {
@@ -256,7 +272,7 @@ fn mapping_start(
         })?;
         return Ok(Some(max));
     }
-    Ok(needs_mapping(&spec.spec, arrow)?.then_some(0))
+    Ok((!spec.spec.column_mapping.is_off() || needs_mapping(&spec.spec, arrow)?).then_some(0))
 }
 
 /// DuckDB reads NULL for the partition columns of a table with column mapping, whatever their names.
@@ -400,6 +416,9 @@ fn configuration(
     }
     if spec.spec.iceberg {
         put(properties::MAX_FIELD_ID, assigned.max_id.to_string());
+    }
+    if spec.spec.unity_catalog.is_some() {
+        put(properties::UNITY_CATALOG, "true".into());
     }
     if !spec.spec.keys.is_empty() {
         // An older version may have named keys that have no bounds.

@@ -5,20 +5,25 @@
 //!
 //! - `format`: schemas, manifests, position delete files and table metadata (Iceberg table spec, version 2).
 //! - `publication`: [`Publisher`] writes a snapshot, [`Expiry`] says what vacuum may delete, [`Status`] reports the lag.
-//! - `catalog`: [`Glue`] entries, and the responses of the read-only [`rest`] catalog.
+//! - `catalog`: a table's [`Entry`] in the user's [`Catalog`], and the responses of the read-only [`rest`] catalog.
 
 mod catalog;
 mod format;
 mod names;
 mod publication;
 
-pub use catalog::glue::{Glue, GlueTable};
+pub use catalog::api::{Api, Login, Secret};
+pub use catalog::glue::Glue;
+pub use catalog::iceberg_rest::IcebergRest;
+pub use catalog::registration::{deregister, register, registered};
 pub use catalog::rest;
+pub use catalog::unity::Unity;
+pub use catalog::{Catalog, CatalogKind, Entry, Listing};
 pub use names::{DIRECTORIES, is_metadata_file};
 pub use publication::expiry::{Expiry, withdraw};
 pub use publication::latest::Published;
 pub use publication::publish::Publisher;
-pub use publication::status::Status;
+pub use publication::status::{CatalogStatus, Status};
 
 /// The target of the log records that commands show by default.
 pub const LOG_TARGET: &str = "tidegate::iceberg";

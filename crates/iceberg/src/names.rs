@@ -11,8 +11,10 @@ pub(crate) const HINT: &str = "metadata/version-hint.text";
 pub(crate) const FILES_DIRECTORY: &str = "_tidegate/iceberg";
 /// The directories that publication writes to.
 pub const DIRECTORIES: [&str; 2] = [METADATA_DIRECTORY, FILES_DIRECTORY];
-/// What Glue was last told.
+/// What each kind of catalog was last told. Unity Catalog's entry outlives the Iceberg files.
 pub(crate) const GLUE: &str = "_tidegate/iceberg/glue.json";
+pub(crate) const ICEBERG_REST: &str = "_tidegate/iceberg/rest.json";
+pub(crate) const UNITY: &str = "_tidegate/unity.json";
 /// Why a publication last failed.
 pub(crate) const FAILURE: &str = "_tidegate/iceberg/failure.json";
 

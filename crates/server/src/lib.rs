@@ -60,6 +60,8 @@ pub use tidegate_change::{Error, Result};
 pub use tidegate_cluster::metadata::ProducerSequence;
 pub use tidegate_cluster::{ConflictCounts, Restored, VacuumReport};
 pub use tidegate_decode::FileFormat;
-pub use tidegate_iceberg::{Status as IcebergStatus, rest::split as iceberg_name};
+pub use tidegate_iceberg::{
+    CatalogKind, CatalogStatus, Status as IcebergStatus, rest::split as iceberg_name,
+};
 pub use upkeep::VerifyOptions;
 pub use upkeep::optimize::Optimized;

@@ -2,6 +2,7 @@
 
 from open_tables_rig import alter, assert_same, delta_rows, events, load, spec
 from pyiceberg.catalog import load_catalog
+from werkzeug import Response
 
 SPEC = spec("Shop.orders", glue_database="lake", deleted_file_retention="0s", maintenance="manual")
 NAME = SPEC["name"]
@@ -58,3 +59,10 @@ def test_an_entry_of_another_table_is_left_alone(cli, aws):
 def test_a_missing_database_is_reported(cli, aws):
     cli.create(SPEC | {"glue_database": "missing"})
     assert "create the database" in cli.run("table", "describe", NAME).stdout
+
+
+def test_throttling_is_retried(cli, aws):
+    throttled = [Response('{"__type": "ThrottlingException"}', 400)] * 2
+    aws.intercept = lambda request, forward: throttled.pop() if throttled else forward()
+    cli.create(SPEC)
+    assert (throttled, len(entries(aws))) == ([], 1)

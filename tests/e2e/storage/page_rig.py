@@ -3,7 +3,7 @@
 import hashlib
 
 PAGE_COLUMNS = {
-    # Plain pages of many zstd frames, with NULLs.
+    # Many small plain pages, with NULLs.
     "digest": "string",
     # A dictionary with runs, and one that overflows into plain pages.
     "state": "string",

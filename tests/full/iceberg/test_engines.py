@@ -120,14 +120,45 @@ def test_clickhouse(lake, monkeypatch):
         compare(lake, lambda name, columns, where: rows(f"SELECT {columns} FROM tidegate.`shop.{name}` {where}"))
 
 
-def test_spark(lake):
+def start_spark():
     os.environ["PYSPARK_PYTHON"] = sys.executable
     settings = {"spark.jars.packages": ICEBERG_RUNTIME, "spark.ui.enabled": "false"}
     settings |= {"spark.driver.host": "127.0.0.1", "spark.driver.bindAddress": "127.0.0.1"}
     settings |= {"spark.driver.extraJavaOptions": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"}
-    with SparkSession.builder.master("local[1]").config(map=settings).getOrCreate() as spark:
+    return SparkSession.builder.master("local[1]").config(map=settings).getOrCreate()
+
+
+@pytest.mark.parametrize("mapping", ["none", "name"])
+def test_spark_streams_an_append_table(cli, mapping):
+    append = {"mode": "append", "keys": None, "sequence_by": None, "apply_as_deletes": None}
+    cli.create(spec(column_mapping=mapping, **append))
+    received, name = [], "note"
+
+    def stream():
+        rows = spark.readStream.format("iceberg").load(cli.location("t")).select("id", name)
+        writer = rows.writeStream.foreachBatch(lambda batch, _: received.extend(map(tuple, batch.collect())))
+        query = writer.option("checkpointLocation", str(cli.cwd / "checkpoint")).start()
+        query.processAllAvailable()
+        query.stop()
+
+    with start_spark() as spark:
+        for key in range(40):
+            cli.apply("t", [{"id": key, "seq": 1, "op": "u", name: f"n{key}"}])
+            if key == 25:
+                cli.run("table", "alter", "t", "--rename-column", "note", name := "remark")
+                cli.run("table", "alter", "t", "--drop-column", "op")
+            if key in (3, 20, 39):
+                stream()
+                cli.run("optimize", "t", "--full")
+                cli.run("vacuum", "t")
+    assert sorted(received) == [(key, f"n{key}") for key in range(40)]
+
+
+def test_spark(lake):
+    with start_spark() as spark:
         for statement in connect(lake, "typed", "spark"):
             spark.sql(statement).collect()
+        assert "ColumnarToRow" in spark.sql("EXPLAIN SELECT id, price FROM tidegate.shop.typed").first()[0]
         compare(
             lake,
             lambda name, columns, where: spark.sql(f"SELECT {columns} FROM tidegate.shop.{name} {where}").collect(),

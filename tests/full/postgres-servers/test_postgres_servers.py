@@ -53,7 +53,19 @@ def daemon(db, package, program, *args, port, eventually):
 
 def change(rng):
     key = rng.randrange(100)
-    return f"INSERT INTO heap VALUES ({key}, 'a'); UPDATE keyed SET v = '{rng.random()}' WHERE id = {key}"
+    return f"INSERT INTO heap (id, v) VALUES ({key}, 'a'); UPDATE keyed SET v = '{rng.random()}' WHERE id = {key}"
+
+
+def schema_change(rng):
+    table, column = rng.choice(["keyed", "heap"]), rng.choice("xy")
+    return rng.choice([f"ALTER TABLE {table} ADD {column} int DEFAULT 3", f"ALTER TABLE {table} DROP {column}"])
+
+
+def kill_under_schema_changes(db):
+    """Afterwards the tables have their first columns again."""
+    with writers(lambda script: db.sql("\n\\set ON_ERROR_STOP off\n" + script), change, "SELECT 1", schema_change):
+        db.kill_and_restart(2)
+    db.sql("".join(f"ALTER TABLE {t} DROP IF EXISTS x, DROP IF EXISTS y;" for t in ("keyed", "heap")))
 
 
 def test_a_standby_is_mirrored_under_writes_and_after_its_promotion(db, cli, start, eventually):
@@ -75,11 +87,12 @@ def test_a_standby_is_mirrored_under_writes_and_after_its_promotion(db, cli, sta
     db.sync()
     db.assert_mirrored("keyed", "heap")
     assert db.recopies() == {}
+    kill_under_schema_changes(db)
     standby.sql("SELECT pg_promote()")
     db.server = standby
     db.sql("UPDATE keyed SET n = 2 WHERE id < 5")
     db.sync()
-    db.assert_mirrored("keyed")
+    db.assert_mirrored("keyed", "heap")
 
 
 def test_a_pooler_allows_polling_and_keeps_no_setting(db, cli, free_port, eventually):
@@ -134,7 +147,10 @@ def test_a_tunnel_checks_the_host_key_and_returns_after_it_is_cut_or_goes_silent
                 eventually(lambda: not db.differences("keyed") and not db.differences("heap"), 120)
             for process in sessions:
                 os.kill(process, signal.SIGKILL)
-    assert db.recopies() == {}
+        assert db.recopies() == {}
+        kill_under_schema_changes(db)
+        db.sync()
+    db.assert_mirrored("keyed", "heap")
 
 
 def descendants(process):

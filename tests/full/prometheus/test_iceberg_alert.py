@@ -16,6 +16,7 @@ def test_a_failing_publication_fires_an_alert(request, repo, aws):
 
     with prometheus(rig, repo / "deploy/monitoring", [node], edit_rules) as server:
         server.expect("IcebergLagging", table="blocked")
+        server.expect("CatalogLagging", table="blocked")
         assert not server.firing("IcebergLagging", table="healthy")
         aws.glue.create_database(DatabaseInput={"Name": "missing"})
         server.expect_end("IcebergLagging")

@@ -35,6 +35,7 @@ pub async fn reshape(
         .iter()
         .map(|file| file.size.unsigned_abs())
         .sum();
+    let (files_count, has_states) = (whole.files.len(), !whole.states.is_empty());
     let means = PhaseMeans {
         limits: limits.clone(),
         observer: None,
@@ -55,11 +56,16 @@ pub async fn reshape(
         };
         written.files.extend(own.files);
         written.states.extend(own.states);
+        written.kept.extend(own.kept);
         written.has_equal_versions |= own.has_equal_versions;
     }
+    let moves_rows = has_states || written.kept.len() < files_count;
     let (definition, (files, warning)) = (actions.len(), reshape.actions(written, table.now_ms)?);
     actions.extend(files);
     warning.into_iter().for_each(|own| warnings.push(own));
+    if !moves_rows && reshape.keeps_files() {
+        return Ok((actions, warnings));
+    }
     let next = reshape.table_after(table, &actions)?;
     job.advance(&next, &actions[..definition])?;
     let index = Box::pin(index::build(&job, &next, false))

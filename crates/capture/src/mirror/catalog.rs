@@ -18,7 +18,7 @@ impl<D: Database> Driver<'_, D> {
     pub(super) async fn read_catalog(&mut self) -> Result<()> {
         let tables = self.database.read_tables(self.target).await?;
         Box::pin(self.route(tables)).await?;
-        let untidy = Box::pin(self.describe_members()).await;
+        self.untidy = Box::pin(self.describe_members()).await;
         self.index_sources();
         for table in Vec::from_iter(self.capture().iter().map(|(table, _)| table.clone())) {
             // Its table has begun or ceased to merge sources.
@@ -41,9 +41,6 @@ impl<D: Database> Driver<'_, D> {
             if was_idle {
                 self.rest(&table);
             }
-        }
-        for table in untidy {
-            Box::pin(self.tidy(&table)).await?;
         }
         Ok(())
     }

@@ -37,6 +37,8 @@ pub(super) struct Driver<'a, D: Database> {
     /// The source of each target table, as of the last reading of the catalog.
     pub(super) sources: BTreeMap<String, D::Table>,
     pub(super) lookup: Lookup,
+    /// The merged tables with columns that no source has any more.
+    pub(super) untidy: Vec<String>,
     /// The tables without a mirror whose lag may have changed.
     pub(super) unmeasured: BTreeSet<String>,
     /// The position that a single run must reach.
@@ -83,6 +85,7 @@ impl<'a, D: Database> Driver<'a, D> {
             alters: BTreeMap::new(),
             sources: BTreeMap::new(),
             lookup: Lookup::default(),
+            untidy: Vec::new(),
             unmeasured: BTreeSet::new(),
             scratch,
             catalog_due: Duration::ZERO,
@@ -182,7 +185,11 @@ impl<'a, D: Database> Driver<'a, D> {
             || has_altered
             || !chunks.is_empty()
             || span.times_ms.is_some();
+        let may_be_level = reads_catalog || !chunks.is_empty();
         Box::pin(self.commit(span, chunks)).await?;
+        if may_be_level {
+            Box::pin(self.tidy()).await?;
+        }
         self.release_positions();
         let has_started =
             Box::pin(self.advance_copies()).await? | Box::pin(self.advance_repairs()).await?;

@@ -62,19 +62,29 @@ impl<D: Database> Driver<'_, D> {
         untidy
     }
 
-    /// Removes a table's unused columns, unless the rows of a member may still need them.
-    pub(super) async fn tidy(&mut self, table: &str) -> Result<()> {
+    /// Removes the unused columns of the tables in which no member's rows still need them.
+    pub(super) async fn tidy(&mut self) -> Result<()> {
+        for table in std::mem::take(&mut self.untidy) {
+            match self.are_members_level(&table) {
+                true => self.remove_unused_columns(&table).await?,
+                false => self.untidy.push(table),
+            }
+        }
+        Ok(())
+    }
+
+    fn are_members_level(&self, table: &str) -> bool {
         let is_level = |(name, source): (&String, &D::Table)| {
             self.capture().get(name).is_some_and(|own| {
                 !own.is_copying() && !own.is_held() && own.source.layout() == source.layout()
             })
         };
         let mut rejected = self.lookup.rejected.iter();
-        if rejected.any(|name| split_member(name).0 == table)
-            || !members_of(&self.sources, table).all(is_level)
-        {
-            return Ok(());
-        }
+        !rejected.any(|name| split_member(name).0 == table)
+            && members_of(&self.sources, table).all(is_level)
+    }
+
+    async fn remove_unused_columns(&mut self, table: &str) -> Result<()> {
         let Err(error) = self.target.remove_unused_columns(table).await else {
             return Ok(());
         };

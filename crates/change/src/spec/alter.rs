@@ -102,6 +102,10 @@ fn check_fixed(old: &TableSpec, new: &TableSpec) -> Result<()> {
             "history_columns",
             old.history_columns != new.history_columns,
         ),
+        (
+            "column_mapping",
+            !old.column_mapping.is_off() && new.column_mapping.is_off(),
+        ),
         ("partition_by", old.partition_by != new.partition_by),
         ("event_time", old.event_time != new.event_time),
     ];

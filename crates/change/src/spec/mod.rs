@@ -23,9 +23,9 @@ pub use duration::{Retention, parse_duration_ms};
 pub use expectations::Expectation;
 pub use layout::{ResolvedSpec, SOURCE_TABLE, TableLayout};
 pub use options::{
-    AbsentFields, Buckets, DeleteMode, Dialect, FeedMode, IgnoreNull, LatePolicy, MaintenanceMode,
-    OnInvalid, OnTruncate, OnUnrepresentable, OnViolation, OneOrMany, ScdType, SchemaEvolution,
-    TableMode, TimestampEncoding,
+    AbsentFields, Buckets, ColumnMapping, DeleteMode, Dialect, FeedMode, IgnoreNull, LatePolicy,
+    MaintenanceMode, OnInvalid, OnTruncate, OnUnrepresentable, OnViolation, OneOrMany, ScdType,
+    SchemaEvolution, TableMode, TimestampEncoding,
 };
 pub use source::{OnReset, OnResnapshot, SourceSpec};
 pub use source_format::SourceFormat;
@@ -208,6 +208,15 @@ pub struct TableSpec {
     /// The AWS Glue database in which the Iceberg table is registered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub glue_database: Option<String>,
+    /// The warehouse of the configured Iceberg REST catalog in which the Iceberg table is registered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub iceberg_catalog: Option<String>,
+    /// The catalog of the configured Unity Catalog server in which the Delta table is registered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unity_catalog: Option<String>,
+    /// Whether readers find columns by a name that a rename does not change.
+    #[serde(default, skip_serializing_if = "ColumnMapping::is_off")]
+    pub column_mapping: ColumnMapping,
     /// Delta partition columns.
     #[serde(default)]
     pub partition_by: Vec<String>,

@@ -260,6 +260,25 @@ impl IgnoreNull {
     }
 }
 
+/// Delta's column mapping.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ColumnMapping {
+    /// Only if a declared name needs it.
+    #[default]
+    None,
+    /// By physical names.
+    Name,
+}
+
+impl ColumnMapping {
+    /// Whether it was not requested.
+    #[must_use]
+    pub fn is_off(&self) -> bool {
+        *self == Self::None
+    }
+}
+
 /// How the change feed is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum FeedMode {

@@ -308,6 +308,18 @@ impl TableSpec {
         if self.iceberg_interval.is_some_and(|own| own.ms().is_none()) {
             return Err(self.invalid("iceberg_interval must be a duration, such as 10s"));
         }
+        if self.iceberg_catalog.is_some() && !self.iceberg {
+            return Err(self.invalid("iceberg_catalog requires iceberg: true"));
+        }
+        if self
+            .unity_catalog
+            .as_ref()
+            .is_some_and(|name| name.is_empty() || name.contains(['.', ' ', '/']))
+        {
+            return Err(self.invalid(
+                "invalid unity_catalog: expected a catalog's name without dots, spaces or slashes",
+            ));
+        }
         let Some(database) = &self.glue_database else {
             return Ok(());
         };
@@ -324,6 +336,11 @@ impl TableSpec {
     }
 
     fn check_physical(&self) -> Result<()> {
+        if !self.column_mapping.is_off() && !self.partition_by.is_empty() {
+            return Err(self
+                .invalid("column_mapping cannot be used with partition_by, because DuckDB would read NULL in the partition columns")
+                .with_hint("remove partition_by; the files are clustered by key without it"));
+        }
         if let Buckets::Count(count) = self.buckets
             && (!count.is_power_of_two() || count > BUCKETS_MAX)
         {

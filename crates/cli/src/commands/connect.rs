@@ -174,8 +174,9 @@ impl<'a> Table<'a> {
                 "-- Snowflake must reach the catalog over HTTPS. Replace the token and the external volume.\n\
                  CREATE CATALOG INTEGRATION IF NOT EXISTS tidegate CATALOG_SOURCE = ICEBERG_REST TABLE_FORMAT = ICEBERG\n  \
                  REST_CONFIG = (CATALOG_URI = {quoted}) REST_AUTHENTICATION = (TYPE = BEARER BEARER_TOKEN = 'TOKEN') ENABLED = TRUE;\n\
-                 CREATE ICEBERG TABLE {name} EXTERNAL_VOLUME = 'VOLUME' CATALOG = 'tidegate'\n  \
-                 CATALOG_NAMESPACE = '{namespace}' CATALOG_TABLE_NAME = '{name}' AUTO_REFRESH = TRUE;"
+                 CREATE ICEBERG TABLE {} EXTERNAL_VOLUME = 'VOLUME' CATALOG = 'tidegate'\n  \
+                 CATALOG_NAMESPACE = '{namespace}' CATALOG_TABLE_NAME = '{name}' AUTO_REFRESH = TRUE;",
+                snowflake_name(name)
             ),
             Engine::Clickhouse => format!(
                 "-- With authentication, add the setting auth_header = 'Authorization: Bearer TOKEN'.\n\
@@ -239,14 +240,14 @@ impl<'a> Table<'a> {
             .with_hint(failure.unwrap_or("set `iceberg: true` and glue_database in the spec"))
         })?;
         Ok(format!(
-            "-- Tidegate has registered {} in Glue.\nSELECT * FROM \"{database}\".\"{name}\";",
+            "-- Tidegate has registered {} in Glue. Never run DROP TABLE on it, which deletes the data.\nSELECT * FROM \"{database}\".\"{name}\";",
             self.location
         ))
     }
 
     /// Snowflake's Delta reader rejects files with field ids, so a table that has Iceberg metadata is read by that.
     fn snowflake(&self) -> String {
-        let Self { name, location, .. } = self;
+        let (name, location) = (snowflake_name(self.name), &self.location);
         let volume =
             format!("-- Replace the external volume with one whose base URL is {location}.");
         let create = format!("CREATE ICEBERG TABLE {name} EXTERNAL_VOLUME = 'VOLUME'");
@@ -258,7 +259,8 @@ impl<'a> Table<'a> {
         };
         match (&self.description.iceberg, self.glue_table()) {
             (None, _) => format!(
-                "{volume}\n{} BASE_LOCATION = '' AUTO_REFRESH = TRUE;",
+                "{volume}\n-- Snowflake's Delta reader supports neither `change_data_feed: true` nor a later change of the \
+                 table's protocol. `iceberg: true` avoids both.\n{} BASE_LOCATION = '' AUTO_REFRESH = TRUE;",
                 integration("DELTA")
             ),
             (Some(_), Some((database, entry))) => format!(
@@ -293,6 +295,11 @@ impl<'a> Table<'a> {
             .as_ref()?
             .split_once('.')
     }
+}
+
+/// Quoted, because it may be a reserved word or begin with a digit. Unquoted names find it, because it is in upper case.
+fn snowflake_name(name: &str) -> String {
+    format!("\"{}\"", name.to_uppercase())
 }
 
 fn literal(text: &str) -> String {

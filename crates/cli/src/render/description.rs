@@ -23,7 +23,7 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
             Some(bytes) if name.ends_with("bytes") => HumanBytes(bytes).to_string(),
             _ => cell(&value),
         };
-        let has_own_lines = ["spec", "warnings", "iceberg"].contains(&name.as_str());
+        let has_own_lines = ["spec", "warnings", "iceberg", "catalogs"].contains(&name.as_str());
         if !has_own_lines && !name.contains("_per_") && !text.is_empty() {
             summary.push(vec![name, text]);
         }
@@ -34,6 +34,22 @@ pub(crate) fn description(context: &Context, table: &TableDescription) -> Result
             .into_iter()
             .filter(|(_, value)| !value.is_null());
         summary.extend(known.map(|(name, value)| vec![format!("iceberg_{name}"), cell(&value)]));
+    }
+    for entry in &table.catalogs {
+        let lag = (entry.lag_versions > 0).then(|| {
+            format!(
+                ", {} versions and {:.0} s behind",
+                entry.lag_versions, entry.lag_seconds
+            )
+        });
+        let error = entry.error.as_ref().map(|error| format!(": {error}"));
+        let text = format!(
+            "{}{}{}",
+            entry.name,
+            lag.unwrap_or_default(),
+            error.unwrap_or_default()
+        );
+        summary.push(vec![format!("catalog_{}", entry.kind), text]);
     }
     // Include inferred columns. Metadata columns come from `source` and cannot be declared.
     let mut spec = table.spec.spec.clone();

@@ -16,7 +16,7 @@
 //! - `submit_all`: batches of several tables, decided together; `watermark`: a check of every batch.
 //! - `replay`, `batch_ids`: retries of committed batches.
 //! - `restore`: back to an earlier version; `remedy`: the ways out of quarantine.
-//! - `warnings`: the warnings that a table keeps until they are acknowledged; `column_index`: one of them.
+//! - `warnings`: the warnings that a table keeps until they are acknowledged; `old_files`: two of them.
 //! - `checkpoint`: checkpoints fenced against drops; `references`: files that the Delta log needs.
 //!
 //! A coordinator holds no state that a decision needs: another one on the same log can continue at any
@@ -29,7 +29,6 @@ mod batch_ids;
 mod catch_up;
 mod checkpoint;
 mod clean_up;
-mod column_index;
 mod compaction;
 mod draft;
 mod execution;
@@ -39,6 +38,7 @@ mod integration;
 mod jobs;
 mod marks;
 mod observer;
+mod old_files;
 mod publish;
 mod recover;
 mod references;

@@ -16,6 +16,7 @@ use super::hold::Hold;
 use super::right::LOSSES_MAX;
 use super::submit::resolved_spec;
 use super::{Coordinator, removal};
+use crate::format::Feature;
 use crate::metadata::{
     CommitKind, CreateTable, DropStage, DropTable, Entry, Refusal, State, TableId, TableState,
     TableStatus,
@@ -71,7 +72,9 @@ impl Coordinator {
     async fn check_free(&self, spec: &TableSpec, location: &str) -> Result<()> {
         spec.validate()?;
         let name = &spec.name;
-        if self.state().await?.names.contains_key(name) {
+        let state = self.state().await?;
+        Feature::require_for(spec, state.protocol)?;
+        if state.names.contains_key(name) {
             return Err(Refusal::TableExists.into_error(name));
         }
         let log = DeltaLog::new(self.parts.stores.open(location)?);
@@ -142,6 +145,7 @@ impl Coordinator {
     /// `INVALID_ALTER` for what may not change, or what the store says.
     pub async fn alter(&self, name: &str, spec: TableSpec) -> Result<TableVersion> {
         spec.validate()?;
+        Feature::require_for(&spec, self.state().await?.protocol)?;
         let (id, _) = self.table_named(name).await?;
         self.retry_locked(&id, name, || self.try_alter(&id, name, &spec))
             .await

@@ -14,11 +14,11 @@ pub(super) fn of_batch(
     actions: &[Action],
     time_ms: i64,
 ) -> Result<Option<Action>> {
-    let column_index = super::column_index::warning(snapshot, actions);
+    let old_files = super::old_files::warnings(snapshot, actions);
     let mut lasting = warnings
         .iter()
         .filter(|warning| warning.is_lasting())
-        .chain(&column_index)
+        .chain(&old_files)
         .peekable();
     let ended = Vec::from_iter(tidegate_apply::progress::ended_warning(actions)?);
     if lasting.peek().is_none() && ended.is_empty() {

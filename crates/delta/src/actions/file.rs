@@ -152,6 +152,8 @@ pub mod tags {
     pub const SPARSE: &str = "tidegate.sparse";
     /// `false` on a file that was written without a Parquet column index. It is only in the log.
     pub const COLUMN_INDEX: &str = "tidegate.column_index";
+    /// `true` on a file with one frame for each page and, if it has field ids, plain integers. It is only in the log.
+    pub const ORDINARY: &str = "tidegate.ordinary";
     /// `true` on a file with Parquet field ids and partition columns. It is only in the log.
     pub const FIELD_IDS: &str = "tidegate.field_ids";
     /// Where the floors stand that rows got after the file was written, see [`FloorsPart`](super::FloorsPart).
@@ -258,6 +260,26 @@ impl AddFile {
     #[must_use]
     pub fn is_misread_by_trino(&self) -> bool {
         self.deletion_vector.is_some() && self.may_have_column_index() && self.is_own()
+    }
+
+    /// Whether the file has the tag [`tags::ORDINARY`].
+    #[must_use]
+    pub fn is_ordinary(&self) -> bool {
+        self.tag(tags::ORDINARY) == Some("true")
+    }
+
+    /// Whether it is a compressed file of storage format 3, whose pages may be several frames. Velox cannot read those.
+    #[must_use]
+    pub fn may_have_split_pages(&self) -> bool {
+        let is_compressed = || {
+            let rows = self
+                .num_records()
+                .ok()
+                .and_then(|rows| usize::try_from(rows).ok());
+            names::FileLevel::of(&self.path) != Some(names::FileLevel::Fresh)
+                || rows.and_then(crate::data::zstd_level).is_some()
+        };
+        !self.is_ordinary() && !self.may_have_column_index() && is_compressed()
     }
 
     /// Whether the file was written for Iceberg readers too.

@@ -57,7 +57,7 @@ pub async fn write_rows(
     upload.finish().await
 }
 
-/// Writes a file that is only read whole, so its pages are not split into frames. Returns its size.
+/// Writes a file that is only read whole, so its pages are large. Returns its size.
 pub(crate) async fn write_for_scans(
     root: &TableRoot,
     relative: &str,
@@ -67,8 +67,9 @@ pub(crate) async fn write_for_scans(
     let failed = |e| error::parquet(format!("file {relative}"), e);
     let layout = Layout {
         zstd_level: zstd_level(batches.iter().map(RecordBatch::num_rows).sum()),
-        frame_bytes: usize::MAX,
-        key_frame_bytes: usize::MAX,
+        page_bytes: usize::MAX,
+        key_page_bytes: usize::MAX,
+        has_plain_integers: false,
         row_group_rows_max: DEFAULT_MAX_ROW_GROUP_ROW_COUNT,
         row_group_bytes_max: 64 << 20,
     };

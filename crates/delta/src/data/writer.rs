@@ -34,9 +34,9 @@ pub const ROW_GROUP_ROWS: usize = 128 << 10;
 pub(super) const DICTIONARY_BYTES_MAX: usize = 128 << 10;
 /// Most delta-encoded struct members of a file: the `parquet` crate allocates 1 MiB for each, even for one row.
 const PACKED_COLUMNS_MAX: usize = 48;
-/// Uncompressed bytes of a zstd frame. Smaller frames make point reads cheaper, and writes and scans more expensive.
-const FRAME_BYTES: usize = 16 << 10;
-const SINGLE_ROW_FRAME_BYTES: usize = 4 << 10;
+/// Uncompressed bytes of a page of strings. Smaller pages make point reads cheaper, and writes and scans more expensive.
+const PAGE_BYTES: usize = 32 << 10;
+const SINGLE_ROW_PAGE_BYTES: usize = 8 << 10;
 
 /// How a data file is written.
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ pub struct WriterOptions {
     /// Rows of a page at most, in columns other than flat integers, strings and binaries.
     pub page_rows_max: usize,
     /// Uncompressed bytes of the strings that are decompressed to read one of them, approximately.
-    pub frame_bytes: usize,
+    pub page_bytes: usize,
     /// Rows of a row group at most.
     pub row_group_rows_max: usize,
     /// Encoded bytes of a row group at most: what the writer holds.
@@ -87,18 +87,18 @@ impl WriterOptions {
             zstd_level: Some(ZSTD_LEVEL),
             has_dictionaries: false,
             page_rows_max: 1024,
-            frame_bytes: FRAME_BYTES,
+            page_bytes: PAGE_BYTES,
             row_group_rows_max: ROW_GROUP_ROWS,
             row_group_bytes_max: 64 << 20,
         }
     }
 
-    /// The same with smaller pages and frames, for tables whose changes read whole rows: less is decoded for each.
+    /// The same with smaller pages, for tables whose changes read whole rows: less is decoded for each.
     #[must_use]
     pub fn for_single_rows(self) -> Self {
         Self {
             page_rows_max: 512,
-            frame_bytes: SINGLE_ROW_FRAME_BYTES,
+            page_bytes: SINGLE_ROW_PAGE_BYTES,
             ..self
         }
     }
@@ -401,6 +401,7 @@ impl Encoder {
         let notes = notes.map(|(name, value)| KeyValue::new(name.clone(), value.clone()));
         let notes = notes.collect();
         tags.insert(tags::COLUMN_INDEX.to_owned(), Some(false.to_string()));
+        tags.insert(tags::ORDINARY.to_owned(), Some(true.to_string()));
         if self.schema.has_field_ids() {
             tags.insert(tags::FIELD_IDS.to_owned(), Some(true.to_string()));
         }
@@ -432,7 +433,7 @@ impl WriterOptions {
             .set_data_page_row_count_limit(self.page_rows_max)
             .set_write_batch_size(self.page_rows_max.min(1024))
             .set_created_by(format!(
-                "{}/{}",
+                "{} version {}",
                 crate::actions::ENGINE,
                 env!("CARGO_PKG_VERSION")
             ));
@@ -445,6 +446,9 @@ impl WriterOptions {
                 .any(|key| schema.physical_name(key) == field.name());
             !is_key && !field.name().starts_with(tidegate_change::HIDDEN_PREFIX)
         });
+        fields.retain(|field| {
+            !schema.has_field_ids() || field.name().starts_with(tidegate_change::HIDDEN_PREFIX)
+        });
         let integers = fields.into_iter().flat_map(|field| integer_members(field));
         for column in integers.take(PACKED_COLUMNS_MAX) {
             properties = properties
@@ -454,7 +458,13 @@ impl WriterOptions {
         }
         // Page statistics would add a column index, with which Trino skips pages and then applies deletion vectors
         // to the wrong rows. The offset index, which point reads use, is written regardless.
-        for key in &self.keys {
+        // Parquet's bounds leave out NaN, so readers would skip the row group that has such a key.
+        let is_float = |key: &&String| {
+            schema
+                .field(key)
+                .is_some_and(|(field, _)| field.data_type().is_floating())
+        };
+        for key in self.keys.iter().filter(|key| !is_float(key)) {
             let column = ColumnPath::new(vec![schema.physical_name(key).to_owned()]);
             properties = properties.set_column_statistics_enabled(column, EnabledStatistics::Chunk);
         }
@@ -463,9 +473,10 @@ impl WriterOptions {
             ArrowSchemaConverter::new().convert(identified.as_ref().unwrap_or(&file_schema))?;
         let layout = Layout {
             zstd_level: self.zstd_level,
-            frame_bytes: self.frame_bytes,
+            has_plain_integers: schema.has_field_ids(),
+            page_bytes: self.page_bytes,
             // A lookup knows the keys of its rows.
-            key_frame_bytes: FRAME_BYTES,
+            key_page_bytes: PAGE_BYTES,
             row_group_rows_max: self.row_group_rows_max,
             row_group_bytes_max: self.row_group_bytes_max,
         };

@@ -12,6 +12,7 @@ pub struct FileMap {
     files: PersistentMap<Arc<str>, Arc<AddFile>>,
     changes: u64,
     misread_by_trino: usize,
+    with_split_pages: usize,
 }
 
 impl FileMap {
@@ -56,7 +57,14 @@ impl FileMap {
         self.misread_by_trino > 0
     }
 
+    /// Whether any file [`AddFile::may_have_split_pages`].
+    #[must_use]
+    pub fn may_have_split_pages(&self) -> bool {
+        self.with_split_pages > 0
+    }
+
     pub(crate) fn insert(&mut self, add: Arc<AddFile>) {
+        self.with_split_pages += usize::from(add.may_have_split_pages());
         self.misread_by_trino += usize::from(add.is_misread_by_trino());
         let replaced = self.files.insert(Arc::from(add.path.as_str()), add);
         self.count_change(replaced.as_deref());
@@ -70,6 +78,7 @@ impl FileMap {
 
     fn count_change(&mut self, gone: Option<&AddFile>) {
         self.changes += 1;
+        self.with_split_pages -= usize::from(gone.is_some_and(AddFile::may_have_split_pages));
         self.misread_by_trino -= usize::from(gone.is_some_and(AddFile::is_misread_by_trino));
     }
 }

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::datatypes::{DataType, Field, Fields, Schema};
 use serde_json::{Value, json};
+use tidegate_change::spec::{ChangeKind, ColumnChange};
 use tidegate_change::{Code, Error, Result, TableSpec, types};
 
-use super::Column;
 use super::column::{ColumnType, of_arrow};
+use super::{Column, same_type};
 use crate::log::TableSnapshot;
 
 const TYPE_CHANGES: &str = "delta.typeChanges";
@@ -19,6 +20,53 @@ const FORBIDDEN: &str = " ,;{}()\n\t=";
 pub(crate) struct Assigned {
     pub(crate) columns: Vec<Column>,
     pub(crate) max_id: i64,
+}
+
+/// What decides the ids and physical names of new columns.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Mapping<'a> {
+    pub(crate) table_id: &'a str,
+    /// The highest id so far.
+    pub(crate) max_id: i64,
+    /// All renames and drops. Files may still have other columns under their names.
+    pub(crate) changes: &'a [ColumnChange],
+}
+
+/// Applies renames and drops to the columns of a version. `wanted` are the columns after them.
+///
+/// A renamed column keeps its ids, by which readers find it in earlier files. Without column mapping all files are
+/// rewritten, so it has no earlier type.
+pub(crate) fn follow_changes(
+    columns: &mut Vec<Column>,
+    changes: &[ColumnChange],
+    wanted: &Schema,
+    is_mapped: bool,
+) {
+    for (number, change) in changes.iter().enumerate() {
+        let at = columns.iter().position(|column| column.name == change.name);
+        let Some(at) = at.filter(|_| change.kind != ChangeKind::Added) else {
+            continue;
+        };
+        let mut column = columns.remove(at);
+        columns.retain(|other| Some(other.name.as_str()) != change.target());
+        let ChangeKind::Renamed(to) = &change.kind else {
+            continue;
+        };
+        let last = ColumnChange::follow(&changes[number + 1..], to);
+        let last = last.and_then(|name| wanted.field_with_name(name).ok());
+        if is_mapped {
+            let physical = column.physical_name().to_owned();
+            column.set_physical_name(&physical);
+        } else if last
+            .is_some_and(|field| same_type(field.data_type(), &column.data_type.arrow(false)))
+        {
+            column.metadata.remove(TYPE_CHANGES);
+        } else {
+            continue;
+        }
+        column.name.clone_from(to);
+        columns.insert(at.min(columns.len()), column);
+    }
 }
 
 /// Whether no version so far has had a data file. A batch with rows always leaves a state domain behind.
@@ -111,8 +159,7 @@ fn type_uses(data_type: &ColumnType, wanted: &DataType) -> bool {
 pub(crate) fn assign(
     previous: &[Column],
     schema: &Schema,
-    table_id: &str,
-    mapping: Option<i64>,
+    mut mapping: Option<Mapping<'_>>,
 ) -> Result<Assigned> {
     let mut columns = of_arrow(schema.fields())?;
     check_names(&columns)?;
@@ -131,10 +178,10 @@ pub(crate) fn assign(
         }
     }
     inherit(&mut columns, previous)?;
-    let mut max_id = mapping.unwrap_or(0);
-    if mapping.is_some() {
-        assign_ids(&mut columns, previous, table_id, &mut max_id);
+    if let Some(mapping) = &mut mapping {
+        assign_ids(&mut columns, previous, mapping);
     }
+    let max_id = mapping.map_or(0, |mapping| mapping.max_id);
     Ok(Assigned { columns, max_id })
 }
 
@@ -247,32 +294,34 @@ fn inherit_type(
     }
 }
 
-fn assign_ids(columns: &mut [Column], previous: &[Column], table_id: &str, max_id: &mut i64) {
+fn assign_ids(columns: &mut [Column], previous: &[Column], mapping: &mut Mapping<'_>) {
     for column in columns {
         let before = previous.iter().find(|before| before.name == column.name);
         if column.mapping_id().is_none() {
             let id = column.field_id().unwrap_or_else(|| {
-                *max_id += 1;
-                *max_id
+                mapping.max_id += 1;
+                mapping.max_id
             });
+            let was_used =
+                |change: &ColumnChange| change.name.to_lowercase() == column.name.to_lowercase();
+            let is_free = !is_forbidden(&column.name) && !mapping.changes.iter().any(was_used);
             // Files from before the mapping have the column's name; and where names are the same,
             // readers that map only half (partition values, change data) are right.
-            let physical = match before.is_some() || !is_forbidden(&column.name) {
-                true => column.name.clone(),
-                false => physical_name(table_id, id),
+            let physical = match before.is_some() || is_free {
+                true => column.physical_name().to_owned(),
+                false => physical_name(mapping.table_id, id),
             };
             column.set_mapping(id, &physical);
         }
         let before = before.map(|before| &before.data_type);
-        assign_type_ids(&mut column.data_type, before, table_id, max_id);
+        assign_type_ids(&mut column.data_type, before, mapping);
     }
 }
 
 fn assign_type_ids(
     data_type: &mut ColumnType,
     before: Option<&ColumnType>,
-    table_id: &str,
-    max_id: &mut i64,
+    mapping: &mut Mapping<'_>,
 ) {
     match data_type {
         ColumnType::Primitive(_) => {}
@@ -281,14 +330,14 @@ fn assign_type_ids(
                 Some(ColumnType::Struct(before)) => before.as_slice(),
                 _ => &[],
             };
-            assign_ids(members, before, table_id, max_id);
+            assign_ids(members, before, mapping);
         }
         ColumnType::Array { element, .. } => {
             let before = match before {
                 Some(ColumnType::Array { element, .. }) => Some(element.as_ref()),
                 _ => None,
             };
-            assign_type_ids(element, before, table_id, max_id);
+            assign_type_ids(element, before, mapping);
         }
         ColumnType::Map { key, value, .. } => {
             let (key_before, value_before) = match before {
@@ -297,8 +346,8 @@ fn assign_type_ids(
                 }
                 _ => (None, None),
             };
-            assign_type_ids(key, key_before, table_id, max_id);
-            assign_type_ids(value, value_before, table_id, max_id);
+            assign_type_ids(key, key_before, mapping);
+            assign_type_ids(value, value_before, mapping);
         }
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! [`TableSchema`] is what the rest of the crate works with. Logical names are the user's; physical
 //! names stand in files, statistics and partition values and differ only under column mapping, which a
-//! table gets when a declared name has a character that Delta forbids otherwise, and only for such
-//! columns. Source: Delta protocol, "Schema Serialization Format" and "Column Mapping".
+//! table gets on request, or when a declared name has a character that Delta forbids otherwise. Even then they differ only
+//! for such a name, a renamed column, or a name that was used before. Source: Delta protocol, "Schema Serialization Format" and "Column Mapping".
 
 mod column;
 mod conform;
@@ -23,7 +23,8 @@ pub(crate) use column::Column;
 pub use conform::conform;
 pub(crate) use conform::{relabel, repeat};
 pub(crate) use evolve::{
-    Assigned, assign, forbidden_column, needs_mapping, never_had_rows, uses_type, was_widened,
+    Assigned, Mapping, assign, follow_changes, forbidden_column, needs_mapping, never_had_rows,
+    uses_type, was_widened,
 };
 pub use field_ids::FIELD_ID_MAX;
 pub(crate) use field_ids::{FIELD_IDS, assign_field_ids, check_promotions, remove_field_ids};

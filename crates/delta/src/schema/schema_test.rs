@@ -17,6 +17,14 @@ fn schema(columns: &[(&str, &str)]) -> Schema {
     Schema::new(fields.collect::<Vec<_>>())
 }
 
+fn mapping(max_id: i64) -> Option<Mapping<'static>> {
+    Some(Mapping {
+        table_id: "t",
+        max_id,
+        changes: &[],
+    })
+}
+
 #[test]
 fn schemas_survive_json() {
     let schema = schema(&[
@@ -35,7 +43,6 @@ fn widening_is_noted_where_it_happened() {
     let before = assign(
         &[],
         &schema(&[("a", "integer"), ("m", "map<string,array<short>>")]),
-        "t",
         None,
     );
     let after = schema(&[
@@ -43,7 +50,7 @@ fn widening_is_noted_where_it_happened() {
         ("m", "map<string,array<integer>>"),
         ("b", "string"),
     ]);
-    let after = assign(&before.unwrap().columns, &after, "t", None).unwrap();
+    let after = assign(&before.unwrap().columns, &after, None).unwrap();
     let json = column::to_json(&after.columns);
     assert!(
         json.contains(r#""delta.typeChanges":[{"fromType":"integer","toType":"long"}]"#),
@@ -54,7 +61,7 @@ fn widening_is_noted_where_it_happened() {
         "{json}"
     );
     assert!(was_widened(&after.columns));
-    let narrow = assign(&after.columns, &schema(&[("a", "short")]), "t", None).unwrap_err();
+    let narrow = assign(&after.columns, &schema(&[("a", "short")]), None).unwrap_err();
     assert_eq!(narrow.code(), Code::InvalidAlter);
 }
 
@@ -62,14 +69,14 @@ fn widening_is_noted_where_it_happened() {
 fn mapped_columns_keep_ids_and_new_ones_get_fresh() {
     let first = schema(&[("a b", "long"), ("s", "struct<x:long>")]);
     assert!(forbidden_column(&columns_of_arrow(&first).unwrap()).is_some());
-    let first = assign(&[], &first, "t", Some(0)).unwrap();
+    let first = assign(&[], &first, mapping(0)).unwrap();
     assert_eq!(first.max_id, 3);
     let second = schema(&[
         ("a b", "long"),
         ("s", "struct<x:long,y:long>"),
         ("c", "long"),
     ]);
-    let second = assign(&first.columns, &second, "t", Some(first.max_id)).unwrap();
+    let second = assign(&first.columns, &second, mapping(first.max_id)).unwrap();
     assert_eq!(second.max_id, 5);
     assert_eq!(second.columns[0], first.columns[0]);
     let table = TableSchema::new(second.columns, Vec::new()).unwrap();
@@ -80,12 +87,11 @@ fn mapped_columns_keep_ids_and_new_ones_get_fresh() {
 
 #[test]
 fn a_table_that_turns_to_mapping_keeps_its_names_in_files() {
-    let plain = assign(&[], &schema(&[("a", "long")]), "t", None).unwrap();
+    let plain = assign(&[], &schema(&[("a", "long")]), None).unwrap();
     let mapped = assign(
         &plain.columns,
         &schema(&[("a", "long"), ("b c", "long")]),
-        "t",
-        Some(0),
+        mapping(0),
     );
     let table = TableSchema::new(mapped.unwrap().columns, Vec::new()).unwrap();
     assert_eq!(table.physical_name("a"), "a");
@@ -94,7 +100,7 @@ fn a_table_that_turns_to_mapping_keeps_its_names_in_files() {
 
 #[test]
 fn names_that_differ_in_case_only_are_refused() {
-    let error = assign(&[], &schema(&[("A", "long"), ("a", "long")]), "t", None).unwrap_err();
+    let error = assign(&[], &schema(&[("A", "long"), ("a", "long")]), None).unwrap_err();
     assert_eq!(error.code(), Code::InvalidSpec);
     assert!(error.hint().is_some());
 }

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::{items, text};
 use crate::publication::latest::Published;
 
 /// The parameter that marks an entry as Tidegate's.
@@ -79,14 +80,6 @@ fn hive_type(kind: &Value) -> String {
         }
         other => other.replace(' ', ""),
     }
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-fn items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }
 
 #[cfg(test)]

@@ -12,6 +12,8 @@ use tidegate_delta::schema::FIELD_ID_MAX;
 pub(crate) const DELTA_VERSION: &str = "tidegate.delta-version";
 /// Key of that version's commit time, which identifies the commit even if the Delta log was rolled back.
 pub(crate) const DELTA_TIME: &str = "tidegate.delta-timestamp-ms";
+/// Key of a snapshot without the delta-encoded integers of earlier releases.
+pub(crate) const ORDINARY: &str = "tidegate.ordinary-files";
 /// Snapshots that a file lists at most.
 const SNAPSHOTS_MAX: usize = 100;
 
@@ -102,7 +104,7 @@ impl TableMetadata {
         let current = self.snapshots.last();
         let current = current.ok_or_else(|| Error::internal("Iceberg metadata has no snapshot"))?;
         let logged = |own: &Snapshot| json!({"snapshot-id": own.snapshot_id, "timestamp-ms": own.timestamp_ms});
-        let derived = json!({
+        let mut derived = json!({
             "format-version": 2,
             "last-sequence-number": current.sequence_number,
             "last-updated-ms": current.timestamp_ms,
@@ -117,14 +119,20 @@ impl TableMetadata {
             "properties": {
                 // A catalog's purge must not delete the Delta table's files.
                 "gc.enabled": "false",
-                // The vectorized reader of Iceberg 1.7 for Spark rejects delta-packed integers.
-                "read.parquet.vectorization.enabled": "false",
             },
             "current-snapshot-id": current.snapshot_id,
             "refs": {"main": {"snapshot-id": current.snapshot_id, "type": "branch"}},
             "snapshot-log": self.snapshots.iter().map(logged).collect::<Vec<_>>(),
             "metadata-log": [],
         });
+        // The vectorized reader of Iceberg 1.7 for Spark rejects delta-encoded integers.
+        if self
+            .snapshots
+            .iter()
+            .any(|snapshot| !snapshot.summary.get().contains(ORDINARY))
+        {
+            derived["properties"]["read.parquet.vectorization.enabled"] = "false".into();
+        }
         let document = Document {
             derived,
             stored: self,

@@ -1,6 +1,6 @@
 //! What vacuum keeps for Iceberg readers, and the removal of the whole Iceberg table.
 //!
-//! A metadata file is kept until its successor is older than the retention, and while the hint or Glue names it or an
+//! A metadata file is kept until its successor is older than the retention, and while the hint or a catalog names it or an
 //! earlier one. The oldest such file decides the rest: vacuum keeps every Delta version from its version on, which
 //! includes whatever a running publication has read.
 
@@ -13,7 +13,8 @@ use tidegate_delta::TableRoot;
 
 use super::latest::{Latest, Published};
 use super::{is_lost, retry_conflicts};
-use crate::catalog::glue::Registration;
+use crate::catalog::CatalogKind;
+use crate::catalog::registration::Registration;
 use crate::format::manifest::{decode_files, decode_list};
 use crate::{LOG_TARGET, names};
 
@@ -34,22 +35,30 @@ impl Expiry {
     ///
     /// # Errors
     /// A storage error.
-    pub async fn plan(root: &TableRoot, since_ms: i64, has_glue: bool) -> Result<Option<Self>> {
+    pub async fn plan(root: &TableRoot, since_ms: i64) -> Result<Option<Self>> {
         let latest = Latest::find(root).await?;
         let Some(current) = latest.published else {
             return Ok(None);
         };
-        let glue = match has_glue {
-            true => Registration::read(root).await?.map(|own| own.number),
-            false => None,
-        };
+        let mut listed = Vec::new();
+        for kind in CatalogKind::ALL
+            .into_iter()
+            .filter(|kind| kind.is_iceberg())
+        {
+            listed.extend(
+                Registration::read(root, kind)
+                    .await?
+                    .map(|known| known.number),
+            );
+        }
         let files = metadata_files(root).await?;
         let is_recent = |file: &ObjectMeta| file.last_modified.timestamp_millis() > since_ms;
         let recent = files.iter().find(|(_, file)| is_recent(file));
         let replaced = recent.map(|(number, _)| number.saturating_sub(1));
-        let first = [replaced, latest.hint, glue]
+        let first = [replaced, latest.hint]
             .into_iter()
             .flatten()
+            .chain(listed)
             .fold(current.number, u64::min);
         let mut oldest = current;
         for (number, _) in &files {

@@ -1,7 +1,8 @@
 //! Keeps the Iceberg table equal to a recent Delta version.
 //!
 //! `latest` finds the last publication, and `state` is the record of its files. `plan` compares that with a Delta
-//! version and decides what to merge. `deletes` and `manifests` write the new files through a `draft`, and `publish`
+//! version and decides what to merge, and `stages` keeps compactions apart.
+//! `deletes` and `manifests` write the new files through a `draft`, and `publish`
 //! commits them by creating the next metadata file. `expiry` serves vacuum, and `status` reports the lag.
 
 mod deletes;
@@ -11,6 +12,7 @@ pub(crate) mod latest;
 mod manifests;
 mod plan;
 pub(crate) mod publish;
+mod stages;
 mod state;
 pub(crate) mod status;
 

@@ -9,10 +9,11 @@ use super::draft::Draft;
 use super::latest::{Latest, Published, write_hint};
 use super::manifests::ManifestWriter;
 use super::plan::{self, Plan};
+use super::stages::{self, Stage};
 use super::state::State;
 use super::{deletes, is_lost, read_json, retry_conflicts, write_json};
 use crate::format::manifest::{Origin, encode_list};
-use crate::format::metadata::{DELTA_TIME, DELTA_VERSION, Snapshot, TableMetadata};
+use crate::format::metadata::{DELTA_TIME, DELTA_VERSION, ORDINARY, Snapshot, TableMetadata};
 use crate::format::schema::{fields_json, require_distinct_names};
 use crate::names;
 
@@ -63,17 +64,76 @@ impl Publisher<'_> {
             }
             return Ok(current.clone());
         }
+        let mut state = self.state_of(previous.as_ref()).await?;
+        let mut stages = self
+            .stages(previous.as_ref().zip(state.as_ref()), snapshot)
+            .await?;
+        let is_rewrite = stages.pop().is_some_and(|last| last.is_rewrite);
+        let mut is_whole = true;
+        for stage in stages {
+            let earlier =
+                Box::pin(DeltaLog::new(self.root.clone()).snapshot(Some(stage.last))).await?;
+            // The next version may have reconciled another engine's files.
+            if readable_columns(&earlier).is_err() {
+                is_whole = false;
+                continue;
+            }
+            let base = (&latest, previous, state);
+            let next = self
+                .add(base, &earlier, stage.is_rewrite && is_whole)
+                .await?;
+            (latest.number, is_whole) = (Some(next.number), true);
+            (state, previous) = (self.state_of(Some(&next)).await?, Some(next));
+        }
+        self.add((&latest, previous, state), snapshot, is_rewrite && is_whole)
+            .await
+    }
+
+    async fn state_of(&self, published: Option<&Published>) -> Result<Option<State>> {
+        match published {
+            Some(published) => {
+                read_json(self.root, &State::path(origin_of(&published.current))).await
+            }
+            None => Ok(None),
+        }
+    }
+
+    /// The stages up to a version; none if it has no compaction, or if that is unknown.
+    async fn stages(
+        &self,
+        previous: Option<(&Published, &State)>,
+        snapshot: &TableSnapshot,
+    ) -> Result<Vec<Stage>> {
+        let Some((previous, state)) = previous else {
+            return Ok(Vec::new());
+        };
+        // A compaction of unpublished files alone is part of an append.
+        if state
+            .data_files()
+            .all(|file| snapshot.files.contains(&file.path))
+        {
+            return Ok(Vec::new());
+        }
+        let log = DeltaLog::new(self.root.clone());
+        Ok(stages::between(&log, previous.version, snapshot.version)
+            .await?
+            .unwrap_or_default())
+    }
+
+    /// Commits one snapshot after the previous publication, whose files are `state`.
+    async fn add(
+        &self,
+        (latest, previous, state): (&Latest, Option<Published>, Option<State>),
+        snapshot: &TableSnapshot,
+        is_rewrite: bool,
+    ) -> Result<Published> {
         let columns = readable_columns(snapshot)?;
         let number = latest.next_number(self.root).await?;
         let state_path = previous
             .as_ref()
             .map(|own| State::path(origin_of(&own.current)));
-        let state = match &state_path {
-            Some(path) => read_json(self.root, path).await?,
-            None => None,
-        };
         let metadata = previous.map_or_else(|| self.empty_metadata(snapshot), |own| own.metadata);
-        let target = (snapshot, &columns);
+        let target = (snapshot, &columns, is_rewrite);
         let metadata = match self.write(target, number, &metadata, state.as_ref()).await {
             Err(error) if is_lost(&error) && state.is_some() => {
                 tracing::warn!(%error, "the last Iceberg snapshot is unreadable; publishing all files");
@@ -162,7 +222,7 @@ impl Publisher<'_> {
     /// Writes the files of a snapshot, all of them without `state`, and returns the metadata that has it.
     async fn write(
         &self,
-        (snapshot, columns): (&TableSnapshot, &Schema),
+        (snapshot, columns, is_rewrite): (&TableSnapshot, &Schema, bool),
         number: u64,
         metadata: &TableMetadata,
         state: Option<&State>,
@@ -199,17 +259,13 @@ impl Publisher<'_> {
         let is_append = plan.removed.is_empty()
             && plan.changed.is_empty()
             && (state.is_some() || parent.is_none());
+        let operation = match is_append {
+            true => "append",
+            false if is_rewrite && state.is_some() => "replace",
+            false => "overwrite",
+        };
         let mut summary = plan::summary(before, &after, &plan, origin);
-        summary.insert(
-            "operation".into(),
-            if is_append { "append" } else { "overwrite" }.into(),
-        );
-        summary.insert(DELTA_VERSION.into(), snapshot.version.to_string());
-        summary.extend(
-            snapshot
-                .in_commit_timestamp_ms
-                .map(|ms| (DELTA_TIME.into(), ms.to_string())),
-        );
+        summary.extend(labels(snapshot, operation));
         let current = Snapshot {
             snapshot_id: origin.snapshot_id,
             parent_snapshot_id,
@@ -224,6 +280,23 @@ impl Publisher<'_> {
         metadata.push(current, schema);
         Ok(metadata)
     }
+}
+
+/// The entries of a summary that are not counts.
+fn labels(snapshot: &TableSnapshot, operation: &str) -> impl Iterator<Item = (String, String)> {
+    let is_ordinary = snapshot.files.iter().all(|file| file.is_ordinary());
+    let labels = [
+        ("operation", Some(operation.to_owned())),
+        (DELTA_VERSION, Some(snapshot.version.to_string())),
+        (
+            DELTA_TIME,
+            snapshot.in_commit_timestamp_ms.map(|ms| ms.to_string()),
+        ),
+        (ORDINARY, is_ordinary.then(|| true.to_string())),
+    ];
+    labels
+        .into_iter()
+        .filter_map(|(name, value)| Some((name.to_owned(), value?)))
 }
 
 fn origin_of(snapshot: &Snapshot) -> Origin {

@@ -1,4 +1,4 @@
-//! How far Iceberg readers are behind the Delta log.
+//! How far Iceberg readers and catalogs are behind the Delta log.
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Result, TableVersion};
@@ -6,7 +6,8 @@ use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
 
 use super::latest::Published;
 use super::{read_json, write_json};
-use crate::catalog::glue::{GlueTable, Registration};
+use crate::catalog::registration::Registration;
+use crate::catalog::{CatalogKind, Entry};
 use crate::names;
 
 /// The state of a table's Iceberg publication.
@@ -18,12 +19,52 @@ pub struct Status {
     pub version: Option<TableVersion>,
     /// The Glue entry as `database.table`, once it exists.
     pub glue_table: Option<String>,
-    /// Delta versions that are not published yet, or not in Glue.
+    /// Delta versions that are not published yet, or not in an Iceberg catalog.
     pub lag_versions: u64,
     /// The age of the oldest of them.
     pub lag_seconds: f64,
     /// Why they are not, if a publication failed.
     pub error: Option<String>,
+}
+
+/// The state of a table's entry in a catalog.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct CatalogStatus {
+    /// `glue`, `iceberg` or `unity`.
+    pub kind: String,
+    /// The entry's full name.
+    pub name: String,
+    /// Delta versions that it may not describe yet.
+    pub lag_versions: u64,
+    /// The age of the oldest of them.
+    pub lag_seconds: f64,
+    /// Why it does not, if a publication failed.
+    pub error: Option<String>,
+}
+
+impl CatalogStatus {
+    /// The status of an entry of a table whose latest version is `snapshot`.
+    ///
+    /// # Errors
+    /// A storage error.
+    pub async fn read(
+        root: &TableRoot,
+        snapshot: &TableSnapshot,
+        entry: &Entry,
+        now_ms: i64,
+    ) -> Result<Self> {
+        let visible = Registration::version_in(root, entry).await?;
+        let lag = Status::default()
+            .behind(root, snapshot, visible, now_ms)
+            .await?;
+        Ok(Self {
+            kind: entry.kind.word().to_owned(),
+            name: entry.to_string(),
+            lag_versions: lag.lag_versions,
+            lag_seconds: lag.lag_seconds,
+            error: lag.error,
+        })
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -33,14 +74,14 @@ struct Failure {
 }
 
 impl Status {
-    /// The status of a table whose latest version is `snapshot`, and which should have the entry `glue`.
+    /// The status of a table whose latest version is `snapshot`, and which should have these entries.
     ///
     /// # Errors
     /// A storage error.
     pub async fn read(
         root: &TableRoot,
         snapshot: &TableSnapshot,
-        glue: Option<&GlueTable>,
+        entries: &[Entry],
         now_ms: i64,
     ) -> Result<Self> {
         let published = Published::latest(root, &snapshot.metadata.id).await?;
@@ -50,13 +91,25 @@ impl Status {
             ..Self::default()
         };
         let mut visible = status.version;
-        if let Some(glue) = glue {
-            let registered = Registration::read(root)
-                .await?
-                .filter(|own| own.table == *glue);
-            status.glue_table = registered.as_ref().map(|own| own.table.to_string());
-            visible = visible.min(registered.map(|own| own.version));
+        for entry in entries.iter().filter(|entry| entry.kind.is_iceberg()) {
+            let registered = Registration::version_in(root, entry).await?;
+            if entry.kind == CatalogKind::Glue {
+                status.glue_table = registered.map(|_| entry.to_string());
+            }
+            visible = visible.min(registered);
         }
+        status.behind(root, snapshot, visible, now_ms).await
+    }
+
+    /// Sets the lag of readers that see the version `visible`.
+    async fn behind(
+        self,
+        root: &TableRoot,
+        snapshot: &TableSnapshot,
+        visible: Option<TableVersion>,
+        now_ms: i64,
+    ) -> Result<Self> {
+        let mut status = self;
         let first_missing = visible.map_or(TableVersion(0), TableVersion::next);
         if first_missing > snapshot.version {
             return Ok(status);

@@ -199,12 +199,8 @@ impl Reader {
                 let mut names = mysql::list(own).await?;
                 names.retain(|name| select(name.source(), name.is_view));
                 let named = |own: mysql::Table| {
-                    [true, false].map(|is_polled| {
-                        (
-                            (own.shape.source(), is_polled),
-                            Table::Mysql(own.clone().into()),
-                        )
-                    })
+                    let (source, table) = (own.shape.source(), Table::Mysql(own.into()));
+                    [true, false].map(|is_polled| ((source.clone(), is_polled), table.clone()))
                 };
                 mysql::describe(own, &names)
                     .await?

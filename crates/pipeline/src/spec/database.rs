@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tidegate_capture::{Address, Dialect, Host, Login, Secrets};
 use tidegate_change::spec::{OnTruncate, SourceFormat, TableMode};
 use tidegate_change::{Result, TableSpec, capture, types};
+use tidegate_server::CatalogKind;
 use tidegate_server::config::SecretPlace;
 
 use super::{PipelineSpec, Source, Target, invalid, resolve};
@@ -278,6 +279,39 @@ impl MirrorFile {
         }
         PipelineSpec::from_yaml(&text)?;
         Ok(Self { text, given })
+    }
+
+    /// Adds the settings that register its tables in catalogs, each given as `KIND:NAME`.
+    ///
+    /// # Errors
+    /// `INVALID_SPEC`.
+    pub fn registered_in(mut self, catalogs: &[String]) -> Result<Self> {
+        let mut defaults = BTreeMap::new();
+        for catalog in catalogs {
+            let place = |kind: CatalogKind| {
+                Some((kind, catalog.strip_prefix(kind.word())?.strip_prefix(':')?))
+            };
+            let (kind, place) = CatalogKind::ALL.into_iter().find_map(place).ok_or_else(|| {
+                invalid(format!("--catalog: expected unity:CATALOG, iceberg:WAREHOUSE or glue:DATABASE, found {catalog}"))
+            })?;
+            defaults.extend(kind.is_iceberg().then_some(("iceberg", Value::Bool(true))));
+            if defaults.insert(kind.field(), place.into()).is_some() {
+                return Err(invalid(format!(
+                    "--catalog: {} is given twice",
+                    kind.word()
+                )));
+            }
+        }
+        if !defaults.is_empty() {
+            let fields = Vec::from_iter(
+                defaults
+                    .iter()
+                    .map(|(name, value)| format!("{name}: {value}")),
+            );
+            self.text += &format!("defaults: {{{}}}\n", fields.join(", "));
+            PipelineSpec::from_yaml(&self.text)?;
+        }
+        Ok(self)
     }
 
     /// Whether [`Self::text`] lacks a password that the URL had.

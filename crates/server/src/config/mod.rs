@@ -4,6 +4,7 @@
 
 mod aliases;
 mod auth;
+mod catalogs;
 mod cluster;
 mod load;
 mod quantity;
@@ -19,6 +20,7 @@ use crate::memory::{CONCURRENT_BATCHES_DEFAULT, MemorySettings, ProcessKind, QUE
 use crate::stores::Address;
 pub use auth::{Auth, Http, Oidc, RoleBinding};
 pub(crate) use auth::{is_loopback_host, provider_url};
+pub use catalogs::{CatalogServer, Catalogs};
 pub use cluster::Cluster;
 pub use load::{Overrides, VARIABLE_PREFIX};
 pub use quantity::{Bytes, Span};
@@ -71,6 +73,8 @@ pub struct Config {
     pub cluster: Cluster,
     /// How object stores are reached.
     pub stores: Stores,
+    /// The catalogs in which tables are registered.
+    pub catalogs: Catalogs,
 }
 
 impl Default for Config {
@@ -95,6 +99,7 @@ impl Default for Config {
             http: Http::default(),
             cluster: Cluster::default(),
             stores: Stores::default(),
+            catalogs: Catalogs::default(),
         }
     }
 }

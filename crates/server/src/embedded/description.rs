@@ -54,6 +54,9 @@ pub struct TableDescription {
     /// The Iceberg publication of a table with `iceberg: true`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub iceberg: Option<tidegate_iceberg::Status>,
+    /// Its entries in catalogs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub catalogs: Vec<tidegate_iceberg::CatalogStatus>,
     /// Warnings that have not been acknowledged, oldest first.
     pub warnings: Vec<LastingWarning>,
     /// The spec with everything that the first batches fixed.
@@ -193,6 +196,7 @@ impl TableDescription {
             bytes,
             condition: TableCondition::of(snapshot, (rows, dead), log_bytes)?,
             iceberg: None,
+            catalogs: Vec::new(),
             warnings: snapshot
                 .domain::<LastingWarnings>(LastingWarnings::DOMAIN)?
                 .into_vec(),

@@ -131,6 +131,7 @@ impl Reader {
         let now_ms = SystemClock.now_ms();
         Ok(TableDescription {
             iceberg: self.lake.iceberg_status(place, &snapshot, now_ms).await?,
+            catalogs: self.lake.catalog_statuses(place, &snapshot, now_ms).await?,
             ..TableDescription::of(name, location, &snapshot, log_bytes)?
         })
     }

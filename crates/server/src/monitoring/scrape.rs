@@ -232,7 +232,7 @@ impl Scrape {
         }
         let mut is_complete =
             within(COLLECT_TIMEOUT, self.table_sizes(serving)).await == Some(true);
-        is_complete &= within(COLLECT_TIMEOUT, self.iceberg_lags(serving)).await == Some(true);
+        is_complete &= within(COLLECT_TIMEOUT, self.publication_lags(serving)).await == Some(true);
         if let Some(monitor) = pipelines {
             match within(COLLECT_TIMEOUT, monitor.pipelines()).await {
                 Some(Ok(views)) => {
@@ -292,14 +292,14 @@ impl Scrape {
     }
 
     /// Returns whether all tables were read.
-    async fn iceberg_lags(&mut self, serving: &Serving) -> bool {
+    async fn publication_lags(&mut self, serving: &Serving) -> bool {
         let reader = serving.embedded.reader();
         let reads: Vec<_> = reader
             .names_after(None)
             .map(|name| {
                 serving
                     .embedded
-                    .iceberg_lag(name)
+                    .publication_lags(name)
                     .map(move |lag| (name, lag))
             })
             .collect();
@@ -307,9 +307,20 @@ impl Scrape {
         let mut is_complete = true;
         while let Some((name, lag)) = reads.next().await {
             is_complete &= lag.is_ok();
-            if let Ok(Some(seconds)) = lag {
-                let help = "Age of the oldest version that Iceberg readers cannot see";
-                self.gauge("iceberg_lag_seconds", help, &[("table", name)], seconds);
+            let gauges = [
+                (
+                    "iceberg_lag_seconds",
+                    "Age of the oldest version that Iceberg readers cannot see",
+                ),
+                (
+                    "catalog_lag_seconds",
+                    "Age of the oldest version that a catalog entry does not describe",
+                ),
+            ];
+            for ((gauge, help), seconds) in gauges.into_iter().zip(lag.unwrap_or_default()) {
+                if let Some(seconds) = seconds {
+                    self.gauge(gauge, help, &[("table", name)], seconds);
+                }
             }
         }
         is_complete

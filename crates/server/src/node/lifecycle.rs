@@ -154,7 +154,7 @@ impl Node {
         let options = options.with_memory(memory);
         let options = OpenOptions {
             lake: config.lake.clone().or(options.lake),
-            stores: RemoteStores::new(config.stores.clone()),
+            stores: RemoteStores::new(config.stores.clone()).with_catalogs(config.catalogs.clone()),
             probe_lake: true,
             ..options
         };

@@ -375,6 +375,13 @@ fn table_message(table: TableDescription) -> Result<v1::Table> {
             lag_seconds: status.lag_seconds,
             error: status.error,
         }),
+        catalogs: Vec::from_iter(table.catalogs.into_iter().map(|status| v1::CatalogStatus {
+            kind: status.kind,
+            name: status.name,
+            lag_versions_count: status.lag_versions,
+            lag_seconds: status.lag_seconds,
+            error: status.error,
+        })),
         warnings: convert_warnings(table.warnings),
     })
 }

@@ -10,6 +10,7 @@
 mod address;
 mod aws_profile;
 mod cache;
+mod catalogs;
 pub(crate) mod download;
 mod endpoint;
 mod metered;

@@ -6,23 +6,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider};
 use object_store::azure::{AzureAccessKey, AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
-use object_store::client::{HttpConnector, ReqwestConnector};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{ClientOptions, ObjectStore, RetryConfig, StaticCredentialProvider};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::store::CheckedStore;
-use tidegate_iceberg::Glue;
 
 use super::address::{Address, Provider};
 use super::aws_profile::{is_enabled, with_profile};
 use super::{endpoint, metered};
-use crate::config::{ObjectCache, SecretPlace, Stores};
+use crate::config::{Catalogs, ObjectCache, SecretPlace, Stores};
 
 /// Object stores that are open, by bucket. Clones are one and the same; the default is reached by the usual
 /// variables of each provider.
 #[derive(Clone, Default)]
 pub struct RemoteStores {
     options: Arc<Stores>,
+    pub(super) catalogs: Arc<Catalogs>,
     open: Arc<Mutex<BTreeMap<String, Arc<dyn ObjectStore>>>>,
 }
 
@@ -41,8 +40,15 @@ impl RemoteStores {
     pub fn new(options: Stores) -> Self {
         Self {
             options: Arc::new(options),
-            open: Arc::default(),
+            ..Self::default()
         }
+    }
+
+    /// The same with these catalog servers.
+    #[must_use]
+    pub fn with_catalogs(self, catalogs: Catalogs) -> Self {
+        let catalogs = Arc::new(catalogs);
+        Self { catalogs, ..self }
     }
 
     /// The bucket of an address; its answers have the length that was asked for.
@@ -84,31 +90,6 @@ impl RemoteStores {
             max_retries: usize::MAX,
             ..RetryConfig::default()
         }
-    }
-
-    /// A client of AWS Glue, with the region and credentials of S3.
-    pub(crate) fn glue(&self) -> Result<Glue> {
-        let invalid =
-            |e| Error::new(Code::InvalidArgument, "Glue: invalid AWS configuration").with_source(e);
-        let (credentials, region) = self.aws_identity()?;
-        let region = region.ok_or_else(|| {
-            Error::new(Code::InvalidArgument, "Glue: no AWS region is configured")
-                .with_hint("set AWS_REGION or stores.s3.region")
-        })?;
-        let variables = ["AWS_ENDPOINT_URL_GLUE", "AWS_ENDPOINT_URL"].map(std::env::var);
-        let custom = variables.into_iter().flatten().find(|url| !url.is_empty());
-        let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
-        let endpoint =
-            custom.unwrap_or_else(|| format!("https://glue.{region}.amazonaws.com{suffix}"));
-        let options = ClientOptions::new().with_allow_http(endpoint.starts_with("http://"));
-        Ok(Glue {
-            client: ReqwestConnector::default()
-                .connect(&options)
-                .map_err(invalid)?,
-            credentials,
-            endpoint,
-            region,
-        })
     }
 
     /// The credentials of S3 and its region, for other services of AWS.

@@ -1,4 +1,5 @@
-//! When Iceberg metadata is published: after each commit in a one-shot command, and coalesced in the background.
+//! When Iceberg metadata and catalog entries are published: after each commit in a one-shot command, and coalesced in the
+//! background.
 //!
 //! A failure is logged and stored for `table describe`, and never fails the commit that it follows.
 
@@ -6,12 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidegate_change::spec::TableSpec;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_cluster::Stores;
 use tidegate_cluster::metadata::{TableId, TableStatus};
 use tidegate_delta::{TableRoot, TableSnapshot, properties};
-use tidegate_iceberg::{DIRECTORIES, Glue, GlueTable, LOG_TARGET, Publisher, Status, withdraw};
+use tidegate_iceberg::{
+    Catalog, CatalogKind, DIRECTORIES, Entry, LOG_TARGET, Listing, Published, Publisher, Status,
+    withdraw,
+};
 use tidegate_rpc::status::causes_of;
 use tokio::sync::Semaphore;
 
@@ -30,7 +33,7 @@ const CONCURRENT_PUBLICATIONS: usize = 4;
 pub(super) struct Publications {
     tables: Mutex<BTreeMap<String, Progress>>,
     running: Semaphore,
-    glue: Mutex<Option<Glue>>,
+    pub(super) catalogs: Mutex<BTreeMap<CatalogKind, Arc<dyn Catalog>>>,
 }
 
 impl Default for Publications {
@@ -38,7 +41,7 @@ impl Default for Publications {
         Self {
             tables: Mutex::default(),
             running: Semaphore::new(CONCURRENT_PUBLICATIONS),
-            glue: Mutex::default(),
+            catalogs: Mutex::default(),
         }
     }
 }
@@ -74,7 +77,7 @@ impl Embedded {
         self.publish(table).await;
     }
 
-    /// Brings the Iceberg table and its Glue entry up to date, if the table has or had them.
+    /// Brings the Iceberg table and the catalog entries up to date, if the table has or had them.
     pub(crate) async fn publish(&self, table: &str) {
         let publications = &self.upkeep.publications;
         let turn = publications.with(table, |own| Arc::clone(&own.turn));
@@ -124,7 +127,7 @@ impl Embedded {
     /// Returns the table's id and latest version, unless that remains unpublished.
     async fn publish_head(&self, table: &str) -> Option<(String, TableVersion)> {
         let (location, snapshot) = self.head_to_publish(table).await?;
-        if ever_had_iceberg(&snapshot) {
+        if is_ever_published(&snapshot) {
             let _running = self.upkeep.publications.running.acquire().await;
             if let Err(error) = self.publish_version(table, &location, &snapshot).await {
                 if error.code() != Code::TableNotFound {
@@ -162,7 +165,7 @@ impl Embedded {
             .chain(causes_of(error).pop());
         let parts: Vec<_> = parts.chain(error.hint().map(str::to_owned)).collect();
         let reason = parts.join("; ");
-        tracing::warn!(target: LOG_TARGET, table, reason, "Iceberg publication failed");
+        tracing::warn!(target: LOG_TARGET, table, reason, "publication failed");
         let record =
             async { Status::record_failure(&self.lake().open(location)?, version, reason).await };
         if let Err(error) = record.await {
@@ -179,14 +182,40 @@ impl Embedded {
         let (root, url) = (self.lake().open(location)?, self.lake().url(location));
         let (root, location) = (&root, url.as_str());
         let spec = spec_of(table, snapshot)?;
-        let entry = glue_table(table, &spec);
-        self.leave_glue(table, (root, location), entry.as_ref())
+        let entries = Entry::wanted(table, &spec);
+        self.leave_catalogs(table, (root, location), &entries)
             .await?;
-        if !spec.iceberg {
-            return withdraw(root, snapshot.version).await;
-        }
         let (publications, now_ns) = (&self.upkeep.publications, self.options.clock.monotonic_ns());
-        let checks_files = publications.with(table, |own| self.since(own.checked_ns) >= TRUSTED);
+        let checks = publications.with(table, |own| self.since(own.checked_ns) >= TRUSTED);
+        let published = match spec.iceberg {
+            true => self
+                .publish_iceberg((root, location), snapshot, checks)
+                .await
+                .map(Some),
+            false if ever_had_iceberg(snapshot) => {
+                withdraw(root, snapshot.version).await.map(|()| None)
+            }
+            false => Ok(None),
+        };
+        let listing = Listing {
+            root,
+            location,
+            snapshot,
+            published: published.as_ref().ok().and_then(Option::as_ref),
+        };
+        let registered = self.enter_catalogs(&entries, listing, checks).await;
+        if checks && published.is_ok() {
+            publications.with(table, |own| own.checked_ns = Some(now_ns));
+        }
+        published.and(registered)
+    }
+
+    async fn publish_iceberg(
+        &self,
+        (root, location): (&TableRoot, &str),
+        snapshot: &TableSnapshot,
+        checks_files: bool,
+    ) -> Result<Published> {
         let publisher = Publisher {
             checks_files,
             root,
@@ -194,35 +223,10 @@ impl Embedded {
             random: self.options.random.as_ref(),
             now_ms: self.options.clock.now_ms(),
         };
-        let published = Box::pin(publisher.publish(snapshot)).await?;
-        if checks_files {
-            publications.with(table, |own| own.checked_ns = Some(now_ns));
-        }
-        match entry {
-            Some(entry) => self.glue()?.register(root, &entry, &published).await,
-            None => Ok(()),
-        }
+        Box::pin(publisher.publish(snapshot)).await
     }
 
-    /// Deletes the table's Glue entry, unless it is `wanted`.
-    async fn leave_glue(
-        &self,
-        table: &str,
-        (root, location): (&TableRoot, &str),
-        wanted: Option<&GlueTable>,
-    ) -> Result<()> {
-        let registered = GlueTable::registered(root).await?;
-        let Some(entry) = registered.filter(|entry| Some(entry) != wanted) else {
-            return Ok(());
-        };
-        let deleted = async { self.glue()?.deregister(root, &entry, location).await };
-        if let Err(error) = deleted.await {
-            tracing::warn!(target: LOG_TARGET, table, %entry, %error, "failed to delete a Glue entry; delete it manually");
-        }
-        Ok(())
-    }
-
-    /// Drops a table and its Glue entry while none of its publications runs. Kept files keep their entry.
+    /// Drops a table and its catalog entries while none of its publications runs. Kept files keep their entries.
     pub(crate) async fn drop_published(&self, table: &str, keep_files: bool) -> Result<()> {
         let (_, state) = self.coordinator.table_named(table).await?;
         let publications = &self.upkeep.publications;
@@ -233,19 +237,11 @@ impl Embedded {
                 self.lake().open(&state.location)?,
                 self.lake().url(&state.location),
             );
-            if let Err(error) = self.leave_glue(table, (&root, &url), None).await {
-                tracing::warn!(target: LOG_TARGET, table, %error, "failed to look for a Glue entry to delete");
+            if let Err(error) = self.leave_catalogs(table, (&root, &url), &[]).await {
+                tracing::warn!(target: LOG_TARGET, table, %error, "failed to look for catalog entries to delete");
             }
         }
         self.coordinator.drop_table(table, keep_files).await
-    }
-
-    fn glue(&self) -> Result<Glue> {
-        let glue = self.upkeep.publications.glue.lock();
-        match &mut *glue.unwrap_or_else(PoisonError::into_inner) {
-            Some(glue) => Ok(glue.clone()),
-            none => Ok(none.insert(self.options.stores.glue()?).clone()),
-        }
     }
 
     /// Claims the table's next publication, and returns how long it must wait. None if there is nothing to publish,
@@ -253,7 +249,7 @@ impl Embedded {
     pub(super) async fn schedule_publication(&self, table: &str) -> Option<Duration> {
         let (_, snapshot) = self.head_to_publish(table).await?;
         let publications = &self.upkeep.publications;
-        if !ever_had_iceberg(&snapshot) {
+        if !is_ever_published(&snapshot) {
             let started_ns = Some(self.options.clock.monotonic_ns());
             let done = Some((snapshot.metadata.id.clone(), snapshot.version));
             publications.with(table, |own| (own.started_ns, own.done) = (started_ns, done));
@@ -291,11 +287,16 @@ impl Embedded {
             })
     }
 
-    /// The lag of a table's publication in seconds; None for a table without.
-    pub(crate) async fn iceberg_lag(&self, table: &str) -> Result<Option<f64>> {
+    /// The lags in seconds of a table's Iceberg publication and of its slowest catalog entry, if it has those.
+    pub(crate) async fn publication_lags(&self, table: &str) -> Result<[Option<f64>; 2]> {
         let snapshot = self.coordinator.known_snapshot(table).await?;
+        if !is_ever_published(&snapshot) {
+            return Ok([None; 2]);
+        }
         if self.has_published(table, &snapshot.metadata.id, snapshot.version) {
-            return Ok(spec_of(table, &snapshot)?.iceberg.then_some(0.0));
+            let spec = spec_of(table, &snapshot)?;
+            return Ok([spec.iceberg, !Entry::wanted(table, &spec).is_empty()]
+                .map(|has| has.then_some(0.0)));
         }
         let (_, state) = self.coordinator.known_table_named(table).await?;
         let (place, now_ms) = (
@@ -303,7 +304,15 @@ impl Embedded {
             self.options.clock.now_ms(),
         );
         let status = self.lake().iceberg_status(place, &snapshot, now_ms).await?;
-        Ok(status.map(|status| status.lag_seconds))
+        let entries = self
+            .lake()
+            .catalog_statuses(place, &snapshot, now_ms)
+            .await?;
+        let slowest = entries
+            .iter()
+            .map(|entry| entry.lag_seconds)
+            .reduce(f64::max);
+        Ok([status.map(|status| status.lag_seconds), slowest])
     }
 
     /// The tables whose latest version may be unpublished. Forgets the tables that were dropped.
@@ -334,8 +343,8 @@ impl Lake {
         if !spec.iceberg {
             return Ok(None);
         }
-        let (root, entry) = (self.open(location)?, glue_table(table, &spec));
-        Box::pin(Status::read(&root, snapshot, entry.as_ref(), now_ms))
+        let (root, entries) = (self.open(location)?, Entry::wanted(table, &spec));
+        Box::pin(Status::read(&root, snapshot, &entries, now_ms))
             .await
             .map(Some)
     }
@@ -345,7 +354,6 @@ fn ever_had_iceberg(snapshot: &TableSnapshot) -> bool {
     snapshot.property(properties::MAX_FIELD_ID).is_some()
 }
 
-fn glue_table(table: &str, spec: &TableSpec) -> Option<GlueTable> {
-    let database = spec.glue_database.as_deref()?;
-    Some(GlueTable::new(database, table))
+fn is_ever_published(snapshot: &TableSnapshot) -> bool {
+    ever_had_iceberg(snapshot) || snapshot.property(properties::UNITY_CATALOG).is_some()
 }

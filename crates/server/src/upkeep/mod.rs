@@ -2,11 +2,12 @@
 //!
 //! - [`Embedded::keep_up`]: after a batch, whatever is due: `checkpoint` by the size of the log, vacuum by
 //!   `schedule`.
-//! - [`Embedded::publish`]: Iceberg metadata, after every commit; `publishing` coalesces it on a node.
+//! - [`Embedded::publish`]: Iceberg metadata and `catalogs`, after every commit; `publishing` coalesces it on a node.
 //! - [`Embedded::vacuum`], [`Reader::verify`]: by hand.
 //!
 //! Nothing here changes rows, and a batch never fails because of it.
 
+mod catalogs;
 mod checkpoint;
 mod iceberg;
 pub(crate) mod optimize;

@@ -133,6 +133,16 @@ impl<'a> Authors<'a> {
     }
 }
 
+/// Whether any row names one of the columns, in a batch that has only `LEAVES` or `INHERITED`.
+pub(super) fn names_any(rows: &RecordBatch, columns: &[&str]) -> bool {
+    let is_named = |path: &str| columns.contains(&split_path(path).0.as_str());
+    rows.columns().iter().any(|listed| {
+        let lists = listed.as_map_opt().map_or(listed, MapArray::keys);
+        let mut lists = lists.as_string::<i32>().iter().flatten();
+        lists.any(|list| list.split(SEPARATOR).any(is_named))
+    })
+}
+
 fn escaped(name: &str) -> String {
     name.replace('\\', "\\\\").replace('.', "\\.")
 }

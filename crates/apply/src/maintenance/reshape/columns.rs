@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use tidegate_change::spec::layout::{ColumnRole, TableColumn};
-use tidegate_change::spec::{ColumnChange, ColumnSpec, ResolvedSpec, TableLayout};
+use tidegate_change::spec::{ColumnChange, ColumnSpec, ResolvedSpec, TableLayout, TableMode};
 use tidegate_change::{Result, json};
 
 /// A stored column after the change.
@@ -25,6 +25,7 @@ pub(super) struct ColumnPlan {
     /// The spec to store.
     pub(super) resolved: ResolvedSpec,
     pub(super) targets: Vec<Target>,
+    changes_format: bool,
 }
 
 impl Target {
@@ -47,6 +48,7 @@ impl ColumnPlan {
             before: before.layout()?,
             resolved: after.clone(),
             targets: Vec::new(),
+            changes_format,
         };
         let stored = &plan.before.columns;
         let successor =
@@ -76,6 +78,30 @@ impl ColumnPlan {
     /// Whether rows change for the change feed, and not only the names of their columns.
     pub(super) fn changes_values(&self) -> bool {
         self.targets.iter().any(Target::changes_values)
+    }
+
+    /// The stored columns that are renamed, dropped or merged into another.
+    pub(super) fn moved(&self) -> Vec<&str> {
+        let stays = |name: &str| {
+            let mut targets = self.targets.iter();
+            targets.any(|target| {
+                target.name == name && target.sources.iter().any(|source| source.name == name)
+            })
+        };
+        let names = self
+            .before
+            .columns
+            .iter()
+            .map(|column| column.name.as_str());
+        names.filter(|name| !stays(name)).collect()
+    }
+
+    /// Whether only names change, so that column mapping can spare the files. The digests of a snapshot table's rows
+    /// include the names.
+    pub(super) fn changes_only_names(&self) -> bool {
+        !self.changes_values()
+            && !self.changes_format
+            && self.resolved.spec.mode != TableMode::Snapshot
     }
 
     /// Whether a column is dropped or merged into another.

@@ -1,23 +1,24 @@
 //! Rewrites a table's files once, when columns are renamed, dropped or given a default, or when Iceberg needs it.
 //!
-//! Delta's column mapping would avoid the rewrite, but some readers reject it and it cannot fill a default. `columns`
-//! decides what each column is made of, `rows` converts batches, and `authors` maintains the hidden record of which
-//! event set each column.
+//! `columns` decides what each column is made of, `rows` converts batches, and `authors` maintains the hidden record of
+//! which event set each column. Under column mapping, a rename or drop rewrites only the files whose record names the column.
 
 mod authors;
 mod columns;
 mod rows;
 mod versions;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use arrow::datatypes::Schema;
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{Code, Error, Result, Warning, Warnings};
+use tidegate_change::{Code, Error, Result, Warning, Warnings, hidden};
 use tidegate_delta::actions::{Action, AddFile, DomainMetadata};
 use tidegate_delta::data::{DataFileWriter, ReadOptions, WriterOptions, read_file};
 use tidegate_delta::names::{self, FileLevel};
-use tidegate_delta::{PartitionValues, TableDefinition, TableSnapshot};
+use tidegate_delta::{PartitionValues, TableDefinition, TableSnapshot, properties};
 
 use self::columns::ColumnPlan;
 use self::versions::EqualVersions;
@@ -41,6 +42,16 @@ const RAISED_ONCE: [&str; 4] = [
 ];
 const POSSIBLE_DROP: &str = "POSSIBLE_DROP";
 
+fn interrupted_streams(version: u64) -> Warning {
+    let next = version + 1;
+    let message = format!(
+        "version {version} renamed or dropped it, so Spark cannot read the change feed before that version, and its \
+         streams that are behind fail; read what they missed with `tidegate changes`, and restart them with a new \
+         checkpoint and startingVersion {next}; to avoid this, set `column_mapping: name`"
+    );
+    Warning::new("STREAMS_INTERRUPTED", message)
+}
+
 /// A change of spec that the stored rows must follow.
 #[derive(Debug)]
 pub struct Reshape {
@@ -49,6 +60,8 @@ pub struct Reshape {
     plan: ColumnPlan,
     /// What identifies the records of an append table afterwards.
     identity: Option<Action>,
+    /// Whether the table has column mapping afterwards.
+    is_mapped: bool,
 }
 
 /// The files that one task of a [`Reshape`] rewrites.
@@ -66,6 +79,9 @@ pub struct ReshapeTask {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ReshapeOutcome {
     pub files: Vec<AddFile>,
+    /// The paths of the task's files that stay as they are.
+    #[serde(default)]
+    pub kept: BTreeSet<String>,
     /// In the order of the files that they replace.
     pub states: Vec<StateFile>,
     /// Whether consecutive SCD 2 versions among its rows have become equal.
@@ -118,7 +134,11 @@ impl Reshape {
         let Some(plan) = ColumnPlan::between(before, after)? else {
             return Ok(None);
         };
-        if snapshot.files.iter().any(|file| !file.is_own()) {
+        let is_mapped = !after.spec.column_mapping.is_off()
+            || snapshot.property(properties::MAPPING_MODE) == Some("name");
+        if !(is_mapped && plan.changes_only_names())
+            && snapshot.files.iter().any(|file| !file.is_own())
+        {
             let message = format!(
                 "table {}: cannot rewrite its columns, because another engine appended rows",
                 after.spec.name
@@ -130,6 +150,7 @@ impl Reshape {
             snapshot: Arc::clone(snapshot),
             before: Arc::new(before.clone()),
             plan,
+            is_mapped,
             identity: keep_record_identity(snapshot, before, after)?,
         }))
     }
@@ -149,7 +170,26 @@ impl Reshape {
         let (actions, mut warnings) =
             (definition.changes_from(&self.snapshot), Warnings::default());
         report_reader_features(&self.snapshot, &actions, &mut warnings);
+        if let Some(column) = self.plan.moved().first().filter(|_| !self.is_mapped) {
+            warnings.push(interrupted_streams(self.snapshot.version.next().0).in_column(*column));
+        }
         Ok((actions, warnings))
+    }
+
+    /// Whether the files stay, except those whose rows name a moved column.
+    pub(crate) fn keeps_files(&self) -> bool {
+        self.is_mapped && self.plan.changes_only_names()
+    }
+
+    /// The files that are rewritten unless a task finds that they can stay.
+    fn affected(&self) -> impl Iterator<Item = &Arc<AddFile>> {
+        let may_name_columns = |file: &AddFile| {
+            file.is_own() && (self.plan.before.history.is_some() || file.holds_sparse())
+        };
+        self.snapshot
+            .files
+            .iter()
+            .filter(move |file| !self.keeps_files() || may_name_columns(file))
     }
 
     /// All files that must be rewritten, as one task.
@@ -161,7 +201,7 @@ impl Reshape {
         Ok(ReshapeTask {
             before: Arc::clone(&self.before),
             after: Arc::new(self.plan.resolved.clone()),
-            files: self.snapshot.files.iter().cloned().collect(),
+            files: self.affected().cloned().collect(),
             states: match self.plan.changes_states() {
                 true => states.files,
                 false => Vec::new(),
@@ -176,6 +216,7 @@ impl Reshape {
             rows.saturating_sub(file.deleted_count())
         };
         self.may_equal_versions()
+            && !self.keeps_files()
             && self.snapshot.files.iter().map(live).sum::<u64>() <= versions::ROWS_MAX
     }
 
@@ -194,9 +235,8 @@ impl Reshape {
     ) -> Result<(Vec<Action>, Option<Warning>)> {
         let data_change = self.plan.changes_values();
         let removes = self
-            .snapshot
-            .files
-            .iter()
+            .affected()
+            .filter(|file| !written.kept.contains(&file.path))
             .map(|file| file.to_remove(now_ms, data_change));
         let mut actions: Vec<Action> = removes.map(Action::Remove).collect();
         actions.extend(written.files.into_iter().map(Action::Add));
@@ -248,6 +288,10 @@ impl Reshape {
         let mut versions = reshape.compares_versions().then(EqualVersions::default);
         let mut outcome = ReshapeOutcome::default();
         for file in &task.files {
+            if reshape.keeps_files() && !Box::pin(reshape.names_moved_column(&table, file)).await? {
+                outcome.kept.insert(file.path.clone());
+                continue;
+            }
             let written = reshape.rewrite_file(&table, file, limits, &mut versions);
             outcome.files.extend(Box::pin(written).await?);
         }
@@ -258,6 +302,22 @@ impl Reshape {
         }
         outcome.has_equal_versions = versions.is_some_and(|own| own.are_found);
         Ok(outcome)
+    }
+
+    async fn names_moved_column(&self, table: &TableView, file: &AddFile) -> Result<bool> {
+        let (stored, moved) = (self.plan.before.file_schema(), self.plan.moved());
+        let lists = stored
+            .fields()
+            .iter()
+            .filter(|field| [hidden::LEAVES, hidden::INHERITED].contains(&field.name().as_str()));
+        let options = ReadOptions::live(Arc::new(Schema::new(Vec::from_iter(lists.cloned()))));
+        let mut stream = read_file(&table.root, self.snapshot.schema(), file, &options).await?;
+        while let Some(batch) = stream.next_batch().await? {
+            if authors::names_any(&batch.rows, &moved) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Copies the live rows of a file in their order.

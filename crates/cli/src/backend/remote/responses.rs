@@ -4,8 +4,8 @@ use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{BatchId, Error, Result};
 use tidegate_client::{convert_warnings, json_from, timestamp_ms, v1, version_from};
 use tidegate_server::{
-    HistoryLine, IcebergStatus, Optimized, TableCheck, TableCondition, TableDescription,
-    VacuumReport,
+    CatalogStatus, HistoryLine, IcebergStatus, Optimized, TableCheck, TableCondition,
+    TableDescription, VacuumReport,
 };
 
 pub(super) fn version_line(version: v1::TableVersion) -> Result<HistoryLine> {
@@ -48,9 +48,20 @@ pub(super) fn description(table: v1::Table) -> Result<TableDescription> {
             log_bytes: table.log_bytes,
         },
         iceberg: table.iceberg.map(iceberg_status).transpose()?,
+        catalogs: table.catalogs.into_iter().map(catalog_status).collect(),
         warnings: convert_warnings(table.warnings),
         spec,
     })
+}
+
+fn catalog_status(status: v1::CatalogStatus) -> CatalogStatus {
+    CatalogStatus {
+        kind: status.kind,
+        name: status.name,
+        lag_versions: status.lag_versions_count,
+        lag_seconds: status.lag_seconds,
+        error: status.error,
+    }
 }
 
 fn iceberg_status(status: v1::IcebergStatus) -> Result<IcebergStatus> {

@@ -32,6 +32,9 @@ pub(crate) struct Mirror {
     /// Name of the pipeline, and namespace of its tables. Defaults to the database's name.
     #[arg(long)]
     name: Option<String>,
+    /// Register the tables in a catalog: unity:CATALOG, iceberg:WAREHOUSE or glue:DATABASE.
+    #[arg(long, value_name = "KIND:NAME")]
+    catalog: Vec<String>,
     /// Stop when the tables have caught up.
     #[arg(long)]
     once: bool,
@@ -64,7 +67,8 @@ pub(crate) async fn mirror(context: &Context, arguments: Mirror) -> Result<()> {
         arguments.name.as_deref(),
         arguments.publication.as_deref(),
         &arguments.tables,
-    )?;
+    )?
+    .registered_in(&arguments.catalog)?;
     if arguments.print {
         let mut output = context.output();
         let written = output.write_all(file.text.as_bytes());

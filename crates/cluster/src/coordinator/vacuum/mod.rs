@@ -249,7 +249,7 @@ impl Coordinator {
         let (spec, mut iceberg) = (resolved_spec(&table.name, &newest)?.spec, None);
         if spec.iceberg {
             let since_ms = files_ms.map_or(i64::MIN, |ms| now_ms.saturating_sub(ms));
-            iceberg = Expiry::plan(log.root(), since_ms, spec.glue_database.is_some()).await?;
+            iceberg = Expiry::plan(log.root(), since_ms).await?;
             // Without a publication, the first one may be reading any version that still exists.
             let needed = iceberg
                 .as_ref()

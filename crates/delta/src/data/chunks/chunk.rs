@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, NullBufferBuilder};
+use arrow::buffer::NullBuffer;
 use parquet::basic::Encoding;
 use parquet::column::writer::ColumnCloseResult;
 use parquet::errors::{ParquetError, Result};
@@ -14,12 +15,13 @@ use parquet::schema::types::ColumnDescPtr;
 
 use super::super::compression::compression;
 use super::super::pages::header::Header;
-use super::super::pages::{frames, hybrid};
+use super::super::pages::{frames, hybrid, invalid, plain};
 use super::{Closed, Sizes};
 
 pub(super) struct Chunk {
     pub(super) column: ColumnDescPtr,
     pub(super) zstd_level: Option<i32>,
+    pub(super) has_few_matches: bool,
     pub(super) has_statistics: bool,
     /// Which rows of the open page have a value.
     valid: NullBufferBuilder,
@@ -41,6 +43,7 @@ impl Chunk {
         Self {
             column: Arc::clone(column),
             zstd_level,
+            has_few_matches: false,
             has_statistics: properties.statistics_enabled(column.path()) != EnabledStatistics::None,
             valid: NullBufferBuilder::new(0),
             bytes: Vec::new(),
@@ -75,34 +78,44 @@ impl Chunk {
         !self.locations.is_empty()
     }
 
-    /// Ends the open page, as one frame if the chunk is compressed.
     pub(super) fn end_page(&mut self, encoding: Encoding, values: &[u8]) -> Result<()> {
-        let level = self.zstd_level;
-        self.end_page_with(encoding, values.len(), |levels| {
-            stored([levels, values].concat(), level)
-        })
+        let (count, nulls) = (self.valid.len(), self.valid.finish());
+        self.put_page(encoding, (count, nulls.as_ref()), values)
     }
 
-    /// Ends the open page. `store` gets its definition levels, and returns the stored bytes of levels and values.
-    pub(super) fn end_page_with(
+    /// Ends the open rows, whose values are plain byte arrays, as pages of about so many bytes.
+    pub(super) fn end_pages(&mut self, mut values: &[u8], page_bytes: usize) -> Result<()> {
+        let (rows, nulls) = (self.valid.len(), self.valid.finish());
+        let each = rows.div_ceil((values.len() / page_bytes).max(1)).max(1);
+        for first in (0..rows).step_by(each) {
+            let count = each.min(rows - first);
+            let nulls = nulls.as_ref().map(|all| all.slice(first, count));
+            let present = count - nulls.as_ref().map_or(0, NullBuffer::null_count);
+            let page = plain::take_values(&mut values, present).ok_or_else(|| invalid("value"))?;
+            self.put_page(Encoding::PLAIN, (count, nulls.as_ref()), page)?;
+        }
+        Ok(())
+    }
+
+    fn put_page(
         &mut self,
         encoding: Encoding,
-        value_bytes: usize,
-        store: impl FnOnce(&[u8]) -> Result<Vec<u8>>,
+        (count, nulls): (usize, Option<&NullBuffer>),
+        values: &[u8],
     ) -> Result<()> {
-        let (count, nulls) = (self.valid.len(), self.valid.finish());
-        let levels = match self.column.max_def_level() {
+        let mut page = match self.column.max_def_level() {
             0 => Vec::new(),
-            _ => hybrid::encode_levels(count, nulls.as_ref()),
+            _ => hybrid::encode_levels(count, nulls),
         };
+        page.extend_from_slice(values);
         let header = Header {
             is_dictionary: false,
             count,
             encoding,
-            uncompressed_bytes: levels.len() + value_bytes,
+            uncompressed_bytes: page.len(),
         };
         let offset = self.bytes.len();
-        let size = self.put(header, &store(&levels)?)?;
+        let size = self.put(header, &self.stored(page)?)?;
         self.locations.push(PageLocation {
             offset: offset as i64,
             compressed_page_size: i32::try_from(size)?,
@@ -120,7 +133,7 @@ impl Chunk {
             encoding: Encoding::PLAIN,
             uncompressed_bytes: values.len(),
         };
-        self.dictionary_bytes = self.put(header, &stored(values, self.zstd_level)?)?;
+        self.dictionary_bytes = self.put(header, &self.stored(values)?)?;
         self.bytes.rotate_right(self.dictionary_bytes);
         for location in &mut self.locations {
             location.offset += self.dictionary_bytes as i64;
@@ -182,13 +195,20 @@ impl Chunk {
         }
         Ok(size)
     }
-}
 
-fn stored(bytes: Vec<u8>, zstd_level: Option<i32>) -> Result<Vec<u8>> {
-    let Some(level) = zstd_level else {
-        return Ok(bytes);
-    };
-    let mut frame = Vec::new();
-    frames::compress(&bytes, frames::Framing::whole(level), &mut frame)?;
-    Ok(frame)
+    fn stored(&self, bytes: Vec<u8>) -> Result<Vec<u8>> {
+        let Some(level) = self.zstd_level else {
+            return Ok(bytes);
+        };
+        let (has_few_matches, mut frame) = (self.has_few_matches, Vec::new());
+        frames::compress(
+            &bytes,
+            frames::Effort {
+                level,
+                has_few_matches,
+            },
+            &mut frame,
+        )?;
+        Ok(frame)
+    }
 }

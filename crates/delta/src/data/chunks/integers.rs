@@ -1,4 +1,4 @@
-//! A column of integers, dates, timestamps or short decimals: delta-encoded, and not compressed.
+//! A column of integers, dates, timestamps or short decimals: delta-encoded and not compressed, or else plain.
 
 use arrow::array::{Array, ArrowPrimitiveType, AsArray};
 use arrow::datatypes::{
@@ -9,10 +9,11 @@ use parquet::basic::{Encoding, Type};
 use parquet::errors::{ParquetError, Result};
 use parquet::file::properties::WriterProperties;
 use parquet::schema::types::ColumnDescPtr;
+use tidegate_change::HIDDEN_PREFIX;
 
 use super::super::pages::deltas;
 use super::chunk::Chunk;
-use super::{Closed, Sizes};
+use super::{Closed, Layout, Sizes};
 
 /// A point read sums half of a page's differences, and a scan pays for each page.
 const PAGE_ROWS: usize = 2048;
@@ -30,12 +31,19 @@ pub(super) struct IntegerColumn {
     /// The values of the open page, without NULLs.
     values: Vec<i64>,
     bounds: Option<(i64, i64)>,
+    is_plain: bool,
 }
 
 impl IntegerColumn {
-    pub(super) fn new(column: &ColumnDescPtr, properties: &WriterProperties) -> Self {
+    pub(super) fn new(
+        column: &ColumnDescPtr,
+        properties: &WriterProperties,
+        layout: Layout,
+    ) -> Self {
+        let is_plain = layout.has_plain_integers && !column.name().starts_with(HIDDEN_PREFIX);
         Self {
-            chunk: Chunk::new(column, properties, None),
+            chunk: Chunk::new(column, properties, layout.zstd_level.filter(|_| is_plain)),
+            is_plain,
             values: Vec::new(),
             bounds: None,
         }
@@ -119,8 +127,18 @@ impl IntegerColumn {
             self.bounds = Some(self.values.iter().fold(known, widen));
         }
         let mut encoded = Vec::with_capacity(size_of_val(self.values.as_slice()));
-        deltas::encode(&self.values, self.is_32_bit(), &mut encoded);
+        let values = self.values.iter();
+        match (self.is_plain, self.is_32_bit()) {
+            (true, true) => encoded.extend(values.flat_map(|value| (*value as i32).to_le_bytes())),
+            (true, false) => encoded.extend(values.flat_map(|value| value.to_le_bytes())),
+            (false, is_32_bit) => deltas::encode(&self.values, is_32_bit, &mut encoded),
+        }
         self.values.clear();
-        self.chunk.end_page(Encoding::DELTA_BINARY_PACKED, &encoded)
+        let encoding = if self.is_plain {
+            Encoding::PLAIN
+        } else {
+            Encoding::DELTA_BINARY_PACKED
+        };
+        self.chunk.end_page(encoding, &encoded)
     }
 }

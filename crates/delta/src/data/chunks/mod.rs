@@ -1,7 +1,7 @@
 //! Encodes record batches as the row groups of a Parquet file.
 //!
 //! Flat integer columns (`integers`) and byte arrays (`strings`) are encoded here, because the `parquet` crate neither
-//! splits a page into zstd frames nor writes checksums. It encodes all other columns, and the footer.
+//! fits its pages to the values nor writes checksums. It encodes all other columns, and the footer.
 
 #![expect(
     clippy::as_conversions,
@@ -41,9 +41,11 @@ const STEP_ROWS: usize = 8 << 10;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Layout {
     pub(super) zstd_level: Option<i32>,
-    /// Uncompressed bytes of a zstd frame of byte arrays, and the same in columns with statistics, which are keys.
-    pub(super) frame_bytes: usize,
-    pub(super) key_frame_bytes: usize,
+    /// Uncompressed bytes of a plain page of byte arrays, and the same in columns with statistics, which are keys.
+    pub(super) page_bytes: usize,
+    pub(super) key_page_bytes: usize,
+    /// Whether visible integers avoid the delta encoding, which Spark's vectorized Iceberg reader rejects.
+    pub(super) has_plain_integers: bool,
     pub(super) row_group_rows_max: usize,
     pub(super) row_group_bytes_max: usize,
 }
@@ -194,7 +196,7 @@ impl FileWriter {
                         Column::Strings(StringColumn::new(leaf, properties, self.layout))
                     }
                     (other, [leaf]) if is_stored_as_integer(other) => {
-                        Column::Integers(IntegerColumn::new(leaf, properties))
+                        Column::Integers(IntegerColumn::new(leaf, properties, self.layout))
                     }
                     _ => Column::Other(Arc::clone(field), writers),
                 }

@@ -1,4 +1,4 @@
-//! A column of strings or binaries: a dictionary while values repeat, and otherwise plain pages in small zstd frames.
+//! A column of strings or binaries: a dictionary while values repeat, and otherwise small plain pages.
 
 use arrow::array::{Array, AsArray, BinaryArray};
 use parquet::basic::Encoding;
@@ -7,21 +7,21 @@ use parquet::errors::{ParquetError, Result};
 use parquet::file::properties::WriterProperties;
 use parquet::schema::types::ColumnDescPtr;
 
-use super::super::pages::frames::{self, Framing};
+use super::super::pages::frames::{self, Effort};
 use super::super::pages::{hybrid, plain};
 use super::chunk::Chunk;
 use super::dictionary::Dictionary;
 use super::{Closed, Layout, Sizes};
 
 const PAGE_ROWS_MAX: usize = 4096;
-/// A plain page ends at this size, since a point read fetches and verifies all of it.
+/// Plain values are collected up to this size, and then divided into pages.
 const PAGE_BYTES: usize = 64 << 10;
 /// Long values need neighbours to compress well, so their pages grow to this many rows or bytes.
 const LONG_PAGE_ROWS: usize = 256;
 const LONG_PAGE_BYTES: usize = 1 << 20;
 /// Rows between two checks of the open page's size, unless they exceed [`PAGE_BYTES`].
 const STEP_ROWS: usize = 256;
-/// Frames may make a page larger by one part in this many.
+/// Small pages may make a chunk larger by one part in this many.
 const GROWTH_PARTS: usize = 5;
 /// Skipping short matches may make a page larger by one part in this many. It halves the time to compress hashes.
 const QUICK_GROWTH_PARTS: usize = 10;
@@ -34,13 +34,12 @@ pub(super) struct StringColumn {
     chunk: Chunk,
     dictionary: Option<Dictionary>,
     dictionary_bytes_max: usize,
-    /// The values of the open page: indices while there is a dictionary, and otherwise `count` plain values.
+    /// The values of the open page: indices while there is a dictionary, and otherwise plain values.
     indices: Vec<u32>,
     values: Vec<u8>,
-    count: usize,
-    frame_bytes: usize,
-    /// Set once it was fitted to a page of this chunk.
-    framing: Option<Framing>,
+    page_bytes: usize,
+    /// Whether the page size and the compression were fitted to the values of this chunk.
+    is_fitted: bool,
     bounds: Option<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -53,17 +52,16 @@ impl StringColumn {
         let chunk = Chunk::new(column, properties, layout.zstd_level);
         let has_dictionary = properties.dictionary_enabled(column.path());
         Self {
-            frame_bytes: match chunk.has_statistics {
-                true => layout.key_frame_bytes,
-                false => layout.frame_bytes,
+            page_bytes: match chunk.has_statistics {
+                true => layout.key_page_bytes,
+                false => layout.page_bytes,
             },
             chunk,
             dictionary: has_dictionary.then(Dictionary::default),
             dictionary_bytes_max: properties.dictionary_page_size_limit(),
             indices: Vec::new(),
             values: Vec::new(),
-            count: 0,
-            framing: None,
+            is_fitted: false,
             bounds: None,
         }
     }
@@ -141,10 +139,7 @@ impl StringColumn {
                     self.end_dictionary()?;
                 }
             }
-            None => {
-                valid.for_each(|value| plain::put_value(value, &mut self.values));
-                self.count += values.len() - values.null_count();
-            }
+            None => valid.for_each(|value| plain::put_value(value, &mut self.values)),
         }
         let (rows, bytes) = (self.chunk.open_rows(), self.values.len());
         let bytes_max = if rows < LONG_PAGE_ROWS {
@@ -170,7 +165,6 @@ impl StringColumn {
             return Ok(());
         };
         if self.is_useless(&dictionary) {
-            self.count = self.indices.len();
             for index in std::mem::take(&mut self.indices) {
                 plain::put_value(dictionary.value(index), &mut self.values);
             }
@@ -207,56 +201,50 @@ impl StringColumn {
     }
 
     fn end_plain_page(&mut self) -> Result<()> {
-        let (values, count) = (self.values.as_slice(), self.count);
-        match self.chunk.zstd_level {
-            None => self.chunk.end_page(Encoding::PLAIN, values)?,
-            Some(level) => self
-                .chunk
-                .end_page_with(Encoding::PLAIN, values.len(), |levels| {
-                    let compress = |framing| {
-                        let mut page = Vec::with_capacity(values.len());
-                        frames::compress_split((levels, values), count, framing, &mut page)
-                            .map(|()| page)
-                    };
-                    let wanted = Framing {
-                        frame_bytes: self.frame_bytes,
-                        ..Framing::whole(level)
-                    };
-                    if self.framing.is_some() || values.len() < FITTED_BYTES_MIN {
-                        return compress(self.framing.unwrap_or(wanted));
-                    }
-                    let (framing, page) = fit(wanted, compress)?;
-                    self.framing = Some(framing);
-                    Ok(page)
-                })?,
+        let Some(level) = self.chunk.zstd_level else {
+            self.chunk.end_page(Encoding::PLAIN, &self.values)?;
+            self.values.clear();
+            return Ok(());
+        };
+        if !self.is_fitted && self.values.len() >= FITTED_BYTES_MIN {
+            (self.page_bytes, self.chunk.has_few_matches) =
+                fit(&self.values, self.page_bytes, level)?;
+            self.is_fitted = true;
         }
+        self.chunk.end_pages(&self.values, self.page_bytes)?;
         self.values.clear();
-        self.count = 0;
         Ok(())
     }
 }
 
-/// Chooses the framing of a chunk by compressing one page in several ways. Returns that page too.
-fn fit(
-    mut framing: Framing,
-    compress: impl Fn(Framing) -> Result<Vec<u8>>,
-) -> Result<(Framing, Vec<u8>)> {
-    let whole = compress(Framing::whole(framing.level))?.len();
-    let mut page = compress(framing)?;
-    // Values that mostly repeat their neighbours, such as JSON documents, need larger frames.
-    while page.len() > whole + whole / GROWTH_PARTS {
-        framing.frame_bytes = framing.frame_bytes.saturating_mul(2);
-        page = compress(framing)?;
-    }
-    let quick = Framing {
-        has_few_matches: true,
-        ..framing
+/// Chooses a chunk's page size, and whether to seek only few matches, by compressing a sample in several ways.
+fn fit(sample: &[u8], mut page_bytes: usize, level: i32) -> Result<(usize, bool)> {
+    let size = |page_bytes: usize, has_few_matches| {
+        let (effort, mut pages) = (
+            Effort {
+                level,
+                has_few_matches,
+            },
+            Vec::new(),
+        );
+        let mut pieces = sample.chunks(page_bytes);
+        pieces
+            .try_for_each(|page| frames::compress(page, effort, &mut pages))
+            .map(|()| pages.len())
     };
-    let other = compress(quick)?;
-    Ok(
-        match other.len() <= page.len() + page.len() / QUICK_GROWTH_PARTS {
-            true => (quick, other),
-            false => (framing, page),
-        },
-    )
+    let whole = size(usize::MAX, false)?;
+    let mut paged = if page_bytes < sample.len() {
+        size(page_bytes, false)?
+    } else {
+        whole
+    };
+    // Values that mostly repeat their neighbours, such as JSON documents, need larger pages.
+    while paged > whole + whole / GROWTH_PARTS {
+        page_bytes = page_bytes.saturating_mul(2);
+        paged = size(page_bytes, false)?;
+    }
+    Ok((
+        page_bytes,
+        size(page_bytes, true)? <= paged + paged / QUICK_GROWTH_PARTS,
+    ))
 }

@@ -1,8 +1,7 @@
-//! A page of byte arrays as several zstd frames, so that one value is read without decompressing the others.
+//! The zstd frames of a page. A page is written as one frame.
 //!
-//! Concatenated frames are valid zstd (RFC 8878, section 3.1), so other readers see an ordinary page. The first frame
-//! holds the definition levels, if the column has any. Of `n` values in `f` further frames, each frame but the last
-//! holds `ceil(n / f)`. A page of one frame is not split in this way.
+//! Storage format 3 split plain pages of byte arrays, and such files are still read. Their first frame holds the definition
+//! levels, if the column has any. Of `n` values in `f` further frames, each frame but the last holds `ceil(n / f)`.
 
 use std::cell::RefCell;
 use std::io::Cursor;
@@ -10,77 +9,40 @@ use std::io::Cursor;
 use parquet::errors::{ParquetError, Result};
 use zstd::zstd_safe::{self, CCtx, CParameter, DCtx};
 
-use super::{invalid, plain};
-
 thread_local! {
     // A context for each column of each open file would take far more memory.
     static COMPRESSOR: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
     static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
 }
 
-/// How a page is split and compressed.
+/// How a page is compressed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Framing {
+pub(crate) struct Effort {
     pub(crate) level: i32,
-    /// Uncompressed bytes of a frame, approximately.
-    pub(crate) frame_bytes: usize,
     /// Whether only long, close repeats are sought. Others are accidental in UUIDs and hashes, and cost time and space.
     pub(crate) has_few_matches: bool,
 }
 
-impl Framing {
-    /// One frame for each page.
-    pub(crate) fn whole(level: i32) -> Self {
-        Self {
-            level,
-            frame_bytes: usize::MAX,
-            has_few_matches: false,
-        }
-    }
-}
-
 /// Appends one frame.
-pub(crate) fn compress(bytes: &[u8], framing: Framing, out: &mut Vec<u8>) -> Result<()> {
+pub(crate) fn compress(bytes: &[u8], effort: Effort, out: &mut Vec<u8>) -> Result<()> {
     out.reserve(zstd_safe::compress_bound(bytes.len()));
     let end = out.len() as u64;
     let mut out = Cursor::new(out);
     out.set_position(end);
     // Zero selects the default of the level.
-    let (match_bytes_min, hash_bits) = if framing.has_few_matches {
+    let (match_bytes_min, hash_bits) = if effort.has_few_matches {
         (7, 8)
     } else {
         (0, 0)
     };
     let written = COMPRESSOR.with_borrow_mut(|zstd| {
-        zstd.set_parameter(CParameter::CompressionLevel(framing.level))?;
+        zstd.set_parameter(CParameter::CompressionLevel(effort.level))?;
         zstd.set_parameter(CParameter::MinMatch(match_bytes_min))?;
         zstd.set_parameter(CParameter::HashLog(hash_bits))?;
         zstd.compress2(&mut out, bytes)
     });
     let failed = |code| ParquetError::General(zstd_safe::get_error_name(code).to_owned());
     written.map(drop).map_err(failed)
-}
-
-/// Appends a page of `count` plain byte arrays as frames.
-pub(crate) fn compress_split(
-    (levels, mut values): (&[u8], &[u8]),
-    count: usize,
-    framing: Framing,
-    out: &mut Vec<u8>,
-) -> Result<()> {
-    let frames = (values.len() / framing.frame_bytes).min(count);
-    if frames < 2 {
-        return compress(&[levels, values].concat(), framing, out);
-    }
-    if !levels.is_empty() {
-        compress(levels, framing, out)?;
-    }
-    let each = values_per_frame(count, frames);
-    for first in (0..count).step_by(each) {
-        let frame = plain::take_values(&mut values, each.min(count - first));
-        compress(frame.ok_or_else(|| invalid("value"))?, framing, out)?;
-    }
-    Ok(())
 }
 
 /// Dividing the values by the result gives a number of frames for which the result is the same.

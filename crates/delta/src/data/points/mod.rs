@@ -1,6 +1,6 @@
 //! Reads the flat columns of Tidegate's own files at row positions, at a cost that follows the rows needed.
 //!
-//! The offset index locates each row's page. `page` decompresses only the frame that holds a value and skips its
+//! The offset index locates each row's page. `page` decompresses it and skips the value's
 //! neighbours without copying them, and `values` collects the results. Any other column or file is left to the general
 //! reader (`scan`).
 
@@ -65,7 +65,7 @@ impl PointReader {
         let (metadata, stored) = (file.metadata(), file.parquet_schema());
         let writer = metadata.file_metadata().created_by();
         let is_own = writer
-            .and_then(|name| name.split_once('/'))
+            .and_then(|name| name.split_once(['/', ' ']))
             .is_some_and(|(name, _)| name == ENGINE);
         let column = |leaf: usize| {
             let root = stored.get_column_root_idx(leaf);

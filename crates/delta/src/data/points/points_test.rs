@@ -138,8 +138,9 @@ impl Random {
     fn own_file(&mut self, rows: &RecordBatch) -> Bytes {
         let layout = Layout {
             zstd_level: self.pick(&[Some(1), Some(1), Some(1), None]),
-            frame_bytes: 1 << 10,
-            key_frame_bytes: self.pick(&[16, 4 << 10]),
+            has_plain_integers: self.pick(&[true, false]),
+            page_bytes: 1 << 10,
+            key_page_bytes: self.pick(&[16, 4 << 10]),
             row_group_rows_max: self.pick(&[5_000, 1 << 20]),
             row_group_bytes_max: 64 << 20,
         };

@@ -5,7 +5,7 @@ use std::fs;
 use tempfile::TempDir;
 use tidegate_change::{Code, TableVersion};
 use tidegate_delta::names;
-use tidegate_iceberg::{Expiry, GlueTable, Publisher, Status, withdraw};
+use tidegate_iceberg::{CatalogKind, Entry, Expiry, Publisher, Status, withdraw};
 use tidegate_simulation::drivers::embedded::{runtime, scratch};
 
 use super::reader::{check, check_current};
@@ -31,10 +31,10 @@ fn delete_commit(table: &Table, version: u64) {
 }
 
 /// The status seven seconds after the latest commit.
-fn status(table: &Table, glue: Option<&GlueTable>) -> Status {
+fn status(table: &Table, entries: &[Entry]) -> Status {
     let head = table.head();
     let now_ms = head.in_commit_timestamp_ms.unwrap() + 7_000;
-    let status = Status::read(&table.root, &head, glue, now_ms);
+    let status = Status::read(&table.root, &head, entries, now_ms);
     runtime().block_on(status).unwrap()
 }
 
@@ -108,13 +108,15 @@ fn a_dropped_table_gets_no_metadata() {
 fn vacuum_keeps_the_version_in_glue_and_those_within_retention() {
     let (_directory, table) = published_twice();
     let entry = r#"{"table": {"database": "d", "name": "t"}, "number": 1, "version": 1}"#;
-    fs::write(table.file("_tidegate/iceberg/glue.json"), entry).unwrap();
-    for (since_ms, has_glue, oldest) in [(i64::MAX, false, 2), (i64::MAX, true, 1), (0, false, 1)] {
-        let expiry = runtime().block_on(Expiry::plan(&table.root, since_ms, has_glue));
+    for (since_ms, has_glue, oldest) in [(i64::MAX, false, 2), (0, false, 1), (i64::MAX, true, 1)] {
+        if has_glue {
+            fs::write(table.file("_tidegate/iceberg/glue.json"), entry).unwrap();
+        }
+        let expiry = runtime().block_on(Expiry::plan(&table.root, since_ms));
         let kept = expiry.unwrap().unwrap().oldest_version();
         assert_eq!(kept, TableVersion(oldest));
     }
-    let status = status(&table, Some(&GlueTable::new("d", "t")));
+    let status = status(&table, &[Entry::new(CatalogKind::Glue, "d", "t")]);
     assert_eq!((status.lag_versions, status.lag_seconds), (1, 7.0));
 }
 
@@ -125,10 +127,10 @@ fn a_failure_is_reported_until_its_version_is_published() {
     let message = "STORAGE_FULL: no space left";
     let recorded = Status::record_failure(&table.root, table.head().version, message.to_owned());
     runtime().block_on(recorded).unwrap();
-    assert_eq!(status(&table, None).error.as_deref(), Some(message));
+    assert_eq!(status(&table, &[]).error.as_deref(), Some(message));
     table.publish();
     table.apply(1, |_| false);
-    let status = status(&table, None);
+    let status = status(&table, &[]);
     assert_eq!(
         (status.lag_versions, status.lag_seconds, status.error),
         (1, 7.0, None)

@@ -1,0 +1,146 @@
+//! What each catalog was last told, stored beside the table. Vacuum keeps that version, and the lag is counted from it.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tidegate_change::{Code, Digest, Result, TableVersion};
+use tidegate_delta::TableRoot;
+
+use super::{Catalog, CatalogKind, Entry, Listing};
+use crate::names;
+use crate::publication::{read_json, write_json};
+
+/// It is stored after the catalog is updated, so it never overstates what vacuum may delete.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Registration {
+    pub(crate) table: Entry,
+    /// The Iceberg metadata file.
+    pub(crate) number: u64,
+    pub(crate) version: TableVersion,
+    /// Identifies what the entry says. None before the first call has succeeded, whose response may have been lost.
+    #[serde(default = "unknown_content")]
+    content: Option<Digest>,
+}
+
+/// Storage format 3 did not record it.
+#[expect(clippy::unnecessary_wraps, reason = "the default of an optional field")]
+fn unknown_content() -> Option<Digest> {
+    Some(Digest::of(&[]))
+}
+
+fn path(kind: CatalogKind) -> &'static str {
+    match kind {
+        CatalogKind::Glue => names::GLUE,
+        CatalogKind::Iceberg => names::ICEBERG_REST,
+        CatalogKind::Unity => names::UNITY,
+    }
+}
+
+impl Registration {
+    pub(crate) async fn read(root: &TableRoot, kind: CatalogKind) -> Result<Option<Self>> {
+        read_json(root, path(kind)).await
+    }
+
+    /// The version that an entry is known to describe.
+    pub(crate) async fn version_in(
+        root: &TableRoot,
+        entry: &Entry,
+    ) -> Result<Option<TableVersion>> {
+        let known = Self::read(root, entry.kind).await?;
+        Ok(known
+            .filter(|known| known.table == *entry && known.content.is_some())
+            .map(|known| known.version))
+    }
+
+    fn of(entry: &Entry, table: Listing<'_>) -> Self {
+        let (published, metadata) = (
+            table.published.filter(|_| entry.kind.is_iceberg()),
+            &table.snapshot.metadata,
+        );
+        let content = match published {
+            Some(published) => published.url(),
+            None => format!(
+                "{} {} {:?}",
+                table.location, metadata.schema_string, metadata.partition_columns
+            ),
+        };
+        Self {
+            table: entry.clone(),
+            number: published.map_or(0, |published| published.number),
+            version: published.map_or(table.snapshot.version, |published| published.version),
+            content: Some(Digest::of(content.as_bytes())),
+        }
+    }
+}
+
+/// The entry that a table may have in a kind of catalog.
+///
+/// # Errors
+/// A storage error.
+pub async fn registered(root: &TableRoot, kind: CatalogKind) -> Result<Option<Entry>> {
+    Ok(Registration::read(root, kind)
+        .await?
+        .map(|known| known.table))
+}
+
+/// Brings an entry up to date. Unless it `checks`, the catalog is called only if the entry must change.
+///
+/// # Errors
+/// Those of [`Catalog::put`], or a storage error.
+pub async fn register(
+    catalog: &dyn Catalog,
+    entry: &Entry,
+    table: Listing<'_>,
+    checks: bool,
+) -> Result<()> {
+    let (root, path, next) = (table.root, path(entry.kind), Registration::of(entry, table));
+    let known = Registration::read(root, entry.kind)
+        .await?
+        .filter(|known| known.table == *entry);
+    if checks
+        || known
+            .as_ref()
+            .is_none_or(|known| known.content != next.content)
+    {
+        if known.is_none() {
+            write_json(
+                root,
+                path,
+                &Registration {
+                    content: None,
+                    ..next.clone()
+                },
+            )
+            .await?;
+        }
+        match catalog.put(entry, table).await {
+            Ok(true) => {}
+            Ok(false) => return Ok(()),
+            Err(error) => {
+                if known.is_none() && error.code() != Code::Unavailable {
+                    root.delete(path).await?;
+                }
+                return Err(error.context(entry.label()));
+            }
+        }
+    }
+    match known.as_ref() == Some(&next) {
+        true => Ok(()),
+        false => write_json(root, path, &next).await,
+    }
+}
+
+/// Deletes an entry. That is tried only once, because the catalog or its credentials may be gone for good.
+///
+/// # Errors
+/// Those of the catalog, or a storage error.
+pub async fn deregister(
+    catalog: Result<Arc<dyn Catalog>>,
+    entry: &Entry,
+    root: &TableRoot,
+    location: &str,
+) -> Result<()> {
+    let deleted = async { catalog?.delete(entry, location).await }.await;
+    root.delete(path(entry.kind)).await?;
+    deleted.map_err(|e| e.context(entry.label()))
+}

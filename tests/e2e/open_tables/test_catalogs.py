@@ -1,0 +1,148 @@
+"""Entries in Unity Catalog and an Iceberg REST catalog, against a mock. The full tier has the real servers."""
+
+import json
+import threading
+from urllib.parse import parse_qs
+
+import pytest
+from open_tables_rig import alter, assert_same, delta_rows, events, load, spec
+from pyiceberg.table import StaticTable
+from werkzeug import Request, Response
+from werkzeug.serving import make_server
+
+UNITY, REST = "/api/2.1/unity-catalog", "/v1/lake-prefix/namespaces"
+UNITY_TABLE, REST_TABLE = f"{UNITY}/tables/main.shop.orders", f"{REST}/shop/tables/orders"
+SPEC = spec("shop.orders", unity_catalog="main", iceberg_catalog="lake", deleted_file_retention="0s")
+NAME = SPEC["name"]
+
+
+class Mock:
+    """`entries` are the responses to GET. `faults` are statuses for the next requests."""
+
+    def __init__(self):
+        self.entries, self.faults, self.tokens, self.overwrites = {}, [], ["static"], True
+
+    def respond(self, request):
+        path, body = request.path, request.get_json(silent=True)
+        if self.faults:
+            return self.faults.pop(0), {}
+        if path == "/v1/oauth/tokens":
+            form = parse_qs(request.get_data(as_text=True))
+            assert (form["grant_type"], form["client_id"]) == (["client_credentials"], ["me"])
+            self.tokens.append(f"issued-{len(self.tokens)}")
+            return (200, {"access_token": self.tokens[-1]}) if form["client_secret"] == ["a&b"] else (401, {})
+        if request.headers.get("Authorization") not in (f"Bearer {self.tokens[0]}", f"Bearer {self.tokens[-1]}"):
+            return 401, {}
+        if path == "/v1/config":
+            return 200, {"overrides": {"prefix": f"{request.args['warehouse']}-prefix"}}
+        if request.method == "DELETE":
+            assert path == UNITY_TABLE or request.args["purgeRequested"] == "false"
+            return 204, self.entries.pop(path)
+        if request.method == "GET":
+            return (200, self.entries[path]) if path in self.entries else (404, {})
+        name = {f"{UNITY}/schemas": f"{UNITY}/schemas/main.shop", REST: f"{REST}/shop"}
+        name = (name | {f"{UNITY}/tables": UNITY_TABLE, f"{REST}/shop/register": REST_TABLE}).get(path)
+        if name is None or (name in self.entries and not (body.get("overwrite") and self.overwrites)):
+            return 409 if name else 404, {}
+        self.entries[name] = body
+        return 200, body
+
+    def rows(self):
+        return StaticTable.from_metadata(self.entries[REST_TABLE]["metadata-location"]).scan().to_arrow()
+
+    def columns(self):
+        return [(column["name"], column["type_text"]) for column in self.entries[UNITY_TABLE]["columns"]]
+
+
+@pytest.fixture
+def mock(cli):
+    state = Mock()
+
+    @Request.application
+    def application(request):
+        status, body = state.respond(request)
+        return Response(json.dumps(body), status)
+
+    server = make_server("127.0.0.1", 0, application)
+    threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+    settings = {"UNITY_TOKEN": "env:TOKEN", "ICEBERG_CLIENT_ID": "me", "ICEBERG_CLIENT_SECRET": "env:SECRET"}
+    settings |= {f"{kind}_URL": f"http://127.0.0.1:{server.port}" for kind in ("UNITY", "ICEBERG")}
+    cli.env |= {f"TIDEGATE_CATALOGS_{name}": value for name, value in settings.items()}
+    cli.env |= {"TOKEN": "static", "SECRET": "a&b"}
+    yield state
+    server.shutdown()
+
+
+def errors(cli):
+    return {own["kind"]: own["error"] for own in cli.json("table", "describe", NAME)["catalogs"] if own["lag_versions"]}
+
+
+def test_entries_follow_their_table_through_throttling_and_an_outage(cli, mock, free_port):
+    cli.create(SPEC)
+    mock.faults = [429, 503]
+    load(cli, NAME)
+    registered = delta_rows(cli, NAME)
+    assert_same(registered, mock.rows())
+    assert mock.columns() == [("id", "bigint"), ("seq", "bigint"), ("op", "string"), ("note", "string")]
+    assert errors(cli) == {}
+
+    down = {"TIDEGATE_CATALOGS_ICEBERG_URL": f"http://127.0.0.1:{free_port()}"}
+    cli.apply(NAME, events(range(40), 4), env=down)
+    cli.run("optimize", NAME, "--full", env=down)
+    cli.run("vacuum", NAME, env=down)
+    assert list(errors(cli)) == ["iceberg"] and "no response" in errors(cli)["iceberg"]
+    assert_same(registered, mock.rows())
+    cli.run("vacuum", NAME)
+    assert_same(delta_rows(cli, NAME), mock.rows())
+
+    alter(cli, SPEC | {"iceberg_catalog": None, "iceberg": False})
+    assert REST_TABLE not in mock.entries and UNITY_TABLE in mock.entries
+    cli.run("table", "drop", NAME, "--yes")
+    assert UNITY_TABLE not in mock.entries
+
+
+def test_an_entry_is_created_again_only_on_request(cli, mock):
+    cli.create(SPEC)
+    mock.overwrites, before = False, dict(mock.entries)
+    cli.apply(NAME, events([1], 1, price=1))
+    assert mock.entries == before and sorted(errors(cli)) == ["iceberg", "unity"]
+    assert ".recreate" in errors(cli)["unity"]
+    cli.run("vacuum", NAME, env={f"TIDEGATE_CATALOGS_{kind}_RECREATE": "true" for kind in ("UNITY", "ICEBERG")})
+    assert errors(cli) == {} and mock.columns()[-1] == ("price", "bigint")
+    assert_same(delta_rows(cli, NAME), mock.rows())
+
+
+def test_the_entries_of_other_tables_are_left_alone(cli, mock):
+    mock.entries = {REST_TABLE: {"metadata-location": "s3://other/metadata/v1.metadata.json"}}
+    mock.entries[UNITY_TABLE] = {"storage_location": "s3://other", "properties": {"tidegate.unityCatalog": "true"}}
+    before = dict(mock.entries)
+    cli.create(SPEC)
+    cli.apply(NAME, events([1], 1))
+    assert [error.count("belongs to another table") for error in errors(cli).values()] == [2, 2]
+    cli.run("table", "drop", NAME, "--yes")
+    assert mock.entries == before
+
+
+def test_a_node_renews_a_rejected_token(mock, node, eventually):
+    server = node()
+    server.create(SPEC | {"iceberg_interval": "1ms"})
+    eventually(lambda: REST_TABLE in mock.entries)
+    mock.tokens.append("revoking the last one")
+    server.apply(NAME, events([1], 1))
+    eventually(lambda: errors(server) == {})
+    assert_same(delta_rows(server, NAME), mock.rows())
+
+
+def test_a_missing_or_unsafe_server_is_reported(cli):
+    cli.create(spec(NAME, iceberg=False, unity_catalog="main"))
+    assert "TIDEGATE_CATALOGS_UNITY_URL" in errors(cli)["unity"]
+    unsafe = {"TIDEGATE_CATALOGS_UNITY_URL": "http://catalog.invalid", "TIDEGATE_CATALOGS_UNITY_TOKEN": "env:UNSET"}
+    cli.run("vacuum", NAME, env=unsafe)
+    assert "credentials require an https:// URL" in errors(cli)["unity"]
+
+
+def test_the_mirror_command_takes_catalogs(cli):
+    command = ["mirror", "postgres://me@127.0.0.1/shop", "--print", "--catalog", "unity:main", "--catalog"]
+    printed = cli.run(*command, "glue:lake").stdout
+    assert 'defaults: {glue_database: "lake", iceberg: true, unity_catalog: "main"}' in printed
+    assert "expected unity:CATALOG" in cli.fails(*command, "polaris", code=2)

@@ -1,0 +1,100 @@
+"""What streams and incremental readers depend on: snapshot operations, ids and names."""
+
+from pathlib import Path
+
+import deltalake
+import pyarrow
+import pyarrow.parquet
+import pytest
+from open_tables_rig import check, events, load, spec
+from pyiceberg.table import StaticTable
+
+APPEND = {"mode": "append", "keys": None, "sequence_by": None, "apply_as_deletes": None}
+KINDS = {"plain": {}, "partial": {"ignore_null_updates": True}, "history": {"stored_as_scd_type": 2}, "append": APPEND}
+
+
+def iceberg(cli):
+    return StaticTable.from_metadata(Path(cli.location("t")).as_uri())
+
+
+def data_files(cli):
+    return set(deltalake.DeltaTable(cli.location("t")).file_uris())
+
+
+def warnings(cli):
+    return [own["code"] for own in cli.json("table", "describe", "t")["warnings"]]
+
+
+def test_appends_have_every_row_once_and_compactions_are_replacements(cli):
+    cli.create(spec(**APPEND))
+    for key in range(18):
+        cli.apply("t", events([key], 1))
+    table = iceberg(cli)
+    summaries = [(own.summary.operation.value, int(own.summary["added-records"] or 0)) for own in table.snapshots()]
+    assert {operation for operation, _ in summaries} == {"append", "replace"}
+    assert sum(rows for operation, rows in summaries if operation == "append") == check(cli) == 18
+    assert "read.parquet.vectorization.enabled" not in table.properties
+    for path in data_files(cli):
+        assert set(pyarrow.parquet.read_metadata(path).row_group(0).column(0).encodings) == {"PLAIN", "RLE"}
+
+
+def test_a_rename_without_column_mapping_keeps_the_field_id_and_warns(cli):
+    cli.create(spec())
+    load(cli)
+    before = iceberg(cli).schema().find_field("note").field_id
+    cli.run("table", "alter", "t", "--rename-column", "note", "remark")
+    assert iceberg(cli).schema().find_field("remark").field_id == before
+    assert warnings(cli) == ["STREAMS_INTERRUPTED"]
+    check(cli)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_column_mapping_gives_the_rows_of_a_rewrite(cli, kind):
+    """The table `rewritten` has no column mapping. Names are dropped, swapped and used again."""
+    fields = {"columns": {"id": "long", "seq": "long", "op": "string", "note": "string", "n": "long"}} | KINDS[kind]
+    cli.create(spec(**fields))
+    cli.create(spec("rewritten", iceberg=False, **fields))
+
+    def both(action):
+        for table in ("t", "rewritten"):
+            action(table)
+        rows = cli.rows("rewritten")
+        assert sorted(cli.rows("t"), key=str) == sorted(rows, key=str)
+
+    def alter(*arguments):
+        both(lambda table: cli.run("table", "alter", table, *arguments))
+
+    both(lambda table: cli.apply(table, events(range(9), 2, n=1)))
+    both(lambda table: cli.apply(table, events(range(0, 9, 2), 5, note=None, n=2) + events([1], 5, "d")))
+    files = data_files(cli)
+    cli.run("sql", "ALTER TABLE t SET TBLPROPERTIES ('tidegate.column_mapping' = 'name')")
+    alter("--rename-column", "note", "remark")
+    alter("--rename-column", "id", "key")
+    alter("--drop-column", "n")
+    assert kind == "partial" or data_files(cli) == files
+    alter("--add-column", "n", "string")
+    alter("--rename-column", "n", "note")
+    late = [{"key": key, "seq": 3, "op": "u", "remark": "late", "note": "new"} for key in range(5)]
+    both(lambda table: cli.apply(table, late))
+    assert "STREAMS_INTERRUPTED" not in warnings(cli)
+    query = deltalake.QueryBuilder().register("t", deltalake.DeltaTable(cli.location("t")))
+    found = pyarrow.table(query.execute("SELECT key, remark, note FROM t").read_all()).to_pylist()
+    assert sorted(found, key=str) == sorted(cli.rows("t", "--columns", "key,remark,note"), key=str)
+    check(cli)
+    cli.run("verify", "t", "--index")
+
+
+def test_a_filter_finds_a_nan_key(cli):
+    cli.create(spec(columns={"id": "double", "seq": "long", "op": "string"}))
+    cli.apply("t", [{"id": key, "seq": 1, "op": "u"} for key in (1.5, "NaN")])
+    query = deltalake.QueryBuilder().register("t", deltalake.DeltaTable(cli.location("t")))
+    assert query.execute("SELECT seq FROM t WHERE id = CAST('NaN' AS double)").read_all().num_rows == 1
+    assert iceberg(cli).scan(row_filter="id IS NAN").to_arrow().num_rows == 1
+
+
+def test_deleted_rows_stay_hidden_in_partitions_with_escaped_paths(cli, other_readers):
+    cli.create(spec(iceberg=False, partition_by=["note"]))
+    cli.apply("t", events(range(4), 1, note="a b/é"))
+    cli.apply("t", events([1], 2, "d"))
+    for reader, rows in other_readers(cli.location("t")).items():
+        assert sorted(row["id"] for row in rows) == [0, 2, 3], reader

@@ -1,0 +1,103 @@
+"""A stream of the change feed receives every change once."""
+
+import re
+
+import pytest
+from open_tables_rig import events, spec
+from pyspark.errors import StreamingQueryException
+from session import start_spark
+
+
+@pytest.fixture(scope="module")
+def spark():
+    with start_spark() as session:
+        yield session
+
+
+class Consumer:
+    """Collects `(version, change type, id, note)`, whatever the last column is called."""
+
+    def __init__(self, spark, cli, **fields):
+        self.spark, self.cli, self.received, self.expected = spark, cli, [], []
+        settings = {"iceberg": False, "change_data_feed": True, "maintenance": "manual"}
+        cli.create(spec(columns={"id": "long", "seq": "long", "op": "string", "old": "long", "note": "string"}, **settings | fields))
+        self.notes = {}
+
+    def apply(self, ids, seq, op="u", name="note"):
+        changes = events(ids, seq, op)
+        version = self.cli.apply("t", [{name if k == "note" else k: v for k, v in e.items()} for e in changes])["version"]
+        for change in changes:
+            key, before = change["id"], self.notes.pop(change["id"], None)
+            if before:
+                self.expected.append((version, "delete" if op == "d" else "update_preimage", key, before))
+            if op != "d":
+                self.notes[key] = change["note"]
+                self.expected.append((version, "update_postimage" if before else "insert", key, change["note"]))
+
+    def keep(self, row):
+        note = row["remark" if "remark" in row else "note"]
+        return row["_commit_version"], row["_change_type"], row["id"], note
+
+    def stream(self, checkpoint="checkpoint", **options):
+        """Reads what is available."""
+        reader = self.spark.readStream.format("delta").options(readChangeFeed="true", **{"startingVersion": 0} | options)
+        writer = reader.load(self.cli.location("t")).writeStream.trigger(availableNow=True)
+        writer = writer.foreachBatch(lambda rows, _: self.received.extend(map(self.keep, rows.collect())))
+        writer.option("checkpointLocation", str(self.cli.cwd / checkpoint)).start().awaitTermination()
+
+    def assert_complete(self):
+        assert sorted(self.received) == sorted(self.expected)
+
+
+def test_column_mapping_lets_a_stream_continue(spark, cli):
+    consumer = Consumer(spark, cli, column_mapping="name")
+    options = {"schemaTrackingLocation": str(cli.cwd / "checkpoint/schema"), "allowSourceColumnRename": "always"}
+    options["allowSourceColumnDrop"] = "always"
+
+    def catch_up():
+        """Spark stops at each schema change, and continues when it is restarted."""
+        for _ in range(4):
+            try:
+                return consumer.stream(**options)
+            except StreamingQueryException as error:
+                assert "DELTA_STREAMING_METADATA_EVOLUTION" in str(error)
+        pytest.fail("the stream does not advance")
+
+    consumer.apply(range(20), 1)
+    catch_up()
+    consumer.apply(range(0, 30, 3), 2)
+    cli.run("optimize", "t", "--full")
+    cli.run("table", "alter", "t", "--rename-column", "note", "remark")
+    consumer.apply(range(0, 30, 4), 3, name="remark")
+    cli.run("table", "alter", "t", "--drop-column", "old")
+    consumer.apply(range(0, 30, 5), 4, "d", name="remark")
+    catch_up()
+    cli.run("optimize", "t", "--full")
+    cli.run("sql", "ALTER TABLE t SET TBLPROPERTIES ('tidegate.deleted_file_retention' = '0s')")
+    catch_up()
+    earlier = spark.read.format("delta").options(readChangeFeed="true", startingVersion=1, endingVersion=2)
+    assert sorted(map(consumer.keep, earlier.load(cli.location("t")).collect())) == sorted(
+        change for change in consumer.expected if change[0] <= 2
+    )
+    cli.run("vacuum", "t")
+    consumer.apply(range(25, 35), 5, name="remark")
+    catch_up()
+    consumer.assert_complete()
+    assert cli.json("table", "describe", "t")["warnings"] == []
+
+
+def test_without_column_mapping_the_warning_names_the_way_out(spark, cli):
+    consumer = Consumer(spark, cli)
+    consumer.apply(range(20), 1)
+    consumer.stream()
+    consumer.apply(range(0, 30, 3), 2)
+    cli.run("table", "alter", "t", "--rename-column", "note", "remark")
+    consumer.apply(range(0, 30, 4), 3, name="remark")
+    with pytest.raises(StreamingQueryException, match="DELTA_SCHEMA_CHANGED"):
+        consumer.stream()
+    [warning] = cli.json("table", "describe", "t")["warnings"]
+    first = int(re.search(r"startingVersion (\d+)", warning["message"])[1])
+    last_read = max(change[0] for change in consumer.received)
+    consumer.received += map(consumer.keep, cli.json("changes", "t", "--from", last_read + 1, "--to", first - 1))
+    consumer.stream("new-checkpoint", startingVersion=first)
+    consumer.assert_complete()

@@ -1,0 +1,58 @@
+"""Velox returns the same values as PyArrow for every Parquet file that a reader may open."""
+
+import subprocess
+from pathlib import Path
+
+import pyarrow
+import pyarrow.parquet
+import pytest
+from open_tables_rig import COLUMNS, events, spec
+from page_rig import PAGE_COLUMNS, page_values
+from pyvelox.arrow import to_arrow
+from pyvelox.file import PARQUET
+from pyvelox.plan_builder import PlanBuilder
+from pyvelox.runner import LocalRunner, register_hive
+from pyvelox.type import ROW
+
+
+@pytest.fixture(scope="module", autouse=True)
+def hive():
+    register_hive("hive")
+
+
+def assert_readable(path):
+    """Compares the columns that a reader asks for."""
+    # The builder registers the Parquet reader.
+    builder, file = PlanBuilder(), PARQUET(str(path))
+    stored, expected = file.get_schema(), pyarrow.parquet.read_table(path, partitioning=None)
+    visible = [at for at, name in enumerate(expected.column_names) if not name.startswith("__tidegate_")]
+    schema = ROW([expected.column_names[at] for at in visible], [stored.child_at(at) for at in visible])
+    plan = builder.table_scan(output_schema=schema, connector_id="hive", input_files=[file]).get_plan_node()
+    runner = LocalRunner(plan)
+    found = [row for vector in runner.execute() for row in to_arrow(vector).to_pylist()]
+    assert found == expected.select(visible).to_pylist(), path
+
+
+def parquet_files(directory):
+    return [path for path in Path(directory).rglob("*.parquet") if not {"_tidegate", "_delta_log"} & set(path.parts)]
+
+
+@pytest.mark.parametrize("fields", [{"iceberg": False}, {"iceberg": True}, {"iceberg": False, "change_data_feed": True}])
+def test_every_page_layout(cli, fields):
+    cli.create(spec(columns=COLUMNS | PAGE_COLUMNS, **fields))
+    for seq, step in [(1, 1), (2, 3)]:
+        cli.apply("t", [event | page_values(event["id"] + seq) for event in events(range(0, 20_000, step), seq)])
+    cli.run("optimize", "t", "--full")
+    cli.run("export", "t", "exported")
+    paths = parquet_files(cli.location("t")) + parquet_files(cli.cwd / "exported")
+    assert len(paths) >= 4
+    for path in paths:
+        assert_readable(path)
+
+
+def test_the_scenario_tables(binary, tmp_path):
+    subprocess.run([Path(binary).with_name("make-tables"), tmp_path / "data"], check=True)
+    paths = parquet_files(tmp_path / "data")
+    assert len(paths) > 20
+    for path in paths:
+        assert_readable(path)
