@@ -45,7 +45,8 @@ WIDE_VALUES = ", ".join(
 )
 WIDE = f"""
 CREATE TABLE {{name}} (id {{key_type}} PRIMARY KEY, {WIDE_COLUMNS}, amount decimal(12, 2), created timestamp(6) NULL);
-INSERT INTO {{name}} SELECT {{key}}, {WIDE_VALUES}, id % 99991 / 7.0, now() FROM accounts WHERE id <= {{rows}} ORDER BY 1;
+INSERT INTO {{name}} SELECT {{key}}, {WIDE_VALUES}, id % 99991 / 7.0, now()
+  FROM accounts WHERE id <= {{rows}} ORDER BY 1;
 """
 PEER_COPY = """
 import sys, apitap, deltalake, pyarrow
@@ -207,7 +208,9 @@ class Bench:
         source.sql(WIDE.format(name=name, key_type=source.uuid_type, key=source.uuid, rows=rows))
         peer_copy = [sys.executable, "-c", PEER_COPY, source.url, self.directory / name, name]
         costs = {
-            "Tidegate": source.measure([*self.tidegate, "mirror", self.url, "--name", name, "--tables", name, "--once"]),
+            "Tidegate": source.measure(
+                [*self.tidegate, "mirror", self.url, "--name", name, "--tables", name, "--once"]
+            ),
             "apitap and delta-rs, without keys": source.measure(peer_copy),
         }
         if self.json("table", "describe", f"{name}.{name}")[0]["rows"] != rows:

@@ -37,7 +37,9 @@ def warnings(cli):
 def test_equal_keys_deletes_and_truncates_stay_with_their_tenant(cli, db, deliver, entry):
     deliver([db.change("a", key, 1, "t_1") for key in (1, 2)], entry)
     late = db.change("a", 3, 2, "t_2")
-    deliver([*(db.change("a", key, 2, "t_2") for key in (1, 2)), db.change("a", 1, None, "t_2"), ({"id": 1}, None)], entry)
+    deliver(
+        [*(db.change("a", key, 2, "t_2") for key in (1, 2)), db.change("a", 1, None, "t_2"), ({"id": 1}, None)], entry
+    )
     assert tenants(cli) == [("t_1", 1, 1), ("t_1", 2, 1), ("t_2", 2, 2)]
     assert cli.rows("a")[0]["_source_table"] == "shop.t_1.a"
     early = db.change("a", 4, 1, "t_1")

@@ -49,3 +49,19 @@ def test_a_second_source_of_a_plain_table_needs_a_setting(db):
     db.sync()
     db.assert_merged("t", "east.t", "west.t")
     assert len(db.cli.rows("shop.t")) == 2
+
+
+def test_a_dropped_tenant_keeps_its_rows_and_columns(db):
+    db.sql("CREATE TABLE t_1 (id int PRIMARY KEY, v int, extra text); INSERT INTO t_1 VALUES (1, 1, 'kept')")
+    db.sql("CREATE TABLE t_2 (id int PRIMARY KEY, v int); INSERT INTO t_2 VALUES (1, 2)")
+    db.pipeline("[{match: 't_*', name: shop.t}]")
+    db.sync()
+    before = db.cli.rows("shop.t")
+    db.sql("DROP TABLE t_1")
+    db.sync()
+    db.sql("ALTER TABLE t_2 ALTER v TYPE bigint")
+    assert "would remove the rows of public.t_1" in db.sync(code=2)
+    assert db.cli.rows("shop.t") == before and before[0]["extra"] == "kept"
+    db.cli.run("sql", "DELETE FROM shop.t WHERE _source_table = 'public.t_1'")
+    db.sync()
+    db.assert_merged("t", "public.t_2")

@@ -44,7 +44,8 @@ def migrate(db, steps):
 def test_a_staggered_migration_of_a_hundred_tenants(tmp_path, cli, request):
     db = Database(Server(tmp_path), "shop", cli)
     request.addfinalizer(db.server.close)
-    create = """CREATE SCHEMA {s}; CREATE TABLE {s}.orders (id int PRIMARY KEY, total numeric(8, 2), note text, legacy int);
+    create = """CREATE SCHEMA {s};
+        CREATE TABLE {s}.orders (id int PRIMARY KEY, total numeric(8, 2), note text, legacy int);
         INSERT INTO {s}.orders SELECT n, n, '{s}', n FROM generate_series(1, 30) n;"""
     db.sql("".join(create.format(s=tenant) for tenant in TENANTS))
     db.pipeline("[{match: 'tenant_*.orders', name: shop.orders}]", "{interval: 500ms}")

@@ -20,12 +20,19 @@ class Consumer:
     def __init__(self, spark, cli, **fields):
         self.spark, self.cli, self.received, self.expected = spark, cli, [], []
         settings = {"iceberg": False, "change_data_feed": True, "maintenance": "manual"}
-        cli.create(spec(columns={"id": "long", "seq": "long", "op": "string", "old": "long", "note": "string"}, **settings | fields))
+        cli.create(
+            spec(
+                columns={"id": "long", "seq": "long", "op": "string", "old": "long", "note": "string"},
+                **settings | fields,
+            )
+        )
         self.notes = {}
 
     def apply(self, ids, seq, op="u", name="note"):
         changes = events(ids, seq, op)
-        version = self.cli.apply("t", [{name if k == "note" else k: v for k, v in e.items()} for e in changes])["version"]
+        version = self.cli.apply("t", [{name if k == "note" else k: v for k, v in e.items()} for e in changes])[
+            "version"
+        ]
         for change in changes:
             key, before = change["id"], self.notes.pop(change["id"], None)
             if before:
@@ -40,7 +47,9 @@ class Consumer:
 
     def stream(self, checkpoint="checkpoint", **options):
         """Reads what is available."""
-        reader = self.spark.readStream.format("delta").options(readChangeFeed="true", **{"startingVersion": 0} | options)
+        reader = self.spark.readStream.format("delta").options(
+            readChangeFeed="true", **{"startingVersion": 0} | options
+        )
         writer = reader.load(self.cli.location("t")).writeStream.trigger(availableNow=True)
         writer = writer.foreachBatch(lambda rows, _: self.received.extend(map(self.keep, rows.collect())))
         writer.option("checkpointLocation", str(self.cli.cwd / checkpoint)).start().awaitTermination()

@@ -1,43 +1,48 @@
 """Velox returns the same values as PyArrow for every Parquet file that a reader may open."""
 
+import ctypes
 import subprocess
 from pathlib import Path
 
 import pyarrow
 import pyarrow.parquet
 import pytest
+import pyvelox
 from open_tables_rig import COLUMNS, events, spec
 from page_rig import PAGE_COLUMNS, page_values
-from pyvelox.arrow import to_arrow
+from pyvelox.arrow import to_arrow, to_velox
 from pyvelox.file import PARQUET
 from pyvelox.plan_builder import PlanBuilder
 from pyvelox.runner import LocalRunner, register_hive
-from pyvelox.type import ROW
 
 
 @pytest.fixture(scope="module", autouse=True)
 def hive():
+    # PyVelox has the Parquet reader, but does not register it.
+    library = ctypes.CDLL(str(Path(pyvelox.__file__).with_name("libvelox.so")))
+    library._ZN8facebook5velox7parquet28registerParquetReaderFactoryEv()
     register_hive("hive")
 
 
 def assert_readable(path):
     """Compares the columns that a reader asks for."""
-    # The builder registers the Parquet reader.
-    builder, file = PlanBuilder(), PARQUET(str(path))
-    stored, expected = file.get_schema(), pyarrow.parquet.read_table(path, partitioning=None)
-    visible = [at for at, name in enumerate(expected.column_names) if not name.startswith("__tidegate_")]
-    schema = ROW([expected.column_names[at] for at in visible], [stored.child_at(at) for at in visible])
-    plan = builder.table_scan(output_schema=schema, connector_id="hive", input_files=[file]).get_plan_node()
+    stored = pyarrow.parquet.read_table(path, partitioning=None)
+    expected = stored.select([name for name in stored.column_names if not name.startswith("__tidegate_")])
+    schema = to_velox(expected.slice(0, 1).to_batches()[0]).type()
+    scan = PlanBuilder().table_scan(output_schema=schema, connector_id="hive", input_files=[PARQUET(str(path))])
+    plan = scan.get_plan_node()
     runner = LocalRunner(plan)
     found = [row for vector in runner.execute() for row in to_arrow(vector).to_pylist()]
-    assert found == expected.select(visible).to_pylist(), path
+    assert found == expected.to_pylist(), path
 
 
 def parquet_files(directory):
     return [path for path in Path(directory).rglob("*.parquet") if not {"_tidegate", "_delta_log"} & set(path.parts)]
 
 
-@pytest.mark.parametrize("fields", [{"iceberg": False}, {"iceberg": True}, {"iceberg": False, "change_data_feed": True}])
+@pytest.mark.parametrize(
+    "fields", [{"iceberg": False}, {"iceberg": True}, {"iceberg": False, "change_data_feed": True}]
+)
 def test_every_page_layout(cli, fields):
     cli.create(spec(columns=COLUMNS | PAGE_COLUMNS, **fields))
     for seq, step in [(1, 1), (2, 3)]:

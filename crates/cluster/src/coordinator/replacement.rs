@@ -104,10 +104,11 @@ fn check_replaceable(
 }
 
 fn replace(head: &TableSnapshot, spec: &ResolvedSpec, now_ms: i64) -> Result<StartingVersion> {
-    // Only the protocol and the column ids carry over, because neither may go back.
+    // The protocol and the column ids may not go back, and a catalog entry may have to be deleted.
     let mut configuration = head.metadata.configuration.clone();
     configuration.retain(|name, _| {
-        name.starts_with("delta.columnMapping.") || name == properties::MAX_FIELD_ID
+        name.starts_with("delta.columnMapping.")
+            || [properties::MAX_FIELD_ID, properties::UNITY_CATALOG].contains(&name.as_str())
     });
     let without_columns = TableSnapshot::first(&[
         Action::Protocol(head.protocol.clone()),

@@ -53,6 +53,11 @@ fn found(reply: Reply, location: &str) -> Result<Found> {
     }
 }
 
+fn says_unsupported(reply: &Reply) -> bool {
+    let message = reply.message().to_lowercase();
+    message.contains("overwrit") && message.contains("support")
+}
+
 impl IcebergRest {
     /// A client that calls this server.
     #[must_use]
@@ -157,7 +162,7 @@ impl Catalog for IcebergRest {
                 let reply = self.api.call("POST", &register, Some(&overwrite)).await?;
                 // An older server ignores the flag, and others do not support it.
                 let is_unsupported = matches!(reply.status, 406 | 409 | 501)
-                    || reply.message().to_lowercase().contains("overwrit");
+                    || (matches!(reply.status, 400 | 500) && says_unsupported(&reply));
                 if reply.is_success() || !is_unsupported {
                     return reply.require("updating it").map(|_| true);
                 }

@@ -117,7 +117,8 @@ pub async fn register(
             Ok(true) => {}
             Ok(false) => return Ok(()),
             Err(error) => {
-                if known.is_none() && error.code() != Code::Unavailable {
+                // No entry names a version then, so vacuum need not keep one. Any other error may hide one that does.
+                if matches!(error.code(), Code::TableExists | Code::NotFound) {
                     root.delete(path).await?;
                 }
                 return Err(error.context(entry.label()));

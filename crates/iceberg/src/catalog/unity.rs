@@ -77,7 +77,7 @@ impl Unity {
                 Some(&update(&table.snapshot.metadata, existing)?),
             )
             .await?;
-        if !matches!(reply.status, 400 | 404 | 405 | 501) {
+        if !matches!(reply.status, 404 | 405 | 501) {
             return reply.require("updating it").map(|_| true);
         }
         self.0.check_recreate(&reply, "unity")?;

@@ -214,11 +214,12 @@ impl mirror::Target for Session {
         }
         for (table, positions) in std::mem::take(&mut routes) {
             match self.decide_merge(&table, positions.len()) {
-                true => routes.extend(
-                    positions
-                        .into_iter()
-                        .map(|at| (member_name(&table, &sources[at]), vec![at])),
-                ),
+                true => positions.into_iter().for_each(|at| {
+                    routes
+                        .entry(member_name(&table, &sources[at]))
+                        .or_default()
+                        .push(at);
+                }),
                 false => drop(routes.insert(table, positions)),
             }
         }

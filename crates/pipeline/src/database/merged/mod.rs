@@ -11,8 +11,9 @@ mod commit;
 mod member_events;
 mod union;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use arrow::array::AsArray;
 use futures::TryStreamExt;
 use tidegate_capture::Layout;
 use tidegate_capture::mirror::{
@@ -255,10 +256,54 @@ impl Session {
         });
         known.union = union::union(known.layouts.values().map(|(_, own)| own));
         if let Some((stored, union)) = stored.zip(known.union.as_ref()) {
-            merged.has_unused_columns = !target::unused_columns(&stored, union).is_empty();
+            merged.has_unused_columns = !self.has_absent_member(table, &known)
+                && !target::unused_columns(&stored, union).is_empty();
         }
         self.merged.insert(table.to_owned(), known);
         Ok(merged)
+    }
+
+    /// Whether a source was dropped or rejected. Its rows may need columns that no other source has.
+    fn has_absent_member(&self, table: &str, members: &Members) -> bool {
+        let is_absent = |position: &str| {
+            let (_, rest) = position.split_once("database/")?.1.split_once('/')?;
+            let member = member_name(table, rest.rsplit_once('/')?.0);
+            Some(!members.layouts.contains_key(&member))
+        };
+        // A source keeps its positions after its mirror is gone.
+        self.stored(table).is_some_and(|stored| {
+            stored
+                .offsets
+                .keys()
+                .any(|name| is_absent(name) == Some(true))
+        })
+    }
+
+    /// Fails if a joint copy would remove the rows of a source that cannot be read again.
+    async fn check_joint_copy(&self, table: &str) -> Result<()> {
+        let (members, _) = self.members(table)?;
+        let stored = Stored::open(&self.host, table).await?;
+        let mut rows = stored
+            .rows(vec![SOURCE_TABLE.to_owned()], None)?
+            .into_stream();
+        while let Some(batch) = rows.try_next().await? {
+            let names = batch
+                .columns()
+                .iter()
+                .filter_map(|column| column.as_string_opt::<i32>());
+            let sources = BTreeSet::from_iter(names.flatten().flatten());
+            let is_absent =
+                |source: &&str| !members.layouts.contains_key(&member_name(table, source));
+            if let Some(source) = sources.into_iter().find(is_absent) {
+                let message = format!(
+                    "all sources must be copied again, which would remove the rows of {source}"
+                );
+                return Err(Error::new(Code::InvalidAlter, message).with_hint(format!(
+                    "repair that source; or save its rows, and run: DELETE FROM {table} WHERE {SOURCE_TABLE} = '{source}'"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Creates the table for a member's copy, or gives it the member's columns.
@@ -278,6 +323,9 @@ impl Session {
         let mut warnings = Vec::new();
         let is_joint = doubles || !target::grow(self, table, &union, &mut warnings).await?;
         if is_joint && self.is_first_joint(table) {
+            if crate::spec::is_merged(&spec) {
+                self.check_joint_copy(table).await?;
+            }
             target::begin_atomic_copy(self, table, &union).await?;
         }
         if has_rows && spec.stored_as_scd_type == ScdType::Two {
@@ -353,7 +401,7 @@ impl Session {
             altered.warnings.extend(filled.into_iter().map(warning));
         } else if has_other_values || !filled.is_empty() {
             altered.recopy = Some("its stored rows have other values now");
-        } else {
+        } else if !self.has_absent_member(table, self.members(table)?.0) {
             let mut unused = target::unused_columns(&stored, &union);
             let had = |name: &String| {
                 let mut fields = change.before.fields.iter();

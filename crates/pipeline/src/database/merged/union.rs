@@ -7,6 +7,9 @@ use tidegate_change::types;
 
 /// The narrowest type that holds the values of both, or else a string.
 fn common_type(one: &DataType, other: &DataType) -> DataType {
+    if [one, other].contains(&&DataType::Binary) && [one, other].contains(&&DataType::Utf8) {
+        return DataType::Binary;
+    }
     let decimal = match (one, other) {
         (DataType::Decimal128(p, s), DataType::Decimal128(q, t)) => {
             let whole = (p.cast_signed() - s).max(q.cast_signed() - t);
