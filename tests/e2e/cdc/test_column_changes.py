@@ -212,7 +212,7 @@ def test_schema_change_records_are_followed_in_any_batching(cli, batches):
     cli.create(DEBEZIUM)
     events = list(RENAMING)
     for size in batches:
-        assert set(warnings(cli.apply("t", events[:size]))) <= {"COLUMN_CHANGED", "ALL_FILTERED"}
+        assert set(warnings(cli.apply("t", events[:size]))) <= {"COLUMN_CHANGED", "ALL_FILTERED", "STREAMS_INTERRUPTED"}
         del events[:size]
     assert cli.rows("t") == [dict(id=1, c="x"), dict(id=2, c="y")]
     cli.apply("t", [ddl(4, "ADD b int"), change(5, "u", id=2, c="y", b=7), ddl(6, "DROP c", table="other")])

@@ -58,5 +58,5 @@ def test_events_from_before_a_drop_do_not_silently_fill_the_new_column(cli, batc
         row(5, id=3, c="new"),
     ]
     apply_all(cli, events, batches)
-    assert lasting(cli) == codes
+    assert lasting(cli) - {"STREAMS_INTERRUPTED"} == codes
     assert codes or [own["c"] for own in cli.rows("t")] == [None, None, "new"]

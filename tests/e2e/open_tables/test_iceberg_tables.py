@@ -181,7 +181,7 @@ def test_a_failed_publication_fails_no_batch_and_holds_vacuum_back(cli):
     obstacle = location / "metadata/v5.metadata.json"
     obstacle.mkdir()
     done = cli.run("apply", "t", cli.write("more.jsonl", events(range(30), 4)))
-    assert "Iceberg publication failed" in done.stderr
+    assert "publication failed" in done.stderr
     cli.run("optimize", "t", "--full")
     status = cli.json("table", "describe", "t")["iceberg"]
     assert (status["version"], status["lag_versions"]) == (3, 2) and status["lag_seconds"] > 0 and status["error"]

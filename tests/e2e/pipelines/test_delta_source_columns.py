@@ -155,7 +155,7 @@ def test_renamed_and_dropped_columns_are_followed_by_id(cli, mapped, runs_betwee
         {"key": "a", "town": "Oslo", "zip": None, "city": None},
         {"key": "b", "town": "Lima", "zip": "15001", "city": "new"},
     ]
-    assert warnings(cli) == []
+    assert {code for code, _ in warnings(cli)} == {"STREAMS_INTERRUPTED"}
 
 
 def test_columns_exchange_names_and_a_rename_is_undone(cli, mapped):

@@ -164,7 +164,7 @@ def test_no_version_of_a_history_has_false_nulls_after_a_type_change(db, setting
     versions = list(db.versions("t"))
     assert all(row[name] is not None for rows in versions for row in rows if name in row and row["__END_AT"] is None)
     assert sorted(row[name] for row in versions[-1] if row[name] is not None) == [1, 2, 7]
-    assert db.warnings("shop.t") == ["HISTORY_GAP"]
+    assert set(db.warnings("shop.t")) == {"HISTORY_GAP", "STREAMS_INTERRUPTED"}
 
 
 def test_a_name_that_returns_after_a_rename_comes_with_its_values(db):
@@ -190,7 +190,7 @@ def test_a_table_that_keeps_first_values_warns_of_a_column_that_it_cannot_fill(d
     db.sql("ALTER TABLE t ALTER v TYPE text; INSERT INTO t VALUES (2, 'b')")
     assert "its earlier values are in v__dropped" in db.sync()
     assert [(row["v__dropped"], row["v"]) for row in cli.rows("shop.t")] == [(1, None), (None, "b")]
-    assert db.warnings("shop.t") == ["COLUMN_NOT_FILLED"]
+    assert set(db.warnings("shop.t")) == {"COLUMN_NOT_FILLED", "STREAMS_INTERRUPTED"}
 
 
 @pytest.mark.parametrize("settings", ["", "stored_as_scd_type: 2"])
