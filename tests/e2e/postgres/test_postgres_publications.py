@@ -82,3 +82,18 @@ def test_changes_that_the_publication_left_out_for_a_time_are_not_lost(db, cli):
     cli.run("pipeline", "recopy", "shop")
     db.sync()
     db.assert_mirrored("a")
+
+
+def test_grants_on_the_published_columns_are_enough(db, cli):
+    if db.server.version < 15:
+        pytest.skip("publications have column lists from PostgreSQL 15")
+    role = f"reader_{db.name}"
+    db.admin(f"REVOKE pg_read_all_data FROM {role}; GRANT SELECT (id) ON a TO {role}")
+    db.admin("CREATE PUBLICATION tidegate FOR TABLE a (id, v)")
+    assert "may not read public.a" in db.sync(code=1)
+    db.admin(f"GRANT SELECT (v) ON a TO {role}")
+    db.sync()
+    db.sql("UPDATE a SET v = 'c' WHERE id = 1")
+    db.sync()
+    assert cli.rows("shop.a") == [{"id": 1, "v": "c"}, {"id": 20, "v": "b"}]
+    assert [own["status"] for own in cli.json("pipeline", "verify", "shop")] == ["equal"]

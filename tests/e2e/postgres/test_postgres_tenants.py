@@ -65,3 +65,11 @@ def test_a_dropped_tenant_keeps_its_rows_and_columns(db):
     db.cli.run("sql", "DELETE FROM shop.t WHERE _source_table = 'public.t_1'")
     db.sync()
     db.assert_merged("t", "public.t_2")
+
+
+def test_text_beside_bytes_is_stored_as_bytes(db):
+    db.sql("CREATE TABLE t_1 (id int PRIMARY KEY, v text); INSERT INTO t_1 VALUES (1, 'é')")
+    db.sql(r"CREATE TABLE t_2 (id int PRIMARY KEY, v bytea); INSERT INTO t_2 VALUES (1, '\xff00')")
+    db.pipeline("[{match: 't_*', name: shop.t}]")
+    db.sync()
+    assert sorted(db.read("t")["v"].to_pylist()) == ["é".encode(), b"\xff\x00"]

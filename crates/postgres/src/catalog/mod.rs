@@ -64,6 +64,7 @@ struct Attribute {
     type_schema: String,
     is_omitted: bool,
     is_generated: bool,
+    may_select: bool,
     /// An array of one element.
     missing: Option<String>,
 }
@@ -193,6 +194,8 @@ impl Description {
         };
         let keys = kept.iter().filter(|own| is_key(&own.column.number));
         let membership = self.memberships.iter().find(|own| own.name == publication);
+        self.access.has_column_grants =
+            !self.access.may_select && !kept.is_empty() && kept.iter().all(|own| own.may_select);
         Table {
             key_schemas: keys.map(|own| own.type_schema.clone()).collect(),
             shape: Shape {

@@ -35,7 +35,10 @@ pub(crate) struct Access {
     is_owner: bool,
     is_owner_superuser: bool,
     may_use_schema: bool,
-    may_select: bool,
+    pub(super) may_select: bool,
+    /// Whether it may not read the table, but every column that is mirrored.
+    #[serde(skip)]
+    pub(crate) has_column_grants: bool,
     has_row_security: bool,
     /// The table or one of its partitions, if it is unlogged.
     pub(super) unlogged: Option<String>,
@@ -243,7 +246,7 @@ pub(crate) fn read_problems(table: &Table, is_granted: bool) -> Vec<Problem> {
             format!("GRANT USAGE ON SCHEMA {schema} TO {role};"),
         ),
         Problem::when(
-            !access.may_select && !is_granted,
+            !(access.may_select || access.has_column_grants || is_granted),
             format!("role {role} may not read {name}"),
             format!("GRANT SELECT ON {name} TO {role};"),
         ),

@@ -54,6 +54,7 @@ WITH RECURSIVE tree(root, oid, attached, bound) AS (
     'type_schema', typnamespace::regnamespace::text,
     'is_omitted', attgenerated = 'v' OR (attgenerated = 's' AND current_setting('server_version_num')::int < 180000),
     'is_generated', attgenerated <> '',
+    'may_select', coalesce(has_column_privilege(a.attrelid, a.attnum, 'SELECT'), false),
     'missing', CASE WHEN atthasmissing THEN attmissingval::text END
   ) ORDER BY a.attnum) AS attributes
   FROM pg_attribute a

@@ -9,6 +9,12 @@ use super::binary::{RowDecoder, select_list};
 use crate::wire::{Connection, identifier, literal, server_error};
 use crate::{Shape, Snapshot, Table};
 
+/// Fails if a locked table has another file now than in the transaction's snapshot. The read is retried.
+const FAIL_IF_REWRITTEN: &str = "DO $$ BEGIN IF EXISTS (\
+    SELECT FROM pg_locks JOIN pg_class c ON c.oid = relation \
+    WHERE pid = pg_backend_pid() AND relfilenode <> 0 AND relfilenode <> pg_relation_filenode(c.oid)) \
+    THEN RAISE serialization_failure USING MESSAGE = 'the table was rewritten during the read'; END IF; END $$";
+
 /// What a read needs to know about a table.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Selection {
@@ -17,6 +23,8 @@ pub struct Selection {
     row_filter: Option<String>,
     search_path: String,
     is_table: bool,
+    #[serde(default)]
+    has_column_grants: bool,
 }
 
 impl From<&Table> for Selection {
@@ -26,6 +34,7 @@ impl From<&Table> for Selection {
             row_filter: table.row_filter(),
             search_path: table.search_path(),
             is_table: table.is_table,
+            has_column_grants: table.access.has_column_grants,
         }
     }
 }
@@ -35,6 +44,10 @@ impl Selection {
     fn begin(&self) -> String {
         let relation = self.shape.relation();
         match self.is_table {
+            // `LOCK` requires a grant on the table. A query locks too, but only after it has taken the snapshot.
+            true if self.has_column_grants => format!(
+                "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT FROM {relation} LIMIT 0; {FAIL_IF_REWRITTEN}"
+            ),
             true => format!(
                 "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; LOCK TABLE {relation} IN ACCESS SHARE MODE"
             ),
