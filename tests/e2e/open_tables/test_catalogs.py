@@ -61,7 +61,7 @@ def mock(cli):
     @Request.application
     def application(request):
         status, body = state.respond(request)
-        return Response(json.dumps(body), status)
+        return Response(json.dumps(body), status, {"Location": request.url})
 
     server = make_server("127.0.0.1", 0, application)
     threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
@@ -146,3 +146,9 @@ def test_the_mirror_command_takes_catalogs(cli):
     printed = cli.run(*command, "glue:lake").stdout
     assert 'defaults: {glue_database: "lake", iceberg: true, unity_catalog: "main"}' in printed
     assert "expected unity:CATALOG" in cli.fails(*command, "polaris", code=2)
+
+
+def test_a_redirect_is_not_followed(cli, mock):
+    mock.faults = [307]
+    cli.create(SPEC | {"unity_catalog": None})
+    assert "307" in errors(cli)["iceberg"] and mock.tokens == ["static"]

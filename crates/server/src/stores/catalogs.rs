@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::ClientOptions;
-use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
+use object_store::client::HttpClient;
 use reqwest::Url;
+use reqwest::redirect::Policy;
 use tidegate_change::{Code, Error, Result};
 use tidegate_iceberg::{Api, Catalog, CatalogKind, Glue, IcebergRest, Login, Secret, Unity};
 
@@ -20,10 +20,9 @@ fn invalid(message: String) -> Error {
 }
 
 fn client() -> Result<HttpClient> {
-    let options = ClientOptions::new()
-        .with_allow_http(true)
-        .with_timeout(TIMEOUT);
-    let client = ReqwestConnector::default().connect(&options);
+    // A redirect would send the OAuth secret in a request's body to another server.
+    let builder = reqwest::Client::builder().redirect(Policy::none());
+    let client = builder.timeout(TIMEOUT).build().map(HttpClient::new);
     client.map_err(|e| Error::internal("failed to create an HTTP client").with_source(e))
 }
 

@@ -183,3 +183,63 @@ impl PageReader {
         Some(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow::array::AsArray;
+    use arrow::datatypes::{DataType, Field, Schema};
+    use parquet::arrow::ArrowSchemaConverter;
+
+    use super::super::super::pages::hybrid::encode_levels;
+    use super::*;
+
+    /// A page of storage format 3: a frame of levels, and frames of two values.
+    fn split_page(rows: &[Option<&str>]) -> Vec<u8> {
+        let nulls = NullBuffer::from_iter(rows.iter().map(Option::is_some));
+        let mut parts = vec![encode_levels(rows.len(), Some(&nulls))];
+        for values in Vec::from_iter(rows.iter().flatten()).chunks(2) {
+            let mut part = Vec::new();
+            for value in values {
+                plain::put_value(value.as_bytes(), &mut part);
+            }
+            parts.push(part);
+        }
+        let compress = |part: &Vec<u8>| zstd::bulk::compress(part, 1).unwrap();
+        let body = Vec::from_iter(parts.iter().flat_map(compress));
+        let header = Header {
+            is_dictionary: false,
+            count: rows.len(),
+            encoding: Encoding::PLAIN,
+            uncompressed_bytes: parts.iter().map(Vec::len).sum(),
+        };
+        let mut page = Vec::new();
+        header.write(&body, &mut page).unwrap();
+        page
+    }
+
+    #[test]
+    fn a_page_of_several_frames_is_read() {
+        let page = split_page(&[
+            Some("a"),
+            None,
+            Some("bb"),
+            Some("c"),
+            Some(""),
+            None,
+            Some("e"),
+        ]);
+        let schema = Schema::new(vec![Field::new("v", DataType::Utf8, true)]);
+        let stored = ArrowSchemaConverter::new().convert(&schema).unwrap();
+        let mut reader = PageReader::new(Arc::clone(&stored.columns()[0]));
+        let mut values = reader.new_values(4);
+        let wanted = (10..17, &[11, 12, 14, 16][..]);
+        reader
+            .read((&page, true), wanted, &mut Vec::new(), &mut values)
+            .unwrap();
+        let found = values.finish(&DataType::Utf8).unwrap();
+        let found = Vec::from_iter(found.as_string::<i32>());
+        assert_eq!(found, [None, Some("bb"), Some(""), Some("e")]);
+    }
+}
