@@ -27,168 +27,158 @@ pub enum Kind {
 }
 
 macro_rules! codes {
-    ($($(#[$doc:meta])* $name:ident = $text:literal, $kind:ident;)*) => {
-        /// Stable names of failures, as printed in `error[CODE]` and sent as `ErrorInfo.reason`.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-        pub enum Code { $($(#[$doc])* $name,)* }
+    ($($(#[doc = $doc:literal])+ $name:ident = $text:literal, $kind:ident;)*) => {
+        crate::codes::documented_codes! {
+            /// Stable names of failures, as printed in `error[CODE]` and sent as `ErrorInfo.reason`.
+            Code: $($(#[doc = $doc])+ $name = $text;)*
+        }
 
         impl Code {
-            /// The printed name.
-            #[must_use]
-            pub fn as_str(self) -> &'static str {
-                match self { $(Self::$name => $text,)* }
-            }
             /// What the caller can do about it.
             #[must_use]
             pub fn kind(self) -> Kind {
                 match self { $(Self::$name => Kind::$kind,)* }
             }
-            /// The code with that printed name.
-            #[must_use]
-            pub fn from_name(name: &str) -> Option<Self> {
-                match name { $($text => Some(Self::$name),)* _ => None }
-            }
         }
     };
 }
 
+// These comments are the text of `docs/reference/errors.md`.
 codes! {
-    /// A sequence is NULL (R-S2).
+    /// The sequence is NULL, or the event has no log position (R-S2).
     NullSequence = "NULL_SEQUENCE", Invalid;
     /// A key column is NULL (R-K2).
     NullKey = "NULL_KEY", Invalid;
-    /// A spec without keys (R-K1).
+    /// The spec has no key (R-K1). Add `keys`, or use `mode: append`.
     EmptyKeys = "EMPTY_KEYS", Invalid;
-    /// No sequence column and no source position to take its place.
+    /// The source format has no log position. Add `sequence_by`.
     MissingSequenceBy = "MISSING_SEQUENCE_BY", Invalid;
-    /// A key column that the column selection drops (R-K1).
+    /// The column selection drops a key column (R-K1).
     KeyNotInColumns = "KEY_NOT_IN_COLUMNS", Invalid;
-    /// `column_list` and `except_column_list` together (R-CL1).
+    /// The spec has two column selections (R-CL1). Use either `column_list` or `except_column_list`.
     ColumnsAndExcept = "COLUMNS_AND_EXCEPT", Invalid;
-    /// A name that the source schema lacks (R-CL1).
+    /// The schema has no such column, or a file lacks a key or operation column (R-CL1).
     UnknownColumn = "UNKNOWN_COLUMN", Invalid;
-    /// A reserved column name (R-CL2).
+    /// The name is reserved (R-CL2). Rename it with `source.columns`.
     ReservedColumn = "RESERVED_COLUMN", Invalid;
-    /// History tracking without SCD type 2 (R-H12).
+    /// Tracked columns need `stored_as_scd_type: 2` (R-H12).
     TrackHistoryRequiresScd2 = "TRACK_HISTORY_REQUIRES_SCD2", Invalid;
-    /// A truncate condition without SCD type 1 (R-X1).
+    /// `apply_as_truncates` needs `stored_as_scd_type: 1` (R-X1).
     TruncateRequiresScd1 = "TRUNCATE_REQUIRES_SCD1", Invalid;
-    /// An update or delete of a source whose rows are only appended (R-K7).
+    /// An append table received an update or delete (R-K7).
     AppendOnly = "APPEND_ONLY", Invalid;
-    /// A truncate of the source under `on_truncate: fail` (R-X6).
+    /// The source truncated the table (R-X6). Set `on_truncate` and resubmit.
     TruncateRefused = "TRUNCATE_REFUSED", Invalid;
-    /// Snapshot versions must rise (R-P2).
+    /// The snapshot version is not higher than the last one (R-P2).
     OutOfOrderSnapshotVersion = "OUT_OF_ORDER_SNAPSHOT_VERSION", Invalid;
-    /// Two rows of a snapshot with one key (R-P3).
+    /// A snapshot repeats a key, SQL violates a primary key, or several `MERGE` source rows match one target row
+    /// (R-P3).
     DuplicateKey = "DUPLICATE_KEY", Invalid;
-    /// A snapshot without version (R-P6).
+    /// The snapshot has no version (R-P6). Pass `--snapshot-version`.
     NullSnapshotVersion = "NULL_SNAPSHOT_VERSION", Invalid;
-    /// A resync without position (R-P7).
+    /// Resyncing a CDC table needs `--snapshot-position` (R-P7).
     NoSnapshotPosition = "NO_SNAPSHOT_POSITION", Invalid;
-    /// A snapshot would delete more rows than `max_delete_fraction` allows.
+    /// The snapshot exceeds `max_delete_fraction`. Check that the export is complete.
     TooManyDeletes = "TOO_MANY_DELETES", Invalid;
-    /// The source's positions restarted.
+    /// The source's log positions restarted. Run `table new-epoch` and resubmit. For a Kafka topic that was recreated
+    /// or truncated, run `pipeline seek`. For a MySQL or PostgreSQL source, run `pipeline recopy`.
     SourceReset = "SOURCE_RESET", Invalid;
-    /// A source database lacks a setting or a grant.
+    /// A PostgreSQL or MySQL source lacks a setting or a grant. Run the SQL in the hint.
     SourceNotReady = "SOURCE_NOT_READY", Invalid;
-    /// A second initial snapshot without `source.on_resnapshot`.
+    /// The connector took a second initial snapshot. Set `source.on_resnapshot`.
     Resnapshot = "RESNAPSHOT", Invalid;
-    /// A batch would quarantine more events than the spec allows.
+    /// The batch exceeds `max_rejects` or `max_reject_fraction`.
     TooManyRejects = "TOO_MANY_REJECTS", Invalid;
-    /// A row violates an expectation that fails or quarantines.
+    /// A row violates an expectation. Correct the source or change the rule, and resubmit.
     ExpectationFailed = "EXPECTATION_FAILED", Invalid;
-    /// A table differs from the dump that it was compared with.
+    /// `verify --against` or `pipeline verify` found missing, extra or different rows.
     TableDiffers = "TABLE_DIFFERS", Invalid;
-    /// A feed read without start (R-F1).
+    /// A read of the change feed has no start (R-F1). Pass `--from`, `--from-timestamp` or `--stream`.
     NoStart = "NO_START", Invalid;
-    /// A feed range that ends before it starts (R-F2).
+    /// The range ends before it starts (R-F2).
     InvalidRange = "INVALID_RANGE", Invalid;
-    /// A feed range that starts after the newest version (R-F3).
+    /// The range starts after the latest version (R-F3). See `--allow-out-of-range`.
     StartAfterLatest = "START_AFTER_LATEST", Invalid;
-    /// A feed range that ends after the newest version (R-F4).
+    /// The range ends after the latest version (R-F4). See `--allow-out-of-range`.
     EndAfterLatest = "END_AFTER_LATEST", Invalid;
-    /// A version or bound that is negative, missing or given twice (R-F7).
+    /// The version is negative, does not exist, or is also given as a timestamp (R-F7).
     InvalidVersion = "INVALID_VERSION", Invalid;
-    /// A feed range over versions without feed (R-F5).
+    /// The change feed was off for part of the range (R-F5).
     NotRecorded = "NOT_RECORDED", Invalid;
-    /// A version whose log or files are gone (R-F6).
+    /// The version was vacuumed (R-F6). Start from a later one, and consider a longer retention. In a pipeline,
+    /// Kafka's retention deleted records that the table needs, MySQL's binlog was purged, or a replication slot was
+    /// lost.
     Expired = "EXPIRED", Invalid;
-    /// An event at or below the purge horizon (R-G4).
+    /// The event is older than purged tombstones (R-G4). It is quarantined regardless of `on_invalid`.
     LateBeyondRetention = "LATE_BEYOND_RETENTION", Invalid;
-    /// A value that its declared type cannot hold (R-K8).
+    /// A value does not fit its column (R-K8). Check the column's `type`, `format`, `encoding` and `scale`.
     InvalidValue = "INVALID_VALUE", Invalid;
-    /// A record that its format does not allow.
+    /// The record is malformed. Check `source.format` and `--format`. An unreadable file always fails the batch.
     InvalidRecord = "INVALID_RECORD", Invalid;
-    /// A spec that contradicts itself or names what does not exist.
+    /// The spec has an unknown field, an invalid value or conflicting settings.
     InvalidSpec = "INVALID_SPEC", Invalid;
-    /// A change of a spec that an existing table cannot take.
+    /// The field cannot change. Create a new table and reload it.
     InvalidAlter = "INVALID_ALTER", Invalid;
-    /// An expression of the spec that does not compile or evaluate.
+    /// A SQL expression or statement failed to parse, plan or evaluate.
     InvalidExpression = "INVALID_EXPRESSION", Invalid;
-    /// Another process holds the directory.
+    /// Another process is writing to the data directory. Use `--wait-lock`, or `--endpoint` if it is a node.
     DirectoryHeld = "DIRECTORY_HELD", Unavailable;
-    /// A batch id that was used with other content.
+    /// The batch id was used for different content. Use a new id.
     BatchContentMismatch = "BATCH_CONTENT_MISMATCH", Invalid;
-    /// A batch id older than the window of remembered ids.
+    /// The logical time precedes the retained ids, so the batch may already have been applied.
     BatchIdExpired = "BATCH_ID_EXPIRED", Invalid;
-    /// The number of a batch in its source was applied, in a version that is not remembered.
+    /// The sequence number was applied, but its result is no longer retained.
     AlreadyApplied = "ALREADY_APPLIED", Invalid;
-    /// No table of that name.
+    /// No such table. Check `--local` or `--endpoint`.
     TableNotFound = "TABLE_NOT_FOUND", Invalid;
-    /// A table of that name exists.
+    /// The name is taken. Use `table alter` to change a table.
     TableExists = "TABLE_EXISTS", Invalid;
-    /// A location outside the roots, or one that overlaps another table's.
+    /// The location is outside the configured roots or overlaps another table.
     InvalidLocation = "INVALID_LOCATION", Invalid;
-    /// A command-line argument or option that cannot be used.
+    /// An invalid option, setting or request field.
     InvalidArgument = "INVALID_ARGUMENT", Invalid;
-    /// A foreign commit rewrote files of the table and lost their hidden columns.
+    /// Another engine made a change that cannot be reconciled. From Tidegate's own SQL, it only fails the statement.
     ForeignRewrite = "FOREIGN_REWRITE", Invalid;
-    /// A foreign commit wrote a row whose key is live.
+    /// Another engine wrote a duplicate, NULL or deleted key. From Tidegate's own SQL, it only fails the statement.
     ForeignDuplicate = "FOREIGN_DUPLICATE", Invalid;
-    /// The table refuses writes until an operator releases it.
+    /// The table rejects writes. See leaving quarantine.
     Quarantined = "QUARANTINED", Invalid;
-    /// The log in the store is shorter than the metadata says.
+    /// A committed version is missing from the lake. Restore it, then run `table release`.
     LogBehindRaft = "LOG_BEHIND_RAFT", Corrupt;
-    /// Another commit took the version; rebuild on the new head.
+    /// A concurrent commit took the version, or the batch's offsets are stale.
     CommitConflict = "COMMIT_CONFLICT", Conflict;
     /// An erasure would delete versions that a pipeline or flow has not read.
     ConsumerBehind = "CONSUMER_BEHIND", Invalid;
-    /// The attempt or epoch is no longer current.
+    /// A newer attempt, coordinator or producer epoch has taken over.
     Fenced = "FENCED", Fenced;
-    /// This node does not lead its metadata group, and the leader is not known or cannot be reached.
+    /// The node cannot reach a leader. Try another endpoint, or restore quorum.
     NotLeader = "NOT_LEADER", Unavailable;
-    /// Nobody knows yet whether the change was decided: ask for its outcome, or send it again.
+    /// The operation may or may not have committed. A retry returns the outcome.
     OutcomeUnknown = "OUTCOME_UNKNOWN", Unavailable;
-    /// A file that cannot be read or written.
+    /// A read or write failed.
     Io = "IO", Unavailable;
-    /// No space on the device.
+    /// The disk or quota is full.
     StorageFull = "STORAGE_FULL", Unavailable;
-    /// Storage refuses writes or reads.
+    /// The storage or the node denied access. Check credentials and roles.
     PermissionDenied = "PERMISSION_DENIED", Invalid;
-    /// A file or object that does not exist.
+    /// The file, object, batch or job does not exist, or the job is no longer retained.
     NotFound = "NOT_FOUND", Invalid;
-    /// The object store does not create atomically.
+    /// The object store does not implement put-if-absent atomically, so it cannot hold a lake.
     UnsafeStore = "UNSAFE_STORE", Unsupported;
-    /// Stored bytes that contradict their checksum or their format.
+    /// Stored data failed a checksum or consistency check. Run `verify`.
     Corrupt = "CORRUPT", Corrupt;
-    /// A limit of the product was reached.
+    /// A limit was reached.
     ResourceExhausted = "RESOURCE_EXHAUSTED", Unavailable;
-    /// A feature that this build does not have.
+    /// Tidegate does not support the feature or combination, or it needs `cluster upgrade`.
     Unsupported = "UNSUPPORTED", Unsupported;
-    /// A wait ran out of time.
+    /// A deadline passed. An accepted batch or job continues; see `batch wait` and `job wait`.
     TimedOut = "TIMED_OUT", Unavailable;
-    /// A server that cannot be reached, or that stops.
+    /// The node is unreachable or shutting down, or no worker is available.
     Unavailable = "UNAVAILABLE", Unavailable;
-    /// Stopped because the caller asked for it.
+    /// The operation or its job was cancelled.
     Cancelled = "CANCELLED", Invalid;
-    /// A fault of Tidegate.
+    /// A bug in Tidegate.
     Internal = "INTERNAL", Internal;
-}
-
-impl fmt::Display for Code {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
 }
 
 /// A failure: its code, a sentence that names the object, at most one hint, and the cause.
@@ -218,6 +208,15 @@ impl Error {
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
+    }
+
+    /// Replaces the hint with the known name that `name` probably misspells, if there is one.
+    #[must_use]
+    pub fn suggesting<'a>(self, name: &str, known: impl IntoIterator<Item = &'a str>) -> Self {
+        match crate::spelling::nearest(name, known) {
+            Some(nearest) => self.with_hint(format!("did you mean {nearest:?}?")),
+            None => self,
+        }
     }
 
     /// Adds the cause.

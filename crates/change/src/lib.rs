@@ -9,18 +9,20 @@
 //! - [`outcome`]: ids, versions, counters and the result of a batch.
 //! - [`clock`]: time and randomness, which always come from outside.
 //! - [`store`]: what is asked of object stores beyond their interface.
-//! - [`yaml`]: reading what users write.
+//! - [`yaml`]: reading what users write, and [`json_schema`]: describing it.
 //!
 //! Nothing here does I/O. Sources: the rules R-… are those of the project's semantics, quoted by id.
 
 pub mod cache_budget;
 pub mod capture;
 pub mod clock;
+mod codes;
 pub mod digits;
 mod error;
 pub mod hidden;
 pub mod history;
 pub mod json;
+pub mod json_schema;
 pub mod key;
 pub mod leaf_types;
 pub mod mutants;
@@ -33,6 +35,7 @@ pub mod shared_map;
 mod snapshot;
 pub mod source;
 pub mod spec;
+pub mod spelling;
 pub mod store;
 pub mod text;
 pub mod types;
@@ -51,7 +54,7 @@ pub use shared_map::SharedMap;
 pub use snapshot::Snapshot;
 pub use source::SourceBatch;
 pub use spec::TableSpec;
-pub use warning::{LastingWarning, LastingWarnings, Warning, Warnings};
+pub use warning::{LastingWarning, LastingWarnings, Warning, WarningCode, Warnings};
 
 /// Prefix of every hidden physical column and of every reserved name (R-CL2).
 pub const HIDDEN_PREFIX: &str = "__tidegate_";

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -119,39 +120,39 @@ impl<'de> Deserialize<'de> for Digest {
     }
 }
 
-/// What a batch did, counted. `docs/cli.md` defines each counter.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// What a batch did, counted. The comments are the definitions in `docs/reference/commands.md`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Counters {
-    /// Upserts, deletes and truncates read for this table, quarantined ones included.
+    /// Upserts, deletes and truncates read for this table, including quarantined ones.
     pub events: u64,
-    /// Rows that appeared.
+    /// Rows inserted, by net change.
     pub inserted: u64,
-    /// Rows whose visible values changed.
+    /// Rows updated, by net change. With `change_data_feed: inferred`, it can include rows replaced by equal values.
     pub updated: u64,
-    /// Rows that disappeared.
+    /// Rows deleted, by net change.
     pub deleted: u64,
-    /// Rows that were met and stayed as they were.
+    /// Rows that had events, but no net change.
     pub unchanged: u64,
-    /// Events below the state before the batch.
+    /// Events older than their key's state before the batch.
     pub late: u64,
-    /// Events equal to another of the batch or to the stored state (R-U1).
+    /// Events identical to another event or to the stored state.
     pub duplicates: u64,
-    /// Losers at one key and sequence (R-T4).
+    /// Events that lost to a different event with the same key and sequence.
     pub ties: u64,
-    /// Truncates under `on_truncate: ignore`, and deletes of the source under `mode: insert_only`.
+    /// Truncates skipped under `on_truncate: ignore`, and deletes under `mode: insert_only`.
     pub ignored: u64,
-    /// Unavailable values that could not be carried (R-K6).
+    /// Unavailable values of key changes that cannot be determined.
     pub unresolved: u64,
-    /// Declared fields that a JSON event lacked (R-N5).
+    /// Declared fields missing from JSON events.
     pub absent: u64,
-    /// Values that Delta cannot hold (R-K9).
+    /// Values that Delta cannot represent.
     pub unrepresentable: u64,
-    /// Events in the rejects table.
+    /// Events written to the rejects.
     pub quarantined: u64,
-    /// Data files written.
+    /// Data files added.
     pub files_written: u64,
-    /// Data files whose deletion vector changed or that were removed.
+    /// Data files that lost rows.
     pub files_touched: u64,
     /// Bytes of all files written.
     pub bytes_written: u64,
@@ -180,7 +181,7 @@ impl Counters {
 }
 
 /// The rows that one expectation tested.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExpectationCounts {
     /// Rows that satisfied it.
     pub passed: u64,
@@ -207,30 +208,33 @@ impl ExpectationCounts {
 pub type ExpectationReport = BTreeMap<String, ExpectationCounts>;
 
 /// The answer to a batch; the same for every retry of the same batch id.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct BatchResult {
     /// The table's name.
     pub table: String,
     /// The batch's id.
+    #[schemars(with = "String")]
     pub batch_id: BatchId,
     /// The version that holds the batch.
+    #[schemars(with = "u64")]
     pub version: TableVersion,
-    /// The greatest sequence of any accepted event of the table (R-W1), as JSON; null before the first.
+    /// The highest sequence that the table has accepted (R-W1); null before the first event.
     pub watermark: Value,
     /// Next offset by `topic/partition`, as found in records or sent by the submitter.
     pub offsets: BTreeMap<String, i64>,
     /// The counts.
     #[serde(flatten)]
     pub counters: Counters,
-    /// Records that are no row events, by class.
+    /// Records other than row events, such as heartbeats, by class.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other: BTreeMap<String, u64>,
-    /// What the table's expectations found.
+    /// Rows that `passed` and `failed` each expectation, if the table has any.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub expectations: ExpectationReport,
-    /// Duration of the apply, seconds.
+    /// The duration of the batch.
     pub seconds: f64,
-    /// Conditions that did not fail the batch.
+    /// Warnings, which the command line also prints on stderr.
+    #[schemars(with = "Vec<Value>")]
     pub warnings: Vec<Warning>,
 }
 
@@ -282,6 +286,7 @@ impl BatchResult {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::WarningCode;
 
     #[test]
     fn a_result_comes_back_from_its_json() {
@@ -306,7 +311,7 @@ mod tests {
             )]
             .into(),
             seconds: 0.25,
-            warnings: vec![Warning::new("TIES", "text").at("a.csv line 2")],
+            warnings: vec![Warning::new(WarningCode::Ties, "text").at("a.csv line 2")],
         };
         let text = serde_json::to_string(&result).unwrap();
         let json: Value = serde_json::from_str(&text).unwrap();

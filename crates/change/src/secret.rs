@@ -63,6 +63,8 @@ impl fmt::Display for SecretPlace {
     }
 }
 
+crate::written_as!(SecretPlace, {"type": "string", "pattern": "^(env|file):."});
+
 impl<'de> Deserialize<'de> for SecretPlace {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;

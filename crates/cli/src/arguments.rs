@@ -183,6 +183,11 @@ pub(crate) enum Command {
     Token(token::Arguments),
     /// Print completions for a shell.
     Completions(completions::Arguments),
+    /// Print the JSON Schema of table specs or pipeline files, for completion and validation in an editor.
+    Schema(crate::commands::reference::SchemaArguments),
+    /// Print the commands, settings and codes as JSON, to generate the manual's reference pages.
+    #[command(hide = true)]
+    Reference,
     /// Commands that this build does not have.
     #[command(external_subcommand)]
     Later(Vec<OsString>),

@@ -10,18 +10,35 @@ use tidegate_change::{Code, Error, Kind};
 use crate::arguments::Role;
 use crate::terminal::Escaping;
 
-/// The command failed, a refused batch included.
 const FAILED: u8 = 1;
-/// The command line or a spec cannot be used.
 const USAGE: u8 = 2;
-/// A wait ran out of time.
 const STILL_RUNNING: u8 = 3;
-/// What the command needs is held by another, or does not answer.
 const UNAVAILABLE: u8 = 4;
-/// The log of a node failed: its supervisor starts it again.
 const LOG_FAILED: u8 = 70;
-/// The reader of the output went away: what a shell reports of a process that SIGPIPE ended.
 const BROKEN_PIPE: u8 = 141;
+
+/// Every exit code, with its meaning.
+pub(crate) const EXIT_CODES: [(u8, &str); 7] = [
+    (0, "Success."),
+    (
+        FAILED,
+        "The operation failed, or `verify` found differences.",
+    ),
+    (USAGE, "Invalid usage, spec or configuration."),
+    (
+        STILL_RUNNING,
+        "A wait timed out. The batch is still running.",
+    ),
+    (UNAVAILABLE, "The cluster or data directory is unavailable."),
+    (
+        LOG_FAILED,
+        "A node stopped because its Raft log failed. Its supervisor should restart it.",
+    ),
+    (
+        BROKEN_PIPE,
+        "The reader of the output closed it early, as `head` does.",
+    ),
+];
 
 /// The usual cause is another data directory or node, which only the command line knows how to choose.
 const MISSING_TABLE_HINT: &str =
@@ -88,6 +105,12 @@ fn text_of(error: &Error) -> String {
         cause = source.source();
     }
     text
+}
+
+/// The exit codes of an error in a command that takes data, a query and a definition.
+pub(crate) fn exit_codes(code: Code) -> [u8; 3] {
+    let error = Error::new(code, "");
+    [Role::Data, Role::Query, Role::Definition].map(|role| exit_code(&error, role))
 }
 
 fn exit_code(error: &Error, role: Role) -> u8 {

@@ -93,6 +93,8 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
             Command::Config(noun) => commands::config::run(context, noun),
             Command::Token(arguments) => commands::token::run(context, arguments),
             Command::Completions(arguments) => commands::completions::run(context, &arguments),
+            Command::Schema(arguments) => commands::reference::schema(context, &arguments),
+            Command::Reference => commands::reference::run(context),
             Command::Later(words) => commands::later(&words),
         };
         done.map(|()| Served::Stopped)

@@ -35,6 +35,7 @@ pub use put::{SentFile, SentInput};
 pub use rows::RowStream;
 pub use sql::SqlResult;
 pub use tables::{TablePage, VersionPage};
+pub use tidegate_change::WarningCode;
 pub use tidegate_rpc::batch::{Snapshot, json_from, result_from, version_from};
 pub use tidegate_rpc::flight;
 pub use tidegate_rpc::job::state_word as job_state_word;

@@ -63,6 +63,6 @@ pub use order::{
 pub use parquet_file::LegacyCalendar;
 pub use paths::{is_data_file, partitions_above};
 pub use plan::{DecodePlan, Decoded};
-pub use rows::{HAS_UNAVAILABLE, NANOSECONDS, SEQUENCE_TRUNCATED};
+pub use rows::{HAS_UNAVAILABLE, NANOSECONDS};
 pub use sample::{Sampled, sample};
 pub use tidegate_change::{Error, Result};

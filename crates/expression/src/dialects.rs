@@ -13,7 +13,7 @@ use datafusion_physical_expr::ScalarFunctionExpr;
 use datafusion_physical_expr::expressions::BinaryExpr;
 use datafusion_sql::sqlparser::tokenizer::{Token, Tokenizer};
 use tidegate_change::spec::Dialect;
-use tidegate_change::{Error, Result, TableSpec, Warning};
+use tidegate_change::{Error, Result, TableSpec, Warning, WarningCode};
 
 use crate::Compiled;
 use crate::spark::syntax::Databricks;
@@ -116,7 +116,7 @@ impl Ambiguity {
                 "{setting} {problem}; the table uses dialect {used}: pass dialect=\"{used}\" to the flow to confirm \
                  its rows, or reload it with dialect=\"{other}\""
             );
-            let warning = Warning::new("AMBIGUOUS_DIALECT", message);
+            let warning = Warning::new(WarningCode::AmbiguousDialect, message);
             Ok(Some(Self { warning, readings }))
         };
         let is_late = spec.properties.get(ASSUMED).is_some_and(|own| own == LATE);

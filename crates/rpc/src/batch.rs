@@ -216,6 +216,7 @@ pub fn json_from(field: &str, text: &str) -> Result<Value> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use tidegate_change::WarningCode;
 
     use super::*;
 
@@ -254,7 +255,11 @@ mod tests {
                 bytes_written: 16,
             },
             other: BTreeMap::from([("heartbeat".to_owned(), 2)]),
-            warnings: vec![Warning::new("TIES", "text").in_column("seq").times(2)],
+            warnings: vec![
+                Warning::new(WarningCode::Ties, "text")
+                    .in_column("seq")
+                    .times(2),
+            ],
             seconds: 0.5,
         };
         let back = result_from("t", "b", result_message(&result)).unwrap();

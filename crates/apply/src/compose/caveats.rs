@@ -1,7 +1,6 @@
 //! Side effects of schema evolution and value conversion that only show once the batch is merged.
 
-use tidegate_change::{Code, Counters, Error, Result};
-use tidegate_decode::SEQUENCE_TRUNCATED;
+use tidegate_change::{Code, Counters, Error, Result, WarningCode};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
 
@@ -27,7 +26,7 @@ pub(super) fn check_truncated_sequence(
     let is_truncated = was_truncated
         || warnings
             .iter()
-            .any(|warning| warning.code == SEQUENCE_TRUNCATED);
+            .any(|warning| warning.is(WarningCode::SequenceTruncated));
     let Some(column) = spec
         .sequence_by
         .as_ref()

@@ -2,7 +2,7 @@
 
 use tidegate_change::spec::TableLayout;
 use tidegate_change::spec::layout::SequenceSource;
-use tidegate_change::{Counters, Warning};
+use tidegate_change::{Counters, Warning, WarningCode};
 
 use crate::read::spec::ReadCounts;
 
@@ -33,7 +33,7 @@ pub(super) fn of_batch(
         warnings.push(Warning {
             column: column.clone(),
             position: tie_position,
-            ..Warning::new("TIES", message).times(counters.ties)
+            ..Warning::new(WarningCode::Ties, message).times(counters.ties)
         });
     }
     // Late events can still fill columns of a partial row, or add history.
@@ -44,25 +44,30 @@ pub(super) fn of_batch(
                        replay, check that the source's sequence has not restarted";
         warnings.push(Warning {
             column,
-            ..Warning::new("ALL_LATE", message).times(counters.late)
+            ..Warning::new(WarningCode::AllLate, message).times(counters.late)
         });
     }
     let skipped: u64 = read.other.values().sum();
     if counters.events == 0 && read.other.contains_key("other_table") {
         let message = "every event was filtered out because it belongs to another table; check `source.table`";
-        warnings.push(Warning::new("ALL_FILTERED", message).times(skipped));
+        warnings.push(Warning::new(WarningCode::AllFiltered, message).times(skipped));
     } else if counters.events == counters.ignored && skipped + counters.ignored > 0 {
         let message = Warning::NO_ROW_EVENTS;
-        warnings.push(Warning::new("ALL_FILTERED", message).times(skipped + counters.ignored));
+        warnings.push(
+            Warning::new(WarningCode::AllFiltered, message).times(skipped + counters.ignored),
+        );
     }
     if counters.quarantined > 0 {
         let message = "invalid events were quarantined; `tidegate rejects TABLE` lists them";
-        warnings.push(Warning::new("QUARANTINED_EVENTS", message).times(counters.quarantined));
+        warnings.push(
+            Warning::new(WarningCode::QuarantinedEvents, message).times(counters.quarantined),
+        );
     }
     if counters.unresolved > 0 {
         let message = "a key change omitted an unchanged value that the table does not have, so it is \
                        NULL; snapshot the table again, and set REPLICA IDENTITY FULL to prevent this";
-        warnings.push(Warning::new("UNRESOLVED_VALUES", message).times(counters.unresolved));
+        warnings
+            .push(Warning::new(WarningCode::UnresolvedValues, message).times(counters.unresolved));
     }
     warnings.into_vec()
 }

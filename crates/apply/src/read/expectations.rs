@@ -6,7 +6,9 @@ use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::Schema;
 use tidegate_change::spec::{Dialect, Expectation, OnViolation};
-use tidegate_change::{Error, ExpectationCounts, ExpectationReport, Result, TableSpec, Warning};
+use tidegate_change::{
+    Error, ExpectationCounts, ExpectationReport, Result, TableSpec, Warning, WarningCode,
+};
 use tidegate_expression::Compiled;
 
 /// A compiled expectation.
@@ -81,7 +83,7 @@ impl Violations<'_> {
                  quarantine or fail",
                 self.rule.name
             );
-            Warning::new("EXPECTATION_VIOLATED", message).times(count)
+            Warning::new(WarningCode::ExpectationViolated, message).times(count)
         })
     }
 }

@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use rayon::iter::{IntoParallelIterator, ParallelIterator};
 use serde::{Deserialize, Serialize};
-use tidegate_change::{AttemptId, Result, Warning};
+use tidegate_change::{AttemptId, Result, Warning, WarningCode};
 use tidegate_decode::FilePart;
 use tidegate_decode::{DecodePlan, Findings, evolve};
 
@@ -172,7 +172,7 @@ impl<'a> Round<'a> {
                     let message = "files were skipped because their directory is not source.table's; if they belong \
                         to it, as the partitions of a parallel load do, set source.table to schema.table and apply \
                         a directory above the table's";
-                    let warning = Warning::new("FILES_SKIPPED", message);
+                    let warning = Warning::new(WarningCode::FilesSkipped, message);
                     summary.warnings.push(warning.at(&own.source.name));
                 }
                 continue;
@@ -220,7 +220,7 @@ impl<'a> Round<'a> {
         {
             summary
                 .warnings
-                .push(Warning::new("WRONG_FORMAT", &hint).at(&own.source.name));
+                .push(Warning::new(WarningCode::WrongFormat, &hint).at(&own.source.name));
             summary.format_hint = Some(hint);
         }
     }

@@ -1,7 +1,7 @@
 //! What a batch commits about erased keys and masks, and when a mask has lost its column. Pure.
 
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{Code, Error, Result, Warning};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_decode::Findings;
 use tidegate_delta::actions::DomainMetadata;
 
@@ -35,7 +35,7 @@ pub(super) fn domains(
         } else if spec.first {
             let message = "`mask` names a column that the table does not have; check its spelling";
             all.warnings
-                .push(Warning::new("MASK_UNUSED", message).in_column(name));
+                .push(Warning::new(WarningCode::MaskUnused, message).in_column(name));
         }
     }
     // Flat JSON may lack a field in any event.

@@ -6,7 +6,7 @@ use arrow::array::new_null_array;
 use serde::{Deserialize, Serialize};
 use tidegate_change::sequence::{SequenceBytes, SequenceEncoder};
 use tidegate_change::spec::{AbsentFields, ResolvedSpec, SourceFormat, TableLayout, TableMode};
-use tidegate_change::{Code, Error, Result, Snapshot, Warning, json};
+use tidegate_change::{Code, Error, Result, Snapshot, Warning, WarningCode, json};
 use tidegate_decode::{Chunks, DecodePlan, FileFormat};
 
 use super::settle::{Settled, known_or_empty};
@@ -187,7 +187,9 @@ fn missing_columns(
     let columns = layout.payload_columns().zip(carried);
     columns
         .filter(|(column, carried)| !**carried && !exempt.contains(&&column.name))
-        .map(|(column, _)| Warning::new("COLUMN_NOT_RESYNCED", message).in_column(&column.name))
+        .map(|(column, _)| {
+            Warning::new(WarningCode::ColumnNotResynced, message).in_column(&column.name)
+        })
         .collect()
 }
 
@@ -216,7 +218,7 @@ impl Settled {
             };
             self.counts
                 .warnings
-                .push(Warning::new("EMPTY_SNAPSHOT", message));
+                .push(Warning::new(WarningCode::EmptySnapshot, message));
         }
         let layout = match table.mode {
             TableMode::Snapshot => known_or_empty(&self.resolved, self.resolved.layout())?,

@@ -2,7 +2,7 @@
 
 use arrow::datatypes::DataType;
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{TableSpec, Warning};
+use tidegate_change::{TableSpec, Warning, WarningCode};
 
 const MESSAGE: &str = "the sequence was inferred as a string and compares as text, so numbers of different lengths and \
     times in different zones or formats are misordered; create the table again with a timestamp or number \
@@ -24,5 +24,5 @@ pub(super) fn warnings(resolved: &ResolvedSpec) -> impl Iterator<Item = Warning>
     let names = spec.sequence_by.iter().flat_map(|by| by.names());
     names
         .filter(move |name| is_string(name) && !is_declared(name))
-        .map(|name| Warning::new("TEXT_SEQUENCE", MESSAGE).in_column(name))
+        .map(|name| Warning::new(WarningCode::TextSequence, MESSAGE).in_column(name))
 }

@@ -1,6 +1,6 @@
 //! Warnings for commits that lock out some readers.
 
-use tidegate_change::{Warning, Warnings};
+use tidegate_change::{Warning, WarningCode, Warnings};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::Action;
 
@@ -37,7 +37,7 @@ pub(crate) fn report_reader_features(
                 && !is_harmless
             {
                 warnings.push(Warning::new(
-                    "READER_FEATURE",
+                    WarningCode::ReaderFeature,
                     format!("this batch enabled the Delta reader feature {name}: {effect}"),
                 ));
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::TableMode;
-use tidegate_change::{Counters, TableSpec, Warning};
+use tidegate_change::{Counters, TableSpec, Warning, WarningCode};
 
 /// What a table or a batch knows about source times, in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,18 +57,18 @@ impl Timing {
             if spec.dedup_horizon.is_some() {
                 let message =
                     "`dedup_horizon` has no effect without `event_time` and `mode: insert_only`";
-                warnings.push(Warning::new("UNUSED_SETTING", message));
+                warnings.push(Warning::new(WarningCode::UnusedSetting, message));
             }
             return;
         };
         let others = counters.inserted + counters.quarantined + counters.ignored;
         counters.duplicates = counters.events.saturating_sub(others);
         (counters.late, counters.ties) = (self.late, 0);
-        warnings.retain(|warning| warning.code != "TIES");
+        warnings.retain(|warning| !warning.is(WarningCode::Ties));
         if self.late > 0 {
             let message = "events arrived later than `dedup_horizon`; they were still checked against the whole table";
             warnings.push(
-                Warning::new("BEYOND_DEDUP_HORIZON", message)
+                Warning::new(WarningCode::BeyondDedupHorizon, message)
                     .in_column(column)
                     .times(self.late),
             );

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use arrow::array::AsArray;
 use futures::TryStreamExt;
-use tidegate_change::{Error, Result};
+use tidegate_change::{Error, Result, WarningCode};
 
 use super::driver::Driver;
 use super::repairs::REPAIRED;
@@ -310,7 +310,13 @@ impl<D: Database> Driver<'_, D> {
         if has_copied {
             self.cascades.note_copied(table, complete);
             self.target
-                .withdraw(table, &["SOURCE_TABLE_MISSING", "CHANGES_NOT_MIRRORED"])
+                .withdraw(
+                    table,
+                    &[
+                        WarningCode::SourceTableMissing,
+                        WarningCode::ChangesNotMirrored,
+                    ],
+                )
                 .await?;
         } else if let Some(repair) = compared {
             self.repairs.end(table, now);

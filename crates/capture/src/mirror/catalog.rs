@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidegate_change::{Code, Error, Result, Warning};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tokio::task::{JoinError, JoinSet};
 
 use super::driver::Driver;
@@ -178,7 +178,7 @@ impl<D: Database> Driver<'_, D> {
         }
         if was_gone {
             self.target
-                .withdraw(table, &["SOURCE_TABLE_MISSING"])
+                .withdraw(table, &[WarningCode::SourceTableMissing])
                 .await?;
         }
         if let (Verdict::Alter { renames, fills }, Some(before)) = (verdict, before) {
@@ -284,5 +284,5 @@ pub fn missing_source(source: &str, is_copied: bool) -> Warning {
     };
     let message =
         format!("{source} was dropped or renamed, or can no longer be mirrored; {result}");
-    Warning::new("SOURCE_TABLE_MISSING", message)
+    Warning::new(WarningCode::SourceTableMissing, message)
 }

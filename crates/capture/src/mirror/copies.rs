@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidegate_change::Result;
+use tidegate_change::{Result, WarningCode};
 
 use super::driver::Driver;
 use super::source::{Database, SourceTable};
@@ -20,11 +20,11 @@ const BARRIER_POLL: Duration = Duration::from_millis(100);
 const SLOW_WAIT: Duration = Duration::from_secs(5);
 
 /// The warnings about a source's definition that a copy raises again if they still hold.
-const SOURCE_WARNINGS: [&str; 4] = [
-    "SOURCE_TABLE_SKIPPED",
-    "NO_REPLICA_IDENTITY",
-    "PARTITION_IDENTITY",
-    "CASCADE_NOT_LOGGED",
+const SOURCE_WARNINGS: [WarningCode; 4] = [
+    WarningCode::SourceTableSkipped,
+    WarningCode::NoReplicaIdentity,
+    WarningCode::PartitionIdentity,
+    WarningCode::CascadeNotLogged,
 ];
 
 /// A published table that waits for its copy.
@@ -322,7 +322,7 @@ impl<D: Database> Driver<'_, D> {
         prepared: Prepared,
     ) -> Result<Mirror<D::Tracking>> {
         let warnings = source.warnings(self.target.profile(table).await?.can_compare);
-        let has_ended = |code: &&str| warnings.iter().all(|warning| warning.code != *code);
+        let has_ended = |code: &WarningCode| warnings.iter().all(|warning| !warning.is(*code));
         let ended = Vec::from_iter(SOURCE_WARNINGS.into_iter().filter(has_ended));
         self.target.withdraw(table, &ended).await?;
         for warning in warnings {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use tidegate_change::{Result, Warning};
+use tidegate_change::{Result, Warning, WarningCode};
 
 use super::driver::Driver;
 use super::source::{Database, SourceTable, Tracking};
@@ -18,10 +18,10 @@ const REST: (u32, Duration) = (9, Duration::from_secs(2));
 /// With more stored rows in a range, the source scans the range.
 const LOOKUPS_MAX: usize = 1_000;
 /// The warnings whose cause ends when all rows of a table have been read.
-pub(super) const REPAIRED: [&str; 3] = [
-    "CHANGES_NOT_MIRRORED",
-    "CASCADE_NOT_LOGGED",
-    "NO_REPLICA_IDENTITY",
+pub(super) const REPAIRED: [WarningCode; 3] = [
+    WarningCode::ChangesNotMirrored,
+    WarningCode::CascadeNotLogged,
+    WarningCode::NoReplicaIdentity,
 ];
 
 #[derive(Default)]
@@ -93,7 +93,10 @@ impl<D: Database> Driver<'_, D> {
             let message = "rows of the source were updated or deleted, which is not in the log without a replica \
                 identity, and the table's settings rule out a comparison";
             self.target
-                .warn(table, Warning::new(REPAIRED[0], message))
+                .warn(
+                    table,
+                    Warning::new(WarningCode::ChangesNotMirrored, message),
+                )
                 .await?;
         }
         Ok(())

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
-use tidegate_change::{Error, Result, Warning};
+use tidegate_change::{Error, Result, Warning, WarningCode};
 
 use crate::{CopyPlan, Layout, Lsn, Ranges, RemoteFile, Staged};
 
@@ -196,7 +196,7 @@ pub trait Target: Send + Sync {
     async fn warn(&mut self, table: &str, warning: Warning) -> Result<()>;
 
     /// Removes a table's warnings whose cause has ended.
-    async fn withdraw(&mut self, table: &str, codes: &[&str]) -> Result<()>;
+    async fn withdraw(&mut self, table: &str, codes: &[WarningCode]) -> Result<()>;
 
     /// The tables that follow the log, in order.
     fn tables(&self) -> Vec<String>;

@@ -325,7 +325,8 @@ impl ResolvedSpec {
 
     fn unknown(&self, name: &str) -> Error {
         let message = format!("table {}: column {name} does not exist", self.spec.name);
-        Error::new(Code::UnknownColumn, message)
+        let known = self.columns.iter().map(|own| own.column.name.as_str());
+        Error::new(Code::UnknownColumn, message).suggesting(name, known)
     }
 
     /// Applies a rename or drop that a spec requests, unless an earlier alter did.

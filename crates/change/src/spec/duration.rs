@@ -67,6 +67,8 @@ impl Serialize for Retention {
     }
 }
 
+crate::written_as!(Retention, {"type": "string", "pattern": "^(forever$| *[0-9])"});
+
 impl<'de> Deserialize<'de> for Retention {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{OnViolation, TableSpec};
@@ -11,7 +12,7 @@ use crate::Result;
 const RULES_MAX: usize = 256;
 
 /// A condition that every inserted or updated row should satisfy.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Expectation {
     /// Identifies the rule in results, errors and metrics.

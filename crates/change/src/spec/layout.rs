@@ -321,7 +321,8 @@ impl ResolvedSpec {
             "table {}: column {name} is not in the source schema",
             self.spec.name
         );
-        Error::new(Code::UnknownColumn, message)
+        let known = self.columns.iter().map(|own| own.column.name.as_str());
+        Error::new(Code::UnknownColumn, message).suggesting(name, known)
     }
 }
 

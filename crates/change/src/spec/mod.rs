@@ -17,6 +17,7 @@ mod source_format;
 mod validate;
 mod validate_history;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use column_changes::{ChangeKind, ColumnChange, RETIRED};
@@ -36,12 +37,13 @@ pub use validate::{PSEUDO_COLUMNS, RESERVED};
 use crate::{Result, hidden, types};
 
 /// A declared source column.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ColumnSpec {
     /// Name, in the table's spelling.
     pub name: String,
-    /// Delta type name, see [`types::parse_type`].
+    /// `string`, `long`, `integer`, `short`, `byte`, `double`, `float`, `boolean`, `date`, `timestamp`,
+    /// `timestamp_ntz`, `binary`, `decimal(p,s)`, `array<…>`, `map<…>` or `struct<…>`.
     #[serde(rename = "type")]
     pub type_name: String,
     /// Value of rows that lack the column, also where it is a key column.
@@ -69,7 +71,7 @@ impl ColumnSpec {
 }
 
 /// Other names for the bounds of SCD 2 versions.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HistoryColumns {
     /// The start's name.
@@ -93,7 +95,7 @@ pub struct HistoryColumns {
 }
 
 /// When the log is checkpointed.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CheckpointSpec {
     /// Bytes of log after which a checkpoint is written.
@@ -113,22 +115,23 @@ impl Default for CheckpointSpec {
     }
 }
 
-/// A table spec as a user writes it. `docs/spec.md` describes every field.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// The definition of a table: its columns, its key, and how changes are applied to it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(title = "Tidegate table spec")]
 pub struct TableSpec {
     /// Letters, digits and `_`, with dots for namespaces.
     pub name: String,
-    /// Where the table lies; below the lake's root by default.
+    /// The table's location within the lake. Derived from the name by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub location: Option<String>,
     /// Columns of the source's events, in the payload order of ties.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema: Option<Vec<ColumnSpec>>,
-    /// The business key (R-K1).
+    /// Columns that identify a row. Omitted with `mode: append`.
     #[serde(default)]
     pub keys: Vec<String>,
-    /// A column, or a list that is compared in order (R-S1, R-S4).
+    /// A column, or a list compared in order, that orders a key's events. Required for `flat` CDC sources.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sequence_by: Option<OneOrMany>,
     /// SQL over the source columns: true is a delete (R-D1).
@@ -137,7 +140,7 @@ pub struct TableSpec {
     /// SQL over the source columns: true is a truncate (R-X1).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apply_as_truncates: Option<String>,
-    /// The SQL semantics of the two conditions above.
+    /// The SQL semantics of `apply_as_deletes` and `apply_as_truncates`.
     #[serde(default, skip_serializing_if = "Dialect::is_legacy")]
     pub dialect: Dialect,
     /// Data-quality rules for inserted and updated rows.
@@ -155,11 +158,12 @@ pub struct TableSpec {
     /// Columns whose values are hashed or removed before they are stored.
     #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
     #[serde(deserialize_with = "masks::deserialize")]
+    #[schemars(with = "std::collections::BTreeMap<String, Option<Mask>>")]
     pub mask: std::collections::BTreeMap<String, Mask>,
-    /// The key of those hashes.
+    /// The key of the hashes in `mask`: `env:NAME` or `file:PATH`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mask_secret: Option<crate::SecretPlace>,
-    /// 0, 1 or 2.
+    /// `1` keeps the latest row per key, `2` its history, and `0` the earliest row.
     #[serde(default)]
     pub stored_as_scd_type: ScdType,
     /// Columns whose changes open a version (SCD 2).
@@ -168,16 +172,17 @@ pub struct TableSpec {
     /// All columns but these open a version (SCD 2).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub track_history_except_column_list: Option<Vec<String>>,
-    /// Whether a NULL is not authored (R-N2, R-N7).
+    /// NULL keeps the stored value: `true`, a list of columns, or `{except: [columns]}`.
     #[serde(default)]
     pub ignore_null_updates: IgnoreNull,
-    /// The event column that lists what the event authors (R-N6).
+    /// An array column that lists the columns each event sets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub columns_to_update: Option<String>,
     /// Whether deletes remove rows or flag them (R-L1).
     #[serde(default)]
     pub delete_mode: DeleteMode,
-    /// What a batch is.
+    /// `cdc` applies changes. `insert_only` keeps the first row per key. `append` keeps each source record once.
+    /// `snapshot` compares full exports.
     #[serde(default)]
     pub mode: TableMode,
     /// Type of snapshot versions (R-P2).
@@ -185,6 +190,7 @@ pub struct TableSpec {
     pub snapshot_version_type: Option<String>,
     /// The largest share of the current rows that one snapshot may delete, from 0 to 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 1))]
     pub max_delete_fraction: Option<f64>,
     /// Other names for the bounds of SCD 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -198,8 +204,9 @@ pub struct TableSpec {
     /// Fails a batch that would quarantine more than this fraction of its events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "options::fraction")]
+    #[schemars(range(min = 0, max = 1))]
     pub max_reject_fraction: Option<f64>,
-    /// How long tombstones are kept (R-G1, R-G2).
+    /// How long a delete suppresses older events, such as `7d`.
     #[serde(default)]
     pub tombstone_retention: Retention,
     /// What happens to events below the purge horizon (R-G4, R-G5).
@@ -232,10 +239,11 @@ pub struct TableSpec {
     /// Delta partition columns.
     #[serde(default)]
     pub partition_by: Vec<String>,
-    /// Number of key buckets, a power of two.
+    /// The most parts into which one process divides a small batch; a power of two. Workers divide a batch by its
+    /// size instead.
     #[serde(default)]
     pub buckets: Buckets,
-    /// What a declared field means that a JSON event lacks (R-N5).
+    /// A field missing from a JSON event is NULL; `keep` keeps the stored value.
     #[serde(default)]
     pub absent_fields: AbsentFields,
     /// What truncate records of the source do (R-X6).
@@ -244,22 +252,22 @@ pub struct TableSpec {
     /// What happens to values that Delta cannot hold (R-K9).
     #[serde(default)]
     pub on_unrepresentable: OnUnrepresentable,
-    /// Insert-only: the column whose age bounds the dedup state.
+    /// For an insert-only table: the column that `dedup_horizon` applies to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_time: Option<String>,
-    /// Insert-only: the age.
+    /// For an insert-only table: warn about events that are later than this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dedup_horizon: Option<Retention>,
-    /// Whether upkeep runs by itself.
+    /// `manual` turns off automatic compaction and vacuum.
     #[serde(default)]
     pub maintenance: MaintenanceMode,
-    /// How long removed files stay.
+    /// How long replaced versions and their feed stay readable.
     #[serde(default = "options::seven_days")]
     pub deleted_file_retention: Retention,
-    /// How long log entries stay.
+    /// Minimum time for which the table history is kept.
     #[serde(default = "options::seven_days")]
     pub log_retention: Retention,
-    /// How long quarantined events stay.
+    /// How long quarantined events are kept.
     #[serde(default = "options::thirty_days")]
     pub rejects_retention: Retention,
     /// When the log is checkpointed.

@@ -1,5 +1,6 @@
 //! The closed sets of values that spec fields take, with their defaults.
 
+use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -38,7 +39,7 @@ macro_rules! words {
     ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident = $word:literal),* $(,)? }
      default $default:ident) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         pub enum $name { $($(#[$vdoc])* #[serde(rename = $word)] $variant,)* }
         impl Default for $name { fn default() -> Self { Self::$default } }
     };
@@ -47,7 +48,7 @@ macro_rules! words {
 words! {
     /// Whether deletes remove rows.
     DeleteMode {
-        /// The row goes.
+        /// The row is removed.
         Hard = "hard",
         /// The row stays, with `is_deleted` and `deleted_at` (R-L1).
         Soft = "soft",
@@ -69,7 +70,7 @@ words! {
 words! {
     /// What happens to invalid events.
     OnInvalid {
-        /// The batch is refused (R-S2).
+        /// The batch fails (R-S2).
         Fail = "fail",
         /// The event goes to the rejects table (R-S2q).
         Quarantine = "quarantine",
@@ -131,14 +132,14 @@ words! {
         Apply = "apply",
         /// They are counted.
         Ignore = "ignore",
-        /// The batch is refused.
+        /// The batch fails.
         Fail = "fail",
     } default Apply
 }
 words! {
-    /// Whether upkeep runs by itself.
+    /// Whether compaction and vacuum run automatically.
     MaintenanceMode {
-        /// It does.
+        /// Automatically.
         Auto = "auto",
         /// Only by command.
         Manual = "manual",
@@ -184,6 +185,8 @@ impl Serialize for ScdType {
     }
 }
 
+crate::written_as!(ScdType, {"enum": [0, 1, 2]});
+
 impl<'de> Deserialize<'de> for ScdType {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match u8::deserialize(deserializer)? {
@@ -198,7 +201,7 @@ impl<'de> Deserialize<'de> for ScdType {
 }
 
 /// A column or a list of columns.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "expected a name or a list of names")]
 pub enum OneOrMany {
     /// One column: the sequence has its type.
@@ -219,7 +222,7 @@ impl OneOrMany {
 }
 
 /// For which columns a NULL is not authored (R-N2, R-N7).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(
     untagged,
     expecting = "expected true, false, a list of columns or {except: [columns]}"
@@ -261,7 +264,7 @@ impl IgnoreNull {
 }
 
 /// Delta's column mapping.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ColumnMapping {
     /// Only if a declared name needs it.
@@ -280,7 +283,7 @@ impl ColumnMapping {
 }
 
 /// What decides between a stored row and an event with the same sequence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Ties {
     /// The values, whichever arrived first (R-T2, R-T3).
@@ -326,6 +329,8 @@ enum BoolOrWord {
     Bool(bool),
     Word(String),
 }
+
+crate::written_as!(FeedMode, {"enum": ["inferred", true, false, "true", "false"]});
 
 impl<'de> Deserialize<'de> for FeedMode {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -381,6 +386,8 @@ impl Serialize for Buckets {
     }
 }
 
+crate::written_as!(Buckets, {"anyOf": [{"const": "auto"}, {"type": "integer", "minimum": 1}]});
+
 impl<'de> Deserialize<'de> for Buckets {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match NumberOrWord::deserialize(deserializer)? {
@@ -412,6 +419,7 @@ macro_rules! nullable_words {
                 }
             }
         }
+        crate::written_as!($name, {"enum": [null, "null", $($word),*]});
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 match Option::<String>::deserialize(deserializer)?.as_deref() {
@@ -434,7 +442,7 @@ nullable_words! {
 nullable_words! {
     /// What happens to values that Delta cannot hold (R-K9).
     OnUnrepresentable {
-        /// The batch is refused.
+        /// The batch fails.
         Fail = "fail",
         /// The event goes to the rejects table.
         Quarantine = "quarantine",

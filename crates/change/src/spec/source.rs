@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{OneOrMany, ScdType, SourceFormat, TableMode, TableSpec};
@@ -9,7 +10,7 @@ use crate::text::binary::parse_hex;
 use crate::{Code, Error, Result};
 
 /// What a second initial snapshot does with the rows that it lacks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OnResnapshot {
     /// Deletes them once the snapshot is complete (R-P7).
@@ -19,7 +20,7 @@ pub enum OnResnapshot {
 }
 
 /// What happens when the source's log appears to have restarted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OnReset {
     /// The batch fails with `SOURCE_RESET`.
@@ -98,7 +99,7 @@ impl TableSpec {
 }
 
 /// Where the events come from.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SourceSpec {
     /// The layout of a change event.

@@ -121,16 +121,29 @@ impl LastingWarnings {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::WarningCode;
 
     #[test]
     fn occurrences_add_up_and_survive_storage() {
         let mut warnings = LastingWarnings::default();
-        assert!(warnings.record(&Warning::new("TIES", "text").at("a line 1").times(2), 1_000));
+        assert!(
+            warnings.record(
+                &Warning::new(WarningCode::Ties, "text")
+                    .at("a line 1")
+                    .times(2),
+                1_000
+            )
+        );
         let stored = serde_json::to_string(&warnings).unwrap();
         let mut warnings: LastingWarnings = serde_json::from_str(&stored).unwrap();
-        assert!(!warnings.record(&Warning::new("TIES", "text").at("b line 1"), 5_000));
+        assert!(!warnings.record(
+            &Warning::new(WarningCode::Ties, "text").at("b line 1"),
+            5_000
+        ));
         let expected = LastingWarning {
-            warning: Warning::new("TIES", "text").at("a line 1").times(3),
+            warning: Warning::new(WarningCode::Ties, "text")
+                .at("a line 1")
+                .times(3),
             first_seen_ms: 1_000,
             last_seen_ms: 5_000,
         };
@@ -142,16 +155,16 @@ mod tests {
         let mut warnings = LastingWarnings::default();
         for column in 0..100 {
             warnings.record(
-                &Warning::new("A", "text").in_column(format!("c{column}")),
+                &Warning::new(WarningCode::Ties, "text").in_column(format!("c{column}")),
                 0,
             );
         }
-        warnings.record(&Warning::new("B", "text"), 0);
-        let frequent = warnings.acknowledge(&["a".to_owned()]);
+        warnings.record(&Warning::new(WarningCode::AllLate, "text"), 0);
+        let frequent = warnings.acknowledge(&["ties".to_owned()]);
         assert_eq!(frequent.len(), PER_CODE_MAX + 1);
         let counts = frequent.iter().map(|known| known.warning.count);
         assert_eq!(counts.sum::<u64>(), 100);
-        assert_eq!(warnings.acknowledge(&[])[0].warning.code, "B");
+        assert_eq!(warnings.acknowledge(&[])[0].warning.code, "ALL_LATE");
         assert!(warnings.is_empty());
     }
 }

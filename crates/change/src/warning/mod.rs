@@ -1,11 +1,13 @@
 //! Conditions that do not fail a batch, but that its submitter should know about.
 
+mod code;
 mod lasting;
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use code::WarningCode;
 pub use lasting::{LastingWarning, LastingWarnings};
 
 /// Most warnings kept for one code. Results are stored in the Delta log, so they must stay small.
@@ -14,7 +16,7 @@ const PER_CODE_MAX: usize = 20;
 /// One condition in one column. It never contains a row's values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Warning {
-    /// A stable name, such as `TIES`.
+    /// The name of a [`WarningCode`]. It is text because a later release may have stored or sent one that is unknown here.
     pub code: String,
     /// What happened, and which setting changes it.
     pub message: String,
@@ -33,14 +35,20 @@ impl Warning {
 
     /// A condition that occurred once.
     #[must_use]
-    pub fn new(code: &str, message: impl Into<String>) -> Self {
+    pub fn new(code: WarningCode, message: impl Into<String>) -> Self {
         Self {
-            code: code.to_owned(),
+            code: code.as_str().to_owned(),
             message: message.into(),
             column: None,
             position: None,
             count: 1,
         }
+    }
+
+    /// Whether it has this code.
+    #[must_use]
+    pub fn is(&self, code: WarningCode) -> bool {
+        self.code == code.as_str()
     }
 
     /// Sets the column.
@@ -69,7 +77,7 @@ impl Warning {
     /// the batch would fail with `SOURCE_RESET`; only a sequence column has no such check.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
-        let is_log_replay = self.code == "ALL_LATE" && self.column.is_none();
+        let is_log_replay = self.is(WarningCode::AllLate) && self.column.is_none();
         self.message != Self::NO_ROW_EVENTS && !is_log_replay
     }
 
@@ -145,10 +153,24 @@ mod tests {
     fn collect(lines: impl Iterator<Item = u32>) -> Vec<Warning> {
         let mut warnings = Warnings::default();
         for line in lines {
-            let warning = Warning::new("X", "text").in_column(format!("c{}", line % 50));
+            let warning =
+                Warning::new(WarningCode::Ties, "text").in_column(format!("c{}", line % 50));
             warnings.push(warning.at(format!("line {line}")));
         }
         warnings.into_vec()
+    }
+
+    #[test]
+    fn a_code_of_a_later_release_is_loaded_and_stored_unchanged() {
+        let stored = r#"{"code":"LATER","message":"text","column":null,"position":null,"count":1}"#;
+        let warning: Warning = serde_json::from_str(stored).unwrap();
+        assert_eq!(WarningCode::from_name(&warning.code), None);
+        assert_eq!(serde_json::to_string(&warning).unwrap(), stored);
+        for code in WarningCode::ALL {
+            let known = serde_json::to_string(&Warning::new(*code, "text")).unwrap();
+            assert_eq!(known, stored.replace("LATER", code.as_str()));
+            assert_eq!(WarningCode::from_name(code.as_str()), Some(*code));
+        }
     }
 
     #[test]
@@ -158,7 +180,7 @@ mod tests {
         assert_eq!(warnings.len(), PER_CODE_MAX);
         assert_eq!(
             warnings[0].to_string(),
-            "warning[X]: column c0: text (2 times, for example line 50)"
+            "warning[TIES]: column c0: text (2 times, for example line 50)"
         );
     }
 }

@@ -18,7 +18,7 @@ use crate::context::Context;
 pub(crate) struct Arguments {
     /// Table name.
     pub(crate) table: String,
-    /// Files, directories or URLs to apply as one batch; - reads stdin.
+    /// Files, directories, or object store URLs or prefixes to apply as one table version; - reads stdin.
     #[arg(required = true, value_name = "SOURCE")]
     pub(crate) sources: Vec<String>,
     /// Idempotency key. Derived from the content by default, so the same input is applied once.
@@ -30,7 +30,7 @@ pub(crate) struct Arguments {
     /// The scheduler's time for the batch. Rejects a batch older than the retained batch ids.
     #[arg(long, value_name = "TIME")]
     pub(crate) logical_time: Option<String>,
-    /// Input format. Detected from content and file name by default.
+    /// Input format. Detected from content and file name by default, as are gzip and zstd.
     #[arg(long, value_name = "FORMAT", value_parser = ["jsonl", "csv", "parquet", "avro"])]
     pub(crate) format: Option<String>,
     /// Apply the input even if it was applied before.
@@ -39,7 +39,7 @@ pub(crate) struct Arguments {
     /// Report the result without committing it.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Return as soon as the cluster accepts the batch.
+    /// Return as soon as the cluster accepts the batch, with its job id if it has one.
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) no_wait: bool,
     /// Stop waiting after this time, such as 30s or 5m; the batch continues.

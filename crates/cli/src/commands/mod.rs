@@ -18,6 +18,7 @@ pub(crate) mod maintenance;
 pub(crate) mod pipeline;
 pub(crate) mod read;
 pub(crate) mod recovery;
+pub(crate) mod reference;
 pub(crate) mod rejects;
 pub(crate) mod serve;
 pub(crate) mod sql;

@@ -14,7 +14,7 @@ use crate::{commands, render};
     override_usage = "tidegate rejects [OPTIONS] <TABLE>\n       tidegate rejects replay [OPTIONS] <TABLE>"
 )]
 pub(crate) struct Arguments {
-    /// Table name. With `replay` before it, applies the quarantined events under the current spec, once.
+    /// Table name. Its events are printed with reason and position. With `replay` before it, applies the quarantined events under the current spec, once.
     table: String,
     #[arg(hide = true, value_name = "TABLE", conflicts_with = "limit")]
     replayed: Option<String>,

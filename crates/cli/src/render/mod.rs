@@ -21,8 +21,7 @@ use members::Members;
 
 /// Prints one object.
 pub(crate) fn object(context: &Context, object: &impl Serialize) -> Result<()> {
-    let mut output = context.output();
-    let text = match context.format {
+    let printed = match context.format {
         OutputFormat::Table => {
             let mut members = Members::of(object)?;
             // Warnings are printed on stderr.
@@ -48,6 +47,12 @@ pub(crate) fn object(context: &Context, object: &impl Serialize) -> Result<()> {
             return objects(context, &[object], &[]);
         }
     };
+    text(context, &printed)
+}
+
+/// Prints text, whatever the output format.
+pub(crate) fn text(context: &Context, text: &str) -> Result<()> {
+    let mut output = context.output();
     output
         .write_all(text.as_bytes())
         .and_then(|()| output.flush())

@@ -1,7 +1,7 @@
 //! Data files of earlier releases that some readers cannot read correctly.
 
 use arrow::datatypes::DataType;
-use tidegate_change::Warning;
+use tidegate_change::{Warning, WarningCode};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::Action;
 
@@ -18,7 +18,7 @@ pub(super) fn warnings(snapshot: &TableSnapshot, actions: &[Action]) -> Vec<Warn
     let column_index = (snapshot.files.is_misread_by_trino() || actions.iter().any(is_misread))
         .then(|| {
             warning(
-                "COLUMN_INDEX",
+                WarningCode::ColumnIndex,
                 "have a Parquet column index, with which Trino can return deleted rows",
             )
         });
@@ -27,7 +27,7 @@ pub(super) fn warnings(snapshot: &TableSnapshot, actions: &[Action]) -> Vec<Warn
         && fields.any(|field| matches!(field.data_type(), DataType::Utf8 | DataType::Binary));
     let split_pages = is_split.then(|| {
         warning(
-            "SPLIT_PAGES",
+            WarningCode::SplitPages,
             "may have pages of several zstd frames, which Velox (Presto C++, Gluten) cannot read",
         )
     });

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidegate_apply::{JobTable, Manifest, Reshape, job};
-use tidegate_change::{AttemptId, Result, TableVersion, Warning};
+use tidegate_change::{AttemptId, Result, TableVersion, Warning, WarningCode};
 use tidegate_delta::TableSnapshot;
 
 use super::Coordinator;
@@ -41,7 +41,7 @@ impl Coordinator {
         };
         if batch.request.dry_run {
             let message = "the batch changes columns, which rewrites the table; a dry run cannot count the rows after that";
-            let warning = Warning::new("COLUMN_CHANGED", message);
+            let warning = Warning::new(WarningCode::ColumnChanged, message);
             manifest.warnings.push(warning);
             return Ok(false);
         }

@@ -10,7 +10,7 @@ use arrow::datatypes::Field;
 use arrow::error::ArrowError;
 use tidegate_change::json::Encoder;
 use tidegate_change::source::{Origin, SourceOperation};
-use tidegate_change::{Code, Error, Result, SourceBatch, Warning};
+use tidegate_change::{Code, Error, Result, SourceBatch, Warning, WarningCode};
 
 use crate::Findings;
 use crate::names::same_name;
@@ -43,7 +43,7 @@ pub(super) fn check_known(plan: &DecodePlan, findings: &Findings) -> Option<Warn
         fields.find(|field| field.data_type().is_some() && key_of(plan, &field.name).is_some())?;
     let message = "the table lacks this before-image column, so an update that changes the key leaves the old row; add \
         the column to the schema";
-    Some(Warning::new("KEY_NOT_IDENTITY", message).in_column(&field.name))
+    Some(Warning::new(WarningCode::KeyNotIdentity, message).in_column(&field.name))
 }
 
 /// Puts a delete of the old key before each update that changes the key.

@@ -12,7 +12,7 @@ use arrow::error::ArrowError;
 use tidegate_change::source::InvalidEvent;
 use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{ChangeKind, ColumnChange, RETIRED, ResolvedSpec};
-use tidegate_change::{Code, Error, Result, SourceBatch, Warning, capture, types};
+use tidegate_change::{Code, Error, Result, SourceBatch, Warning, WarningCode, capture, types};
 
 use super::tabular::invalid;
 use crate::names::same_name;
@@ -152,7 +152,7 @@ fn note_unrepresentable(
     if policy.is_none() && !column.strict {
         let count = events.len() as u64;
         batch.unrepresentable += count;
-        let warning = Warning::new("SET_TO_NULL", crate::rows::SET_TO_NULL);
+        let warning = Warning::new(WarningCode::SetToNull, crate::rows::SET_TO_NULL);
         batch
             .warnings
             .push(warning.in_column(&column.name).times(count));

@@ -1,7 +1,7 @@
 //! The JSON messages that AWS DMS writes to Kafka and Kinesis: the row in `data`, the rest in `metadata`.
 
-use tidegate_change::Result;
 use tidegate_change::source::{Place, SourceOperation};
+use tidegate_change::{Result, WarningCode};
 
 use super::object::Object;
 use super::{before_image, parse_micros};
@@ -104,7 +104,7 @@ impl Decoder<'_> {
             }
             _ => return,
         };
-        self.warn("SOURCE_DDL", message, place);
+        self.warn(WarningCode::SourceDdl, message, place);
     }
 
     /// The key before an update: from the before image, whose name the task chooses, or from before-image columns.

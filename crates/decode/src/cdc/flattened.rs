@@ -1,7 +1,7 @@
 //! Debezium events after `ExtractNewRecordState`: the row, plus envelope fields with a `__` prefix.
 
 use tidegate_change::source::{Place, SourceOperation};
-use tidegate_change::{Result, Warning};
+use tidegate_change::{Result, Warning, WarningCode};
 
 use super::object::Object;
 use super::{ChangeFormat, operation_named};
@@ -92,7 +92,7 @@ pub(super) fn check_snapshot(
         && source.lsn.is_some()
         && source.sequence.is_none()
         && format.sequence_by.is_empty())
-    .then(|| Warning::new("SNAPSHOT_ORDER", message))
+    .then(|| Warning::new(WarningCode::SnapshotOrder, message))
 }
 
 /// A row's operation, or why it has none.
@@ -161,7 +161,7 @@ impl Decoder<'_> {
         }
         let message = "a tombstone has no source position and deletes nothing; set the transformation's \
             delete.tombstone.handling.mode to rewrite, or use `sequence_by: _source_offset`";
-        self.warn("TOMBSTONE_SKIPPED", message, place);
+        self.warn(WarningCode::TombstoneSkipped, message, place);
         self.rows.other.count("null");
         Ok(())
     }

@@ -12,7 +12,7 @@ use tidegate_change::json::Encoder;
 use tidegate_change::source::{InvalidEvent, Place, SourceOperation};
 use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{ResolvedSpec, SourceFormat};
-use tidegate_change::{Code, Error, Result, SourceBatch, Warning};
+use tidegate_change::{Code, Error, Result, SourceBatch, Warning, WarningCode};
 
 use super::change_table::{self, HexPlans};
 use super::object::Object;
@@ -473,7 +473,7 @@ impl Reader<'_> {
             let message = "rows without an operation were read as a full load; if they are changes, set source.op_column";
             batch
                 .warnings
-                .push(Warning::new("ASSUMED_FULL_LOAD", message).at(&*batch.origin.file));
+                .push(Warning::new(WarningCode::AssumedFullLoad, message).at(&*batch.origin.file));
         }
         before_image::split_key_changes(self.plan, batch)
     }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use tidegate_change::source::Place;
 use tidegate_change::spec::SourceFormat;
-use tidegate_change::{Code, Error, Result, Warning, capture};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode, capture};
 
 use super::avro_json::{is_flattened_avro_json, plain_line};
 use super::folding::Shapes;
@@ -255,7 +255,11 @@ impl Decoder<'_> {
         };
         let problem = format!("unsupported Debezium connector {connector:?}");
         if code == Code::NullSequence && self.plan.change.quarantines {
-            self.warn("UNKNOWN_CONNECTOR", &format!("{problem}; {hint}"), place);
+            self.warn(
+                WarningCode::UnknownConnector,
+                &format!("{problem}; {hint}"),
+                place,
+            );
             return Ok(());
         }
         let message = format!(
@@ -265,7 +269,7 @@ impl Decoder<'_> {
         Err(Error::new(code, message).with_hint(hint))
     }
 
-    pub(crate) fn warn(&mut self, code: &str, message: &str, place: Place) {
+    pub(crate) fn warn(&mut self, code: WarningCode, message: &str, place: Place) {
         let at = format!("{} {place}", self.rows.source().file);
         self.rows.warnings.push(Warning::new(code, message).at(at));
     }
@@ -275,7 +279,7 @@ impl Decoder<'_> {
         let selection = self.tables.select(source);
         if selection == Selection::OtherCase {
             let message = "skipped a second table whose name differs from source.table only in case; list both to merge them";
-            self.warn("TABLE_CASE", message, place);
+            self.warn(WarningCode::TableCase, message, place);
         }
         if !selection.is_taken() {
             self.rows.other.count("other_table");

@@ -3,6 +3,7 @@
 //! A delete carries only the identity's columns. Debezium fills other NOT NULL columns with a zero value, which
 //! would delete the wrong key.
 
+use tidegate_change::WarningCode;
 use tidegate_change::source::Place;
 
 use super::decoder::Decoder;
@@ -104,7 +105,7 @@ impl Decoder<'_> {
         {
             let message = "`keys` is not the source's replica identity, so an update that changes a key leaves the old \
                 row; use the primary key, or set REPLICA IDENTITY FULL";
-            self.warn("KEY_NOT_IDENTITY", message, place);
+            self.warn(WarningCode::KeyNotIdentity, message, place);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Kafka tombstones. One that follows its delete is skipped; one that compaction left alone is the delete.
 
-use tidegate_change::Result;
 use tidegate_change::source::{Place, SourceOperation};
 use tidegate_change::spec::SourceFormat;
+use tidegate_change::{Result, WarningCode};
 
 use super::decoder::Decoder;
 use super::image::{Image, unwrapped};
@@ -94,7 +94,7 @@ impl<'p> Decoder<'p> {
             && place.offset.is_some()
             && !plan.keys.is_empty()
         {
-            self.warn("TOMBSTONE_SKIPPED", FLAT_TOMBSTONE, place);
+            self.warn(WarningCode::TombstoneSkipped, FLAT_TOMBSTONE, place);
         }
         let (Some(key), Some(topic)) = (record.key.map(unwrapped), plain(record.topic)) else {
             self.rows.other.count("null");

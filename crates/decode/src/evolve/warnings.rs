@@ -4,12 +4,10 @@ use tidegate_change::spec::layout::ResolvedColumn;
 use tidegate_change::spec::{
     ChangeKind, ColumnChange, ResolvedSpec, SchemaEvolution, SourceFormat,
 };
-use tidegate_change::{Error, Warning};
+use tidegate_change::{Error, Warning, WarningCode};
 
 use super::statement::TableChange;
 use crate::findings::Findings;
-
-const NOT_APPLIED: &str = "DDL_NOT_APPLIED";
 
 impl Findings {
     /// The warnings of a batch that settled on `after`. `before` is the stored spec, or None in the first batch.
@@ -149,7 +147,7 @@ fn added(spec: &ResolvedSpec, own: &ResolvedColumn) -> Warning {
             command(spec, "set-default", &[name, "VALUE"])
         ),
     };
-    Warning::new("NEW_COLUMN", message).in_column(name)
+    Warning::new(WarningCode::NewColumn, message).in_column(name)
 }
 
 fn possible_rename(spec: &ResolvedSpec, from: &str, to: &str) -> Warning {
@@ -157,7 +155,7 @@ fn possible_rename(spec: &ResolvedSpec, from: &str, to: &str) -> Warning {
         "missing from events as the field {to} appears; if the source renamed it, run {}",
         command(spec, "rename-column", &[from, to])
     );
-    Warning::new("POSSIBLE_RENAME", message).in_column(from)
+    Warning::new(WarningCode::PossibleRename, message).in_column(from)
 }
 
 fn possible_drop(spec: &ResolvedSpec, name: &str) -> Warning {
@@ -166,7 +164,7 @@ fn possible_drop(spec: &ResolvedSpec, name: &str) -> Warning {
          column, but if the source dropped it, run {}",
         command(spec, "drop-column", &[name])
     );
-    Warning::new("POSSIBLE_DROP", message).in_column(name)
+    Warning::new(WarningCode::PossibleDrop, message).in_column(name)
 }
 
 fn ignored(spec: &ResolvedSpec, name: &str) -> Warning {
@@ -175,7 +173,7 @@ fn ignored(spec: &ResolvedSpec, name: &str) -> Warning {
          ignore them silently",
         command(spec, "add-column", &[name, "TYPE"])
     );
-    Warning::new("DROPPED_COLUMN", message).in_column(name)
+    Warning::new(WarningCode::DroppedColumn, message).in_column(name)
 }
 
 fn followed(change: &ColumnChange) -> Warning {
@@ -188,7 +186,7 @@ fn followed(change: &ColumnChange) -> Warning {
         }
         (None, _) => "dropped as in the source; update specs and queries".to_owned(),
     };
-    Warning::new("COLUMN_CHANGED", message).in_column(&change.name)
+    Warning::new(WarningCode::ColumnChanged, message).in_column(&change.name)
 }
 
 fn described(change: &ColumnChange) -> String {
@@ -208,7 +206,7 @@ pub(super) fn not_applied(spec: &ResolvedSpec, change: &ColumnChange, reason: &s
     };
     let what = described(change);
     Warning::new(
-        NOT_APPLIED,
+        WarningCode::DdlNotApplied,
         format!("{what}, but {reason}; to follow the source, run {command}"),
     )
 }
@@ -219,7 +217,7 @@ pub(super) fn not_filled(spec: &ResolvedSpec, name: &str) -> Warning {
          table has the column, otherwise take a new snapshot",
         command(spec, "set-default", &[name, "VALUE"])
     );
-    Warning::new(NOT_APPLIED, message).in_column(name)
+    Warning::new(WarningCode::DdlNotApplied, message).in_column(name)
 }
 
 pub(super) fn table_changed(change: TableChange) -> Warning {
@@ -248,28 +246,31 @@ pub(super) fn table_changed(change: TableChange) -> Warning {
              with a snapshot"
         }
     };
-    Warning::new("SOURCE_DDL", message)
+    Warning::new(WarningCode::SourceDdl, message)
 }
 
 pub(super) fn refused(change: &ColumnChange, error: &Error) -> Warning {
     let (what, hint) = (described(change), error.hint().unwrap_or_default());
-    Warning::new(NOT_APPLIED, format!("{what}, but {error}; {hint}"))
+    Warning::new(
+        WarningCode::DdlNotApplied,
+        format!("{what}, but {error}; {hint}"),
+    )
 }
 
 pub(super) fn predates_reuse() -> Warning {
     let message = "events arrived that are older than the source's reuse of this name, so rows may have the earlier \
                    column's values under it; unless this is a replay, take a new snapshot";
-    Warning::new(NOT_APPLIED, message)
+    Warning::new(WarningCode::DdlNotApplied, message)
 }
 
 pub(super) fn too_many_waiting() -> Warning {
     let message = "too many column changes arrived before the table's first rows, so some were skipped; if older \
                    rows arrive, take a new snapshot";
-    Warning::new(NOT_APPLIED, message)
+    Warning::new(WarningCode::DdlNotApplied, message)
 }
 
 pub(super) fn name_reused() -> Warning {
     let message = "the source gave this name to another column within one batch, so rows keep the earlier \
                    column's values under it; take a new snapshot";
-    Warning::new(NOT_APPLIED, message)
+    Warning::new(WarningCode::DdlNotApplied, message)
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tidegate_change::source::Place;
-use tidegate_change::{Result, Warning};
+use tidegate_change::{Result, Warning, WarningCode};
 
 use crate::chunk::{Chunk, Content};
 use crate::debezium::{FLAT_TOMBSTONE, has_wrapped_field};
@@ -76,7 +76,7 @@ pub(super) fn decode_rows<'a>(
         if text.bytes.is_none() && !plan.keys.is_empty() {
             let at = format!("{} line {}", chunk.name, text.line);
             rows.warnings
-                .push(Warning::new("TOMBSTONE_SKIPPED", FLAT_TOMBSTONE).at(at));
+                .push(Warning::new(WarningCode::TombstoneSkipped, FLAT_TOMBSTONE).at(at));
         }
         add_row(&mut rows, &mut fields, &mut slots, row, &text)?;
         has_known = has_known || slots.iter().any(Option::is_some);
@@ -128,7 +128,7 @@ fn add_row<'a>(
     if is_sampled && has_wrapped_field(fields.plan(), Raw(text.trim())) {
         let at = format!("{} {place}", rows.source().file);
         rows.warnings
-            .push(Warning::new("WRONG_FORMAT", WRAPPERS).at(at));
+            .push(Warning::new(WarningCode::WrongFormat, WRAPPERS).at(at));
     }
     let event = Event {
         topic,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidegate_change::Warning;
+use tidegate_change::{Warning, WarningCode};
 
 use super::entry::Offset;
 use super::epochs::{Boundary, Point};
@@ -76,7 +76,7 @@ impl Snapshot {
         let message = "changes without source.sequence are ordered below a snapshot that may lack them; keep that field \
             (Debezium 1.5 or later) in the connector's transforms, and snapshot again";
         (is_later && self.sequence.get("lsn").is_some())
-            .then(|| Warning::new("SNAPSHOT_ORDER", message))
+            .then(|| Warning::new(WarningCode::SnapshotOrder, message))
     }
 
     /// Orders the rows below a stored change that the snapshot lacks.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::spec::{OnReset, OnResnapshot, OneOrMany, TableMode};
-use tidegate_change::{Code, Error, Result, TableSpec, Warning};
+use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode};
 
 use super::deliveries::{Continuation, Recent};
 use super::entry::{Offset, stored_offset};
@@ -236,9 +236,10 @@ impl SourceState {
                 || self.recent.collides_with(&batch.deliveries);
             let overtaken = state.dated.advance(&batch.dated);
             let overtaken = overtaken.or(batch.overtaken.as_ref());
-            warnings.extend(
-                overtaken.map(|at| Warning::new("MISORDERED", MISORDERED).at(at.to_string())),
-            );
+            warnings
+                .extend(overtaken.map(|at| {
+                    Warning::new(WarningCode::Misordered, MISORDERED).at(at.to_string())
+                }));
             continuation = state
                 .recent
                 .advance(&batch.deliveries, state.rules.shares_positions);
@@ -276,7 +277,7 @@ impl SourceState {
             --snapshot and --snapshot-position to resync the table";
         repeats
             .contains(&true)
-            .then(|| Warning::new("RESNAPSHOT", message))
+            .then(|| Warning::new(WarningCode::Resnapshot, message))
     }
 
     fn span_with(&self, batch: &Observed) -> Option<Span> {
@@ -370,7 +371,8 @@ impl SourceState {
         snapshots.sort_by_key(|known| (known.epoch, known.offset));
         let message = "a new snapshot was upserted over older events; if the connector lost its offsets, rows deleted \
             meanwhile remain and an append table has duplicates; set source.on_resnapshot to sync or upsert";
-        Ok(is_undecided.then(|| Warning::new("RESNAPSHOT", message).at(rows.at.to_string())))
+        Ok(is_undecided
+            .then(|| Warning::new(WarningCode::Resnapshot, message).at(rows.at.to_string())))
     }
 
     /// Notes complete snapshots; warns if the batch ends inside one.
@@ -393,7 +395,7 @@ impl SourceState {
             self.rules.synced = Some(complete.sequence.clone());
         }
         let message = "a new snapshot is incomplete; rows that it lacks are deleted when its last row arrives";
-        pending.map(|at| Warning::new("RESNAPSHOT", message).at(at.to_string()))
+        pending.map(|at| Warning::new(WarningCode::Resnapshot, message).at(at.to_string()))
     }
 }
 

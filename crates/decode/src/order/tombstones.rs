@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_change::spec::{ScdType, TableMode};
-use tidegate_change::{TableSpec, Warning};
+use tidegate_change::{TableSpec, Warning, WarningCode};
 
 use super::owned_position::OwnedPosition;
 use super::partitions::{Orphan, PartitionRun, Partitions};
@@ -245,7 +245,7 @@ impl<'a> Topic<'a> {
             let first = first.filter(|first| applied.is_contradicted(first, is_late));
             if let Some((offset, _)) = first {
                 let place = format!("{}/{} offset {offset}", run.topic, run.partition);
-                warnings.push(Warning::new("MISORDERED", MISORDERED).at(place));
+                warnings.push(Warning::new(WarningCode::Misordered, MISORDERED).at(place));
                 // The topic may have been recreated, and then every batch would warn.
                 run.applied.take_if(|applied| offset < applied.latest.0);
             }
@@ -256,19 +256,19 @@ impl<'a> Topic<'a> {
         for (offset, orphan) in orphans.iter().filter(|(_, own)| self.may_have_row(own)) {
             let warning = |code, message| Warning::new(code, message).at(orphan.at.to_string());
             if let Some(message) = self.obstacle(run, orphan) {
-                warnings.push(warning("TOMBSTONE_SKIPPED", message));
+                warnings.push(warning(WarningCode::TombstoneSkipped, message));
                 continue;
             }
             let is_derived = self.spec.sequence_by.is_none();
             let position =
                 is_derived.then(|| self.place(*offset, orphan, has_room, &mut decisions.floors));
             if position == Some(None) {
-                warnings.push(warning("TOMBSTONE_SKIPPED", SKIPPED));
+                warnings.push(warning(WarningCode::TombstoneSkipped, SKIPPED));
                 continue;
             }
             warnings.extend(
                 self.has_history()
-                    .then(|| warning("COMPACTED_HISTORY", HISTORY)),
+                    .then(|| warning(WarningCode::CompactedHistory, HISTORY)),
             );
             decisions.deletes.insert(*offset, position.flatten());
         }

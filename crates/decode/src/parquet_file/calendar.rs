@@ -11,7 +11,7 @@ use parquet::arrow::ProjectionMask;
 use parquet::basic::{ConvertedType, LogicalType, Type};
 use parquet::file::metadata::FileMetaData;
 use parquet::schema::types::ColumnDescriptor;
-use tidegate_change::Warning;
+use tidegate_change::{Warning, WarningCode};
 
 /// 15 October 1582, in days since 1970.
 const FIRST_GREGORIAN_DAY: i32 = -141_427;
@@ -89,8 +89,8 @@ impl LegacyCalendar {
         let message = "Spark wrote timestamps before 1900 in its legacy calendar, in a time zone that is not known \
             to be UTC; they were converted as UTC, and may be off by minutes or a day; rewrite the files with Spark's \
             datetimeRebaseModeInWrite and int96RebaseModeInWrite set to CORRECTED";
-        let warning =
-            (has_early_time && !self.is_utc).then(|| Warning::new("LEGACY_CALENDAR", message));
+        let warning = (has_early_time && !self.is_utc)
+            .then(|| Warning::new(WarningCode::LegacyCalendar, message));
         Ok((RecordBatch::try_new(schema, columns)?, warning))
     }
 }

@@ -16,7 +16,7 @@ use arrow::datatypes::{DataType, Fields};
 use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use tidegate_change::source::{Place, RawRecords};
-use tidegate_change::{Code, Error, Result, Warning, Warnings, json};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode, Warnings, json};
 
 pub use calendar::LegacyCalendar;
 pub(crate) use cast::append_arrow;
@@ -150,7 +150,7 @@ fn select(
             (None, Some(natural)) => fields.observe_type(field.name(), natural),
             (None, None) => {
                 let warning = Warning::new(
-                    "COLUMN_SKIPPED",
+                    WarningCode::ColumnSkipped,
                     "its Parquet type has no Delta equivalent, so it was not added",
                 );
                 warnings.push(warning.in_column(field.name()).at(&*chunk.name));

@@ -3,14 +3,11 @@
 use std::collections::BTreeMap;
 
 use tidegate_change::source::Place;
-use tidegate_change::{Warning, Warnings};
+use tidegate_change::{Warning, WarningCode, Warnings};
 
 use crate::column::Notes;
 use crate::plan::DecodePlan;
 use crate::records::RecordSource;
-
-/// The code of the warning for digits beyond microseconds in a sequence column.
-pub const SEQUENCE_TRUNCATED: &str = "SEQUENCE_TRUNCATED";
 
 /// The decoded column, and the sequence member, with the nanoseconds that a sequence timestamp lost.
 pub const NANOSECONDS: &str = "__tidegate_nanos";
@@ -18,16 +15,16 @@ pub const NANOSECONDS: &str = "__tidegate_nanos";
 pub(crate) const SET_TO_NULL: &str =
     "a value that the type cannot represent was set to NULL; see on_unrepresentable";
 
-const WARNINGS: [(Notes, &str, &str); 3] = [
-    (Notes::SET_TO_NULL, "SET_TO_NULL", SET_TO_NULL),
+const WARNINGS: [(Notes, WarningCode, &str); 3] = [
+    (Notes::SET_TO_NULL, WarningCode::SetToNull, SET_TO_NULL),
     (
         Notes::TRUNCATED,
-        "PRECISION_TRUNCATED",
+        WarningCode::PrecisionTruncated,
         "digits beyond microseconds were truncated; a string column keeps them",
     ),
     (
         Notes::DECIMAL_TEXT,
-        "DECIMAL_TEXT",
+        WarningCode::DecimalText,
         "all values look like decimal text, but `scale` reads them as base64; remove `scale` if the source sends text",
     ),
 ];
@@ -59,7 +56,7 @@ impl Tally {
                 };
                 let code =
                     if column.strict && !column.rules.keeps_nanos && *note == Notes::TRUNCATED {
-                        SEQUENCE_TRUNCATED
+                        WarningCode::SequenceTruncated
                     } else {
                         *code
                     };
@@ -92,7 +89,7 @@ pub(super) fn report_similar_names(
                 "missing from the source, which has the field {other}; if they are the same, map it with source.columns"
             );
             warnings.push(
-                Warning::new("SIMILAR_COLUMN", message)
+                Warning::new(WarningCode::SimilarColumn, message)
                     .in_column(&column.name)
                     .at(file),
             );

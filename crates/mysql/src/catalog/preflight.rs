@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tidegate_capture::Problem;
-use tidegate_change::{Code, Error, Result, Warning};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 
 use super::Table;
 use crate::wire::{Connection, Server, cell, identifier, literal};
@@ -332,7 +332,7 @@ pub fn table_warnings(table: &Table, can_compare: bool) -> Vec<Warning> {
             "{name} has a foreign key with CASCADE or SET NULL, and this server does not log the rows that it \
              changes; this table's settings rule out reading them again, and MySQL 9.6 logs them"
         );
-        Warning::new("CASCADE_NOT_LOGGED", message)
+        Warning::new(WarningCode::CascadeNotLogged, message)
     });
     let engine = (table.engine != "InnoDB").then(|| {
         let message = format!(
@@ -340,7 +340,7 @@ pub fn table_warnings(table: &Table, can_compare: bool) -> Vec<Warning> {
             table.engine,
             table.shape.relation()
         );
-        Warning::new("NOT_TRANSACTIONAL", message)
+        Warning::new(WarningCode::NotTransactional, message)
     });
     cascades.into_iter().chain(engine).collect()
 }

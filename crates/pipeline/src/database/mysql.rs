@@ -12,7 +12,7 @@ use tidegate_capture::mirror::{
 use tidegate_capture::{
     Address, Changes, CopyPlan, Layout, Lsn, PROMPT_SILENCE_MAX, Problem, RowsWith, Scope, Staged,
 };
-use tidegate_change::{Result, Warning};
+use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_mysql::{
     self as my, Bookmark, Connection, Effect, Former, History, Name, Partitions, Preflight,
     Reading, Route, Shape, Spool, Stream, Table, table_problems,
@@ -412,7 +412,7 @@ impl Database for Mysql {
             let message = "a session logged a write as a statement; the tables that it writes are copied again, but \
                 what it changed through triggers or views is missing; set binlog_format = ROW in that session";
             session
-                .warn(None, Warning::new("STATEMENT_LOGGED", message))
+                .warn(None, Warning::new(WarningCode::StatementLogged, message))
                 .await?;
         }
         // ORDER: a table stores only a count, so the GTIDs behind it are saved before any table commits it.

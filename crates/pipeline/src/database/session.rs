@@ -17,7 +17,7 @@ use tidegate_capture::mirror::{
 };
 use tidegate_capture::{CopyPlan, Layout, Ranges, Staged};
 use tidegate_change::spec::{OnInvalid, OnTruncate, OnUnrepresentable, TableMode};
-use tidegate_change::{Code, Error, Result, Warning};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 
 use super::corrections::{Corrector, Stored};
@@ -161,10 +161,10 @@ impl mirror::Target for Session {
         }
     }
 
-    async fn withdraw(&mut self, name: &str, codes: &[&str]) -> Result<()> {
+    async fn withdraw(&mut self, name: &str, codes: &[WarningCode]) -> Result<()> {
         let (table, source) = split_member(name);
         let has_ended = |warning: &Warning| {
-            codes.contains(&warning.code.as_str())
+            codes.iter().any(|code| warning.is(*code))
                 && source.is_none_or(|own| is_of_source(own, warning))
         };
         Box::pin(self.host.sink.tables().withdraw(table, has_ended)).await
@@ -318,7 +318,12 @@ impl mirror::Target for Session {
         if chosen.is_some_and(|keys| !keys.is_empty()) && !is_indexed {
             let message = "`keys` is not the source's primary key; unless a unique index covers it, rows that share a \
                 key overwrite each other, which `tidegate pipeline verify` reports";
-            Self::warn(self, Some(table), Warning::new("UNCHECKED_KEY", message)).await?;
+            Self::warn(
+                self,
+                Some(table),
+                Warning::new(WarningCode::UncheckedKey, message),
+            )
+            .await?;
         }
         Ok(prepared)
     }

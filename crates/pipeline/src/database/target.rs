@@ -9,7 +9,7 @@ use tidegate_change::spec::{
     ColumnSpec, OnTruncate, RETIRED, ResolvedSpec, SOURCE_TABLE, ScdType, SchemaEvolution,
     SourceFormat, TableMode,
 };
-use tidegate_change::{Code, Error, Result, TableSpec, Warning, types};
+use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, types};
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
 use tidegate_decode::is_added_by_batch;
 use tidegate_server::Sink;
@@ -60,7 +60,7 @@ pub(super) fn prepared(spec: &TableSpec, has_rows: bool) -> Prepared {
 
 pub(super) fn history_gap() -> Warning {
     let message = "the table is copied again, so changes that it had not received yet are merged and dated at the copy";
-    Warning::new("HISTORY_GAP", message)
+    Warning::new(WarningCode::HistoryGap, message)
 }
 
 pub(super) fn renamed<'a>(spec: &'a TableSpec, name: &'a str) -> &'a str {
@@ -124,7 +124,7 @@ fn replaced_warning(change: &str) -> Warning {
     let message = format!(
         "{change}, so the table is created again; readers of its change feed must start over"
     );
-    Warning::new("TABLE_RECREATED", message)
+    Warning::new(WarningCode::TableRecreated, message)
 }
 
 /// Whether a table's definition changes together with its rows, so that it must stay as it is until all are read.
@@ -214,7 +214,7 @@ fn unfilled_warnings(stored: &ResolvedSpec, layout: &Layout) -> Result<Vec<Warni
         let message = format!(
             "{cause}; this table updates no row, so the column is NULL in the existing rows"
         );
-        warnings.push(Warning::new("COLUMN_NOT_FILLED", message).in_column(name));
+        warnings.push(Warning::new(WarningCode::ColumnNotFilled, message).in_column(name));
     }
     Ok(warnings)
 }
@@ -454,7 +454,7 @@ fn widened_warning(table: &str, column: String) -> Warning {
         "it was widened, which enables the Delta reader feature typeWidening; delta-rs and Polars reject that. \
          To copy the table again without it and without its history, run `tidegate table drop {table}`"
     );
-    Warning::new("READER_FEATURE", message).in_column(column)
+    Warning::new(WarningCode::ReaderFeature, message).in_column(column)
 }
 
 /// Adds and widens columns, and removes none. Returns false, and changes nothing, if that does not give the table all

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use arrow::datatypes::Schema;
 use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SchemaEvolution, TableMode};
-use tidegate_change::{Result, TableSpec, Warning, types};
+use tidegate_change::{Result, TableSpec, Warning, WarningCode, types};
 
 use crate::session::Session;
 
@@ -47,7 +47,7 @@ pub(super) async fn follow(
     for column in &changes.diverged {
         let message = "the source changed this column without feed rows (a nested field was renamed or dropped, or a \
                        version was restored), so stored values may differ; drop the table to reload it";
-        let warning = Warning::new("SOURCE_COLUMN_DIVERGED", message).in_column(column);
+        let warning = Warning::new(WarningCode::SourceColumnDiverged, message).in_column(column);
         session.warn(Some(table), warning).await?;
     }
     let sink = session.host.sink.clone();
@@ -137,5 +137,5 @@ fn not_followed(table: &str, column: &str, to: Option<&String>) -> Warning {
         "the source {what} this column, and a table with a transform or `schema_evolution: none` is not altered; \
          to follow, run: tidegate sql \"ALTER TABLE {table} {clause}\""
     );
-    Warning::new("SOURCE_COLUMN_DIVERGED", message).in_column(column)
+    Warning::new(WarningCode::SourceColumnDiverged, message).in_column(column)
 }

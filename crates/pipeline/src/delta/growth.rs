@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use futures::TryStreamExt;
 use tidegate_change::spec::{SourceFormat, TableMode};
-use tidegate_change::{Counters, TableSpec, Warning};
+use tidegate_change::{Counters, TableSpec, Warning, WarningCode};
 use tidegate_query::Rows;
 
 use super::events::{REMOVALS, has_type};
@@ -50,7 +50,8 @@ impl Growth {
         let excess = self.0.load(Ordering::Relaxed) - (explained(after) - explained(before));
         let message = "the source has several rows of one key, and the table keeps the one written last; unless the \
                        source deletes the others, add the columns that distinguish them to `keys`, or set sequence_by";
-        (excess > 0)
-            .then(|| Warning::new("DUPLICATE_SOURCE_KEY", message).times(excess.cast_unsigned()))
+        (excess > 0).then(|| {
+            Warning::new(WarningCode::DuplicateSourceKey, message).times(excess.cast_unsigned())
+        })
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use futures::{StreamExt, stream};
 use serde::de::IgnoredAny;
-use tidegate_change::{Result, Warning};
+use tidegate_change::{Result, Warning, WarningCode};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Pending;
@@ -116,7 +116,7 @@ pub(super) async fn compare(
             let message = "a file grew after its partial last line was applied, which may have left a row with a \
                            cut key or value; correct that row, and raise source.settle or rename files when complete";
             let position = format!("{} byte {bytes}", file.name);
-            warning = Some(Warning::new("PARTIAL_RECORD", message).at(position));
+            warning = Some(Warning::new(WarningCode::PartialRecord, message).at(position));
             entries.push(format!("{prefix}{entry}\treported"));
         }
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use arrow::datatypes::DataType;
 use tidegate_change::spec::TableMode;
-use tidegate_change::{Code, Digest, Error, Result, Snapshot, Warning};
+use tidegate_change::{Code, Digest, Error, Result, Snapshot, Warning, WarningCode};
 use tidegate_decode::FileFormat;
 
 use super::listing::Landed;
@@ -115,7 +115,8 @@ impl FileSource<'_> {
                 if is_new {
                     let message = "an export has only a _SUCCESS file, so the table kept its rows; if the source is \
                                    empty, add an empty JSON file or a CSV header to it";
-                    let warning = Warning::new("AMBIGUOUS_EXPORT", message).at(&*marker.name);
+                    let warning =
+                        Warning::new(WarningCode::AmbiguousExport, message).at(&*marker.name);
                     self.session.warn(Some(&table), warning).await?;
                 }
                 self.skip(&table, vec![entry.clone()]);
@@ -283,7 +284,7 @@ impl FileSource<'_> {
             let message = "an export arrived or changed after its version or a later one was applied, and was \
                            skipped; to apply it, give all its files a later version";
             let example = new.first().map_or("", |file| &file.name);
-            let warning = Warning::new("LATE_EXPORT", message).at(example);
+            let warning = Warning::new(WarningCode::LateExport, message).at(example);
             self.session.warn(Some(table), warning).await?;
             return Ok(self.skip(table, entries));
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use tidegate_change::{Result, Warning};
+use tidegate_change::{Result, Warning, WarningCode};
 
 use super::listing::Landed;
 use super::{FileSource, Pending};
@@ -24,7 +24,7 @@ pub(super) fn of_times(version: &str, parts: &[&str]) -> Option<Warning> {
     }
     let message = "files of one date have different times, but were applied as parts of one export; if each is \
                    a full export, use snapshot_version_type timestamp and times such as T0900 or _090000";
-    Some(Warning::new("AMBIGUOUS_EXPORT", message).at(*parts.last()?))
+    Some(Warning::new(WarningCode::AmbiguousExport, message).at(*parts.last()?))
 }
 
 fn time_after(name: &str, date: &str) -> Option<String> {
@@ -52,7 +52,7 @@ pub(super) fn of_partitions(previous: &[&str], parts: &[&str]) -> Option<Warning
     let lacking = earlier.find(|own| !present.contains(own))?;
     let message = "an export lacks a partition directory of the previous one, so its rows were deleted; if \
                    partitions are exported separately, set scope_by and export them again";
-    Some(Warning::new("AMBIGUOUS_EXPORT", message).at(lacking))
+    Some(Warning::new(WarningCode::AmbiguousExport, message).at(lacking))
 }
 
 /// The `column=value` directories that are not part of a date.
@@ -92,7 +92,7 @@ impl FileSource<'_> {
         };
         let message = "a file was moved into a subdirectory of the source and applied again, which duplicates the \
                        rows of an append table; archive outside source.path, or in a directory that starts with `_`";
-        let warning = || Warning::new("FILE_MOVED", message).at(&*pending.file.name);
+        let warning = || Warning::new(WarningCode::FileMoved, message).at(&*pending.file.name);
         (0..parts.len() - 1).any(is_origin).then(warning)
     }
 
@@ -113,7 +113,7 @@ impl FileSource<'_> {
                 ledger.defer(vec![entry.clone()]);
                 let message = "an applied full load was replaced by an empty one, which deletes no rows; resync \
                                the table with --snapshot-position";
-                let warning = Warning::new("RESNAPSHOT", message).at(&*file.name);
+                let warning = Warning::new(WarningCode::Resnapshot, message).at(&*file.name);
                 self.session.warn(Some(&target.name), warning).await?;
             }
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use tidegate_change::{Code, Error, Result, Warning};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 
 use super::driver::Driver;
 use super::{Partition, PartitionBatch, positions};
@@ -22,7 +22,7 @@ impl Driver<'_> {
                 let message = format!(
                     "{cause}, so `_source_offset` no longer orders a key's changes and new ones may be ignored as late; load a new table that is sequenced by a column of the events"
                 );
-                let warning = Warning::new("OFFSET_ORDER", message);
+                let warning = Warning::new(WarningCode::OffsetOrder, message);
                 self.warnings.push((Some(table), warning));
             }
         }
@@ -55,7 +55,7 @@ impl Driver<'_> {
                 ),
             };
             for table in self.tables_of(topic) {
-                let warning = Warning::new("TOPIC_MISSING", message.as_str());
+                let warning = Warning::new(WarningCode::TopicMissing, message.as_str());
                 self.warnings.push((Some(table), warning));
             }
         }
@@ -65,7 +65,7 @@ impl Driver<'_> {
             let message = format!(
                 "no {source} topic matches {name}; check its spelling and the Describe permission"
             );
-            let warning = Warning::new("TOPIC_MISSING", message);
+            let warning = Warning::new(WarningCode::TopicMissing, message);
             self.warnings.push((None, warning));
         }
         gone.is_empty()
@@ -85,7 +85,7 @@ impl Driver<'_> {
             partition.topic
         );
         let place = format!("{partition} offsets {} to {}", lost.start, lost.end - 1);
-        let warning = Warning::new("INCOMPLETE_HISTORY", message).at(place);
+        let warning = Warning::new(WarningCode::IncompleteHistory, message).at(place);
         self.warnings.push((None, warning));
     }
 
@@ -96,7 +96,7 @@ impl Driver<'_> {
                 let message = format!(
                     "topic {name} had lost its first records before the pipeline started, so older rows may be missing; snapshot the source table again"
                 );
-                let warning = Warning::new("INCOMPLETE_HISTORY", message);
+                let warning = Warning::new(WarningCode::IncompleteHistory, message);
                 self.warnings.push((Some(table.to_owned()), warning));
             }
         }
@@ -142,7 +142,7 @@ impl Driver<'_> {
                 let message = format!(
                     "the table was behind topic {topic} for longer than its delete.retention.ms, so compaction may have removed deletes; drop the table to load it again, and raise that setting"
                 );
-                let warning = Warning::new("COMPACTED_DELETES", message);
+                let warning = Warning::new(WarningCode::CompactedDeletes, message);
                 let warning = warning.at(format!("{partition} offset {hole}"));
                 self.warnings.push((Some(table), warning));
             }
@@ -162,7 +162,7 @@ impl Driver<'_> {
                 "topic {} has only records that are not {format} events, so none is applied; {UNROUTED_HINT}",
                 partition.topic
             );
-            let warning = Warning::new("UNROUTED_RECORDS", message);
+            let warning = Warning::new(WarningCode::UnroutedRecords, message);
             let warning = warning.at(format!("{partition} offset {offset}"));
             self.warnings.push((None, warning));
         }

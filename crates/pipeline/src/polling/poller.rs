@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tidegate_apply::SourceInput;
 use tidegate_capture::Address;
 use tidegate_capture::mirror::{Target as _, missing_source};
-use tidegate_change::{Code, Error, Result, Warning};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_decode::FileFormat;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -126,7 +126,10 @@ async fn warn_of_replica(session: &mut Session, table: &str) -> Result<()> {
         lasts longer than poll.overlap is found only by the next reconciliation; poll the primary, or acknowledge this \
         warning once poll.overlap covers the longest transaction";
     session
-        .warn(Some(table), Warning::new("TRANSACTIONS_HIDDEN", message))
+        .warn(
+            Some(table),
+            Warning::new(WarningCode::TransactionsHidden, message),
+        )
         .await?;
     if let Some(polled) = &mut session.progress(table).poll {
         polled.has_replica_warning = true;
@@ -366,7 +369,10 @@ impl Poller {
             let message = "the account may not list open transactions, so one that lasts longer than poll.overlap is \
                 found only by the next reconciliation; to avoid that, grant it PROCESS";
             session
-                .warn(Some(name), Warning::new("TRANSACTIONS_HIDDEN", message))
+                .warn(
+                    Some(name),
+                    Warning::new(WarningCode::TransactionsHidden, message),
+                )
                 .await?;
         }
         let verb = if existed && !replaces {
@@ -500,7 +506,9 @@ impl Poller {
             let was_read = is_read(session);
             self.finish(session, &name, extent, outcome);
             if !was_read && is_read(session) {
-                session.withdraw(&name, &["SOURCE_TABLE_MISSING"]).await?;
+                session
+                    .withdraw(&name, &[WarningCode::SourceTableMissing])
+                    .await?;
             }
         }
         Ok(has_results)

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidegate_change::{Result, Warning};
+use tidegate_change::{Result, Warning, WarningCode};
 
 use super::{physical_table, unquoted};
 use crate::session::Session;
@@ -56,7 +56,7 @@ pub(crate) async fn warn_of_waiting(session: &mut Session, topic: &str, place: &
             let message = format!(
                 "topic {topic} has tombstones but no change that names their table, so deleted rows may remain; they are applied with its first change"
             );
-            let warning = Warning::new("TOMBSTONE_SKIPPED", message).at(place);
+            let warning = Warning::new(WarningCode::TombstoneSkipped, message).at(place);
             session.warn(Some(&target.name), warning).await?;
         }
     }

@@ -3,7 +3,7 @@
 //! Those rows may be older than the changes, which travel in another topic or file.
 
 use tidegate_apply::{SourceFile, SourceInput};
-use tidegate_change::{Result, Warning};
+use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_decode::{FileFormat, compact_ddl};
 
 use super::Session;
@@ -42,8 +42,11 @@ impl Session {
             }
             let message = "too many schema changes of tables without rows are waiting, so one was skipped; if older \
                            rows of that table arrive, snapshot it again";
-            self.warn(None, Warning::new("DDL_NOT_APPLIED", message).at(table))
-                .await?;
+            self.warn(
+                None,
+                Warning::new(WarningCode::DdlNotApplied, message).at(table),
+            )
+            .await?;
         }
         Ok(())
     }

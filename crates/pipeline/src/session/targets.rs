@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidegate_change::spec::{SOURCE_TABLE, TableMode};
-use tidegate_change::{Error, Result, TableSpec, Warning};
+use tidegate_change::{Error, Result, TableSpec, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
 
 use super::{Session, producer};
@@ -240,7 +240,7 @@ impl Session {
                  removes the rows of both; to keep them apart, set `merge: true` and load the table again under a new name; \
                  if their keys never collide, set `merge: false`"
             );
-            self.warn(Some(table), Warning::new("SHARED_KEY", message))
+            self.warn(Some(table), Warning::new(WarningCode::SharedKey, message))
                 .await?;
             self.reread(table).await?;
         }

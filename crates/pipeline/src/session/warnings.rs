@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidegate_change::{Result, Warning};
+use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_cluster::metadata::TableStatus;
 
 use super::Session;
@@ -63,5 +63,5 @@ fn unmatched(pattern: &str) -> Warning {
     let message = format!(
         "`match: {pattern}` selects none of the source's tables; `tidegate pipeline discover` lists them"
     );
-    Warning::new("UNMATCHED_RULE", message)
+    Warning::new(WarningCode::UnmatchedRule, message)
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tidegate_capture::{Address, Dialect, Host, Login, Secrets};
@@ -19,24 +20,33 @@ use crate::database::RdsTokens;
 
 const COPY_CONNECTIONS: usize = 4;
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DatabaseSection {
+    /// `env:NAME` or `file:PATH` with the URL, or a URL without a password.
     url: String,
+    /// `env:NAME` or `file:PATH` with the password.
     password: Option<SecretPlace>,
+    /// PostgreSQL: the publication to read.
     publication: Option<String>,
+    /// PostgreSQL: when tables without a replica identity are compared.
     compare: Option<CompareSpec>,
+    /// The most tables that are read at once; 4 by default.
     copy_connections: Option<NonZeroU8>,
+    /// PostgreSQL: the types of `numeric` columns without a precision, by patterns of `schema.table.column`.
     #[serde(default)]
     numeric: BTreeMap<String, String>,
 }
 
 /// When a table whose updates are not in the log is compared, although the server has counted none.
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct CompareSpec {
-    #[serde(deserialize_with = "super::duration")]
+    /// The time between comparisons.
+    #[serde(with = "super::duration")]
+    #[schemars(with = "String")]
     pub(crate) interval: Duration,
+    /// The most rows of a table that every run with `--once` compares.
     pub(crate) once_max_rows: u64,
 }
 

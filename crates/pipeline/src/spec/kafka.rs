@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use tidegate_change::Result;
@@ -27,17 +28,21 @@ const RESERVED: [&str; 13] = [
     "ssl.providers",
 ];
 
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct KafkaSpec {
+    /// Bootstrap servers, as `HOST:PORT`.
     pub(crate) brokers: Vec<String>,
     /// Names or glob patterns.
     pub(crate) topics: Vec<String>,
+    /// Where the first run starts: `earliest` (the default), `latest`, or a time such as `2025-01-31T00:00:00Z`.
     #[serde(default)]
     pub(crate) start: Start,
     /// librdkafka properties.
     #[serde(default)]
     pub(crate) properties: BTreeMap<String, Value>,
+    /// The schema registry: a URL, or a mapping that also has credentials.
+    #[schemars(default, schema_with = "super::schema::registry")]
     pub(crate) schema_registry: Option<RegistrySpec>,
 }
 
@@ -51,6 +56,10 @@ pub(crate) enum Start {
     /// Milliseconds since the Unix epoch.
     Time(i64),
 }
+
+tidegate_change::written_as!(Start, {
+    "anyOf": [{"enum": ["earliest", "latest"]}, {"type": "string", "pattern": "^[0-9]{4}-"}]
+});
 
 impl TryFrom<String> for Start {
     type Error = &'static str;
@@ -69,13 +78,18 @@ impl TryFrom<String> for Start {
 }
 
 /// A schema registry: a URL, or a mapping that also has credentials.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(remote = "Self", deny_unknown_fields)]
 pub(crate) struct RegistrySpec {
+    /// An http or https URL without credentials.
     pub(crate) url: String,
+    /// The user for basic authentication.
     pub(crate) username: Option<String>,
+    /// `env:NAME` or `file:PATH` with the password.
     pub(crate) password: Option<SecretPlace>,
+    /// `env:NAME` or `file:PATH` with a bearer token.
     pub(crate) token: Option<SecretPlace>,
+    /// CA certificate (PEM) used to verify the registry.
     pub(crate) ca_certificate: Option<String>,
 }
 

@@ -1,10 +1,12 @@
 //! The pipeline file: one source, a trigger, and rules that map source tables to target tables.
 
 mod database;
+mod duration;
 mod exports;
 mod kafka;
 mod polling;
 mod rules;
+mod schema;
 #[cfg(test)]
 mod tests;
 
@@ -12,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer};
+use schemars::JsonSchema;
+use serde::Deserialize;
 use tidegate_capture::Dialect;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result, yaml};
@@ -69,12 +72,17 @@ pub(crate) enum Source {
 }
 
 /// When a batch ends.
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Trigger {
-    #[serde(deserialize_with = "duration")]
+    /// How often a batch is committed, or the source is polled.
+    #[serde(with = "duration")]
+    #[schemars(with = "String")]
     pub(crate) interval: Duration,
+    /// Most Kafka records in a batch, which also ends when its read buffer is full. For a database, most rows in a
+    /// chunk of a copy; a batch ends at the first commit after this many changes, or after 256 MiB.
     pub(crate) max_events: NonZeroUsize,
+    /// Most files in a batch. A batch also ends at 1 GiB; files are never divided.
     pub(crate) max_files: NonZeroUsize,
 }
 
@@ -89,46 +97,55 @@ impl Default for Trigger {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(title = "Tidegate pipeline file")]
 struct Document {
+    /// The pipeline's name. Positions are stored under it. A new name reads the source from the start.
     name: String,
+    /// Exactly one of `postgres`, `mysql`, `kafka`, `path` and `delta`, unless the command names the source.
     source: SourceSection,
     #[serde(default)]
     trigger: Trigger,
     verify: Option<VerifySpec>,
+    /// Table spec fields for all tables.
     #[serde(default)]
     defaults: Fields,
+    /// Which source tables are written to which tables. Entries that give the same name are merged, and later ones
+    /// win.
     tables: Vec<Fields>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct SourceSection {
+    /// The event format: `flat` by default, or `delta` for a Delta table. Its options go under `defaults.source`.
     format: Option<SourceFormat>,
+    /// Kafka topics.
     kafka: Option<Box<KafkaSpec>>,
+    /// A PostgreSQL database.
     postgres: Option<DatabaseSection>,
+    /// A MySQL or MariaDB database.
     mysql: Option<DatabaseSection>,
+    /// A directory or object store prefix in which files arrive.
     path: Option<String>,
+    /// A Delta table.
     delta: Option<String>,
+    /// The first version of a Delta source to read, instead of its snapshot.
     starting_version: Option<u64>,
+    /// Skip the versions of a Delta source that update or delete rows.
     #[serde(default)]
     skip_change_commits: bool,
+    /// `jsonl`, `csv`, `parquet` or `avro`. Detected by default.
     file_format: Option<String>,
-    #[serde(default = "default_settle", deserialize_with = "duration")]
+    /// How long a file must be unchanged before it is read.
+    #[serde(default = "default_settle", with = "duration")]
+    #[schemars(with = "String")]
     settle: Duration,
 }
 
 fn default_settle() -> Duration {
     Duration::from_secs(2)
-}
-
-fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-    let parsed = humantime::parse_duration(&String::deserialize(deserializer)?).ok();
-    let bounded = parsed.filter(|duration| duration.as_secs() <= 7 * 86_400);
-    bounded.ok_or_else(|| {
-        serde::de::Error::custom("expected a duration such as 500ms or 1m (at most 7d)")
-    })
 }
 
 pub(crate) fn invalid(message: impl Into<String>) -> Error {
@@ -146,6 +163,7 @@ impl PipelineSpec {
         }
         let document: Document = yaml::read("the pipeline file", Code::InvalidSpec, text)?;
         let json: serde_json::Value = yaml::read("the pipeline file", Code::InvalidSpec, text)?;
+        document.check_fields()?;
         let section = document.source;
         let base = section.path.clone();
         let mut sources = [

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use tidegate_change::{Code, Result, yaml};
@@ -10,16 +11,18 @@ use super::rules::Fields;
 use super::{duration, invalid};
 
 /// How a table is read without the database's log.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct PollSpec {
     /// The column that rises when a row changes. Without it, each trigger compares the whole table.
     pub(crate) column: Option<String>,
     /// How far a poll reads back, for commits that the database does not announce.
-    #[serde(deserialize_with = "duration")]
+    #[serde(with = "duration")]
+    #[schemars(with = "String")]
     pub(crate) overlap: Duration,
     /// How often the whole table is compared.
-    #[serde(deserialize_with = "duration")]
+    #[serde(with = "duration")]
+    #[schemars(with = "String")]
     pub(crate) reconcile: Duration,
     /// Whether rows are counted in between, to compare the table as soon as their numbers differ.
     pub(crate) count: bool,
@@ -71,10 +74,12 @@ impl PollSpec {
 }
 
 /// When a running pipeline compares its tables with the database.
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct VerifySpec {
-    #[serde(deserialize_with = "duration")]
+    /// The time between comparisons.
+    #[serde(with = "duration")]
+    #[schemars(with = "String")]
     pub(crate) interval: Duration,
     /// Whether a table that differs is corrected.
     #[serde(default)]

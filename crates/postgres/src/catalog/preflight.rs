@@ -3,7 +3,7 @@
 use arrow::datatypes::DataType;
 use serde::Deserialize;
 use tidegate_capture::Problem;
-use tidegate_change::{Code, Error, Result, Warning};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 
 use super::Table;
 use super::shape::{Column, Identity};
@@ -294,12 +294,12 @@ pub fn table_warnings(table: &Table, can_compare: bool) -> Vec<Warning> {
             None => "it has a foreign partition".to_owned(),
         };
         let message = format!("{name} is not mirrored, because {reason}");
-        return vec![Warning::new("SOURCE_TABLE_SKIPPED", message)];
+        return vec![Warning::new(WarningCode::SourceTableSkipped, message)];
     }
     let omitted = table.omitted.iter().map(|column| {
         let message =
             format!("this generated column of {name} is not in the log, so it is not mirrored");
-        Warning::new("COLUMN_SKIPPED", message).in_column(&column.name)
+        Warning::new(WarningCode::ColumnSkipped, message).in_column(&column.name)
     });
     let unidentified = (table.shape.identity == Identity::None && !can_compare).then(|| {
         let message = format!(
@@ -309,7 +309,7 @@ pub fn table_warnings(table: &Table, can_compare: bool) -> Vec<Warning> {
                 false => table.identity_fix.as_str(),
             }
         );
-        Warning::new("NO_REPLICA_IDENTITY", message)
+        Warning::new(WarningCode::NoReplicaIdentity, message)
     });
     let is_fragile = table.shape.identity == Identity::Full && table.shape.is_partitioned;
     let fragile = is_fragile.then(|| {
@@ -317,7 +317,7 @@ pub fn table_warnings(table: &Table, can_compare: bool) -> Vec<Warning> {
             "{name} has no key, and new partitions do not inherit REPLICA IDENTITY FULL; set it when you create one, \
              or the database rejects its updates and deletes until the pipeline notices"
         );
-        Warning::new("PARTITION_IDENTITY", message)
+        Warning::new(WarningCode::PartitionIdentity, message)
     });
     omitted.chain(unidentified).chain(fragile).collect()
 }

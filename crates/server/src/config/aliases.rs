@@ -6,7 +6,7 @@ use tidegate_change::Result;
 use super::{VARIABLE_PREFIX, invalid};
 
 /// Section, name and former name.
-const ALIASES: [(&str, &str, &str); 5] = [
+pub const ALIASES: [(&str, &str, &str); 5] = [
     ("cluster", "node_timeout", "gone_after"),
     ("limits", "put_idle_timeout", "put_silence"),
     ("stores", "retry_timeout", "patience"),

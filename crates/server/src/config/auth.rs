@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use reqwest::Url;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_change::Result;
 
@@ -11,7 +12,7 @@ use super::{Config, invalid};
 use crate::access::Role;
 
 /// Authentication. It is off, and every client is an admin, until one method is configured.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Auth {
     /// File of hashed tokens, as written by `tidegate token create`.
@@ -21,8 +22,9 @@ pub struct Auth {
     /// Roles of client certificates, by DNS or URI subject alternative name.
     pub certificates: Vec<RoleBinding>,
     /// Roles of clients that present no credentials.
+    #[schemars(with = "Vec<String>")]
     pub anonymous_roles: Vec<Role>,
-    /// File that audit records are appended to. By default they go to the process log.
+    /// File for the audit log. Defaults to stderr.
     pub audit_log: Option<PathBuf>,
 }
 
@@ -38,10 +40,10 @@ impl Auth {
 }
 
 /// An OpenID Connect provider.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Oidc {
-    /// The required `iss` claim.
+    /// Accept JWTs from this OIDC provider. It is the required `iss` claim.
     pub issuer: Option<String>,
     /// The required `aud` claim, or `client_id` in a token without one.
     pub audience: Option<String>,
@@ -51,7 +53,7 @@ pub struct Oidc {
     pub ca: Option<PathBuf>,
     /// The claim that holds roles or groups; dots select nested claims.
     pub roles_claim: String,
-    /// Maps values of that claim to roles. If empty, the values are themselves roles.
+    /// Maps values of `roles_claim` to roles. If empty, the values are themselves roles.
     pub groups: Vec<RoleBinding>,
 }
 
@@ -69,20 +71,21 @@ impl Default for Oidc {
 }
 
 /// The roles of a certificate or a group.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RoleBinding {
     /// The name, matched exactly.
     pub name: String,
     /// Its roles.
+    #[schemars(with = "Vec<String>")]
     pub roles: Vec<Role>,
 }
 
 /// The HTTP listener for metrics, health checks and the console.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Http {
-    /// Address to listen on. Off by default.
+    /// Address for the console, metrics and health checks. The flag is `--http`. Off by default.
     pub listen: Option<SocketAddr>,
 }
 

@@ -1,5 +1,6 @@
 //! The section `cluster`: with whom a node forms a group, and how patient it is.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::remote::BYTES_PER_WORKER_DEFAULT;
@@ -10,20 +11,19 @@ use super::{Bytes, Config, NodeRole, Span, invalid};
 const HEARTBEATS_MIN: u64 = 6;
 
 /// The cluster that a node belongs to.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cluster {
-    /// How the metadata nodes of the cluster are reached, this one included, `http://host:port`: the same
-    /// list on every node. A node without peers is a cluster of its own.
+    /// URLs of all metadata nodes; the same list on every node.
     pub peers: Vec<String>,
-    /// Time between two heartbeats of the leader.
+    /// Interval between the leader's heartbeats.
     pub heartbeat: Span,
-    /// Silence of the leader after which another is elected, at the earliest; at the latest a third later.
+    /// Election timeout, randomized up to a third higher. At least six heartbeats.
     pub election: Span,
-    /// Silence of a node after which its unfinished work is taken over.
+    /// Time before an unreachable node's work is taken over. At least twice the election timeout.
     #[serde(rename = "node_timeout", alias = "gone_after")]
     pub gone_after: Span,
-    /// Bytes of a batch's sources for which one more worker is used.
+    /// A batch, a compaction or an export uses one worker for each such amount of input.
     pub bytes_per_worker: Bytes,
 }
 

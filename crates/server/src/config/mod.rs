@@ -13,11 +13,13 @@ mod stores;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
 
 use crate::memory::{CONCURRENT_BATCHES_DEFAULT, MemorySettings, ProcessKind, QUERY_BYTES_DEFAULT};
 use crate::stores::Address;
+pub use aliases::ALIASES;
 pub use auth::{Auth, Http, Oidc, RoleBinding};
 pub(crate) use auth::{is_loopback_host, provider_url};
 pub use catalogs::{CatalogServer, Catalogs};
@@ -30,50 +32,53 @@ pub use stores::{Azure, Gcs, ObjectCache, S3, SecretPlace, Stores};
 const DRAIN_MS_MAX: u64 = 9_000;
 
 /// The configuration of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Where the node listens.
+    /// Address for gRPC and Flight. A non-loopback address needs TLS or `insecure_dev`.
     pub listen: SocketAddr,
-    /// How others reach the node, `http://host:port`; what it listens on where it is not given.
+    /// URL at which other nodes and redirected clients reach this node. Derived from `listen` by default.
     pub advertise: Option<String>,
-    /// Directory of metadata, spool and, unless it lies elsewhere, the lake; of this node alone.
+    /// This node's Raft log, uploads and spill files. The flag is `--local`.
     pub data: PathBuf,
-    /// Root of the tables, a directory or an address, `s3://bucket/prefix`, shared by all nodes of a cluster;
-    /// `lake` below `data` where it is not given.
+    /// Root of the tables: a directory or object store URL. Required in a cluster. Defaults to `lake` in `data`.
     pub lake: Option<String>,
-    /// What the node does.
+    /// `meta` and `coordinator` together, `worker`, or all three.
     pub roles: Vec<NodeRole>,
-    /// Listen beyond this machine without encryption.
+    /// Allow a non-loopback listener without TLS.
     pub insecure_dev: bool,
-    /// How long running batches may take to end when the node stops, at most 9 s.
+    /// Time for running batches and jobs to finish at shutdown; at most `9s`.
     pub drain: Span,
-    /// Memory of the whole node. Defaults to four fifths of the container's or machine's.
+    /// Memory of the whole node, at least `512MiB`. It caps the other memory settings. Defaults to 80% of the
+    /// container's or machine's memory.
     pub memory_limit: Option<Bytes>,
-    /// Memory of a batch; what exceeds it goes to temporary files. By default a quarter of the machine's, at
-    /// most 1GiB.
+    /// Memory per batch. Larger batches spill to disk. Without `memory_limit`, it also bounds all pipelines together.
+    /// Defaults to a quarter of RAM, up to `1GiB`.
     pub memory: Option<Bytes>,
-    /// Memory shared by all caches. Defaults to half of `memory`.
+    /// Total budget of the metadata and index caches. Defaults to half of `memory`.
     pub cache_memory: Option<Bytes>,
-    /// Bounds of what clients may send.
+    /// Limits on requests and on concurrent work.
     pub limits: Limits,
-    /// How dead connections are found.
+    /// Detection of dead connections.
     pub keep_alive: KeepAlive,
-    /// Places whose files batches may name.
+    /// Locations from which clients may ask the node to read files.
     pub sources: Sources,
-    /// Places that export jobs may write to.
+    /// Locations to which export jobs may write.
     pub exports: Sources,
-    /// Encryption.
+    /// Setting a certificate and its key enables TLS.
     pub tls: Tls,
-    /// Authentication and the audit log.
+    /// Setting a tokens file, an issuer, certificates or anonymous roles turns authentication on. In a cluster, that
+    /// requires TLS.
     pub auth: Auth,
-    /// Metrics, health checks and the console.
+    /// The HTTP listener.
     pub http: Http,
     /// The cluster that the node belongs to.
     pub cluster: Cluster,
-    /// How object stores are reached.
+    /// Access to cloud stores. Unset values come from the provider's standard environment variables. Write a secret
+    /// as `env:NAME` or `file:PATH`; a literal value is rejected.
     pub stores: Stores,
-    /// The catalogs in which tables are registered.
+    /// The servers that hold the catalog entries of tables. Secrets are `env:NAME` or `file:PATH`, and are read for
+    /// each use.
     pub catalogs: Catalogs,
 }
 
@@ -105,7 +110,9 @@ impl Default for Config {
 }
 
 /// What a node does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeRole {
     /// It votes on the metadata log.
@@ -122,43 +129,44 @@ impl NodeRole {
 }
 
 /// Bounds of what clients may send.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// Bytes of a message, decompressed.
+    /// One gRPC message, decompressed.
     pub message_bytes: Bytes,
-    /// Bytes of a Flight message, decompressed.
+    /// One Flight message, decompressed.
     pub flight_message_bytes: Bytes,
-    /// Bytes of all headers of a call.
+    /// Headers of one call.
     pub header_bytes: Bytes,
-    /// Calls of a connection at one time.
+    /// Concurrent calls per connection.
     pub streams: u32,
-    /// Connections at one time; others wait to be accepted.
+    /// Open connections; further ones wait.
     pub connections: usize,
-    /// Bytes of one `DoPut`.
+    /// Size of one upload. On a single node, an upload must also fit in `limits.spool_bytes`. A cluster buffers one
+    /// part of a staged upload, 1/10,000 of this.
     pub put_bytes: Bytes,
-    /// `DoPut`s that are received at one time; others wait.
+    /// Concurrent uploads; further ones wait.
     pub puts: usize,
-    /// Concurrent `DoPut`s of one authenticated client; others wait.
+    /// Concurrent uploads per client, with authentication on.
     pub puts_per_client: usize,
-    /// Concurrent calls of one authenticated client; others are rejected.
+    /// Concurrent calls per client, with authentication on.
     pub calls_per_client: usize,
-    /// How long the caller of a `DoPut` may send nothing.
+    /// Longest pause in an upload.
     #[serde(rename = "put_idle_timeout", alias = "put_silence")]
     pub put_silence: Span,
-    /// Bytes of all input on disk that came by stream.
+    /// Disk space for all uploads. A cluster stages the rest in the lake.
     pub spool_bytes: Bytes,
-    /// Files of one `DoPut`.
+    /// Files in one upload.
     pub put_files: usize,
-    /// Columns of a `DoPut`, nested ones included.
+    /// Columns in one upload, including nested ones.
     pub columns: usize,
-    /// Batches that run concurrently, including those of pipelines and SQL.
+    /// Batches running concurrently, including those of pipelines and SQL.
     pub batches: usize,
-    /// Batches that wait.
+    /// Batches waiting; further uploads and submissions are rejected.
     pub batches_queued: usize,
-    /// Memory shared by all SQL queries of the node.
+    /// Memory shared by all SQL statements, and the same again for pipeline transforms, within the memory limit.
     pub query_memory: Bytes,
-    /// Timeout of one SQL query.
+    /// Deadline for SQL.
     pub query_timeout: Span,
 }
 
@@ -187,12 +195,12 @@ impl Default for Limits {
 }
 
 /// How dead connections are found: a ping after a silence, and a wait for its answer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct KeepAlive {
-    /// Silence before a ping.
+    /// Idle time before a connection is pinged.
     pub interval: Span,
-    /// Wait for its answer, and for the first word on a new connection.
+    /// Timeout for the ping, and for the first bytes of a new connection.
     pub timeout: Span,
 }
 
@@ -206,31 +214,30 @@ impl Default for KeepAlive {
 }
 
 /// Places whose files batches may name.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Sources {
-    /// Directories below which `file://` addresses are opened.
+    /// Local directories.
     pub directories: Vec<PathBuf>,
-    /// Addresses of buckets and prefixes, `s3://bucket/prefix`, below which objects are opened.
+    /// Object store prefixes, such as `s3://bucket/landing`.
     pub prefixes: Vec<String>,
 }
 
 /// Encryption; off where no certificate is given.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Tls {
-    /// File with the certificate chain, PEM.
+    /// The node's certificate chain (PEM).
     pub certificate: Option<PathBuf>,
-    /// File with its private key, PEM.
+    /// The node's private key (PEM).
     pub key: Option<PathBuf>,
-    /// File with the authority that client certificates must come from, PEM; without it clients need none.
+    /// CA of client certificates, different from the peer CA. Without it, clients need no certificate.
     #[serde(rename = "client_ca", alias = "client_authority")]
     pub client_authority: Option<PathBuf>,
-    /// File with the authority that the certificates of all nodes come from, PEM, and no client's: only who
-    /// has one is taken for a node.
+    /// CA of the node certificates. Required in a cluster with TLS.
     #[serde(rename = "peer_ca", alias = "peer_authority")]
     pub peer_authority: Option<PathBuf>,
-    /// With `client_ca`, also accept connections without a certificate, for clients that send a token.
+    /// With a client CA, also accept clients without a certificate.
     pub client_certificate_optional: bool,
 }
 

@@ -51,6 +51,8 @@ impl Serialize for Bytes {
     }
 }
 
+tidegate_change::written_as!(Bytes, {"type": ["string", "integer"]});
+
 impl<'de> Deserialize<'de> for Bytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match Written::deserialize(deserializer)? {
@@ -102,6 +104,8 @@ impl Serialize for Span {
         serializer.collect_str(self)
     }
 }
+
+tidegate_change::written_as!(Span, {"type": "string"});
 
 impl<'de> Deserialize<'de> for Span {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

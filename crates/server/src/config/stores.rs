@@ -2,22 +2,22 @@
 
 use std::path::PathBuf;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use tidegate_change::SecretPlace;
 
 use super::{Bytes, Span};
 
 /// How object stores are reached; what is not given comes from the usual variables of each provider.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Stores {
-    /// How long a request is repeated that a store answers with "slow down", an error of its own, or not at
-    /// all. The pauses grow, and differ by chance.
+    /// How long to retry a failed or throttled request, with exponential backoff and jitter.
     #[serde(rename = "retry_timeout", alias = "patience")]
     pub patience: Span,
     /// The local cache of a lake in an object store.
     pub cache: ObjectCache,
-    /// Amazon S3 and stores that speak like it.
+    /// Amazon S3 and compatible stores.
     pub s3: S3,
     /// Google Cloud Storage.
     pub gcs: Gcs,
@@ -38,12 +38,12 @@ impl Default for Stores {
 }
 
 /// The disk cache of a lake's immutable objects.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ObjectCache {
-    /// Defaults to `object-cache` in the data directory.
+    /// Location of the disk cache, one per data directory. Defaults to `object-cache` in the data directory.
     pub directory: Option<PathBuf>,
-    /// The size limit; 0 disables the cache.
+    /// Limit of the disk cache; `0` disables it.
     pub size: Bytes,
 }
 
@@ -57,52 +57,52 @@ impl Default for ObjectCache {
 }
 
 /// How S3 is reached.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct S3 {
-    /// Another address than Amazon's.
+    /// Custom endpoint.
     pub endpoint: Option<String>,
     /// Profile in the shared AWS files. Overrides `AWS_PROFILE`.
     pub profile: Option<String>,
     /// The region.
     pub region: Option<String>,
-    /// Go without encryption, which an `http://` endpoint needs.
+    /// Allow an `http://` endpoint.
     pub allow_http: bool,
-    /// Name the bucket in the host instead of the path.
+    /// Put the bucket in the host name instead of the path.
     pub virtual_hosted: bool,
-    /// Id of the key.
+    /// Key id of static credentials (a secret).
     pub access_key_id: Option<SecretPlace>,
-    /// The key.
+    /// Key of static credentials (a secret).
     pub secret_access_key: Option<SecretPlace>,
-    /// Token of a session.
+    /// Session token of static credentials (a secret).
     pub session_token: Option<SecretPlace>,
 }
 
 /// How Google Cloud Storage is reached.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Gcs {
-    /// Another address than Google's.
+    /// Custom endpoint.
     pub endpoint: Option<String>,
-    /// Go without encryption.
+    /// Allow an `http://` endpoint.
     pub allow_http: bool,
-    /// File with the key of a service account, JSON.
+    /// Path of a service account key file.
     pub service_account: Option<PathBuf>,
 }
 
 /// How Azure is reached.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Azure {
     /// The storage account.
     pub account: Option<String>,
-    /// Another address than Azure's.
+    /// Custom endpoint.
     pub endpoint: Option<String>,
-    /// Go without encryption.
+    /// Allow an `http://` endpoint.
     pub allow_http: bool,
     /// Connect to Azurite, at `AZURITE_BLOB_STORAGE_URL` or else `http://127.0.0.1:10000`.
     pub use_emulator: bool,
-    /// Key of the account.
+    /// Key of the storage account (a secret).
     pub access_key: Option<SecretPlace>,
 }
 

@@ -6,7 +6,7 @@ use tidegate_apply::VerifyWork;
 use tidegate_apply::erasure::{ErasedHash, Estimate, HistoryStart, Rewritten, Search};
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::text::time::write_timestamp;
-use tidegate_change::{Error, Result, TableSpec, TableVersion, Warning};
+use tidegate_change::{Error, Result, TableSpec, TableVersion, Warning, WarningCode};
 use tidegate_cluster::metadata::NodeId;
 use tidegate_delta::{TableRoot, names};
 
@@ -79,7 +79,7 @@ impl Receipt {
         let unmatched = order
             .selection
             .may_miss_rejects
-            .then(|| Warning::new("REJECTS_NOT_MATCHED", message));
+            .then(|| Warning::new(WarningCode::RejectsNotMatched, message));
         Self {
             warnings: Vec::from_iter(unmatched),
             table: table.to_owned(),
@@ -99,7 +99,7 @@ impl Receipt {
                 false => "the source database still has these rows; delete them there too",
             };
             self.warnings
-                .push(Warning::new("ERASED_KEY_IN_SOURCE", message));
+                .push(Warning::new(WarningCode::ErasedKeyInSource, message));
         }
     }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use arrow::datatypes::Schema;
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::ResolvedSpec;
-use tidegate_change::{Code, Error, Result, Warning, Warnings, hidden};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode, Warnings, hidden};
 use tidegate_delta::actions::{Action, AddFile, DomainMetadata};
 use tidegate_delta::data::{DataFileWriter, ReadOptions, read_file};
 use tidegate_delta::{PartitionValues, TableDefinition, TableSnapshot, properties};
@@ -33,13 +33,12 @@ use crate::table::{TableView, state_files};
 use crate::work::{Manifest, Work};
 
 /// The warnings that compare a batch's columns with the table's. Only the run before the rewrite can do that.
-const RAISED_ONCE: [&str; 4] = [
-    "COLUMN_CHANGED",
-    "NEW_COLUMN",
-    POSSIBLE_DROP,
-    "POSSIBLE_RENAME",
+const RAISED_ONCE: [WarningCode; 4] = [
+    WarningCode::ColumnChanged,
+    WarningCode::NewColumn,
+    WarningCode::PossibleDrop,
+    WarningCode::PossibleRename,
 ];
-const POSSIBLE_DROP: &str = "POSSIBLE_DROP";
 
 fn interrupted_streams(version: u64) -> Warning {
     let next = version + 1;
@@ -48,7 +47,7 @@ fn interrupted_streams(version: u64) -> Warning {
          streams that are behind fail; read what they missed with `tidegate changes`, and restart them with a new \
          checkpoint and startingVersion {next}; to avoid this, set `column_mapping: name`"
     );
-    Warning::new("STREAMS_INTERRUPTED", message)
+    Warning::new(WarningCode::StreamsInterrupted, message)
 }
 
 /// A change of spec that the stored rows must follow.
@@ -101,7 +100,7 @@ impl Manifest {
                 warnings: settled.counts.warnings.clone().into_vec(),
                 ..Self::default()
             };
-            let is_final = |own: &Warning| RAISED_ONCE.contains(&own.code.as_str());
+            let is_final = |own: &Warning| RAISED_ONCE.iter().any(|code| own.is(*code));
             manifest.warnings.retain(is_final);
             manifest.counters.events = settled.counts.events;
             manifest
@@ -111,7 +110,8 @@ impl Manifest {
     /// Corrects the warnings of a run that follows the batch's own [`Reshape`]. That run finds the batch's new columns
     /// in the table, so the events that predate them look like a drop.
     pub fn follow_reshape(&mut self) {
-        self.warnings.retain(|own| own.code != POSSIBLE_DROP);
+        self.warnings
+            .retain(|own| !own.is(WarningCode::PossibleDrop));
     }
 }
 

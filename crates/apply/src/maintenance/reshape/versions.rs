@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use arrow::array::RecordBatch;
 use tidegate_change::json::Encoder;
 use tidegate_change::spec::layout::ColumnRole;
-use tidegate_change::{Result, Warning};
+use tidegate_change::{Result, Warning, WarningCode};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::rows::column;
@@ -54,5 +54,5 @@ impl EqualVersions {
 pub(super) fn warning() -> Warning {
     let message = "consecutive versions that differed only in a dropped or merged column remain separate, with \
                    equal values; queries as of any time are right, but counts of versions include them";
-    Warning::new("COLUMN_CHANGED", message)
+    Warning::new(WarningCode::ColumnChanged, message)
 }

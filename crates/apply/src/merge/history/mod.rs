@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use arrow::array::ArrayRef;
 use tidegate_change::source::InvalidEvent;
-use tidegate_change::{Code, Error, Result, Warning};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_merge::history::{Changes, HistoryRules, Reach};
 
 use crate::events::event_part::Places;
@@ -128,7 +128,7 @@ pub(crate) fn unknown_tracked_columns(table: &TableView) -> Vec<Warning> {
     let message =
         "history tracking lists this column, but the source has not sent it; check its spelling";
     unknown
-        .map(|name| Warning::new("UNKNOWN_TRACKED_COLUMN", message).in_column(name))
+        .map(|name| Warning::new(WarningCode::UnknownTrackedColumn, message).in_column(name))
         .collect()
 }
 

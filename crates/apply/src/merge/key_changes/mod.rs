@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::key::CanonicalKeys;
 use tidegate_change::sequence::normalize_floats;
 use tidegate_change::spec::SourceFormat;
-use tidegate_change::{Error, IndexHash, Result, Warning};
+use tidegate_change::{Error, IndexHash, Result, Warning, WarningCode};
 use tidegate_delta::actions::Action;
 use tidegate_merge::Revisions;
 
@@ -66,7 +66,7 @@ impl KeyChanges {
 
     /// The warnings, given what left the journal.
     pub(crate) fn warnings(&self, abandoned: Abandoned) -> impl Iterator<Item = Warning> {
-        let unresolved = |message: &str| Warning::new("UNRESOLVED_VALUES", message);
+        let unresolved = |message: &str| Warning::new(WarningCode::UnresolvedValues, message);
         let all = [
             pending_warning().times(self.pending),
             unresolved(
@@ -98,13 +98,13 @@ impl KeyChanges {
 fn pending_warning() -> Warning {
     let message = "a key change is waiting for the old key's events, so unchanged values of the new row may be NULL or \
                    stale; this clears when they arrive, otherwise check that every partition is read";
-    Warning::new("KEY_CHANGE_PENDING", message)
+    Warning::new(WarningCode::KeyChangePending, message)
 }
 
 fn incomplete_warning() -> Warning {
     let message = "an update omitted an unchanged value of a row that the table does not have, so it is NULL; this \
                    clears when the whole row arrives, otherwise snapshot the table again";
-    Warning::new("UNRESOLVED_VALUES", message)
+    Warning::new(WarningCode::UnresolvedValues, message)
 }
 
 /// The lasting warnings that a batch's actions end, because nothing is waiting for events any more.

@@ -4,7 +4,7 @@ use arrow::array::{AsArray, BooleanArray, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::filter_record_batch;
 use tidegate_change::sequence::SequenceBytes;
-use tidegate_change::{Code, Error, Result, Warning, hidden};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode, hidden};
 use tidegate_delta::data::{ReadOptions, read_file};
 use tidegate_merge::snapshot::{presence_column, present};
 use tidegate_merge::{EventKind, Events, PayloadColumn};
@@ -151,7 +151,7 @@ impl<'a> Missing<'a> {
         }
         let message = "the snapshot has keys that belonged to another scope, and replaced those rows; unless they \
                        moved, create the table with the scope's columns in `keys`";
-        Ok((moved > 0).then(|| Warning::new("SCOPE_CHANGED", message).times(moved)))
+        Ok((moved > 0).then(|| Warning::new(WarningCode::ScopeChanged, message).times(moved)))
     }
 
     /// Applies a delete at the snapshot's version to every unseen row of its scope (R-P1, R-P8).

@@ -18,7 +18,7 @@ use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
 use tidegate_change::sequence::SequenceBytes;
 use tidegate_change::spec::TableMode;
-use tidegate_change::{Code, Error, Result, Warning, hidden};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode, hidden};
 use tidegate_merge::{Grouped, group};
 
 use crate::events::event_part::Places;
@@ -126,7 +126,7 @@ fn check_unwritten(
 /// The warning for a resync that an earlier resync or truncate outranks.
 pub(crate) fn stale_position() -> Warning {
     Warning::new(
-        "STALE_SNAPSHOT_POSITION",
+        WarningCode::StaleSnapshotPosition,
         "the table was already resynced or truncated at or after this position, so its current rows were kept; \
          use a greater position to replace them",
     )

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Int32Array, StructArray};
 use arrow::datatypes::{DataType, Field, FieldRef, Int32Type};
 use tidegate_change::spec::{ResolvedSpec, ScdType, TableMode};
-use tidegate_change::{Error, Result, SourceBatch, Warnings, types};
-use tidegate_decode::{NANOSECONDS, SEQUENCE_TRUNCATED};
+use tidegate_change::{Error, Result, SourceBatch, WarningCode, Warnings, types};
+use tidegate_decode::NANOSECONDS;
 
 /// The spec with nanoseconds in its sequence, if reading truncated some and the table can keep them.
 pub(crate) fn extend_sequence(
@@ -25,7 +25,7 @@ pub(crate) fn extend_sequence(
             .clone()
             .into_vec()
             .iter()
-            .any(|warning| warning.code == SEQUENCE_TRUNCATED)
+            .any(|warning| warning.is(WarningCode::SequenceTruncated))
     {
         return None;
     }

@@ -7,7 +7,7 @@ use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::compute::{cast, filter_record_batch, is_null};
 use arrow::datatypes::DataType;
 use tidegate_change::spec::SchemaEvolution;
-use tidegate_change::{Code, Error, Result, SourceBatch, Warning, Warnings};
+use tidegate_change::{Code, Error, Result, SourceBatch, Warning, WarningCode, Warnings};
 use tidegate_decode::Findings;
 use tidegate_expression::Compiled;
 
@@ -106,7 +106,8 @@ impl Classifier {
                     let message = format!(
                         "missing from the source, so {setting} reads it as NULL; this is normal for an initial load"
                     );
-                    let warning = Warning::new("MISSING_OPERATION_COLUMN", message).in_column(name);
+                    let warning =
+                        Warning::new(WarningCode::MissingOperationColumn, message).in_column(name);
                     warnings.push(warning.at(position()).times(batch.len() as u64));
                 }
             }

@@ -1,8 +1,8 @@
 //! Partition values that Delta cannot store.
 
 use arrow::array::{Array, AsArray, RecordBatch};
-use tidegate_change::Warning;
 use tidegate_change::source::SourceBatch;
+use tidegate_change::{Warning, WarningCode};
 use tidegate_merge::EventKind;
 
 use super::Classifier;
@@ -28,7 +28,7 @@ impl Classifier {
             });
             let (first, _) = rows.next()?;
             let origin = &batch.origin;
-            let warning = Warning::new("EMPTY_PARTITION_VALUE", EMPTY)
+            let warning = Warning::new(WarningCode::EmptyPartitionValue, EMPTY)
                 .in_column(name)
                 .at(format!("{} {}", origin.file, origin.place(first)));
             Some(warning.times(1 + rows.count() as u64))

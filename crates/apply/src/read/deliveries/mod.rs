@@ -23,7 +23,7 @@ use arrow::array::{ArrayRef, AsArray, BinaryBuilder};
 use serde::{Deserialize, Serialize};
 use tidegate_change::position::FileKey;
 use tidegate_change::spec::TableMode;
-use tidegate_change::{Result, Warning, Warnings};
+use tidegate_change::{Result, Warning, WarningCode, Warnings};
 use tidegate_delta::actions::DomainMetadata;
 
 pub(crate) use self::fingerprint::Fingerprint;
@@ -133,7 +133,7 @@ impl Deliveries {
             }
             if history.is_revised_by(file) {
                 warnings.push(Warning::new(
-                    "FILE_NAME_REUSED",
+                    WarningCode::FileNameReused,
                     "a file has the name and some of the records of an earlier one, but is neither a copy nor an extension, so they were appended again; if it is a correction, restore the table to the version before the earlier file, otherwise give files unique names",
                 ));
             }
@@ -141,7 +141,7 @@ impl Deliveries {
                 Some(salts) if salts.is_empty() => {}
                 Some(salts) => _ = next.salts.insert(*source, salts),
                 None => warnings.push(Warning::new(
-                    "FILE_NAME_REUSED",
+                    WarningCode::FileNameReused,
                     "an earlier version stored rows under this file name without checksums, so records with the same number and values count as duplicates; give new files unique names",
                 )),
             }

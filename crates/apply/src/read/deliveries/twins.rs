@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use arrow::array::AsArray;
 use tidegate_change::position::FileKey;
-use tidegate_change::{SourceBatch, Warning};
+use tidegate_change::{SourceBatch, Warning, WarningCode};
 
 use crate::events::event_part::EventPart;
 
@@ -28,7 +28,7 @@ pub(crate) fn warning(batch: &SourceBatch, part: &EventPart) -> Option<Warning> 
                    resent it, give the source table a unique column";
     let at = format!("{} record {}", batch.origin.file, record + 1);
     Some(
-        Warning::new("TIES", message)
+        Warning::new(WarningCode::Ties, message)
             .at(at)
             .times(1 + twins.count() as u64),
     )

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, BinaryArray, RecordBatch, StringArray};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidegate_change::{Error, Result, Warning};
+use tidegate_change::{Error, Result, Warning, WarningCode};
 use tidegate_delta::actions::{Action, DomainMetadata};
 use tidegate_delta::data::{RowSelection, read_rows};
 use tidegate_delta::{TableRoot, TableSnapshot};
@@ -253,7 +253,7 @@ impl Ledger {
         let message = "an erased key received a newer change, and is a new record now; to drop such changes, erase it \
              with --block";
         let warning = (self.returned > 0)
-            .then(|| Warning::new("ERASED_KEY_RETURNED", message).times(self.returned));
+            .then(|| Warning::new(WarningCode::ErasedKeyReturned, message).times(self.returned));
         Ok((domain.transpose()?, warning))
     }
 }
@@ -262,7 +262,7 @@ impl Ledger {
 pub(crate) fn in_source(rows: u64) -> Warning {
     let message =
         "the source still has rows of erased keys, which were dropped; erase them there too";
-    Warning::new("ERASED_KEY_IN_SOURCE", message).times(rows)
+    Warning::new(WarningCode::ErasedKeyInSource, message).times(rows)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use tempfile::TempDir;
 use tidegate_change::source::SourceOperation;
-use tidegate_change::{Code, Error, Result, Warning, capture};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode, capture};
 
 use super::database::{Tracked, is_within};
 use super::world::{PERMANENT, Row, World};
@@ -280,7 +280,7 @@ impl Target for Tables {
         panic!("{table}: {warning}");
     }
 
-    async fn withdraw(&mut self, _: &str, _: &[&str]) -> Result<()> {
+    async fn withdraw(&mut self, _: &str, _: &[WarningCode]) -> Result<()> {
         self.world.step().map(drop)
     }
 

@@ -39,8 +39,12 @@ pub(crate) enum Noun {
     /// Apply files to the pipeline's tables, skipping those that were applied before.
     Apply(Input),
     /// Check a pipeline file, its source database and, with sources, the tables that it would create for them.
+    ///
+    /// It does not check values.
     Validate(Input),
     /// List the tables in the source, with their keys and targets.
+    ///
+    /// It reads all records and writes nothing.
     Discover(Input),
     /// Store a pipeline in the cluster and start it.
     Create {
@@ -65,6 +69,8 @@ pub(crate) enum Noun {
     /// List recent errors, pauses, seeks, schema changes and owners, oldest first.
     Events(Name),
     /// Print the stored pipeline file, without secrets.
+    ///
+    /// In embedded mode, it prints the file of the last run.
     Show(Name),
     /// Pause a pipeline of the cluster.
     Pause(Name),
@@ -82,8 +88,12 @@ pub(crate) enum Noun {
     /// Compare the tables with their source database, allowing for changes in flight.
     Verify(verify::Verify),
     /// Copy the tables of a source database again.
+    ///
+    /// In PostgreSQL, a copy of all tables uses a new replication slot.
     Recopy(mirror::Recopy),
     /// Remove a pipeline and its replication slot, keeping its tables.
+    ///
+    /// The tables keep their rows and positions.
     Drop(Name),
 }
 

@@ -20,7 +20,7 @@ use tidegate_capture::mirror::{
     Alteration, Altered, Lag, Merged, Prepared, member_name, split_member,
 };
 use tidegate_change::spec::{SOURCE_TABLE, ScdType, TableMode};
-use tidegate_change::{Code, Error, Result, TableSpec, Warning, types};
+use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, types};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::limits::OFFSETS_MAX;
 
@@ -397,7 +397,8 @@ impl Session {
         let stored = self.host.sink.resolved(table).await?;
         if !target::updates_rows(&stored.spec) {
             let message = "it was added or renamed; this table updates no row, so it is NULL in the existing rows";
-            let warning = |name| Warning::new("COLUMN_NOT_FILLED", message).in_column(name);
+            let warning =
+                |name| Warning::new(WarningCode::ColumnNotFilled, message).in_column(name);
             altered.warnings.extend(filled.into_iter().map(warning));
         } else if has_other_values || !filled.is_empty() {
             altered.recopy = Some("its stored rows have other values now");

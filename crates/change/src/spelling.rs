@@ -1,0 +1,46 @@
+//! Suggestions for misspelled names.
+
+/// The known name that `name` probably stands for. Case is ignored, and either name may lack its qualifiers.
+pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    let name = name.to_lowercase();
+    let ranked = known.into_iter().filter_map(|known| {
+        let lower = known.to_lowercase();
+        let edits = few_edits(unqualified(&name), unqualified(&lower))?;
+        Some((edits, strsim::levenshtein(&name, &lower), known))
+    });
+    ranked.min().map(|(.., known)| known)
+}
+
+fn unqualified(name: &str) -> &str {
+    name.rsplit_once('.').map_or(name, |(_, last)| last)
+}
+
+/// The edit distance, if it is at most a third of the known name and leaves something of the given one.
+fn few_edits(name: &str, known: &str) -> Option<usize> {
+    let (length, known_length) = (name.chars().count(), known.chars().count());
+    let edits_max = known_length.div_ceil(3).min(length.saturating_sub(1));
+    (length.abs_diff(known_length) <= edits_max)
+        .then(|| strsim::damerau_levenshtein(name, known))
+        .filter(|edits| *edits <= edits_max)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_similar_name_is_suggested() {
+        let known = ["a", "customers", "eu.orders", "us.orders"];
+        for (name, expected) in [
+            ("CUSTOMRES", Some("customers")),
+            ("public.customers", Some("customers")),
+            ("orders", Some("eu.orders")),
+            ("us.order", Some("us.orders")),
+            ("us.items", None),
+            ("b", None),
+            ("", None),
+        ] {
+            assert_eq!(nearest(name, known), expected, "{name}");
+        }
+    }
+}

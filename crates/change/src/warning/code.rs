@@ -1,0 +1,194 @@
+//! The warning codes. Their comments are the text of `docs/reference/warnings.md`.
+
+crate::codes::documented_codes! {
+    /// Stable names of warnings, as printed in `warning[CODE]` and stored in the Delta log.
+    #[non_exhaustive]
+    WarningCode:
+
+    /// No record belonged to this table. Check `source.table`. It is not kept if the batch had only heartbeats,
+    /// tombstones or ignored events.
+    AllFiltered = "ALL_FILTERED";
+    /// Every event was older than the table. That is expected for a replay; otherwise check the sequence. It is kept
+    /// only for tables with `sequence_by`.
+    AllLate = "ALL_LATE";
+    /// A Python flow has no `dialect`, and its delete or truncate condition may not mean what you intended.
+    AmbiguousDialect = "AMBIGUOUS_DIALECT";
+    /// The names of an export's files suggest several exports, or a missing `scope_by`. Or it has only a `_SUCCESS`
+    /// file.
+    AmbiguousExport = "AMBIGUOUS_EXPORT";
+    /// A DMS file without operations was read as a full load.
+    AssumedFullLoad = "ASSUMED_FULL_LOAD";
+    /// Events are older than the deduplication horizon.
+    BeyondDedupHorizon = "BEYOND_DEDUP_HORIZON";
+    /// A foreign key changes rows of a MySQL table without logging them, and `mode: append` or `on_truncate: ignore`
+    /// rules out reading them again. It ends when the whole table has been compared, or is copied without that
+    /// foreign key.
+    CascadeNotLogged = "CASCADE_NOT_LOGGED";
+    /// Rows of a table with `NO_REPLICA_IDENTITY` were updated or deleted, so its mirror differs. Each further change
+    /// raises it again. It ends when the whole table has been compared or copied.
+    ChangesNotMirrored = "CHANGES_NOT_MIRRORED";
+    /// A column was renamed or dropped, following the source's DDL. Update specs and queries. It also reports equal
+    /// consecutive SCD 2 versions after a drop or merge.
+    ColumnChanged = "COLUMN_CHANGED";
+    /// A data file from an earlier release has both a Parquet column index and a deletion vector, so Trino can return
+    /// deleted rows. Run `tidegate optimize TABLE --full`, then acknowledge the warning. Only the table shows it.
+    ColumnIndex = "COLUMN_INDEX";
+    /// A mirror of SCD type 0 or with `mode: insert_only` updates no row, so a column that changed its type or has a
+    /// computed default is NULL in the existing rows. To start again from the source's current rows, drop the table.
+    ColumnNotFilled = "COLUMN_NOT_FILLED";
+    /// The dump of a resync lacks a column, whose stored values were kept.
+    ColumnNotResynced = "COLUMN_NOT_RESYNCED";
+    /// An undeclared Parquet column has a type that Delta lacks, or PostgreSQL does not log a generated column.
+    ColumnSkipped = "COLUMN_SKIPPED";
+    /// The table was behind a compacted topic for longer than `delete.retention.ms`, so deleted rows may remain.
+    CompactedDeletes = "COMPACTED_DELETES";
+    /// An SCD 2 table reads a compacted topic, so versions are missing or end too early.
+    CompactedHistory = "COMPACTED_HISTORY";
+    /// The source renamed, dropped or filled a column, and the table did not follow. Run the command in the message.
+    DdlNotApplied = "DDL_NOT_APPLIED";
+    /// `scale` read a column as base64, but all its values look like decimal text.
+    DecimalText = "DECIMAL_TEXT";
+    /// Events have values for a column that was dropped. Add it again, or set `schema_evolution: none`.
+    DroppedColumn = "DROPPED_COLUMN";
+    /// A Delta source has several rows of one key, and its mirror keeps the one written last.
+    DuplicateSourceKey = "DUPLICATE_SOURCE_KEY";
+    /// An empty string in a partition column was stored as NULL.
+    EmptyPartitionValue = "EMPTY_PARTITION_VALUE";
+    /// A snapshot had no rows, so all older rows were deleted.
+    EmptySnapshot = "EMPTY_SNAPSHOT";
+    /// The source still sends rows of erased keys, which were dropped. Delete them there.
+    ErasedKeyInSource = "ERASED_KEY_IN_SOURCE";
+    /// An erased key got a newer event, and is a new record. Erase it with `--block` to drop such events.
+    ErasedKeyReturned = "ERASED_KEY_RETURNED";
+    /// Rows that violate an expectation were kept.
+    ExpectationViolated = "EXPECTATION_VIOLATED";
+    /// DMS files were skipped because their directory is another table's. Check `source.table`, or use a pipeline.
+    FilesSkipped = "FILES_SKIPPED";
+    /// An applied file was archived inside the source, and applied again.
+    FileMoved = "FILE_MOVED";
+    /// A file repeats records of an earlier file of its name, and they were appended again. Or the table has rows of
+    /// that name without checksums, so records are compared one by one.
+    FileNameReused = "FILE_NAME_REUSED";
+    /// An SCD 2 mirror was copied again, so it may lack versions from just before that.
+    HistoryGap = "HISTORY_GAP";
+    /// A topic's first records had expired before the pipeline read it. Snapshot the source table again.
+    IncompleteHistory = "INCOMPLETE_HISTORY";
+    /// The insert of a key change arrived before the old key's delete, so its unchanged values may be NULL or stale.
+    /// It clears by itself when the delete arrives. If it stays, check that every partition or file is read.
+    KeyChangePending = "KEY_CHANGE_PENDING";
+    /// `keys` is not the source's replica identity, or the table lacks a DMS before-image column.
+    KeyNotIdentity = "KEY_NOT_IDENTITY";
+    /// A full export arrived or changed too late to be applied. Give it a later version.
+    LateExport = "LATE_EXPORT";
+    /// Spark wrote timestamps before 1900 in its legacy calendar and an unknown or non-UTC time zone, so they may be
+    /// off by minutes or a day. Rewrite the files in `CORRECTED` mode.
+    LegacyCalendar = "LEGACY_CALENDAR";
+    /// `mask` names a column that the table does not have. Check its spelling.
+    MaskUnused = "MASK_UNUSED";
+    /// A Maxwell or Canal change arrived after a later-dated change of its key. Use binlog positions or
+    /// `_source_offset`. Or changes were resent or late around lone tombstones; snapshot the table again.
+    Misordered = "MISORDERED";
+    /// A file lacks a column of the delete or truncate condition.
+    MissingOperationColumn = "MISSING_OPERATION_COLUMN";
+    /// The source added a column. If it gave existing rows a default, set it.
+    NewColumn = "NEW_COLUMN";
+    /// A MySQL table is not in InnoDB, so its copy may disagree with the binlog.
+    NotTransactional = "NOT_TRANSACTIONAL";
+    /// A PostgreSQL table has no replica identity, and `mode: append` or `on_truncate: ignore` rules out comparing
+    /// it, so its updates and deletes are not mirrored. It ends when the table is copied with an identity, or
+    /// compared.
+    NoReplicaIdentity = "NO_REPLICA_IDENTITY";
+    /// Partitions were added or offsets were reused, so `sequence_by: _source_offset` no longer orders a key's
+    /// changes.
+    OffsetOrder = "OFFSET_ORDER";
+    /// A CSV file grew after its partial last line was applied. Correct that row, and raise `source.settle`.
+    PartialRecord = "PARTIAL_RECORD";
+    /// A partitioned PostgreSQL table has no key, so each new partition needs `REPLICA IDENTITY FULL`.
+    PartitionIdentity = "PARTITION_IDENTITY";
+    /// A column is missing from Debezium events. If the source dropped it, run the command in the message.
+    PossibleDrop = "POSSIBLE_DROP";
+    /// A column is missing from events as another appears. If it was renamed, run the command in the message.
+    PossibleRename = "POSSIBLE_RENAME";
+    /// Digits beyond microseconds were dropped from a value. A string column keeps them.
+    PrecisionTruncated = "PRECISION_TRUNCATED";
+    /// Invalid events went to the rejects. `tidegate rejects` lists them.
+    QuarantinedEvents = "QUARANTINED_EVENTS";
+    /// The batch enabled a Delta reader feature. The message names the affected readers.
+    ReaderFeature = "READER_FEATURE";
+    /// `erase --where` selects rows, so the rejects of keys without a matching row remain. Check `tidegate rejects`.
+    RejectsNotMatched = "REJECTS_NOT_MATCHED";
+    /// The connector may have taken a second snapshot or full load, so rows deleted in between may remain.
+    Resnapshot = "RESNAPSHOT";
+    /// A scoped snapshot replaced rows of another scope. If both scopes have those keys, `keys` needs the scope's
+    /// columns.
+    ScopeChanged = "SCOPE_CHANGED";
+    /// Digits beyond microseconds were dropped from the sequence.
+    SequenceTruncated = "SEQUENCE_TRUNCATED";
+    /// An unrepresentable value became NULL. See `on_unrepresentable`.
+    SetToNull = "SET_TO_NULL";
+    /// Several source tables share a key without `_source_table`, so rows with equal keys overwrite each other. See
+    /// tenants.
+    SharedKey = "SHARED_KEY";
+    /// A declared column is missing, and an undeclared one has almost its name.
+    SimilarColumn = "SIMILAR_COLUMN";
+    /// PostgreSQL events lack `source.sequence`, so a transaction that was open during a snapshot can be lost. For
+    /// flattened events, add it to `add.fields`.
+    SnapshotOrder = "SNAPSHOT_ORDER";
+    /// A Delta source changed a column in a way that the target did not follow.
+    SourceColumnDiverged = "SOURCE_COLUMN_DIVERGED";
+    /// The source dropped, renamed or truncated a table or partition, or a DMS message reports a column change.
+    /// Follow the message.
+    SourceDdl = "SOURCE_DDL";
+    /// A source table was dropped or renamed. Its mirror keeps its rows, which are incomplete if its copy had not
+    /// finished. The warning ends when the table returns and is mirrored again.
+    SourceTableMissing = "SOURCE_TABLE_MISSING";
+    /// A PostgreSQL table is unlogged, or has an unlogged or foreign partition. It ends when the table is copied.
+    SourceTableSkipped = "SOURCE_TABLE_SKIPPED";
+    /// Data files from release 0.3.0 may have pages of several zstd frames, which Velox cannot read. Run `tidegate
+    /// optimize TABLE --full`, then acknowledge the warning. Only the table shows it.
+    SplitPages = "SPLIT_PAGES";
+    /// The table was already resynced or truncated at or after this position, so its rows were kept.
+    StaleSnapshotPosition = "STALE_SNAPSHOT_POSITION";
+    /// A MySQL session logged a write as a statement, so what it changed through triggers or views is missing. Set
+    /// `binlog_format = ROW` in that session.
+    StatementLogged = "STATEMENT_LOGGED";
+    /// A column was renamed or dropped without `column_mapping: name`. Restart Spark's streams, if you have any.
+    StreamsInterrupted = "STREAMS_INTERRUPTED";
+    /// A source table whose name differs only in case was skipped.
+    TableCase = "TABLE_CASE";
+    /// A mirrored table's key changed, or an append table is copied again, so its definition and rows are replaced.
+    /// Readers of its change feed must start over.
+    TableRecreated = "TABLE_RECREATED";
+    /// A new table's sequence column is a string that was not declared, and compares as text: `"10"` comes before
+    /// `"9"`, and time zones are ignored. Create the table again with a number or timestamp type for it; in SQL, use
+    /// `schemaHints` or a `CAST`. A SQL flow marks such a column with the table property `sequence.COLUMN.inferred`.
+    TextSequence = "TEXT_SEQUENCE";
+    /// Different events have the same key and sequence. Add a column to `sequence_by` (R-T5), or set `ties:
+    /// later_batch` with `table alter` (R-T7). In an append table, identical rows share a log position.
+    Ties = "TIES";
+    /// A Kafka tombstone could not be applied as a delete, so its row may remain. See compacted topics.
+    TombstoneSkipped = "TOMBSTONE_SKIPPED";
+    /// A name or pattern matches no Kafka topic, or a table's topic was deleted or is no longer selected.
+    TopicMissing = "TOPIC_MISSING";
+    /// A table is polled on a MySQL replica, or by an account without `PROCESS`, so only reconciliation finds an
+    /// update in a transaction that outlasts `overlap`.
+    TransactionsHidden = "TRANSACTIONS_HIDDEN";
+    /// A mirrored table's `keys` are not its primary key, so nothing checks that they are unique. Acknowledge it if a
+    /// unique index does.
+    UncheckedKey = "UNCHECKED_KEY";
+    /// Events of an unsupported Debezium connector were quarantined. Set `sequence_by`.
+    UnknownConnector = "UNKNOWN_CONNECTOR";
+    /// A history tracking list names a column that the table does not have.
+    UnknownTrackedColumn = "UNKNOWN_TRACKED_COLUMN";
+    /// A `match` selects none of the source's tables. The warning disappears when it selects one.
+    UnmatchedRule = "UNMATCHED_RULE";
+    /// Unchanged values of an update or a key change cannot be determined and are NULL or stale, or overlapping keys
+    /// leave a row undetermined. Snapshot the table again. `REPLICA IDENTITY FULL` prevents the former.
+    UnresolvedValues = "UNRESOLVED_VALUES";
+    /// A topic has only invalid records, so it has no table to receive them.
+    UnroutedRecords = "UNROUTED_RECORDS";
+    /// A field of the spec has no effect.
+    UnusedSetting = "UNUSED_SETTING";
+    /// A file looks like another `source.format`, or plain rows have Avro's JSON wrappers.
+    WrongFormat = "WRONG_FORMAT";
+}
