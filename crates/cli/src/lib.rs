@@ -15,6 +15,7 @@ mod position;
 mod progress;
 mod render;
 mod sampling;
+mod suggestion;
 mod terminal;
 
 use std::ffi::OsString;
@@ -99,6 +100,7 @@ fn dispatch(context: &Context, command: Command) -> Result<Served> {
         };
         done.map(|()| Served::Stopped)
     });
+    let done = done.map_err(|e| runtime.block_on(suggestion::with_nearest_table(context, e)));
     // What still runs, a batch that did not end in the drain say, ends with the process.
     runtime.shutdown_background();
     done

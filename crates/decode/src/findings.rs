@@ -261,24 +261,29 @@ impl<'p> FieldOrder<'p> {
     }
 
     /// Walks an object and puts its values where their columns are; of two with one name the last.
-    /// By `infer`, values of fields without column tell their types.
+    /// By `infer`, values of fields without column tell their types. Returns whether a field without a name makes the
+    /// object invalid.
     pub(crate) fn object<'a>(
         &mut self,
         scanner: &mut Scanner<'a>,
         slots: &mut [Option<Raw<'a>>],
         infer: Infer<'_>,
-    ) -> Scanned<()> {
+    ) -> Scanned<bool> {
+        let mut has_unnamed = false;
         let (mut start, mut nth, mut has_repeats) = (scanner.clone(), 0, false);
         scanner.object(|name, value| {
             match self.resolve(nth, name)? {
                 Field::Of(column) => has_repeats |= put(slots, column, value),
-                Field::Unknown(name) => self.observe_value(&name, value, infer),
+                Field::Unknown(name) => {
+                    has_unnamed |= self.plan.unnamed.rejects(&name, value);
+                    self.observe_value(&name, value, infer);
+                }
             }
             nth += 1;
             Ok(())
         })?;
         if !has_repeats {
-            return Ok(());
+            return Ok(has_unnamed);
         }
         // The repeated names may differ in case, and then are two fields.
         let mut columns = self.plan.names.bind_object(&start)?.into_iter();
@@ -288,7 +293,8 @@ impl<'p> FieldOrder<'p> {
                 None => self.observe_value(&name.decode()?, value, infer),
             }
             Ok(())
-        })
+        })?;
+        Ok(has_unnamed)
     }
 
     /// Notes the partition directories that have no column.
@@ -361,7 +367,7 @@ impl<'p> FieldOrder<'p> {
 
     /// Notes a value of a field that has no column, if it tells the field's type.
     pub(crate) fn observe_value(&mut self, name: &str, value: Raw<'_>, infer: Infer<'_>) {
-        if infer.takes(name) {
+        if infer.takes(name) && !self.plan.unnamed.hides(name) {
             self.observe(name, |seen| seen.observe(value));
         }
     }

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::spec::{ResolvedSpec, SchemaEvolution, TableSpec};
 
-use crate::scan::{Scanned, Scanner};
+use crate::scan::{Raw, Scanned, Scanner};
 
 fn folded_chars(name: &str) -> impl Iterator<Item = char> {
     name.trim().chars().flat_map(char::to_lowercase)
@@ -28,6 +28,55 @@ pub(crate) fn renames(spec: &ResolvedSpec) -> BTreeMap<String, String> {
     let former = former.filter(|(_, name)| spec.column(name).is_none());
     let former = former.map(|(old, new)| (old.to_owned(), new.to_owned()));
     former.chain(spec.spec.source.columns.clone()).collect()
+}
+
+/// What becomes of a JSON field whose name is blank, which no Delta column's can be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UnnamedField {
+    /// The spec renames or excludes it, so it is a field like any other.
+    Declared,
+    /// The table takes no new columns.
+    Ignored,
+    /// It would become a column, so an event with a value for it is invalid.
+    Invalid,
+}
+
+impl UnnamedField {
+    pub(crate) fn of(spec: &TableSpec) -> Self {
+        let excluded = spec.except_column_list.iter().flatten();
+        if excluded
+            .chain(spec.source.columns.keys())
+            .any(|name| is_blank(name))
+        {
+            Self::Declared
+        } else if stores_new_fields(spec, "") {
+            Self::Invalid
+        } else {
+            Self::Ignored
+        }
+    }
+
+    /// Whether no column is inferred from this field.
+    pub(crate) fn hides(self, name: &str) -> bool {
+        self != Self::Declared && is_blank(name)
+    }
+
+    /// Whether this field makes its event invalid.
+    pub(crate) fn rejects(self, name: &str, value: Raw<'_>) -> bool {
+        self == Self::Invalid && is_blank(name) && !value.is_null()
+    }
+}
+
+fn is_blank(name: &str) -> bool {
+    name.trim_start().is_empty()
+}
+
+/// Whether schema evolution adds this column, or new fields in it, to the table.
+pub(crate) fn stores_new_fields(spec: &TableSpec, column: &str) -> bool {
+    let has_it = |names: &Vec<String>| names.iter().any(|name| name == column);
+    spec.schema_evolution != SchemaEvolution::None
+        && spec.column_list.as_ref().is_none_or(has_it)
+        && !spec.except_column_list.as_ref().is_some_and(has_it)
 }
 
 /// Column positions by source field name. An exact match takes precedence.

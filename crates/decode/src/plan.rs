@@ -15,7 +15,7 @@ use crate::debezium::Placeholder;
 use crate::flat::Needs;
 use crate::input::FileFormat;
 use crate::metadata::MetadataField;
-use crate::names::{ColumnNames, same_name};
+use crate::names::{ColumnNames, UnnamedField, same_name};
 use crate::options::FileOptions;
 use crate::order::OrderRules;
 use crate::{Findings, avro, debezium, flat, parquet_file};
@@ -34,6 +34,7 @@ pub struct DecodePlan {
     /// The position of the column for the metadata field `source_table`.
     pub(crate) source_table: Option<usize>,
     pub(crate) envelope: Envelope,
+    pub(crate) unnamed: UnnamedField,
     pub(crate) absent: AbsentFields,
     pub(crate) unrepresentable: OnUnrepresentable,
     pub(crate) change: ChangeFormat,
@@ -138,6 +139,7 @@ impl DecodePlan {
             files: FileOptions::of(spec)?,
             renames: crate::names::renames(spec),
             envelope,
+            unnamed: UnnamedField::of(table),
             absent: table.absent_fields,
             unrepresentable: table.on_unrepresentable,
             change: ChangeFormat::new(spec),

@@ -8,6 +8,7 @@ use tidegate_change::Result;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::text::time::{parse_date, parse_timestamp};
 
+use crate::rows::is_null_word;
 use crate::{DecodePlan, Findings, open_path};
 
 /// Bytes of a file after which sampling stops, once it has found an event.
@@ -22,6 +23,8 @@ pub struct Sampled {
     pub carried: BTreeSet<String>,
     /// For each declared string column with a value: `date` or `timestamp` if all values are, else `string`.
     pub text_types: BTreeMap<String, &'static str>,
+    /// Values that may stand for NULL, such as `NA`, with the declared string columns that have them.
+    pub null_markers: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// Decodes the start of each file, given by name and path.
@@ -59,6 +62,11 @@ impl Sampled {
             let Some(texts) = column.as_string_opt::<i32>() else {
                 continue;
             };
+            let markers = texts.iter().flatten().filter(|text| is_null_word(text));
+            for marker in BTreeSet::from_iter(markers) {
+                let columns = self.null_markers.entry(marker.to_owned()).or_default();
+                columns.insert(field.name().clone());
+            }
             let mut types = texts.iter().flatten().map(text_type);
             let Some(first) = types.next() else { continue };
             let known = self.text_types.entry(field.name().clone()).or_insert(first);

@@ -166,7 +166,8 @@ pub(crate) fn observe_member(members: &mut Vec<(String, Seen)>, name: &str, valu
     let has_room = members.len() <= FIELDS_MAX;
     match members.iter_mut().find(|(known, _)| same_name(known, name)) {
         Some((_, seen)) => seen.observe(value),
-        None if has_room => members.push((name.to_owned(), Seen::of(value))),
+        // No struct field can have an empty name. The column rejects such a value.
+        None if has_room && !name.is_empty() => members.push((name.to_owned(), Seen::of(value))),
         None => {}
     }
 }

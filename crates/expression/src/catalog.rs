@@ -17,6 +17,7 @@ use datafusion_functions::unicode::planner::UnicodeFunctionPlanner;
 use datafusion_functions_nested::planner::{FieldAccessPlanner, NestedFunctionPlanner};
 use datafusion_sql::sqlparser::ast::{DataType as SqlType, TimezoneInfo};
 use tidegate_change::spec::Dialect;
+use tidegate_change::spelling;
 use tidegate_change::types;
 
 use crate::spark;
@@ -119,19 +120,7 @@ impl Catalog {
     /// The function name nearest to an unknown one.
     pub(crate) fn nearest_function(dialect: Dialect, name: &str) -> Option<&'static str> {
         let added = spark::function_names().filter(|_| dialect == Dialect::Spark);
-        FUNCTIONS
-            .keys()
-            .map(String::as_str)
-            .chain(added)
-            .map(|known| {
-                (
-                    strsim::damerau_levenshtein(known, &name.to_lowercase()),
-                    known,
-                )
-            })
-            .filter(|(distance, known)| *distance <= known.len().div_ceil(3))
-            .min()
-            .map(|(_, known)| known)
+        spelling::nearest(name, FUNCTIONS.keys().map(String::as_str).chain(added))
     }
 }
 

@@ -8,7 +8,7 @@ use datafusion_sql::sqlparser::ast::{
     AccessExpr, Expr, FunctionArguments, Ident, Query, Value, VisitMut, VisitorMut,
 };
 use tidegate_change::spec::Dialect;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, spelling};
 
 use crate::catalog::Catalog;
 use crate::parse::{invalid, quoted};
@@ -223,18 +223,7 @@ fn is_member(access: &AccessExpr) -> bool {
 }
 
 fn nearest<'a>(fields: &'a Fields, name: &str) -> Option<&'a str> {
-    fields
-        .iter()
-        .map(|field| {
-            (
-                strsim::damerau_levenshtein(&field.name().to_lowercase(), &name.to_lowercase()),
-                field.name(),
-            )
-        })
-        .filter(|(distance, known)| *distance <= known.chars().count().div_ceil(3))
-        .filter(|(distance, _)| *distance < name.chars().count())
-        .min()
-        .map(|(_, known)| known.as_str())
+    spelling::nearest(name, fields.iter().map(|field| field.name().as_str()))
 }
 
 fn listed(fields: &Fields) -> String {

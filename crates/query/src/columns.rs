@@ -34,21 +34,7 @@ fn position(schema: &Schema, name: &str) -> Result<usize> {
         Code::UnknownColumn,
         format!("column {name} is not in the table"),
     );
-    let nearest = fields
-        .iter()
-        .map(|field| {
-            (
-                strsim::damerau_levenshtein(&field.name().to_lowercase(), &lower),
-                field,
-            )
-        })
-        .filter(|(distance, field)| *distance <= field.name().chars().count().div_ceil(3))
-        .min_by_key(|(distance, _)| *distance);
-    Err(match nearest {
-        Some((_, field)) => error.with_hint(format!("did you mean {:?}?", field.name())),
-        None => {
-            let names: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();
-            error.with_hint(format!("the columns are {}", names.join(", ")))
-        }
-    })
+    let names: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();
+    let error = error.with_hint(format!("the columns are {}", names.join(", ")));
+    Err(error.suggesting(name, names))
 }

@@ -113,7 +113,8 @@ pub(crate) fn unknown_column(name: &str, known: &[String]) -> Error {
     } else if known.is_empty() {
         error
     } else {
-        error.with_hint(format!("available columns: {}", known.join(", ")))
+        let error = error.with_hint(format!("available columns: {}", known.join(", ")));
+        error.suggesting(name, known)
     }
 }
 

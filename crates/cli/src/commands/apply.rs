@@ -87,7 +87,11 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
         timeout: arguments.timeout,
     };
     if let Some(result) = Box::pin(super::pipeline::apply_feed(context, &request)).await? {
-        return batch::show(context, &BatchStatus::Done(Box::new(result)));
+        return batch::report(
+            context,
+            &BatchStatus::Done(Box::new(result)),
+            request.options.dry_run,
+        );
     }
     let applied = context.backend().apply(&request).await?;
     if request.options.dry_run {
@@ -97,7 +101,7 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
     {
         context.say(&format!("already applied, as version {}", result.version));
     }
-    batch::show(context, &applied.status)
+    batch::report(context, &applied.status, request.options.dry_run)
 }
 
 impl Arguments {

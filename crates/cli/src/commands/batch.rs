@@ -1,10 +1,12 @@
 //! `tidegate batch …`
 
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use tidegate_change::Result;
 use tidegate_client::v1::BatchProgress;
+use tidegate_query::output::OutputFormat;
 
 use super::apply::span;
 use crate::backend::BatchStatus;
@@ -88,17 +90,28 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
             BatchStatus::of(client.cancel_batch(&table, &batch_id).await?)?
         }
     };
-    show(context, &status)
+    warn(context, &status);
+    render::object(context, &status)
 }
 
-/// Prints the status on stdout and its warnings on stderr.
-pub(crate) fn show(context: &Context, status: &BatchStatus) -> Result<()> {
+/// Prints the status of a batch that this command submitted. On a terminal, a summary replaces the table of counters.
+pub(crate) fn report(context: &Context, status: &BatchStatus, is_dry_run: bool) -> Result<()> {
+    warn(context, status);
+    let is_brief = context.format == OutputFormat::Table && std::io::stdout().is_terminal();
+    match status {
+        BatchStatus::Done(result) if is_brief => {
+            render::text(context, &render::summary(result, is_dry_run))
+        }
+        _ => render::object(context, status),
+    }
+}
+
+fn warn(context: &Context, status: &BatchStatus) {
     if let BatchStatus::Done(result) = status {
         for warning in &result.warnings {
             context.say(&warning.to_string());
         }
     }
-    render::object(context, status)
 }
 
 async fn wait(context: &Context, arguments: &WaitArguments) -> Result<BatchStatus> {

@@ -29,7 +29,7 @@ pub(crate) mod warnings;
 use std::ffi::OsString;
 
 use clap::CommandFactory;
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Error, Result, spelling};
 use tidegate_client::flight::Ticket;
 use tidegate_query::Rows;
 use tidegate_query::output::row_writer;
@@ -53,21 +53,15 @@ pub(crate) fn later(words: &[OsString]) -> Result<()> {
     }
     let error = Error::new(Code::InvalidArgument, format!("unknown command {word:?}"));
     let command = Cli::command();
-    let nearest = command
+    let known = command
         .get_subcommands()
-        .map(|known| {
-            (
-                strsim::damerau_levenshtein(known.get_name(), &word),
-                known.get_name(),
-            )
-        })
-        .min();
-    Err(match nearest {
-        Some((distance, known)) if distance <= known.len().div_ceil(3) => {
-            error.with_hint(format!("did you mean `{known}`?"))
-        }
-        _ => error.with_hint("`tidegate --help` lists the commands"),
-    })
+        .filter(|known| !known.is_hide_set());
+    Err(
+        match spelling::nearest(&word, known.map(clap::Command::get_name)) {
+            Some(known) => error.with_hint(format!("did you mean `{known}`?")),
+            None => error.with_hint("`tidegate --help` lists the commands"),
+        },
+    )
 }
 
 /// Prints rows in the form of `--output`.

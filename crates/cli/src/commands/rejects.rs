@@ -54,5 +54,9 @@ async fn replay(context: &Context, table: &str, dry_run: bool) -> Result<()> {
     if dry_run {
         context.say("dry run: nothing is applied");
     }
-    commands::batch::show(context, &BatchStatus::Done(Box::new(result)))
+    commands::batch::report(
+        context,
+        &BatchStatus::Done(Box::new(result)),
+        arguments.dry_run,
+    )
 }

@@ -237,6 +237,7 @@ async fn prompt(context: &Context, mut session: Option<String>) -> Result<()> {
             let text = std::mem::take(&mut input);
             let files = vec![ScriptFile { name: None, text }];
             if let Err(error) = run_script(context, files, &mut session).await {
+                let error = crate::suggestion::with_nearest_table(context, error).await;
                 failure::report(&error, Role::Query);
             }
         }

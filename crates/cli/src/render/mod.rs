@@ -2,6 +2,7 @@
 
 mod description;
 mod members;
+mod summary;
 pub(crate) mod yaml;
 
 use std::io::Write;
@@ -18,6 +19,7 @@ use tidegate_query::output::{OutputFormat, align, printable, row_writer};
 use crate::context::Context;
 pub(crate) use description::description;
 use members::Members;
+pub(crate) use summary::summary;
 
 /// Prints one object.
 pub(crate) fn object(context: &Context, object: &impl Serialize) -> Result<()> {

@@ -51,6 +51,8 @@ impl Notes {
     pub(crate) const DECIMAL_TEXT: Self = Self(4);
     /// Two of its fields match one struct field.
     pub(crate) const NAME_CONFLICT: Self = Self(8);
+    /// One of its fields has an empty name.
+    pub(crate) const UNNAMED_FIELD: Self = Self(16);
 
     pub(crate) fn has(self, other: Self) -> bool {
         self.0 & other.0 != 0
@@ -362,8 +364,8 @@ impl Column {
         filled
     }
 
-    /// Records the members of a JSON object that the struct does not have.
-    fn observe_unknown(&mut self, found: &[(impl AsRef<str>, Raw<'_>)]) {
+    /// Records the members of a JSON object that the struct does not have. Fails if one cannot be added.
+    fn observe_unknown(&mut self, found: &[(impl AsRef<str>, Raw<'_>)]) -> Parsed<()> {
         if let Values::Struct { fields, .. } = &self.values
             && !is_aligned(fields, found)
         {
@@ -373,10 +375,15 @@ impl Column {
                         .iter()
                         .any(|field| same_name(field.name(), name.as_ref()))
                 {
+                    if name.as_ref().is_empty() && self.rules.stores_new_fields {
+                        self.notes.add(Notes::UNNAMED_FIELD);
+                        return Err(Failure::Invalid);
+                    }
                     observe_member(&mut self.unknown, name.as_ref(), *value);
                 }
             }
         }
+        Ok(())
     }
 
     /// The struct fields that values had and the type does not; see [`members`].

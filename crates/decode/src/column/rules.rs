@@ -30,6 +30,8 @@ pub(crate) struct TextRules {
     pub(crate) truncates: bool,
     /// Whether the truncated digits are part of the table's sequence.
     pub(crate) keeps_nanos: bool,
+    /// Whether the table adds the new fields of a struct.
+    pub(crate) stores_new_fields: bool,
 }
 
 impl TextRules {
@@ -66,6 +68,7 @@ impl TextRules {
         Ok(Self {
             encoding: column.encoding,
             hex_prefix: None,
+            stores_new_fields: crate::names::stores_new_fields(table, name),
             scale: column.scale,
             stray_z,
             format: format.transpose()?,

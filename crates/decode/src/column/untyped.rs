@@ -250,7 +250,9 @@ impl Column {
                 let Ok(found) = last_members(raw) else {
                     return self.refuse(Failure::Invalid);
                 };
-                self.observe_unknown(&found);
+                if let Err(failure) = self.observe_unknown(&found) {
+                    return self.refuse(failure);
+                }
                 self.append_struct(&found, |_, value, member| member.append_json(*value))
             }
             // Debezium's decimals of any scale, where no schema says so.

@@ -108,6 +108,11 @@ impl Decoder<'_> {
             _ => (
                 "after",
                 match after {
+                    Some(after) if self.has_unnamed_field(&after) => {
+                        self.first_half = None;
+                        self.rows.refuse_unnamed(place);
+                        Ok(())
+                    }
                     Some(after) => self.add_upsert(&context, operation, before, after)?,
                     None => Err(Malformed),
                 },
@@ -124,6 +129,11 @@ impl Decoder<'_> {
             self.rows.refuse_field(place, Some(field), detail);
         }
         Ok(())
+    }
+
+    fn has_unnamed_field(&self, row: &RowFields<'_>) -> bool {
+        let mut unknown = row.unknown.iter();
+        unknown.any(|(name, value)| self.plan.unnamed.rejects(name, *value))
     }
 
     /// The types of a record's row, where it has a schema that tells them.

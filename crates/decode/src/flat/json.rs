@@ -124,6 +124,10 @@ fn add_row<'a>(
         rows.refuse_json(place, text);
         return Ok(());
     }
+    if scanned == Ok(true) {
+        rows.refuse_unnamed(place);
+        return Ok(());
+    }
     let is_sampled = row < WRAPPER_SAMPLE || row.is_multiple_of(WRAPPER_SAMPLE);
     if is_sampled && has_wrapped_field(fields.plan(), Raw(text.trim())) {
         let at = format!("{} {place}", rows.source().file);

@@ -17,6 +17,13 @@ const NULL_WORDS: [&str; 9] = [
     "null", "\\n", "na", "n/a", "#n/a", "none", "nil", "nat", "-",
 ];
 
+/// Whether some tool writes this text for NULL.
+pub(crate) fn is_null_word(text: &str) -> bool {
+    NULL_WORDS
+        .iter()
+        .any(|word| word.eq_ignore_ascii_case(text))
+}
+
 /// "expected X, found Y", followed by the fix if there is one.
 pub(super) fn explain(
     column: &PlanColumn,
@@ -33,20 +40,17 @@ pub(super) fn explain(
         _ => None,
     };
     let text = text.as_deref().map(str::trim);
-    let is_null_word = text.is_some_and(|text| {
-        NULL_WORDS
-            .iter()
-            .any(|word| word.eq_ignore_ascii_case(text))
-    });
     let advice = if notes.has(Notes::NAME_CONFLICT) {
         Some("two of its field names differ only in case; declare the column as string or map")
+    } else if notes.has(Notes::UNNAMED_FIELD) {
+        Some("one of its fields has an empty name; declare the column as string or map")
     } else if notes.has(Notes::TRUNCATED) && !column.rules.truncates {
         Some(
             "truncating its digits beyond microseconds could merge keys or reorder events; declare the column as string",
         )
     } else if can_widen && !column.strict {
         Some("widen the column with `table alter`, or set schema_evolution: widen_types")
-    } else if is_null_word && matches!(cell, Cell::Text(_)) {
+    } else if text.is_some_and(is_null_word) && matches!(cell, Cell::Text(_)) {
         Some("if it means NULL, set source.null_value")
     } else {
         text.and_then(|text| advice(column, text))

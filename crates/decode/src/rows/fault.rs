@@ -42,6 +42,12 @@ impl Rows<'_> {
         self.refuse(place, INVALID_ENCODING);
     }
 
+    /// Rejects a record that has a field without a name.
+    pub(crate) fn refuse_unnamed(&mut self, place: Place) {
+        let detail = r#"a field has an empty name; name it with source.columns: {"": NAME}"#;
+        self.refuse(place, detail);
+    }
+
     /// Rejects a record that does not parse as a JSON object.
     pub(crate) fn refuse_json(&mut self, place: Place, text: &str) {
         match is_too_deep(text) {

@@ -31,6 +31,7 @@ use self::block::Block;
 pub(crate) use self::block::Syntax;
 use self::event::Entry;
 pub(crate) use self::event::{Cell, Event};
+pub(crate) use self::explain::is_null_word;
 use self::fault::Fault;
 pub(crate) use self::fault::INVALID_ENCODING;
 pub(crate) use self::keep::keep;

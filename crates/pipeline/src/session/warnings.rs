@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_change::{Result, Warning, WarningCode, spelling};
 use tidegate_cluster::metadata::TableStatus;
 
 use super::Session;
@@ -51,10 +51,20 @@ impl Session {
         let now: BTreeSet<String> = self.spec.unmatched(&checkpoint.sources).collect();
         let before = std::mem::replace(&mut self.checkpoint.unmatched, now.clone());
         for pattern in before.difference(&now) {
-            self.checkpoint.warnings.withdraw(&unmatched(pattern));
+            let start = unmatched(pattern).message;
+            self.checkpoint
+                .warnings
+                .withdraw_if(|own| own.message.starts_with(&start));
         }
         for pattern in now.difference(&before) {
-            self.record(&unmatched(pattern));
+            let mut warning = unmatched(pattern);
+            let sources = self.checkpoint.sources.iter().map(String::as_str);
+            if let Some(nearest) = spelling::nearest(pattern, sources) {
+                warning
+                    .message
+                    .push_str(&format!("; did you mean {nearest:?}?"));
+            }
+            self.record(&warning);
         }
     }
 }

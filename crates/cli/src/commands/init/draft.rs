@@ -4,6 +4,7 @@ use serde_json::Value;
 use tidegate_change::spec::ColumnSpec;
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::Detection;
+use tidegate_query::output::printable;
 
 use super::Arguments;
 use crate::render::yaml;
@@ -22,6 +23,8 @@ pub(super) struct Draft<'a> {
     /// The key that the source declares.
     pub(super) keys: Vec<String>,
     pub(super) columns: Vec<ColumnSpec>,
+    /// Comments on the `source` section.
+    pub(super) source_comments: Vec<String>,
 }
 
 impl Draft<'_> {
@@ -31,6 +34,9 @@ impl Draft<'_> {
             detection,
             ..
         } = self;
+        self.require_options()?;
+        let comments = self.source_comments.iter();
+        let comments = String::from_iter(comments.map(|line| format!("# {}\n", printable(line))));
         let name = arguments
             .name
             .clone()
@@ -42,7 +48,7 @@ impl Draft<'_> {
                 arguments.mode
             ),
             format!(
-                "# Detected from the file.\nsource:\n  {}",
+                "# Detected from the file.\n{comments}source:\n  {}",
                 yaml::to_string(&detection.source)?
                     .trim_end()
                     .replace('\n', "\n  ")
@@ -86,6 +92,44 @@ impl Draft<'_> {
         Ok(sections.join("\n\n"))
     }
 
+    /// Asks for all options that neither the command line nor the file gives.
+    fn require_options(&self) -> Result<()> {
+        let Self {
+            arguments,
+            detection,
+            ..
+        } = self;
+        let mode = &arguments.mode;
+        let lacks_keys = mode != "append" && arguments.keys.is_empty() && self.keys.is_empty();
+        let lacks_sequence = mode == "cdc"
+            && !detection.source.format.has_envelope()
+            && arguments.sequence_by.is_empty()
+            && detection.sequence_by.is_empty();
+        let (flags, verb, pronoun) = match (lacks_keys, lacks_sequence) {
+            (false, false) => return Ok(()),
+            (true, false) => ("--keys", "is", "it"),
+            (false, true) => ("--sequence-by", "is", "it"),
+            (true, true) => ("--keys and --sequence-by", "are", "them"),
+        };
+        let message = format!(
+            "{flags} {verb} required in mode {mode}, because the file does not specify {pronoun}"
+        );
+        let mut hint = self.columns_hint(flags);
+        if lacks_sequence {
+            hint.push_str("; --mode snapshot needs no sequence, and --mode append no key either");
+        }
+        Err(Error::new(Code::InvalidArgument, message).with_hint(hint))
+    }
+
+    fn names(&self) -> impl Iterator<Item = &str> {
+        self.columns.iter().map(|column| column.name.as_str())
+    }
+
+    fn columns_hint(&self, flags: &str) -> String {
+        let names = Vec::from_iter(self.names()).join(", ");
+        format!("pass {flags} with some of these columns: {names}")
+    }
+
     fn schema(&self) -> String {
         let metadata = &self.detection.source.metadata_columns;
         let declared = self
@@ -109,34 +153,25 @@ impl Draft<'_> {
 
     /// The columns of a flag, or else the detected ones, spelled as in the file.
     fn list(&self, flag: &str, given: &[String], detected: &[String]) -> Result<String> {
-        let known: Vec<&str> = self
-            .columns
-            .iter()
-            .map(|column| column.name.as_str())
-            .collect();
-        let invalid = |message: String| {
-            Error::new(Code::InvalidArgument, message).with_hint(format!(
-                "pass {flag} with some of these columns: {}",
-                known.join(", ")
-            ))
+        let unknown = |name: &str| {
+            Error::new(
+                Code::InvalidArgument,
+                format!("{flag}: the file has no column {name}"),
+            )
+            .with_hint(self.columns_hint(flag))
+            .suggesting(name, self.names())
         };
         let names = if given.is_empty() { detected } else { given };
-        if names.is_empty() {
-            return Err(invalid(format!(
-                "{flag} is required in mode {}, because the file does not specify it",
-                self.arguments.mode
-            )));
-        }
         let names = names.iter().map(|name| {
-            match known
-                .iter()
+            match self
+                .names()
                 .find(|known| known.eq_ignore_ascii_case(name.trim()))
             {
                 Some(known) => Ok(scalar(known)),
                 None if tidegate_change::spec::PSEUDO_COLUMNS.contains(&name.as_str()) => {
                     Ok(scalar(name))
                 }
-                None => Err(invalid(format!("{flag}: the file has no column {name}"))),
+                None => Err(unknown(name)),
             }
         });
         Ok(format!(

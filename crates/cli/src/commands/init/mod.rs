@@ -1,17 +1,16 @@
 //! `tidegate init`
 
+mod columns;
 mod draft;
 
-use std::io::Write;
-
 use clap::Args;
-use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableSpec};
-use tidegate_decode::{Detection, detect_input, evolve};
+use tidegate_decode::{Detection, detect_input};
 use tidegate_server::LocalFile;
 
 use crate::context::Context;
-use crate::sampling;
+use crate::{render, sampling};
+use columns::Inferred;
 use draft::Draft;
 
 /// Arguments of `init`.
@@ -41,26 +40,19 @@ pub(crate) fn run(context: &Context, arguments: &Arguments) -> Result<()> {
     let files = sampling::files(&arguments.sources)?;
     let mut detection = detect(&files)?;
     let table = select_table(arguments, &mut detection)?;
-    let mut spec = sampling::blank_spec()?;
-    spec.source = detection.source.clone();
-    let blank = ResolvedSpec::declared(spec);
-    let findings = sampling::sample(&blank, &files)?.findings;
-    let Some(mut resolved) = evolve(&blank, &findings, true)?.filter(|own| !own.columns.is_empty())
-    else {
+    let mut inferred = Inferred::of(detection.source.clone(), &files)?;
+    if inferred.columns.is_empty() {
+        let error = Error::new(Code::InvalidArgument, "found no row to infer columns from")
+            .with_hint("use a file with at least one insert or update, and check --table");
         return Err(
-            Error::new(Code::InvalidArgument, "found no row to infer columns from")
-                .with_hint("use a file with at least one insert or update, and check --table"),
+            match table.filter(|name| !detection.tables.contains(name)) {
+                Some(name) => error.suggesting(&name, detection.tables.iter().map(String::as_str)),
+                None => error,
+            },
         );
-    };
-    // As text, timestamps with different offsets would be ordered incorrectly.
-    if !detection.source.format.has_envelope() {
-        let types = sampling::sample(&resolved, &files)?.text_types;
-        for own in &mut resolved.columns {
-            if let Some(found) = types.get(&own.column.name) {
-                (*found).clone_into(&mut own.column.type_name);
-            }
-        }
     }
+    let source_comments =
+        inferred.choose_null_value(&mut detection.source, &files, &arguments.keys)?;
     let stem = arguments.sources.first().and_then(|path| {
         std::path::Path::new(path)
             .file_name()?
@@ -80,15 +72,12 @@ pub(crate) fn run(context: &Context, arguments: &Arguments) -> Result<()> {
             .remove(table.as_deref().unwrap_or_default())
             .unwrap_or_default(),
         detection,
-        columns: resolved.columns.into_iter().map(|own| own.column).collect(),
+        columns: inferred.columns,
+        source_comments,
     };
     let text = draft.write(name)?;
     TableSpec::from_yaml(&text)?;
-    let mut output = context.output();
-    output
-        .write_all(text.as_bytes())
-        .and_then(|()| output.flush())
-        .map_err(|e| Error::io("output", e))
+    render::text(context, &text)
 }
 
 /// A full load looks like plain rows, so any file with an envelope decides the format.
@@ -126,9 +115,24 @@ fn select_table(arguments: &Arguments, detection: &mut Detection) -> Result<Opti
                 "the file has events of several tables: {}",
                 tables.join(", ")
             );
-            Error::new(Code::InvalidArgument, message).with_hint("choose one with --table")
+            Error::new(Code::InvalidArgument, message).with_hint(table_hint(arguments, detection))
         })?),
     };
     detection.source.table = table.cloned().map(tidegate_change::spec::OneOrMany::One);
     Ok(table.cloned())
+}
+
+/// Asks for `--table`, and for `--keys` if that would be missing next.
+fn table_hint(arguments: &Arguments, detection: &Detection) -> String {
+    let needs_keys = arguments.mode != "append" && arguments.keys.is_empty();
+    let tables = detection.tables.iter().map(String::as_str);
+    let keyless = Vec::from_iter(
+        tables.filter(|table| needs_keys && detection.keys.get(*table).is_none_or(Vec::is_empty)),
+    );
+    let hint = "choose one with --table";
+    match keyless.len() {
+        0 => hint.to_owned(),
+        count if count == detection.tables.len() => format!("{hint}, and pass its --keys"),
+        _ => format!("{hint}, and pass --keys for {}", keyless.join(", ")),
+    }
 }
