@@ -141,7 +141,7 @@ codes! {
     ForeignRewrite = "FOREIGN_REWRITE", Invalid;
     /// Another engine wrote a duplicate, NULL or deleted key. From Tidegate's own SQL, it only fails the statement.
     ForeignDuplicate = "FOREIGN_DUPLICATE", Invalid;
-    /// The table rejects writes. See leaving quarantine.
+    /// The table rejects writes. Fix the cause, then run `table release`.
     Quarantined = "QUARANTINED", Invalid;
     /// A committed version is missing from the lake. Restore it, then run `table release`.
     LogBehindRaft = "LOG_BEHIND_RAFT", Corrupt;

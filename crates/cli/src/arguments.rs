@@ -41,17 +41,19 @@ pub(crate) struct GlobalOptions {
     /// Tables are stored in DIR/lake.
     #[arg(long, global = true, value_name = "DIR", env = "TIDEGATE_LOCAL", help_heading = COMMON)]
     pub(crate) local: Option<PathBuf>,
-    /// Directory or s3://, gs:// or az:// URL of the tables.
+    /// Directory or s3://, gs://, az:// or abfss:// URL of the tables.
     ///
-    /// Replaces DIR/lake. The data directory remembers a URL. All nodes of a cluster must use the same lake.
+    /// Replaces DIR/lake. The data directory remembers it from its first use. All nodes of a cluster must use the same lake.
     #[arg(long, global = true, value_name = "URL", env = "TIDEGATE_LAKE", help_heading = COMMON)]
     pub(crate) lake: Option<String>,
     /// Any node of a cluster, as http://HOST:PORT.
+    ///
+    /// Used instead of a local directory. Separate several nodes with commas.
     #[arg(long, global = true, value_name = "URL", env = "TIDEGATE_ENDPOINT", help_heading = COMMON)]
     pub(crate) endpoint: Option<String>,
     /// Configuration file, YAML or JSON.
     ///
-    /// Commands other than `serve` use its data, lake, memory and stores.
+    /// Commands other than `serve` use its data, lake, memory, stores and catalogs.
     #[arg(long, global = true, value_name = "FILE", env = "TIDEGATE_CONFIG", help_heading = COMMON)]
     pub(crate) config: Option<PathBuf>,
     /// Output format.
@@ -169,6 +171,8 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Batch(batch::Noun),
     /// List, show, wait for and cancel the jobs of a cluster.
+    ///
+    /// These commands need --endpoint.
     #[command(subcommand)]
     Job(crate::commands::job::Noun),
     /// Run a server node.

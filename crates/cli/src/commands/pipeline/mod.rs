@@ -32,7 +32,7 @@ pub(crate) enum Noun {
     Run {
         #[command(flatten)]
         file: File,
-        /// Stop when the pipeline has caught up.
+        /// Stop when the pipeline has caught up, and fail if any table did.
         #[arg(long)]
         once: bool,
     },
