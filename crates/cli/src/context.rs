@@ -2,7 +2,7 @@
 
 use std::io::{BufWriter, IsTerminal, Write};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use tidegate_change::clock::{FixedClock, SystemClock, SystemRandom};
 use tidegate_change::{Clock, Code, Error, Result};
@@ -10,7 +10,7 @@ use tidegate_client::{Client, ClientOptions, TlsOptions, Token};
 use tidegate_query::output::{Output, OutputFormat};
 use tidegate_server::config::Bytes;
 use tidegate_server::memory::MemorySettings;
-use tidegate_server::{Config, Embedded, OpenOptions, Reader, RemoteStores};
+use tidegate_server::{Config, Embedded, LocalSocket, OpenOptions, Reader, RemoteStores};
 
 use crate::arguments::GlobalOptions;
 use crate::backend::{Backend, Local, Remote};
@@ -24,6 +24,8 @@ pub(crate) const CLOCK_VARIABLE: &str = "TIDEGATE_CLOCK";
 pub(crate) struct Context {
     /// The cluster that commands talk to, where one is named.
     client: Option<Client>,
+    /// The connection to a command that serves the local directory, once one was found.
+    holder: OnceLock<(Client, LocalSocket)>,
     /// Directory of the local lake.
     pub(crate) local: PathBuf,
     /// Whether the directory was named by the user.
@@ -67,6 +69,7 @@ impl Context {
             config: options.config.clone(),
             stores: RemoteStores::new(config.stores).with_catalogs(config.catalogs),
             client: client(options)?,
+            holder: OnceLock::new(),
             local: options.local.clone().unwrap_or(config.data),
             local_is_named: options.local.is_some(),
             lake: options
@@ -84,7 +87,16 @@ impl Context {
 
     /// The cluster if an endpoint is set, otherwise the local directory.
     pub(crate) fn backend(&self) -> Box<dyn Backend + '_> {
-        match &self.client {
+        self.backend_of(self.cluster())
+    }
+
+    /// The same for a command that writes, which must go through the process that holds the directory.
+    pub(crate) fn writing_backend(&self) -> Result<Box<dyn Backend + '_>> {
+        Ok(self.backend_of(self.node()?))
+    }
+
+    fn backend_of<'a>(&'a self, client: Option<&'a Client>) -> Box<dyn Backend + 'a> {
+        match client {
             Some(client) => Box::new(Remote {
                 context: self,
                 client,
@@ -96,6 +108,29 @@ impl Context {
     /// The cluster that commands talk to; None where they work on the local directory.
     pub(crate) fn cluster(&self) -> Option<&Client> {
         self.client.as_ref()
+    }
+
+    /// The cluster, or else the long-running command that serves the local directory now.
+    pub(crate) fn node(&self) -> Result<Option<&Client>> {
+        let socket = match &self.client {
+            Some(client) => return Ok(Some(client)),
+            None if self.wait_lock => LocalSocket::wait(&self.local),
+            None => LocalSocket::find(&self.local),
+        };
+        let Some(socket) = socket else {
+            return Ok(None);
+        };
+        if self.lake.is_some() {
+            // Rejects a lake that the directory cannot have.
+            self.reader()?;
+        }
+        let client = Client::new(ClientOptions::new(&socket.endpoint()))?;
+        Ok(Some(&self.holder.get_or_init(|| (client, socket)).0))
+    }
+
+    /// Like [`Self::node`], for work that outlasts the command.
+    pub(crate) fn require_node(&self, what: &str) -> Result<&Client> {
+        self.node()?.map_or_else(|| self.require_cluster(what), Ok)
     }
 
     /// The cluster, for commands that need one.
@@ -128,7 +163,14 @@ impl Context {
 
     /// Opens the directory for writing and takes its lock.
     pub(crate) async fn writer(&self) -> Result<Embedded> {
-        Embedded::open(&self.local, self.open_options()).await
+        let opened = Embedded::open(&self.local, self.open_options()).await;
+        opened.map_err(|error| {
+            match error.code() {
+Code::DirectoryHeld if LocalSocket::find(&self.local).is_some() => error.with_hint(
+"stop the running mirror or pipeline, or add a pipeline to it with `tidegate pipeline create`"),
+_ => error,
+}
+        })
     }
 
     /// How a directory is opened for writing.
@@ -172,6 +214,11 @@ impl Context {
     pub(crate) fn shows_progress(&self) -> bool {
         !self.quiet && std::io::stderr().is_terminal()
     }
+}
+
+/// What relative paths are resolved against.
+pub(crate) fn working_directory() -> Result<PathBuf> {
+    std::env::current_dir().map_err(|e| Error::io("the working directory", e))
 }
 
 fn output_format(options: &GlobalOptions) -> Result<OutputFormat> {

@@ -25,7 +25,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
     /// Any node, `http://host:port` or `https://host:port`; several, with commas between them, are tried
-    /// in turn when one does not answer.
+    /// in turn when one does not answer. `unix:PATH` is the socket of a data directory.
     pub endpoint: String,
     /// How long one call may take until it is answered; without it as long as it needs.
     pub deadline: Option<Duration>,
@@ -76,7 +76,7 @@ impl ClientOptions {
     /// `INVALID_ARGUMENT` for what is no address, or for files that cannot be used.
     pub(crate) fn endpoint(&self, address: &str) -> Result<Endpoint> {
         let is_encrypted = address.starts_with("https://");
-        if !is_encrypted && !address.starts_with("http://") {
+        if !is_encrypted && !address.starts_with("http://") && !address.starts_with("unix:") {
             let message = format!(
                 "invalid endpoint {address}: expected http://host:port or https://host:port"
             );

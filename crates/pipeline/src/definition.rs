@@ -7,12 +7,20 @@ use tidegate_cluster::metadata::PipelineRecord;
 use tidegate_server::config::SecretPlace;
 use url::Url;
 
+use crate::host::Host;
 use crate::spec::is_secret;
 
 const MASK: &str = "REDACTED";
 
-pub(crate) fn of_record(name: &str, record: &PipelineRecord) -> Result<Value> {
-    without_secrets(record.definition.as_ref().ok_or_else(|| not_stored(name))?)
+pub(crate) fn of_record(host: &Host, name: &str, record: &PipelineRecord) -> Result<Value> {
+    let foreground = host.foreground(name).map(|own| &own.spec.json);
+    without_secrets(
+        record
+            .definition
+            .as_ref()
+            .or(foreground)
+            .ok_or_else(|| not_stored(name))?,
+    )
 }
 
 pub(crate) fn not_stored(name: &str) -> Error {

@@ -14,6 +14,8 @@ use tidegate_server::memory::{ReadBuffer, StagingTurn};
 use tidegate_server::statements::ViewCounts;
 use tidegate_server::{Embedded, Reader, Sink};
 
+use crate::foreground::Foreground;
+
 /// Evaluates the `transform` of a table entry.
 #[async_trait]
 pub trait Transformer: Debug + Send + Sync {
@@ -47,6 +49,7 @@ pub struct Host {
     pub(crate) sink: Sink,
     /// Whether status is also written to files, for commands that cannot open the locked directory.
     pub(crate) is_embedded: bool,
+    pub(crate) foreground: Option<Arc<Foreground>>,
     transformer: Option<Arc<dyn Transformer>>,
 }
 
@@ -57,16 +60,21 @@ impl Host {
         Self {
             sink: Sink::embedded(embedded),
             is_embedded: true,
+            foreground: None,
             transformer: None,
         }
     }
 
-    /// A node. Paths are confined to its configured sources.
+    /// A node. Paths are confined to its configured sources, unless a command hosts it.
     #[must_use]
     pub fn node(node: &NodeHandle) -> Self {
+        if node.is_hosted() {
+            return Self::embedded(Arc::clone(node.embedded()));
+        }
         Self {
             sink: Sink::node(node),
             is_embedded: false,
+            foreground: None,
             transformer: None,
         }
     }

@@ -224,6 +224,9 @@ pub fn local_events(data: &Path, name: &str) -> Result<Vec<v1::PipelineEvent>> {
 
 /// A pipeline's stored file, or else that of its last local run.
 pub(crate) fn spec_of(host: &Host, name: &str, record: &PipelineRecord) -> Result<PipelineSpec> {
+    if let Some(foreground) = host.foreground(name) {
+        return Ok(foreground.spec.clone());
+    }
     let local = || local_definition(host.sink.tables().directory(), name);
     match &record.definition {
         Some(text) => PipelineSpec::from_yaml(text),

@@ -11,7 +11,7 @@ use crate::host::Host;
 use crate::report::{Failure, Report};
 use crate::run::run_once;
 use crate::spec::{PipelineSpec, Source};
-use crate::{history, local};
+use crate::{history, local, status};
 
 /// Stores a pipeline, which the cluster then runs continuously. `by` names the client.
 ///
@@ -20,6 +20,7 @@ use crate::{history, local};
 /// different pipeline has the name and `replace` is false.
 pub async fn create(host: &Host, text: &str, replace: bool, by: Option<&str>) -> Result<()> {
     let spec = PipelineSpec::from_yaml(text)?;
+    host.reject_foreground(spec.name())?;
     check_source(host, &spec)?;
     PipelineSpec::from_yaml(&spec.json)?;
     let state = host.sink.state().await?;
@@ -45,6 +46,7 @@ pub(crate) async fn set_paused(
     is_paused: bool,
     by: Option<&str>,
 ) -> Result<()> {
+    host.reject_foreground(name)?;
     let (kind, text) = match is_paused {
         true => (Kind::Paused, "the pipeline was paused"),
         false => (Kind::Resumed, "the pipeline was resumed"),
@@ -113,11 +115,21 @@ pub async fn names(host: &Host) -> Result<Vec<String>> {
     Ok(host.sink.state().await?.pipelines.keys().cloned().collect())
 }
 
+/// The names of the pipelines that a node runs.
+#[must_use]
+pub fn stored_names(host: &Host) -> Vec<String> {
+    let state = host.sink.local_state();
+    status::stored(&state)
+        .map(|(name, _)| name.clone())
+        .collect()
+}
+
 /// Stops and removes a pipeline, with its replication slot if it has one. Its tables keep their rows and positions.
 ///
 /// # Errors
 /// `NOT_FOUND`, or an error of the source database, which says whether the pipeline was removed.
 pub async fn remove(host: &Host, name: &str) -> Result<()> {
+    host.reject_foreground(name)?;
     let record = host.sink.state().await?.pipelines.get(name).cloned();
     let release = Box::pin(Release::prepare(host, name, &record.unwrap_or_default())).await?;
     host.sink.change(name, PipelineChange::Drop).await?;

@@ -100,12 +100,14 @@ async fn own(mut host: Host, spec: PipelineSpec, options: RunOptions) -> Result<
     if options.definition.is_none() {
         crate::manage::check_source(&host, &spec)?;
     }
-    if !options.once {
+    if options.once {
+        host.reject_foreground(spec.name())?;
+    } else {
         host.sink.maintain_in_background()?;
     }
     let _running = local::mark_running(&host, &spec)?;
     let source = spec.source.clone();
-    let mut session = Session::claim(host, spec, options.clone()).await?;
+    let mut session = Session::claim(host, spec.clone(), options.clone()).await?;
     let mut failures = 0;
     loop {
         let outcome = match &source {
@@ -118,6 +120,10 @@ async fn own(mut host: Host, spec: PipelineSpec, options: RunOptions) -> Result<
         let Err(error) = outcome else { break };
         match error.code() {
             Code::Cancelled if !options.once => break,
+            Code::Fenced if session.host.foreground(session.spec.name()).is_some() => {
+                session = Box::pin(session.claim_again(spec.clone())).await?;
+                continue;
+            }
             Code::Cancelled | Code::Fenced => return Err(error),
             _ => {}
         }

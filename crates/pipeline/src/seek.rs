@@ -23,6 +23,7 @@ pub async fn seek(
     by: Option<&str>,
 ) -> Result<Vec<v1::PipelineMove>> {
     let name = &request.name;
+    let _turn = host.foreground_turn(name).await;
     let known = record(host, name).await?;
     let spec = spec_of(host, request, &known)?;
     // None for a database, whose only move is a new copy.
@@ -112,7 +113,9 @@ fn spec_of(
             let error = Error::new(Code::InvalidArgument, message);
             return Err(error.with_hint("give its name instead of a file"));
         }
-        (None, None) if request.to == RECOPY => local::spec_of(host, name, record)?,
+        (None, None) if request.to == RECOPY || host.foreground(name).is_some() => {
+            local::spec_of(host, name, record)?
+        }
         (None, None) => {
             let message = format!("pipeline {name}: it is not stored in a cluster");
             return Err(Error::new(Code::NotFound, message).with_hint("give its file with -f"));

@@ -9,6 +9,7 @@ use tidegate_rpc::warning::convert_warnings;
 use tidegate_server::extension::PartitionLagView;
 
 use crate::checkpoint::{Checkpoint, TableProgress};
+use crate::host::Host;
 use crate::report::Failure;
 use crate::spec::PipelineSpec;
 
@@ -20,6 +21,18 @@ pub(crate) fn not_found(name: &str) -> Error {
 pub(crate) fn stored(state: &State) -> impl Iterator<Item = (&String, &PipelineRecord)> {
     let records = state.pipelines.iter();
     records.filter_map(|(name, own)| own.definition.is_some().then_some((name, own.as_ref())))
+}
+
+/// The stored pipelines and the one in the foreground, by name.
+pub(crate) fn listed<'a>(
+    host: &Host,
+    state: &'a State,
+) -> impl Iterator<Item = (&'a String, &'a PipelineRecord)> {
+    let records = state
+        .pipelines
+        .iter()
+        .map(|(name, own)| (name, own.as_ref()));
+    records.filter(|(name, own)| own.definition.is_some() || host.foreground(name).is_some())
 }
 
 pub(crate) struct Status<'a> {
@@ -51,12 +64,19 @@ impl<'a> Status<'a> {
         }
     }
 
-    pub(crate) fn of_record(name: &'a str, record: &'a PipelineRecord) -> Result<Self> {
+    pub(crate) fn of_record(
+        host: &Host,
+        name: &'a str,
+        record: &'a PipelineRecord,
+    ) -> Result<Self> {
         let mut checkpoint = Checkpoint::of(record)?;
         if let Some(event) = &record.failure {
             checkpoint.error = Some(Failure::from(event.as_ref()));
         }
         let idle = match &record.definition {
+            None if host.foreground(name).is_some() => {
+                record.checkpoint.is_empty().then_some("starting")
+            }
             None => Some("stopped"),
             Some(_) if record.is_paused => Some("paused"),
             Some(_) if record.failure.is_some() => Some("failed"),

@@ -19,6 +19,7 @@ const TRIES_MAX: usize = 8;
 /// # Errors
 /// `NOT_FOUND`, or `FENCED` if the pipeline keeps changing owners.
 pub async fn acknowledge(host: &Host, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
+    let _turn = host.foreground_turn(name).await;
     for _ in 1..TRIES_MAX {
         match try_acknowledge(host, name, codes).await {
             Err(error) if error.code() == Code::Fenced => {}

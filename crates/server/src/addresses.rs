@@ -26,7 +26,18 @@ pub(crate) struct Places<'a> {
     pub(crate) spool: &'a Spool,
 }
 
+/// Allows every bucket. It is not valid in a configuration file.
+const ANY_PREFIX: &str = "*";
+
 impl Sources {
+    /// Everything that the process can reach, as in embedded mode.
+    pub(crate) fn anywhere() -> Self {
+        Self {
+            directories: vec!["/".into()],
+            prefixes: vec![ANY_PREFIX.to_owned()],
+        }
+    }
+
     /// Rejects the location of an export unless it is within these places. It need not exist yet.
     pub(crate) fn allow_export(&self, url: &str) -> Result<()> {
         let allowed = match url.strip_prefix("file://").map(Path::new) {
@@ -65,8 +76,7 @@ impl Sources {
     pub(crate) fn confined(&self, url: &str) -> Result<Address> {
         let address = Address::parse(url)?;
         for prefix in &self.prefixes {
-            let prefix = Address::parse(prefix)?;
-            if prefix.holds(&address) {
+            if prefix == ANY_PREFIX || Address::parse(prefix)?.holds(&address) {
                 return Ok(address);
             }
         }

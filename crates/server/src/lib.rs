@@ -52,7 +52,7 @@ pub use embedded::source::{LocalFile, LocalInput, LocalStream, SourceArgument, l
 pub use embedded::{Embedded, OpenOptions, statements};
 pub use export::{Exported, export};
 pub use lake::Lake;
-pub use node::{Node, NodeEnd};
+pub use node::{HostedAccess, HostedNode, LocalSocket, Node, NodeEnd};
 pub use reads::{Opened, open as open_ticket};
 pub use spool::copies::{RangeReader, StagedRange};
 pub use stores::RemoteStores;

@@ -81,6 +81,16 @@ pub fn configure(parameters: &[(String, String)]) -> Result<String> {
     session.encode()
 }
 
+/// The same session, with relative paths resolved against a directory.
+///
+/// # Errors
+/// `INVALID_ARGUMENT` for an invalid session.
+pub fn in_directory(session: Option<&str>, directory: PathBuf) -> Result<String> {
+    let mut session = Session::decode(session)?;
+    session.directory = Some(directory);
+    session.encode()
+}
+
 /// Checks the syntax of a script, substitutes its parameters and splits it into statements.
 ///
 /// # Errors

@@ -33,7 +33,7 @@ mod syntax;
 mod views;
 mod wording;
 
-pub use engine::{Engine, ParsedScript, configure, split};
+pub use engine::{Engine, ParsedScript, configure, in_directory, split};
 pub use flight::install;
 pub use flows::transformer;
 pub use outcome::Outcome;

@@ -1,6 +1,7 @@
 //! What statements leave for later ones. The client keeps it, so any node can run the next statement.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use tidegate_change::spec::{Expectation, OnViolation};
@@ -16,6 +17,7 @@ pub(crate) const DEFAULT_CATALOG: &str = "tidegate";
 pub(crate) const DEFAULT_SCHEMA: &str = "default";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Session {
     pub(crate) namespace: Namespace,
     /// Temporary views by lowercase name.
@@ -28,6 +30,9 @@ pub(crate) struct Session {
     /// By lowercase name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) variables: BTreeMap<String, Variable>,
+    /// The working directory of a client on the same machine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) directory: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -111,6 +116,14 @@ impl Session {
     pub(crate) fn encode(&self) -> Result<String> {
         serde_json::to_string(self)
             .map_err(|e| Error::internal("failed to encode the SQL session").with_source(e))
+    }
+
+    /// A path of a statement, as this process must open it.
+    pub(crate) fn path(&self, path: &str) -> String {
+        match &self.directory {
+            Some(directory) => tidegate_pipeline::resolve_path(directory, path),
+            None => path.to_owned(),
+        }
     }
 
     /// The temporary view that a name refers to.

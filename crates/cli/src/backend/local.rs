@@ -231,7 +231,7 @@ fn apply_options(options: SubmitOptions) -> Result<ApplyOptions> {
 }
 
 /// Resolves an existing directory against the working directory instead of the lake.
-fn absolute_if_directory(location: &str) -> Result<String> {
+pub(super) fn absolute_if_directory(location: &str) -> Result<String> {
     if !Path::new(location).is_dir() {
         return Ok(location.to_owned());
     }

@@ -93,7 +93,7 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
             request.options.dry_run,
         );
     }
-    let applied = context.backend().apply(&request).await?;
+    let applied = context.writing_backend()?.apply(&request).await?;
     if request.options.dry_run {
         context.say("dry run: nothing is applied");
     } else if let BatchStatus::Done(result) = &applied.status

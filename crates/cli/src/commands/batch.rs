@@ -86,7 +86,7 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         }
         Noun::Wait(arguments) => wait(context, &arguments).await?,
         Noun::Cancel(ShowArguments { table, batch_id }) => {
-            let client = context.require_cluster("batch cancel")?;
+            let client = context.require_node("batch cancel")?;
             BatchStatus::of(client.cancel_batch(&table, &batch_id).await?)?
         }
     };
@@ -115,7 +115,7 @@ fn warn(context: &Context, status: &BatchStatus) {
 }
 
 async fn wait(context: &Context, arguments: &WaitArguments) -> Result<BatchStatus> {
-    let client = context.require_cluster("batch wait")?;
+    let client = context.require_node("batch wait")?;
     let (table, batch_id) = (&arguments.table, &arguments.batch_id);
     let bars = BatchBars::start(context, table);
     let report = |progress: &BatchProgress| bars.show(progress);

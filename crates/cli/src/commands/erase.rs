@@ -94,7 +94,7 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
     render::object(
         context,
         &context
-            .backend()
+            .writing_backend()?
             .erase(&arguments.table, &erasure, arguments.dry_run)
             .await?,
     )

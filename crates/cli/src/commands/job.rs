@@ -74,7 +74,7 @@ pub(crate) struct Detach {
 impl Detach {
     /// Starts a job and prints it.
     pub(crate) async fn start(&self, context: &Context, table: &str, work: Work) -> Result<()> {
-        let client = context.require_cluster("--no-wait")?;
+        let client = context.require_node("--no-wait")?;
         show(
             context,
             client
@@ -126,7 +126,7 @@ impl JobLine {
 }
 
 pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
-    let client = context.require_cluster("job")?;
+    let client = context.require_node("job")?;
     match noun {
         Noun::List { table, limit } => {
             let (mut lines, mut token) = (Vec::new(), String::new());

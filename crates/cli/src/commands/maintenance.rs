@@ -62,7 +62,7 @@ pub(crate) async fn optimize(context: &Context, arguments: OptimizeArguments) ->
             .start(context, &table, Work::Optimize(v1::OptimizeJob { full }))
             .await;
     }
-    let done = context.backend().optimize(&table, full).await?;
+    let done = context.writing_backend()?.optimize(&table, full).await?;
     render::object(context, &done)
 }
 
@@ -74,7 +74,7 @@ pub(crate) async fn vacuum(context: &Context, arguments: VacuumArguments) -> Res
             .start(context, &table, Work::Vacuum(v1::VacuumJob {}))
             .await;
     }
-    let report = context.backend().vacuum(&table, dry_run).await?;
+    let report = context.writing_backend()?.vacuum(&table, dry_run).await?;
     if report.has_more {
         context.say("more files have expired; run vacuum again");
     }

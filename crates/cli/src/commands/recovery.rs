@@ -18,7 +18,10 @@ pub(crate) struct RestoreArguments {
 
 pub(crate) async fn restore(context: &Context, arguments: RestoreArguments) -> Result<()> {
     let version = TableVersion(arguments.version);
-    let restored = context.backend().restore(&arguments.table, version).await?;
+    let restored = context
+        .writing_backend()?
+        .restore(&arguments.table, version)
+        .await?;
     if restored.spec_changed {
         context.say(&format!("the spec was also restored to version {version}; repeat any `table alter` that you still need"));
     }
@@ -26,7 +29,7 @@ pub(crate) async fn restore(context: &Context, arguments: RestoreArguments) -> R
 }
 
 pub(crate) async fn recover(context: &Context) -> Result<()> {
-    let report = context.backend().recover_lake().await?;
+    let report = context.writing_backend()?.recover_lake().await?;
     render::objects(
         context,
         &report,

@@ -46,7 +46,11 @@ pub(crate) async fn run(context: &Context, arguments: &Arguments) -> Result<()> 
 }
 
 async fn replay(context: &Context, table: &str, dry_run: bool) -> Result<()> {
-    let Some(result) = context.backend().replay_rejects(table, dry_run).await? else {
+    let Some(result) = context
+        .writing_backend()?
+        .replay_rejects(table, dry_run)
+        .await?
+    else {
         context
             .say("nothing to replay; malformed and expired events must be resent from the source");
         return render::object(context, &serde_json::json!({"table": table, "events": 0}));

@@ -11,10 +11,12 @@ use tidegate_change::{Code, Error, Random, Result};
 use tidegate_client::{Client, SqlResult, SqlTicket};
 use tidegate_query::Rows;
 use tidegate_query::output::OutputFormat;
-use tidegate_sql::{Engine, Outcome, ParsedScript, ScriptFile, configure, is_complete, split};
+use tidegate_sql::{
+    Engine, Outcome, ParsedScript, ScriptFile, configure, in_directory, is_complete, split,
+};
 
 use crate::arguments::Role;
-use crate::context::Context;
+use crate::context::{Context, working_directory};
 use crate::{commands, failure};
 
 /// Arguments of `sql`.
@@ -180,7 +182,14 @@ async fn run_script(
         let message = format!("--output parquet holds the result of one query, found {queries}");
         return Err(Error::new(Code::InvalidArgument, message));
     }
-    let runner = match context.cluster() {
+    let node = match parts.iter().any(|part| part.writes) {
+        true => context.node()?,
+        false => context.cluster(),
+    };
+    if node.is_some() && context.cluster().is_none() {
+        *session = Some(in_directory(session.as_deref(), working_directory()?)?);
+    }
+    let runner = match node {
         Some(client) => Runner::Remote(client),
         None => Runner::Local(Engine::local(
             context.local.clone(),

@@ -186,7 +186,7 @@ const HISTORY_COLUMNS: [&str; 11] = [
 ];
 
 async fn new_epoch(context: &Context, table: &str) -> Result<TableVersion> {
-    let backend = context.backend();
+    let backend = context.writing_backend()?;
     let mut spec = backend.describe_table(table).await?.spec.spec;
     spec.source.epoch = Some(spec.source.epoch.unwrap_or(0).saturating_add(1));
     let text = spec.to_json()?;
@@ -216,7 +216,7 @@ fn column_change(arguments: &AlterArguments) -> v1::ColumnChange {
 
 /// Returns the new version; none if it only started a job.
 async fn alter(context: &Context, arguments: &AlterArguments) -> Result<Option<TableVersion>> {
-    let (backend, table) = (context.backend(), &arguments.table);
+    let (backend, table) = (context.writing_backend()?, &arguments.table);
     let (given, column) = (
         arguments.file.as_deref().map(read_spec_text).transpose()?,
         column_change(arguments),
@@ -241,7 +241,7 @@ async fn alter(context: &Context, arguments: &AlterArguments) -> Result<Option<T
         return backend.alter_table(table, spec, &text).await.map(Some);
     }
     // A spec that is derived here would undo an alter that is still queued.
-    if let Some(client) = context.cluster() {
+    if let Some(client) = context.node()? {
         match client.start_job(table, work, None).await {
             // The cluster has no jobs yet.
             Err(error) if error.code() == Code::Unsupported => {}
@@ -261,7 +261,10 @@ async fn alter(context: &Context, arguments: &AlterArguments) -> Result<Option<T
 }
 
 pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
-    let backend = context.backend();
+    let backend = match noun {
+        Noun::List | Noun::Describe(_) | Noun::History(_) | Noun::Connect(_) => context.backend(),
+        _ => context.writing_backend()?,
+    };
     let (table, version) = match noun {
         Noun::Create(arguments) => {
             let (spec, text) = read_spec_text(&arguments.file)?;

@@ -17,7 +17,7 @@ use tidegate_server::extension::{
 use super::samples::Samples;
 use crate::host::{Host, sleep};
 use crate::report::Failure;
-use crate::status::{Status, not_found, stored};
+use crate::status::{Status, listed, not_found};
 use crate::{definition, manage, warnings};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -42,7 +42,7 @@ impl Monitor {
     pub(super) async fn sample(self: Arc<Self>) {
         loop {
             let sizes = |state: Arc<State>| {
-                stored(&state)
+                listed(&self.host, &state)
                     .map(|(_, own)| own.parts.bytes())
                     .sum::<usize>()
             };
@@ -56,9 +56,9 @@ impl Monitor {
         let (state, time_ms) = (self.host.sink.local_state(), self.host.now_ms());
         let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
         let mut earlier = std::mem::take(&mut *samples);
-        for (name, record) in stored(&state) {
+        for (name, record) in listed(&self.host, &state) {
             // `pipelines` reports a record that cannot be parsed.
-            let Ok(status) = Status::of_record(name, record) else {
+            let Ok(status) = Status::of_record(&self.host, name, record) else {
                 continue;
             };
             let mut earlier = earlier.remove(name).unwrap_or_default();
@@ -132,8 +132,8 @@ fn view(status: &Status<'_>, now_ms: i64) -> PipelineView {
 impl PipelineMonitor for Monitor {
     async fn pipelines(&self) -> Result<Vec<PipelineView>> {
         let (state, now_ms) = (self.host.sink.local_state(), self.host.now_ms());
-        stored(&state)
-            .map(|(name, record)| Ok(view(&Status::of_record(name, record)?, now_ms)))
+        listed(&self.host, &state)
+            .map(|(name, record)| Ok(view(&Status::of_record(&self.host, name, record)?, now_ms)))
             .collect()
     }
 
@@ -153,7 +153,7 @@ impl PipelineMonitor for Monitor {
     }
 
     async fn definition(&self, name: &str) -> Result<serde_json::Value> {
-        definition::of_record(name, &*self.record(name)?)
+        definition::of_record(&self.host, name, &*self.record(name)?)
     }
 
     fn lag_history(&self, name: &str) -> BTreeMap<String, Vec<LagSample>> {

@@ -46,10 +46,12 @@ fn client<T>(request: &Request<T>) -> Option<String> {
 }
 
 impl PipelineApi {
-    fn stored(&self, state: &State) -> Result<Vec<v1::Pipeline>> {
+    fn listed(&self, state: &State) -> Result<Vec<v1::Pipeline>> {
         let now_ms = self.host.now_ms();
-        status::stored(state)
-            .map(|(name, record)| Ok(status::Status::of_record(name, record)?.summary(now_ms)))
+        status::listed(&self.host, state)
+            .map(|(name, record)| {
+                Ok(status::Status::of_record(&self.host, name, record)?.summary(now_ms))
+            })
             .collect()
     }
 
@@ -60,7 +62,7 @@ impl PipelineApi {
 
     async fn status(&self, name: &str) -> Result<v1::Pipeline> {
         let record = self.record(name).await?;
-        Ok(status::Status::of_record(name, &record)?.detailed(self.host.now_ms()))
+        Ok(status::Status::of_record(&self.host, name, &record)?.detailed(self.host.now_ms()))
     }
 
     async fn versions(
@@ -115,7 +117,7 @@ impl PipelineService for PipelineApi {
             .sink
             .state()
             .await
-            .and_then(|state| self.stored(&state));
+            .and_then(|state| self.listed(&state));
         reply(pipelines.map(|pipelines| v1::ListPipelinesResponse { pipelines }))
     }
 
@@ -145,7 +147,7 @@ impl PipelineService for PipelineApi {
     ) -> Reply<v1::GetPipelineDefinitionResponse> {
         let name = &request.get_ref().name;
         let record = self.record(name).await;
-        let file = record.and_then(|record| definition::of_record(name, &record));
+        let file = record.and_then(|record| definition::of_record(&self.host, name, &record));
         reply(file.map(|file| v1::GetPipelineDefinitionResponse {
             spec: file.to_string(),
         }))

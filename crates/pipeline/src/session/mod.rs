@@ -109,6 +109,14 @@ impl Session {
         Self::of(host, spec, options, &record)
     }
 
+    /// Continues the foreground pipeline after the change that fenced it.
+    pub(crate) async fn claim_again(self, spec: PipelineSpec) -> Result<Self> {
+        let _turn = self.host.foreground_turn(spec.name()).await;
+        let mut session = Self::claim(self.host.clone(), spec, self.options).await?;
+        session.reports = self.reports;
+        Ok(session)
+    }
+
     /// Continues from a record's checkpoint, under its epoch.
     pub(crate) fn of(
         host: Host,

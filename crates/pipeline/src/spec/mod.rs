@@ -5,6 +5,7 @@ mod duration;
 mod exports;
 mod kafka;
 mod polling;
+mod relocation;
 mod rules;
 mod schema;
 #[cfg(test)]
@@ -26,6 +27,7 @@ pub use database::MirrorFile;
 pub(crate) use exports::{Export, ExportNames};
 pub(crate) use kafka::{KafkaSpec, RegistrySpec, Start, is_secret, resolve};
 pub(crate) use polling::PollSpec;
+pub use relocation::{Relocated, resolve_path};
 pub(crate) use rules::{Target, is_merged, pattern};
 
 use database::DatabaseSection;

@@ -62,7 +62,7 @@ impl Mirrored for Own {
     async fn status(&self) -> Result<v1::Pipeline> {
         let (state, name) = (self.host.sink.local_state(), self.spec.name());
         let record = state.pipelines.get(name).ok_or_else(|| not_found(name))?;
-        Ok(Status::of_record(name, record)?.summary(self.host.now_ms()))
+        Ok(Status::of_record(&self.host, name, record)?.summary(self.host.now_ms()))
     }
 
     async fn describe(&self, table: &str) -> Result<(i64, ResolvedSpec)> {

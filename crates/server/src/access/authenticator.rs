@@ -7,8 +7,9 @@ use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderValue};
 use tidegate_change::{Clock, Code, Error, Result};
 use tidegate_rpc::peers::Origin;
+use tonic::transport::server::UdsConnectInfo;
 
-use super::caller::Principal;
+use super::caller::{LOCAL, Principal};
 use super::jwt::rejected;
 use super::oidc::Provider;
 use super::tokens::TokenFile;
@@ -70,6 +71,10 @@ impl Authenticator {
 
     /// A token takes precedence over a certificate, and an invalid token never falls back to another method.
     pub(super) async fn authenticate(&self, request: &Parts) -> Result<Principal> {
+        // The socket of a data directory admits only the user of this process.
+        if request.extensions.get::<UdsConnectInfo>().is_some() {
+            return Ok(Principal::admin(LOCAL));
+        }
         let is_node = self.tls.peers.has_certified(&request.extensions);
         let is_client = !is_node && self.tls.clients.has_certified(&request.extensions);
         // The HTTP handshake does not insist on a certificate, because health probes have none.

@@ -9,6 +9,9 @@ use tonic::Extensions;
 use super::audit::Trail;
 use super::role::{Permission, Role};
 
+/// The principal of the user who runs the process.
+pub(super) const LOCAL: &str = "local";
+
 /// An authenticated client and its roles.
 #[derive(Clone, Debug)]
 pub(super) struct Principal {
@@ -45,7 +48,7 @@ impl Caller {
     #[must_use]
     pub fn unrestricted() -> Self {
         Self {
-            principal: Arc::new(Principal::admin("local")),
+            principal: Arc::new(Principal::admin(LOCAL)),
             trail: None,
         }
     }
@@ -63,6 +66,14 @@ impl Caller {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.principal.name
+    }
+
+    /// The name in a receipt. Only the local user may give their own.
+    pub(crate) fn signature(&self, given: &str) -> String {
+        match self.name() {
+            LOCAL if !given.is_empty() => given.to_owned(),
+            name => name.to_owned(),
+        }
     }
 
     /// Whether the caller has a permission. Records nothing: use it to filter listings.

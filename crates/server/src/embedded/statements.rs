@@ -161,6 +161,9 @@ impl QueryFiles {
     /// # Errors
     /// `PERMISSION_DENIED` outside of them, `NOT_FOUND`, or storage errors.
     pub async fn confined(path: &str, node: &NodeHandle) -> Result<Self> {
+        if node.is_hosted() {
+            return Self::anywhere(path, &node.embedded().options.stores).await;
+        }
         let url = if path.contains("://") {
             path.to_owned()
         } else {

@@ -25,6 +25,12 @@ impl NodeHandle {
         &self.serving.embedded
     }
 
+    /// Whether the node runs inside an embedded command, and so may read whatever its user can.
+    #[must_use]
+    pub fn is_hosted(&self) -> bool {
+        self.serving.is_hosted
+    }
+
     /// The node's configuration.
     #[must_use]
     pub fn config(&self) -> &Config {

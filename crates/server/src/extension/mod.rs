@@ -35,16 +35,6 @@ pub struct Extensions {
     pub queries: Option<Arc<dyn ReadOnlySql>>,
 }
 
-impl Extensions {
-    pub(crate) fn install(node: &NodeHandle, installers: &[Install]) -> Result<Self> {
-        let mut extensions = Self::default();
-        for install in installers {
-            install(node, &mut extensions)?;
-        }
-        Ok(extensions)
-    }
-}
-
 impl fmt::Debug for Extensions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Extensions").finish_non_exhaustive()

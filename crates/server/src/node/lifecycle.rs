@@ -9,19 +9,20 @@ use futures::stream::BoxStream;
 use tidegate_change::{Error, Result};
 use tidegate_cluster::metadata::replicated::DirectoryLock;
 use tidegate_cluster::placement::PlacementKeeper;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tonic::transport::server::Router;
+use tonic::transport::server::{Connected, Router};
 
-use super::listener::{Connection, ConnectionLimits, bind, connections};
+use super::listener::{ConnectionLimits, bind, connections};
 use super::router::router;
 use super::serving::Serving;
-use super::startup::Startup;
+use super::startup::{Assembly, Startup};
 use super::tasks::Tasks;
 use crate::access::Gate;
 use crate::config::{Config, NodeRole};
 use crate::embedded::OpenOptions;
-use crate::extension::Install;
+use crate::extension::{Extensions, Install, NodeHandle};
 use crate::group::{Steward, StewardParts, within};
 use crate::http::{self, Site};
 use crate::monitoring::Health;
@@ -168,9 +169,34 @@ impl Node {
             .unwrap_or_else(|| format!("{}://{address}", tls.scheme()));
         let startup = Startup::new(config, options, endpoint, &tls).await?;
         let parts = match startup.config.has_role(NodeRole::Meta) {
-            true => Box::pin(startup.metadata_node(installers, &mut tasks)).await?,
+            true => {
+                let serving = Box::pin(Serving::open(&startup, None)).await?;
+                let install = |node: &NodeHandle, extensions: &mut Extensions| {
+                    installers.iter().try_for_each(|own| own(node, extensions))
+                };
+                startup.metadata_node(serving, install, &mut tasks)?
+            }
             false => startup.worker(&mut tasks)?,
         };
+        let limits = ConnectionLimits::of(&startup.config);
+        let incoming = connections(listener, limits, tls.clone(), Protocol::Grpc);
+        let mut node = Self::launch(startup, parts, gate, &tls, tasks, incoming).await?;
+        node.address = address;
+        Ok(node)
+    }
+
+    /// Serves the assembled parts on a listener's connections.
+    pub(super) async fn launch(
+        startup: Startup,
+        parts: Assembly,
+        gate: Arc<Gate>,
+        tls: &NodeTls,
+        mut tasks: Tasks,
+        incoming: BoxStream<
+            'static,
+            impl AsyncRead + AsyncWrite + Connected + Send + Unpin + 'static,
+        >,
+    ) -> Result<Self> {
         let (config, health) = (startup.config, startup.health);
         let router = router(&config, parts.routes, &health, Arc::clone(&gate))?;
         let site = Site::new(
@@ -178,8 +204,7 @@ impl Node {
             parts.serving.clone(),
             &parts.extensions,
         );
-        let http_url = http::start(&config, site, gate, &tls, &mut tasks).await?;
-        let incoming = connections(listener, ConnectionLimits::of(&config), tls, Protocol::Grpc);
+        let http_url = http::start(&config, site, gate, tls, &mut tasks).await?;
         let (stop_listening, server) = serve(router, incoming);
         let mut extension_tasks = Tasks::default();
         for task in parts.extensions.tasks {
@@ -188,10 +213,10 @@ impl Node {
         let member = parts.serving.as_ref().filter(|_| config.is_clustered());
         let keeper = member.and_then(|serving| Some(Arc::clone(&serving.work.as_ref()?.keeper)));
         Ok(Self {
+            address: config.listen,
             steward: member.map(steward_of),
             work: parts.work.map(|work| Working::new(work, config, keeper)),
             serving: parts.serving,
-            address,
             endpoint: startup.endpoint,
             http_url,
             health,
@@ -320,7 +345,7 @@ impl Node {
 /// Takes connections until it is told to stop.
 fn serve(
     router: Router,
-    incoming: BoxStream<'static, Connection>,
+    incoming: BoxStream<'static, impl AsyncRead + AsyncWrite + Connected + Send + Unpin + 'static>,
 ) -> (oneshot::Sender<()>, JoinHandle<Result<()>>) {
     let (stop_listening, stops) = oneshot::channel();
     let incoming = incoming.map(Ok::<_, std::io::Error>);

@@ -23,7 +23,7 @@ use crate::group::within;
 use crate::tls::{NodeTls, Protocol};
 
 /// Backoff after a failed accept, for example when the process is out of file descriptors.
-const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// How long a client gets to read the alert of a failed handshake.
 const LINGER: Duration = Duration::from_secs(1);
 
@@ -151,7 +151,7 @@ async fn handshake(
     clippy::disallowed_methods,
     reason = "backoff and client timeouts; no decision about data depends on them"
 )]
-fn pause(duration: Duration) -> Sleep {
+pub(super) fn pause(duration: Duration) -> Sleep {
     tokio::time::sleep(duration)
 }
 

@@ -37,6 +37,8 @@ pub(crate) const CONCURRENT_EXPORTS: usize = 2;
 #[derive(Debug)]
 pub(crate) struct Parts {
     pub(crate) embedded: Arc<Embedded>,
+    /// Whether the node runs inside an embedded command.
+    pub(crate) is_hosted: bool,
     pub(crate) batches: Batches,
     pub(crate) jobs: crate::jobs::Runs,
     pub(crate) threads: Arc<WorkThreads>,
@@ -75,19 +77,23 @@ impl fmt::Debug for Serving {
 }
 
 impl Serving {
-    pub(super) async fn open(startup: &Startup) -> Result<Self> {
+    /// Opens the data directory, unless a command `hosted` the node and has it open.
+    pub(super) async fn open(startup: &Startup, hosted: Option<Arc<Embedded>>) -> Result<Self> {
         let (config, options) = (Arc::clone(&startup.config), startup.options.clone());
         let (endpoint, channels) = (startup.endpoint.clone(), startup.channels.clone());
         let threads = Arc::new(WorkThreads::start()?);
-        let (embedded, work) = match config.is_clustered() {
-            false => (Embedded::open(&config.data, options).await?, None),
-            true => {
+        let is_hosted = hosted.is_some();
+        let (embedded, work) = match hosted {
+            Some(embedded) => (embedded, None),
+            None if !config.is_clustered() => {
+                (Arc::new(Embedded::open(&config.data, options).await?), None)
+            }
+            None => {
                 let own = (endpoint.clone(), Arc::clone(&threads));
                 let (embedded, work) = open_among_others(&config, options, &channels, own).await?;
-                (embedded, Some(work))
+                (Arc::new(embedded), Some(work))
             }
         };
-        let embedded = Arc::new(embedded);
         let elsewhere = Elsewhere {
             admission: Admission::new(Arc::clone(embedded.member())),
             channels,
@@ -108,6 +114,7 @@ impl Serving {
             puts: Arc::new(Semaphore::new(config.limits.puts)),
             exports: Arc::new(Semaphore::new(CONCURRENT_EXPORTS)),
             embedded,
+            is_hosted,
             threads,
             config,
             endpoint,

@@ -14,7 +14,7 @@ use super::serving::Serving;
 use super::tasks::Tasks;
 use crate::config::{Config, NodeRole};
 use crate::embedded::{OpenOptions, RAFT_DIRECTORY, lake_of};
-use crate::extension::{Extensions, Install, NodeHandle};
+use crate::extension::{Extensions, NodeHandle};
 use crate::group::{Channels, Outside};
 use crate::monitoring::{Health, Readiness, probes};
 use crate::threads::WorkThreads;
@@ -71,18 +71,17 @@ impl Startup {
         })
     }
 
-    pub(super) async fn metadata_node(
+    pub(super) fn metadata_node(
         &self,
-        installers: &[Install],
+        serving: Serving,
+        install: impl FnOnce(&NodeHandle, &mut Extensions) -> Result<()>,
         tasks: &mut Tasks,
     ) -> Result<Assembly> {
-        let serving = Serving::open(self).await?;
-        let extensions = Extensions::install(
-            &NodeHandle {
-                serving: serving.clone(),
-            },
-            installers,
-        )?;
+        let mut extensions = Extensions::default();
+        let node = NodeHandle {
+            serving: serving.clone(),
+        };
+        install(&node, &mut extensions)?;
         tasks.spawn(crate::jobs::supervise(serving.clone()));
         let embedded = &serving.embedded;
         tasks.spawn(crate::erasure::scrub::follow(Arc::clone(embedded)));
@@ -100,11 +99,14 @@ impl Startup {
                 .values()
                 .any(|table| table.head.is_some())
         };
-        tasks.spawn(probes::watch_lake(
-            Arc::clone(&self.health),
-            embedded.lake().clone(),
-            has_tables,
-        ));
+        // A command has no load balancer to inform.
+        if !serving.is_hosted {
+            tasks.spawn(probes::watch_lake(
+                Arc::clone(&self.health),
+                embedded.lake().clone(),
+                has_tables,
+            ));
+        }
         Ok(Assembly {
             routes: metadata_routes(&serving, &extensions),
             work: serving.work.as_ref().map(|work| work.own.clone()),

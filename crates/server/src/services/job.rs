@@ -95,7 +95,7 @@ impl JobService for JobApi {
         respond(&metadata, async {
             let (caller, serving) = (Caller::of(&extensions)?, self.serving.clone());
             if let Some(v1::start_job_request::Work::Erase(erasure)) = &mut asked.work {
-                caller.name().clone_into(&mut erasure.requested_by);
+                erasure.requested_by = caller.signature(&erasure.requested_by);
             }
             let job = self
                 .serving

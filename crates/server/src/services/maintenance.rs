@@ -154,10 +154,8 @@ impl MaintenanceService for MaintenanceApi {
         ) = request.into_parts();
         let caller = crate::access::Caller::of(&extensions)
             .map_err(|e| tidegate_rpc::status::status_of(&e))?;
-        let erasure = v1::Erasure {
-            requested_by: caller.name().to_owned(),
-            ..erasure.unwrap_or_default()
-        };
+        let mut erasure = erasure.unwrap_or_default();
+        erasure.requested_by = caller.signature(&erasure.requested_by);
         if dry_run {
             let cost = change(&self.serving, &metadata, |embedded| async move {
                 embedded.erase(&table, &erasure, true).await

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use serde_json::{Value, json};
 use tidegate_apply::STATISTICS_COLUMNS;
 use tidegate_change::{BatchResult, Code, Digest, Error, Result, TableSpec};
-use tidegate_pipeline::{Host, PipelineSpec};
+use tidegate_pipeline::{Host, PipelineSpec, stored_names};
 
 use super::plain_name;
 use super::target::{Events, Target};
@@ -113,9 +113,9 @@ pub(super) async fn run(
         .await?;
     let (host, mut results) = (pipeline_host(context).await?, Vec::new());
     for (spec, text) in &pipelines {
-        let report = match context.engine.host.node() {
-            Some(_) => {
-                tidegate_pipeline::create_caught_up(&host, text)
+        let report = match to_store(context, &host, spec, text)? {
+            Some(text) => {
+                tidegate_pipeline::create_caught_up(&host, &text)
                     .boxed()
                     .await?
             }
@@ -126,6 +126,24 @@ pub(super) async fn run(
         results.extend(written.map(|table| table.result));
     }
     Ok(results)
+}
+
+/// The file to store, on a node or if a node has stored an earlier one.
+fn to_store(
+    context: &Context,
+    host: &Host,
+    spec: &PipelineSpec,
+    text: &str,
+) -> Result<Option<String>> {
+    let directory = match (context.engine.host.node(), &context.session.directory) {
+        (Some(_), None) => return Ok(Some(text.to_owned())),
+        (Some(_), Some(directory)) => directory.clone(),
+        (None, _) if stored_names(host).iter().any(|own| own == spec.name()) => {
+            std::env::current_dir().map_err(|e| Error::io("the working directory", e))?
+        }
+        (None, _) => return Ok(None),
+    };
+    Ok(Some(spec.relocated(&directory)?.text))
 }
 
 /// Positions are stored under this name. Apart from the first stream of a named flow, it depends on the source, so

@@ -187,7 +187,7 @@ impl Planner<'_> {
     async fn whole_stream(&mut self, source: StreamSource) -> Result<Provider> {
         let rows = match source {
             StreamSource::Files(mut options) => {
-                let files = Files::list(&*self.context.engine.host, &options).await?;
+                let files = Files::list(self.context, &options).await?;
                 Box::pin(options.infer(&files, Inference::First(usize::MAX))).await?;
                 files.rows(&options)?
             }
@@ -258,7 +258,7 @@ impl Planner<'_> {
                 true => Inference::First(usize::MAX),
                 false => Inference::First(SAMPLED_FILES),
             };
-            let files = Files::list(&*self.context.engine.host, &options).await;
+            let files = Files::list(self.context, &options).await;
             let files = files.map_err(|error| match error.code() {
                 Code::NotFound => error
                     .with_hint("add a file to infer the columns from, or specify schema => '...'"),

@@ -62,7 +62,7 @@ impl Planner<'_> {
             "table_changes" => self.table_changes(&arguments).await?,
             "read_files" | "cloud_files" => {
                 let mut options = self.file_options(&name, &arguments)?;
-                let files = Files::list(&*self.context.engine.host, &options).await?;
+                let files = Files::list(self.context, &options).await?;
                 Box::pin(options.infer(&files, Inference::First(usize::MAX))).await?;
                 files.rows(&options)?
             }

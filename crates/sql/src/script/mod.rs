@@ -43,6 +43,8 @@ pub struct ScriptPart {
     pub line_offset: u64,
     /// Whether it returns rows and changes nothing.
     pub is_query: bool,
+    /// Whether it changes more than the session.
+    pub writes: bool,
     /// Whether running it again with the same id changes nothing more.
     pub is_retryable: bool,
     /// Whether it only prepares the session for the next statement, and was not written by the user.
@@ -169,6 +171,7 @@ impl Script {
                 session.set(key, value);
             }
             part.is_query = statement.is_query();
+            part.writes = statement.writes();
             part.is_retryable = !statement.writes() || matches!(statement, Statement::Dml(_));
             self.steps.push(Step {
                 part: part.clone(),

@@ -1,4 +1,4 @@
-//! The backend of `--endpoint`.
+//! The backend of `--endpoint`, and of a data directory that another command serves.
 
 pub(super) mod responses;
 mod submit;
@@ -15,6 +15,7 @@ use tidegate_server::{
     VacuumReport,
 };
 
+use super::local::absolute_if_directory;
 use super::{Applied, ApplyRequest, Backend, BatchLine, BatchStatus};
 use crate::context::Context;
 
@@ -42,7 +43,11 @@ impl Backend for Remote<'_> {
         location: &str,
         name: Option<&str>,
     ) -> Result<(String, TableVersion)> {
-        self.client.adopt_table(location, name).await
+        let location = match self.context.cluster() {
+            Some(_) => location.to_owned(),
+            None => absolute_if_directory(location)?,
+        };
+        self.client.adopt_table(&location, name).await
     }
 
     async fn drop_table(&self, table: &str, keep_files: bool) -> Result<()> {
@@ -98,6 +103,10 @@ impl Backend for Remote<'_> {
     }
 
     async fn apply(&self, request: &ApplyRequest) -> Result<Applied> {
+        let version_before = match self.context.cluster() {
+            Some(_) => None,
+            None => Some(self.describe_table(&request.table).await?.version),
+        };
         let client = request.snapshot.clone().map(|own| {
             let (version, position) = (own.version, own.position);
             self.client
@@ -121,7 +130,7 @@ impl Backend for Remote<'_> {
         };
         Ok(Applied {
             status,
-            version_before: None,
+            version_before,
         })
     }
 

@@ -8,6 +8,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_client::v1;
 use tidegate_pipeline::{MirrorFile, RECOPY};
 
+use super::hosting::RunMode;
 use super::{output, running, seek};
 use crate::context::Context;
 use crate::render;
@@ -35,11 +36,10 @@ pub(crate) struct Mirror {
     /// Register the tables in a catalog: unity:CATALOG, iceberg:WAREHOUSE or glue:DATABASE.
     #[arg(long, value_name = "KIND:NAME")]
     catalog: Vec<String>,
-    /// Stop when the tables have caught up.
-    #[arg(long)]
-    once: bool,
+    #[command(flatten)]
+    mode: RunMode,
     /// Print the pipeline file instead of running it.
-    #[arg(long, conflicts_with = "once")]
+    #[arg(long, conflicts_with_all = ["once", "http"])]
     print: bool,
 }
 
@@ -74,16 +74,19 @@ pub(crate) async fn mirror(context: &Context, arguments: Mirror) -> Result<()> {
         let written = output.write_all(file.text.as_bytes());
         return (written.and_then(|()| output.flush())).map_err(|e| Error::io("stdout", e));
     }
+    if arguments.mode.http.is_some() {
+        context.require_local("--http")?;
+    }
     match context.cluster() {
         Some(_) if file.has_password() => {
             let message = "a password in the URL cannot be sent to a cluster";
             Err(Error::new(Code::InvalidArgument, message)
                 .with_hint("put the URL in a variable here and on every node, and pass env:NAME"))
         }
-        Some(client) if !arguments.once => {
+        Some(client) if !arguments.mode.once => {
             output::status(context, client.create_pipeline(&file.text, false).await?)
         }
-        _ => running::run_spec(context, &file.text, file.spec()?, &[], arguments.once).await,
+        _ => running::run_spec(context, &file.text, file.spec()?, &[], arguments.mode).await,
     }
 }
 

@@ -1,6 +1,7 @@
 //! `tidegate pipeline`
 
 mod history;
+mod hosting;
 mod mirror;
 mod output;
 mod running;
@@ -21,6 +22,7 @@ use tidegate_server::extension::{Extensions, NodeHandle};
 pub(crate) use mirror::{Mirror, mirror};
 pub(crate) use running::apply_feed;
 
+use self::hosting::{RunMode, file_for_node};
 use super::warnings;
 use crate::context::Context;
 use crate::render;
@@ -32,9 +34,8 @@ pub(crate) enum Noun {
     Run {
         #[command(flatten)]
         file: File,
-        /// Stop when the pipeline has caught up, and fail if any table did.
-        #[arg(long)]
-        once: bool,
+        #[command(flatten)]
+        mode: RunMode,
     },
     /// Apply files to the pipeline's tables, skipping those that were applied before.
     Apply(Input),
@@ -157,9 +158,9 @@ async fn local_host(context: &Context) -> Result<Host> {
 
 pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
     let status = match noun {
-        Noun::Run { file, once } => return running::run(context, &file.read()?, &[], once).await,
+        Noun::Run { file, mode } => return running::run(context, &file.read()?, &[], mode).await,
         Noun::Apply(input) => {
-            return running::run(context, &input.file.read()?, &input.sources, true).await;
+            return running::run(context, &input.file.read()?, &input.sources, RunMode::ONCE).await;
         }
         Noun::Validate(input) => return validate(context, &input).await,
         Noun::Discover(input) => {
@@ -177,19 +178,19 @@ pub(crate) async fn run(context: &Context, noun: Noun) -> Result<()> {
         Noun::Drop(Name { name }) => return remove(context, &name).await,
         Noun::Create { file, replace } => {
             context
-                .require_cluster("pipeline create")?
-                .create_pipeline(&file.read()?, replace)
+                .require_node("pipeline create")?
+                .create_pipeline(&file_for_node(context, &file.read()?)?, replace)
                 .await
         }
         Noun::Pause(Name { name }) => {
             context
-                .require_cluster("pipeline pause")?
+                .require_node("pipeline pause")?
                 .pause_pipeline(&name)
                 .await
         }
         Noun::Resume(Name { name }) => {
             context
-                .require_cluster("pipeline resume")?
+                .require_node("pipeline resume")?
                 .resume_pipeline(&name)
                 .await
         }
@@ -231,7 +232,7 @@ async fn status(context: &Context, name: &str) -> Result<v1::Pipeline> {
 
 async fn acknowledge(context: &Context, name: &str, codes: &warnings::Codes) -> Result<()> {
     let codes = &codes.codes;
-    let removed = match context.cluster() {
+    let removed = match context.node()? {
         Some(client) => client.acknowledge_pipeline_warnings(name, codes).await?,
         None => tidegate_pipeline::acknowledge(&local_host(context).await?, name, codes).await?,
     };
@@ -239,7 +240,7 @@ async fn acknowledge(context: &Context, name: &str, codes: &warnings::Codes) -> 
 }
 
 async fn remove(context: &Context, name: &str) -> Result<()> {
-    match context.cluster() {
+    match context.node()? {
         Some(client) => client.drop_pipeline(name).await?,
         None => tidegate_pipeline::remove(&local_host(context).await?, name).await?,
     }
@@ -251,9 +252,9 @@ async fn discover(
     text: &str,
     sources: &[String],
 ) -> Result<Vec<v1::PipelineRoute>> {
-    if let Some(client) = context.cluster() {
+    if let Some(client) = context.node()? {
         return client
-            .discover_pipeline(text, &running::absolute(sources))
+            .discover_pipeline(&file_for_node(context, text)?, &running::absolute(sources))
             .await;
     }
     let spec = PipelineSpec::from_yaml(text)?.with_sources(sources)?;

@@ -8,6 +8,7 @@ use tidegate_change::{BatchResult, Code, Error, Result};
 use tidegate_pipeline::{Event, PipelineSpec, Report, RunOptions};
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::hosting::{self, RunMode};
 use super::{local_host, output};
 use crate::backend::ApplyRequest;
 use crate::context::Context;
@@ -16,10 +17,10 @@ pub(super) async fn run(
     context: &Context,
     text: &str,
     sources: &[String],
-    once: bool,
+    mode: RunMode,
 ) -> Result<()> {
     let spec = PipelineSpec::from_yaml(text)?.with_sources(sources)?;
-    run_spec(context, text, spec, sources, once).await
+    run_spec(context, text, spec, sources, mode).await
 }
 
 /// A cluster gets the text and the sources, and a local run the spec that stands for them.
@@ -28,10 +29,10 @@ pub(super) async fn run_spec(
     text: &str,
     spec: PipelineSpec,
     sources: &[String],
-    once: bool,
+    mode: RunMode,
 ) -> Result<()> {
     let is_mirror = spec.reads_database();
-    let report = execute(context, text, spec, sources, once, true).await?;
+    let report = execute(context, text, spec, sources, mode, true).await?;
     if report.tables.is_empty() {
         context.say("no source table has matched yet; `tidegate pipeline discover` lists them");
     }
@@ -39,7 +40,7 @@ pub(super) async fn run_spec(
     if is_mirror {
         context.say(&output::summary(&report));
     }
-    if once { report.check() } else { Ok(()) }
+    if mode.once { report.check() } else { Ok(()) }
 }
 
 /// Runs `apply` for a table whose source format is `delta`. Returns none for other tables.
@@ -88,7 +89,7 @@ pub(crate) async fn apply_feed(
     let spec = json!({"name": format!("apply.{table}"), "source": {"format": "delta"}, "tables": [{"name": table}]});
     let text = spec.to_string();
     let spec = PipelineSpec::from_yaml(&text)?.with_sources(&request.sources)?;
-    let mut report = execute(context, &text, spec, &request.sources, true, false).await?;
+    let mut report = execute(context, &text, spec, &request.sources, RunMode::ONCE, false).await?;
     report.check()?;
     let applied = report
         .tables
@@ -103,8 +104,12 @@ pub(crate) async fn apply_feed(
 /// Makes local paths absolute, for nodes that have another working directory.
 pub(super) fn absolute(sources: &[String]) -> Vec<String> {
     let resolve = |source: &String| {
-        std::fs::canonicalize(source)
-            .map_or_else(|_| source.clone(), |path| path.display().to_string())
+        let is_pattern = source.contains(['*', '?']) && !source.contains("://");
+        let path = match is_pattern {
+            true => std::path::absolute(source),
+            false => std::fs::canonicalize(source),
+        };
+        path.map_or_else(|_| source.clone(), |path| path.display().to_string())
     };
     sources.iter().map(resolve).collect()
 }
@@ -114,24 +119,44 @@ async fn execute(
     text: &str,
     spec: PipelineSpec,
     sources: &[String],
-    once: bool,
+    mode: RunMode,
     shows_progress: bool,
 ) -> Result<Report> {
-    if let Some(client) = context.cluster() {
-        if !once {
+    let node = match mode.once {
+        true => hosting::node_for_run(context, &spec)?,
+        false => context.cluster(),
+    };
+    if let Some(client) = node {
+        if !mode.once {
             return Err(Error::new(
                 Code::InvalidArgument,
                 "pipeline run: requires --once on a cluster",
             )
             .with_hint("`tidegate pipeline create` runs a pipeline on the cluster continuously"));
         }
-        let report = Report::try_from(client.run_pipeline(text, &absolute(sources)).await?)?;
+        let text = hosting::file_for_node(context, text)?;
+        let report = Report::try_from(client.run_pipeline(&text, &absolute(sources)).await?)?;
         for table in report.tables.iter().filter(|_| shows_progress) {
             output::warnings(&table.result).for_each(|line| context.say(&line));
         }
         return Ok(report);
     }
-    let host = local_host(context).await?;
+    Box::pin(run_here(context, &spec, mode, shows_progress)).await
+}
+
+async fn run_here(
+    context: &Context,
+    spec: &PipelineSpec,
+    RunMode { once, http }: RunMode,
+    shows_progress: bool,
+) -> Result<Report> {
+    let (host, node) = match once {
+        true => (local_host(context).await?, None),
+        false => {
+            let (host, node) = hosting::start(context, spec, http).await?;
+            (host, Some(node))
+        }
+    };
     let failed = |e| Error::io("signal handlers", e);
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
@@ -153,7 +178,18 @@ async fn execute(
         ..RunOptions::default()
     };
     let stop = options.stop.clone();
-    let mut run = tidegate_pipeline::run(&host, &spec, options);
+    let mut run = Box::pin(async {
+        let run = tidegate_pipeline::run(&host, spec, options);
+        let Some(mut node) = node else {
+            return run.await;
+        };
+        let report = tokio::select! {
+            report = run => report,
+            error = node.failed() => return Err(error),
+        };
+        let stopped = node.stop().await;
+        report.and_then(|report| stopped.map(|()| report))
+    });
     if !once {
         context.say(&format!(
             "pipeline {} is running; press Ctrl-C to stop",

@@ -99,8 +99,16 @@ pub(super) async fn send(
     context: &Context,
     request: &v1::SeekPipelineRequest,
 ) -> Result<Vec<v1::PipelineMove>> {
-    if let Some(client) = context.cluster() {
-        return client.seek_pipeline(request).await;
+    if let Some(client) = context.node()? {
+        let spec = request
+            .spec
+            .as_deref()
+            .map(|text| super::hosting::file_for_node(context, text));
+        let request = v1::SeekPipelineRequest {
+            spec: spec.transpose()?,
+            ..request.clone()
+        };
+        return client.seek_pipeline(&request).await;
     }
     let (host, caller) = (local_host(context).await?, Caller::unrestricted());
     Box::pin(tidegate_pipeline::seek(&host, request, Some(caller.name()))).await

@@ -21,12 +21,13 @@ use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::source::InvalidEvent;
 use tidegate_change::{Code, Error, Result, SourceBatch, types};
 use tidegate_decode::{Chunks, DecodePlan, Decoded, FileFormat, Input};
+use tidegate_server::extension::NodeHandle;
 use tidegate_server::statements::QueryFiles;
 
 use super::StreamedRows;
 use super::partitions::Part;
+use crate::engine::Context;
 use crate::error::{from_arrow, invalid};
-use crate::host::Host;
 use crate::syntax::METADATA;
 pub(crate) use inference::Inference;
 pub(crate) use options::{FileOptions, RESCUED_DATA};
@@ -50,16 +51,18 @@ impl Files {
         })
     }
 
-    pub(crate) async fn list(host: &dyn Host, options: &FileOptions) -> Result<Self> {
+    pub(crate) async fn list(context: &Context, options: &FileOptions) -> Result<Self> {
+        let host = &context.engine.host;
         // A local pattern is expanded without listing everything above it, if it names files and no directories.
-        let is_local = host.node().is_none() && !metadata::is_remote(options);
+        let is_local =
+            host.node().is_none_or(NodeHandle::is_hosted) && !metadata::is_remote(options);
         let names_files = |pattern: &String| !pattern.contains('/') && pattern.contains('.');
         let include = options.include.clone();
         let (path, include) = match is_local && include.as_ref().is_some_and(names_files) {
             true => (options.origin(), None),
             false => (options.path.clone(), include),
         };
-        let listed = host.files(&path).await?;
+        let listed = host.files(&context.session.path(&path)).await?;
         let selected = select(listed.files(), include.as_deref())?;
         if selected.is_empty() {
             let message = format!("source {}: no files match", options.origin());
