@@ -4,6 +4,7 @@ use tidegate_change::{Code, Error, Result};
 
 /// Problems that an error spells out; the SQL covers all.
 const LISTED_MAX: usize = 12;
+const FIX_PREFIX: &str = "run as an administrator: ";
 
 /// Something that prevents mirroring.
 #[derive(Debug)]
@@ -19,6 +20,12 @@ impl Problem {
             message: message.into(),
             fix: fix.into(),
         })
+    }
+
+    /// The SQL in an error of [`Self::check`].
+    #[must_use]
+    pub fn fix_of(error: &Error) -> Option<&str> {
+        error.hint()?.strip_prefix(FIX_PREFIX)
     }
 
     /// Fails with all problems at once.
@@ -43,7 +50,7 @@ impl Problem {
         let error = Error::new(Code::SourceNotReady, messages.join("; "));
         Err(match fixes.is_empty() {
             true => error,
-            false => error.with_hint(format!("run as an administrator: {}", fixes.join(" "))),
+            false => error.with_hint(format!("{FIX_PREFIX}{}", fixes.join(" "))),
         })
     }
 }

@@ -121,6 +121,9 @@ async fn own(mut host: Host, spec: PipelineSpec, options: RunOptions) -> Result<
         match error.code() {
             Code::Cancelled if !options.once => break,
             Code::Fenced if session.host.foreground(session.spec.name()).is_some() => {
+                if session.wait(backoff(1)).await.is_err() {
+                    break;
+                }
                 session = Box::pin(session.claim_again(spec.clone())).await?;
                 continue;
             }

@@ -102,6 +102,16 @@ impl<'a> Status<'a> {
         self.checkpoint.postgres.log.retention
     }
 
+    /// The progress of a table that is being copied from a database.
+    pub(crate) fn copied_rows(&self, table: &str) -> Option<u64> {
+        let Checkpoint {
+            postgres, mysql, ..
+        } = &self.checkpoint;
+        postgres
+            .copied_rows(table)
+            .or_else(|| mysql.copied_rows(table))
+    }
+
     /// The status without partitions.
     pub(crate) fn summary(&self, now_ms: i64) -> v1::Pipeline {
         let checkpoint = &self.checkpoint;

@@ -181,6 +181,18 @@ impl<L, T> Capture<L, T> {
         live.map(|mirror| mirror.compared.is_none()).min()
     }
 
+    /// The rows that a table's unfinished copies have committed; none unless one runs or waits.
+    pub fn copied_rows(&self, table: &str) -> Option<u64> {
+        let rows = |name: &String| match self.get(name) {
+            Some(mirror) => mirror.copy.as_ref().map(|copy| copy.rows),
+            None => Some(0),
+        };
+        self.mirror_names(table)
+            .iter()
+            .filter_map(rows)
+            .reduce(u64::saturating_add)
+    }
+
     /// Whether a member of a table is in an atomic copy.
     pub fn is_replacing(&self, table: &str) -> bool {
         members_of(&self.tables, table).any(|(_, own)| own.phase() == Phase::Replacing)

@@ -2,7 +2,7 @@
 //!
 //! The leader's `placer` assigns each stored pipeline to a coordinator, whose `supervisor` starts a `job` for it.
 //! `presence` tells the leader when a node should get none. `service` is the gRPC API, and `monitor` serves metrics
-//! and the console, with the `samples` of past lag.
+//! and the console, with the `samples` of past lag and the `setup` of mirrors.
 
 mod job;
 mod messages;
@@ -11,6 +11,7 @@ mod placer;
 mod presence;
 mod samples;
 mod service;
+mod setup;
 mod supervisor;
 
 use std::sync::Arc;

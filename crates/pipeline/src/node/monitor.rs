@@ -11,10 +11,12 @@ use tidegate_rpc::time::timestamp_ms;
 use tidegate_rpc::v1;
 use tidegate_rpc::warning::convert_warnings;
 use tidegate_server::extension::{
-    LagSample, PipelineEventView, PipelineMonitor, PipelineTableView, PipelineView,
+    LagSample, MirrorCheck, MirrorRequest, PipelineEventView, PipelineMonitor, PipelineTableView,
+    PipelineView,
 };
 
 use super::samples::Samples;
+use super::setup;
 use crate::host::{Host, sleep};
 use crate::report::Failure;
 use crate::status::{Status, listed, not_found};
@@ -88,10 +90,11 @@ fn hint(error: Option<&v1::BatchError>) -> Option<String> {
         .filter(|hint| !hint.is_empty())
 }
 
-fn view(status: &Status<'_>, now_ms: i64) -> PipelineView {
+fn view(host: &Host, status: &Status<'_>, now_ms: i64) -> PipelineView {
     let text = |error: v1::BatchError| Failure::from(error).to_string();
     let table = |table: v1::PipelineTable| PipelineTableView {
         partitions: status.partitions_of(&table.table),
+        copied_rows: status.copied_rows(&table.table),
         differences: (table.verification.as_ref())
             .filter(|own| matches!(own.status.as_str(), "equal" | "different"))
             .map(|own| own.differences_count),
@@ -112,6 +115,7 @@ fn view(status: &Status<'_>, now_ms: i64) -> PipelineView {
     };
     let pipeline = status.summary(now_ms);
     PipelineView {
+        is_foreground: host.foreground(&pipeline.name).is_some(),
         name: pipeline.name,
         source: pipeline.source,
         state: pipeline.state,
@@ -133,7 +137,13 @@ impl PipelineMonitor for Monitor {
     async fn pipelines(&self) -> Result<Vec<PipelineView>> {
         let (state, now_ms) = (self.host.sink.local_state(), self.host.now_ms());
         listed(&self.host, &state)
-            .map(|(name, record)| Ok(view(&Status::of_record(&self.host, name, record)?, now_ms)))
+            .map(|(name, record)| {
+                Ok(view(
+                    &self.host,
+                    &Status::of_record(&self.host, name, record)?,
+                    now_ms,
+                ))
+            })
             .collect()
     }
 
@@ -170,5 +180,13 @@ impl PipelineMonitor for Monitor {
 
     async fn acknowledge(&self, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
         warnings::acknowledge(&self.host, name, codes).await
+    }
+
+    async fn check_mirror(&self, request: &MirrorRequest) -> Result<MirrorCheck> {
+        Box::pin(setup::check(&self.host, request)).await
+    }
+
+    async fn start_mirror(&self, request: &MirrorRequest, by: &str) -> Result<String> {
+        Box::pin(setup::start(&self.host, request, by)).await
     }
 }

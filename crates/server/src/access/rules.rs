@@ -117,11 +117,11 @@ pub(super) fn http_rule(path: &str) -> Option<Rule> {
         }
         "/api/table/acknowledge" => OPERATE,
         "/api/jobs" => Authenticated,
-        "/api/job/cancel" => Change,
+        "/api/job/cancel" | "/api/mirror/check" | "/api/mirror/start" => Change,
         "/api/session" | "/api/attention" | "/api/tables" | "/api/sql" => Authenticated,
         _ if path.starts_with(crate::http::iceberg::PREFIX) => Authenticated,
         "/api/table" | "/api/history" => INSPECT,
-        "/api/changes" | "/api/rejects" => READ,
+        "/api/rows" | "/api/changes" | "/api/rejects" => READ,
         _ => return None,
     })
 }

@@ -13,8 +13,8 @@ use tonic::service::RoutesBuilder;
 pub use crate::flight::sql::{FlightMessages, FlightSql, SqlCall, is_sql_command};
 pub use handle::NodeHandle;
 pub use views::{
-    LagSample, PartitionLagView, PipelineEventView, PipelineMonitor, PipelineTableView,
-    PipelineView, ReadOnlySql,
+    LagSample, MirrorCheck, MirrorObstacle, MirrorRequest, MirrorTable, PartitionLagView,
+    PipelineEventView, PipelineMonitor, PipelineTableView, PipelineView, ReadOnlySql,
 };
 
 /// Installs an extension. Runs once on each metadata node, before it serves and before a leader is known.

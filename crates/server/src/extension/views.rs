@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tidegate_change::{LastingWarning, Result};
 
 use crate::access::Caller;
@@ -29,6 +29,67 @@ pub trait PipelineMonitor: Send + Sync {
 
     /// Removes and returns the pipeline's own warnings with one of the codes, or all if no code is given.
     async fn acknowledge(&self, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>>;
+
+    /// Runs a mirror's preflight, and lists the tables of its database. Changes nothing.
+    async fn check_mirror(&self, request: &MirrorRequest) -> Result<MirrorCheck>;
+
+    /// Stores a mirror that passes its preflight, for the admin named `by`. Returns the pipeline's name.
+    async fn start_mirror(&self, request: &MirrorRequest, by: &str) -> Result<String>;
+}
+
+/// A mirror to set up.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MirrorRequest {
+    /// `env:NAME` or `file:PATH`, where the node finds the database's URL.
+    pub url: String,
+    /// The pipeline's name. Defaults to the database's.
+    pub name: Option<String>,
+    /// A PostgreSQL publication that an administrator made.
+    pub publication: Option<String>,
+    /// Names of the form `schema.table`. Defaults to all present and future tables of the default schema.
+    pub tables: Option<Vec<String>>,
+}
+
+/// The result of a mirror's preflight.
+#[derive(Clone, Debug, Serialize)]
+pub struct MirrorCheck {
+    /// The pipeline's name.
+    pub name: String,
+    /// The pipeline file.
+    pub file: String,
+    /// The database's tables, unless the obstacle prevents listing them.
+    pub tables: Vec<MirrorTable>,
+    /// Why the mirror cannot start.
+    pub obstacle: Option<MirrorObstacle>,
+}
+
+/// A table of a source database.
+#[derive(Clone, Debug, Serialize)]
+pub struct MirrorTable {
+    /// `schema.table`
+    pub source: String,
+    /// Its target, if it is selected.
+    pub table: Option<String>,
+    /// Whether the target exists.
+    pub exists: bool,
+    /// Its key columns, once it has passed the preflight.
+    pub keys: Vec<String>,
+    /// The database's estimate of its rows, likewise.
+    pub rows: Option<u64>,
+}
+
+/// A failed preflight.
+#[derive(Clone, Debug, Serialize)]
+pub struct MirrorObstacle {
+    /// The error code.
+    pub code: String,
+    /// What is wrong.
+    pub message: String,
+    /// How to fix it, if there is no SQL for that.
+    pub hint: Option<String>,
+    /// The statements that fix it.
+    pub sql: Option<String>,
 }
 
 /// The status of a pipeline.
@@ -40,6 +101,8 @@ pub struct PipelineView {
     pub source: String,
     /// For example `running`, `paused` or `failed`.
     pub state: String,
+    /// Whether a command runs it, so that it cannot be paused.
+    pub is_foreground: bool,
     /// The node that runs the pipeline.
     pub owner: Option<u64>,
     /// The current error of the pipeline as a whole.
@@ -73,6 +136,8 @@ pub struct PipelineTableView {
     pub lag_seconds: Option<f64>,
     /// Offsets, files or source versions that are not committed yet.
     pub pending: u64,
+    /// The rows that its copy has committed, until the copy ends.
+    pub copied_rows: Option<u64>,
     /// The table's current error.
     pub error: Option<String>,
     /// How to fix it.

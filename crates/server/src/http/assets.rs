@@ -29,6 +29,7 @@ pub(super) async fn file(Path(name): Path<String>) -> Response {
         "elements.js" => (SCRIPT, include_str!("console/elements.js")),
         "format.js" => (SCRIPT, include_str!("console/format.js")),
         "jobs.js" => (SCRIPT, include_str!("console/jobs.js")),
+        "mirror.js" => (SCRIPT, include_str!("console/mirror.js")),
         "pipelines.js" => (SCRIPT, include_str!("console/pipelines.js")),
         "problems.js" => (SCRIPT, include_str!("console/problems.js")),
         "sql.js" => (SCRIPT, include_str!("console/sql.js")),

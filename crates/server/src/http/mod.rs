@@ -5,6 +5,7 @@ mod assets;
 mod failure;
 pub(crate) mod iceberg;
 mod jobs;
+mod mirrors;
 mod pipelines;
 mod problems;
 mod rows;
@@ -45,12 +46,15 @@ pub(crate) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Site>>)> {
         ("/api/pipeline/pause", post(pipelines::pause)),
         ("/api/pipeline/resume", post(pipelines::resume)),
         ("/api/pipeline/acknowledge", post(pipelines::acknowledge)),
+        ("/api/mirror/check", post(mirrors::check)),
+        ("/api/mirror/start", post(mirrors::start)),
         ("/api/jobs", get(jobs::list)),
         ("/api/job/cancel", post(jobs::cancel)),
         ("/api/tables", get(tables::list)),
         ("/api/table", get(tables::describe)),
         ("/api/table/acknowledge", post(tables::acknowledge)),
         ("/api/history", get(tables::history)),
+        ("/api/rows", get(rows::sample)),
         ("/api/changes", get(rows::changes)),
         ("/api/rejects", get(rows::rejects)),
         ("/api/sql", post(rows::sql)),

@@ -137,6 +137,7 @@ fn summary(
             "problems": problems,
             "lag_events": table.lag_events,
             "lag_seconds": table.lag_seconds,
+            "copied_rows": table.copied_rows,
             "pending": table.pending,
             "error": table.error,
         })
@@ -145,6 +146,7 @@ fn summary(
         "name": view.name,
         "source": view.source,
         "state": view.state,
+        "is_foreground": view.is_foreground,
         "owner": view.owner.map(|id| id.to_string()),
         "error": view.error,
         "problems": problems::of_pipeline(view),

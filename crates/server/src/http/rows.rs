@@ -11,14 +11,29 @@ use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_rpc::batch::version_message;
-use tidegate_rpc::flight::{ChangesTicket, RejectsTicket, Ticket};
+use tidegate_rpc::flight::{ChangesTicket, ReadTicket, RejectsTicket, Ticket};
 
 use super::{Failure, Site, TableQuery};
 use crate::access::Caller;
 use crate::reads;
 
 const ROWS_MAX: usize = 500;
+const SAMPLE_ROWS: u64 = 100;
 const CELL_BYTES_MAX: usize = 2_000;
+
+/// Some rows of one version; by default, of the latest.
+pub(super) async fn sample(
+    State(site): State<Arc<Site>>,
+    Extension(query): Extension<TableQuery>,
+) -> Result<Json<Grid>, Failure> {
+    let ticket = ReadTicket {
+        table: query.table,
+        version: query.version.map(TableVersion).map(version_message),
+        limit: Some(SAMPLE_ROWS),
+        ..ReadTicket::default()
+    };
+    Ok(Json(read(&site, Ticket::Read(ticket)).await?))
+}
 
 /// The changes of one version; by default, of the latest.
 pub(super) async fn changes(

@@ -41,6 +41,7 @@ pub(super) async fn session(
         "authenticates": site.serving()?.config.auth.is_enabled(),
         "can_monitor": caller.allows(Permission::Monitor),
         "can_operate": caller.allows(Permission::Operate),
+        "is_admin": caller.allows(Permission::Admin),
         "version": env!("CARGO_PKG_VERSION"),
         "problems": problems,
     })))

@@ -63,6 +63,7 @@ pub(super) async fn describe(
     Ok(Json(json!({
         "now_ms": survey.now_ms(),
         "table": table,
+        "can_read": caller.allows(Permission::Read(&name)),
         "feeds": feeds,
         "expectations": ExpectationTotals::of(&commits),
         "columns": schema["fields"],

@@ -1,4 +1,4 @@
-// Calls to the node. The token is kept for this tab only, and is never put in a URL or a cookie.
+// Calls to the node. The token is kept for this tab only, and is never sent in a URL or a cookie.
 
 const TOKEN = "tidegate.token";
 

@@ -5,6 +5,7 @@ import { clearToken, get, hasToken, setToken } from "./api.js";
 import { nodesPage } from "./cluster.js";
 import { code, empty, failure, fill, heading, html, link } from "./elements.js";
 import { jobsPage } from "./jobs.js";
+import { mirrorPage } from "./mirror.js";
 import { pipelinePage, pipelinesPage } from "./pipelines.js";
 import { grouped, problemSummary, without } from "./problems.js";
 import { sqlPage } from "./sql.js";
@@ -15,6 +16,7 @@ const IN_USE = "main :is(a, .action):is(:focus-visible, :active)";
 const PAGES = new Map([
   ["tables", (page, ...path) => (path.length ? tablePage(page, ...path) : tablesPage(page))],
   ["pipelines", (page, name) => (name ? pipelinePage(page, name) : pipelinesPage(page))],
+  ["mirror", mirrorPage],
   ["jobs", jobsPage],
   ["nodes", nodesPage],
   ["sql", sqlPage],
@@ -33,7 +35,10 @@ function signIn(error) {
   const form = html(
     "form",
     { class: "card sign-in", submit },
-    heading("Sign in", ["Use a token from ", code("tidegate token create"), " or from your identity provider."]),
+    heading("Sign in", [
+      ["Use a token from ", code("tidegate token create"), " or from your identity provider. "],
+      "A mirror or pipeline in a terminal prints a link that signs in.",
+    ]),
     error && failure(error),
     html("label", {}, "Access token", input),
     html("button", { class: "primary" }, "Sign in"),
@@ -86,9 +91,19 @@ async function update(page, refresh) {
   }
 }
 
+/** Signs in with the link that `mirror --http` prints, and takes the token out of the address bar. */
+function takeLinkedToken() {
+  const [, token] = location.hash.match(/^#token=([\w-]+)$/) ?? [];
+  if (!token) return;
+  setToken(token);
+  history.replaceState(null, "", "#/tables");
+}
+
 async function navigate() {
+  takeLinkedToken();
   const [section = "tables", ...path] = location.hash.split("/").slice(1).filter(Boolean).map(decodeURIComponent);
-  for (const item of menu.children) item.ariaCurrent = item.hash === `#/${section}` ? "page" : null;
+  const current = section === "mirror" ? "pipelines" : section;
+  for (const item of menu.children) item.ariaCurrent = item.hash === `#/${current}` ? "page" : null;
   document.title = `${path[0] ?? menu.querySelector("[aria-current]")?.textContent ?? "Not found"} · Tidegate`;
   const page = html("div");
   for (const part of [banner, notice, summary]) fill(part);

@@ -5,8 +5,8 @@ import { count, plural } from "./format.js";
 const TONES = {
   good: ["active", "live", "running", "ready", "recovered", "insert", "succeeded"],
   bad: ["quarantined", "unreadable", "dead", "gone", "failed", "failing", "error", "not ready", "delete"],
-  warning: ["paused", "starting", "lagging", "warned", "draining", "dropping", "unknown", "degraded"],
-  accent: ["leader", "key", "update_postimage", "queued"],
+  warning: ["paused", "starting", "lagging", "warned", "draining", "dropping", "unknown", "degraded", "exists"],
+  accent: ["leader", "key", "update_postimage", "queued", "copying"],
 };
 
 /** Replaces the children of an element. Lists are flattened, and `null` and `false` are skipped. */

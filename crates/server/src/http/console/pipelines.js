@@ -2,7 +2,7 @@
 
 import { get } from "./api.js";
 import { lagCharts } from "./charts.js";
-import { badge, card, code, empty, fill, grid, heading, html, link, stats } from "./elements.js";
+import { badge, card, code, empty, fill, grid, heading, href, html, link, stats } from "./elements.js";
 import { count, duration, plural, timestamp } from "./format.js";
 import { grouped, pauseButton, problemList, rank, tableLink } from "./problems.js";
 
@@ -15,10 +15,20 @@ function largestLag(tables) {
   return duration(lags.length ? Math.max(...lags) : null);
 }
 
+const isCopying = (table) => table.copied_rows !== null;
+
+/** During a copy, the lag in events is the database's estimate of the remaining rows. */
+function copyProgress({ copied_rows: done, lag_events: left }) {
+  const bar = html("progress", left > 0 && done > 0 ? { value: done, max: done + left } : {});
+  return [bar, left > 0 ? `${count(done)} of about ${plural(done + left, "row")}` : plural(done, "row")];
+}
+
 function targetGrid(pipeline) {
+  const copy = ["Copy", (table) => isCopying(table) && copyProgress(table)];
   const columns = [
     ["Table", tableLink],
-    ["State", (table) => badge(table.state)],
+    ["State", (table) => badge(isCopying(table) && table.state === "active" ? "copying" : table.state)],
+    ...(pipeline.tables.some(isCopying) ? [copy] : []),
     ["Pending (offsets, files or versions)", (table) => count(table.pending), "number"],
     ["Lag (events)", (table) => count(table.lag_events), "number"],
     ["Lag (time)", (table) => duration(table.lag_seconds), "number"],
@@ -31,6 +41,7 @@ export const pipelinesPage = (page) => async (context) => {
   const pipelines = await get("pipelines");
   const tables = pipelines.flatMap((pipeline) => pipeline.tables);
   const none = empty("No pipelines yet. Create one with ", code("tidegate pipeline create"), ".");
+  const create = context.session.is_admin && html("a", { class: "action", href: href("mirror") }, "New mirror");
   const cards = pipelines
     .map((pipeline) => [pipeline, problemsOf(pipeline)])
     .sort(([, [a]], [, [b]]) => rank(a?.state) - rank(b?.state))
@@ -44,7 +55,7 @@ export const pipelinesPage = (page) => async (context) => {
     );
   fill(
     page,
-    heading("Pipelines", "Continuous ingestion, with the state and lag of each table"),
+    heading(["Pipelines", create], "Continuous ingestion, with the state and lag of each table"),
     stats({
       Pipelines: count(pipelines.length),
       "Target tables": count(tables.length),
@@ -98,7 +109,7 @@ export function pipelinePage(page, name) {
   return async (context) => {
     const { pipeline, lag, partitions, events, definition, now_ms } = await get("pipeline", { pipeline: name });
     const problems = problemsOf(pipeline);
-    const pause = pipeline.state !== "paused" && pauseButton(name, false, context.session);
+    const pause = pipeline.state !== "paused" && !pipeline.is_foreground && pauseButton(name, false, context.session);
     fill(
       overview,
       heading([name, badge(pipeline.state), pause], origin(pipeline)),

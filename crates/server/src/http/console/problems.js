@@ -78,16 +78,23 @@ function remedy({ state, code, pipeline, tables }, session) {
     : action("Acknowledge", "table/acknowledge", { table: tables[0].name }, { codes: [code] });
 }
 
+/** The message, with a link in place of the command that lists the rejects. */
+function cause({ code, message, tables: [table] }) {
+  if (code !== "QUARANTINED_EVENTS" || !table || table.has_page === false) return message;
+  const text = message.replace(/; `tidegate rejects [^`]*` lists them/, "");
+  return [text, " · ", link("Show the rejects", "tables", table.name, "rejects")];
+}
+
 /** Each problem with its cause, hint, start time and remedy. */
 export function problemList(groups, { session, now }) {
   return groups.map((problem) => {
-    const { since_ms, message, hint } = problem;
+    const { since_ms, hint } = problem;
     const since = since_ms !== null && muted(`since ${timestamp(since_ms)} UTC (${ago(since_ms, now)})`);
     return html(
       "div",
       { class: `problem ${toneOf(problem.state)}` },
       html("div", { class: "subject" }, subject(problem, session), since, remedy(problem, session)),
-      html("p", {}, message),
+      html("p", {}, cause(problem)),
       hint && html("p", { class: "muted" }, `Hint: ${hint}`),
     );
   });
@@ -96,7 +103,7 @@ export function problemList(groups, { session, now }) {
 /** One line for each of the worst problems, for pages that are about something else. */
 export function problemSummary(groups, { session }) {
   const line = (problem) =>
-    html("li", {}, subject(problem, session), html("span", { class: "cause", title: problem.message }, problem.message));
+    html("li", {}, subject(problem, session), html("span", { class: "cause", title: problem.message }, cause(problem)));
   const rest = groups.length > BRIEF_MAX && html("li", {}, link(`Show all ${count(groups.length)} problems`, "tables"));
   const attributes = { class: "card summary", "aria-label": "Needs attention" };
   return groups.length > 0 && html("ul", attributes, groups.slice(0, BRIEF_MAX).map(line), rest);

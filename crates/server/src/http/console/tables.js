@@ -91,7 +91,8 @@ export function tablesPage(page) {
       "Events per second": compact(mean(throughput(tables, range))),
     });
     fill(overview, summary, activityCharts(tables, range));
-    const none = empty("No tables to show. Create one with ", code("tidegate table create"), ".");
+    const mirror = latest.session.is_admin && [", or ", link("mirror a database", "mirror")];
+    const none = empty("No tables to show. Create one with ", code("tidegate table create"), mirror, ".");
     fill(list, latest.tables.length ? tableGrid(tables, range, latest.now_ms, latest.session) : none);
   }
 
@@ -111,7 +112,8 @@ async function schemaTab({ columns, spec, spec_text }) {
   const layout = [
     ["Column", (column) => column.name],
     ["Type", (column) => code(dataType(column.type))],
-    ["Nullable", (column) => (column.nullable ? "yes" : "no")],
+    // A NULL key is rejected, whatever the Delta schema allows.
+    ["Nullable", (column) => (column.nullable && !usesOf(column).includes("key") ? "yes" : "no")],
     ["Used as", (column) => usesOf(column).map(badge)],
   ];
   return [
@@ -123,6 +125,12 @@ async function schemaTab({ columns, spec, spec_text }) {
       html("pre", {}, spec_text),
     ),
   ];
+}
+
+async function rowsTab({ table }) {
+  const result = await get("rows", { table: table.name, version: table.version });
+  const note = `${count(result.rows.length)} of ${plural(table.rows, "row")} in version ${table.version}`;
+  return card("Sample rows", note, result.rows.length ? resultGrid(result) : empty("The table has no rows."));
 }
 
 async function historyTab({ table }, before) {
@@ -150,9 +158,19 @@ async function changesTab({ table }, chosen) {
   return card(`Changes in version ${version}`, note, rows);
 }
 
+/** Each event is shown below its details, because a column for it would not fit the window. */
+function rejectList({ columns, rows }) {
+  return rows.map((row) => {
+    const { reason, event, ...details } = Object.fromEntries(columns.map(({ name }, index) => [name, row[index]]));
+    const detail = ([name, value]) => value !== null && html("div", {}, muted(name), " ", value);
+    const subject = html("div", { class: "subject" }, badge(reason), Object.entries(details).map(detail));
+    return html("div", { class: "reject" }, subject, event !== null && html("pre", { class: "block" }, event));
+  });
+}
+
 async function rejectsTab({ table }) {
   const result = await get("rejects", { table: table.name });
-  const rows = result.rows.length ? resultGrid(result) : empty("No events are quarantined.");
+  const rows = result.rows.length ? rejectList(result) : empty("No events are quarantined.");
   return card("Quarantined events", rowCount(result), rows);
 }
 
@@ -172,18 +190,19 @@ function expectationCard({ batches, rules }) {
 
 const TABS = new Map([
   ["schema", ["Schema", schemaTab]],
+  ["rows", ["Rows", rowsTab]],
   ["history", ["History", historyTab]],
   ["changes", ["Changes", changesTab]],
   ["rejects", ["Rejects", rejectsTab]],
   ["jobs", ["Jobs", jobsTab]],
 ]);
+const READERS_TABS = ["rows", "changes", "rejects"];
 
 export function tablePage(page, name, chosenTab, version) {
   const tab = chosenTab ?? "schema";
   const [overview, content] = [html("div"), html("div", {}, empty("Loading…"))];
-  const tabs = [...TABS].map(([id, [title]]) =>
-    html("a", { href: href("tables", name, ...(id === "schema" ? [] : [id])), "aria-current": id === tab && "page" }, title),
-  );
+  const tabLink = ([id, [title]]) =>
+    html("a", { href: href("tables", name, ...(id === "schema" ? [] : [id])), "aria-current": id === tab && "page" }, title);
   let isShown = false;
 
   return async (context) => {
@@ -208,6 +227,7 @@ export function tablePage(page, name, chosenTab, version) {
     );
     // Other tabs are loaded once, so that rows do not move while they are being read.
     if (isShown && tab !== "jobs") return problems;
+    const tabs = [...TABS].filter(([id]) => details.can_read || !READERS_TABS.includes(id)).map(tabLink);
     if (!isShown) fill(page, overview, html("nav", { class: "tabs", "aria-label": "Table" }, tabs), content);
     isShown = true;
     const [, load] = TABS.get(tab) ?? TABS.get("schema");
