@@ -1,5 +1,6 @@
 """Opens and closes connections."""
 
+import json
 import os
 from collections.abc import Sequence
 from pathlib import Path
@@ -7,7 +8,7 @@ from pathlib import Path
 from ._cluster import Cluster
 from ._flows import FlowClient
 from ._jobs import JobClient
-from ._local import LocalNode, default_binary
+from ._local import LocalNode, ServedDirectory, default_binary
 from ._node import Credentials
 from ._status import StatusClient
 from ._upload import StrPath
@@ -16,9 +17,11 @@ from ._upload import StrPath
 class Connection(FlowClient, JobClient, StatusClient):
     """A connection to a cluster or a local directory. Threads can share it, and with it one SQL session."""
 
-    def __init__(self, cluster: Cluster, local: LocalNode | None = None) -> None:
+    def __init__(self, cluster: Cluster, local: LocalNode | ServedDirectory | None = None) -> None:
         super().__init__(cluster)
         self._local = local
+        if isinstance(local, ServedDirectory):
+            self._sql_session = json.dumps({"directory": os.getcwd()})
 
     @property
     def endpoint(self) -> str:
@@ -54,6 +57,7 @@ def connect(
 ) -> Connection:
     """Connects to the nodes at `endpoint`, or starts `binary` with `config` on the data directory `local`.
 
+    If a mirror or pipeline is running on `local`, calls go to that process instead.
     Arguments default to the variables of the command line, such as `TIDEGATE_ENDPOINT` and `TIDEGATE_TOKEN`.
     `timeout` limits each attempt at a call, and `retry_timeout` the retries after a failure, both in seconds.
     """
@@ -64,6 +68,8 @@ def connect(
     endpoints = [url.strip() for url in urls if url.strip()]
     if bool(endpoints) == bool(local):
         raise ValueError("expected either an endpoint or local=DIR")
+    if local and (served := ServedDirectory.find(Path(local).expanduser())):
+        return Connection(Cluster([served.endpoint], Credentials(), timeout, retry_timeout), served)
     if local:
         program = os.fspath(binary or os.environ.get("TIDEGATE_BINARY") or default_binary())
         node = LocalNode(Path(local).expanduser(), program, _path(config, "CONFIG"))

@@ -1,4 +1,4 @@
-"""A private node for `connect(local=...)`."""
+"""The node of `connect(local=...)`: a running mirror or pipeline, or else a private one."""
 
 import hashlib
 import importlib.metadata
@@ -7,6 +7,7 @@ import os
 import re
 import secrets
 import shutil
+import socket
 import subprocess
 import tempfile
 import time
@@ -18,6 +19,7 @@ from ._errors import TidegateError
 
 _START_SECONDS = 120
 _STOP_SECONDS = 15
+_SOCKET = "raft/served/socket"
 
 
 def default_binary() -> str:
@@ -27,6 +29,33 @@ def default_binary() -> str:
             if file.parts[-2:] == ("bin", "tidegate") and Path(str(file.locate())).is_file():
                 return str(file.locate())
     return "tidegate"
+
+
+class ServedDirectory:
+    """The socket of a `tidegate mirror` or `tidegate pipeline run` that holds a data directory."""
+
+    def __init__(self, directory: Path) -> None:
+        """Raises `OSError` unless a process of this user listens there."""
+        with ExitStack() as resources, socket.socket(socket.AF_UNIX) as probe:
+            path = str(directory.resolve() / _SOCKET)
+            # A socket's path is short, and gRPC parses it as a URL.
+            if not re.fullmatch(r"[\w/.-]{1,100}", path, re.ASCII):
+                descriptor = os.open(directory, os.O_RDONLY)
+                resources.callback(os.close, descriptor)
+                path = f"/proc/self/fd/{descriptor}/{_SOCKET}"
+            if os.lstat(path).st_uid != os.geteuid():
+                raise PermissionError(f"{directory} is served by another user")
+            probe.connect(path)
+            self.endpoint = f"unix://{path}"
+            self.close = weakref.finalize(self, resources.pop_all().close)
+
+    @classmethod
+    def find(cls, directory: Path) -> "ServedDirectory | None":
+        """Returns None if it cannot be reached. A private node then starts, or reports why it cannot."""
+        try:
+            return cls(directory)
+        except OSError:
+            return None
 
 
 class LocalNode:

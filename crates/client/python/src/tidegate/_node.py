@@ -85,7 +85,8 @@ class Node:
 
     def __init__(self, endpoint: str, credentials: Credentials, timeout: float | None) -> None:
         url = urlsplit(endpoint)
-        if url.scheme not in ("http", "https") or not url.hostname or url.username or url.path.strip("/"):
+        is_http = url.scheme in ("http", "https") and url.hostname and not url.username and not url.path.strip("/")
+        if not is_http and not endpoint.startswith("unix:///"):
             raise ValueError("invalid endpoint: expected http://HOST:PORT or https://HOST:PORT")
         self.endpoint = endpoint
         self.uses_tls = url.scheme == "https"
@@ -94,7 +95,14 @@ class Node:
         self._timeout = timeout
         self._methods: dict[str, dict[str, Any]] = {}
         is_loopback = url.hostname in ("127.0.0.1", "::1", "localhost")
-        self._options = [*_CHANNEL_OPTIONS, ("grpc.enable_http_proxy", int(not is_loopback))]
+        self._options: list[tuple[str, int | str]] = [*_CHANNEL_OPTIONS]
+        self._flight_url = f"{'grpc+tls' if self.uses_tls else 'grpc'}://{self._address}"
+        if is_http:
+            self._options += [("grpc.enable_http_proxy", int(not is_loopback))]
+        else:
+            self._address, self._flight_url = endpoint, f"grpc+{endpoint}"
+            # A path is not a valid authority. One through a descriptor may name another socket later.
+            self._options += [("grpc.default_authority", "localhost"), ("grpc.use_local_subchannel_pool", 1)]
         if self.uses_tls:
             pem = credentials.ca_cert, credentials.client_key, credentials.client_certificate
             self._channel = grpc.secure_channel(self._address, grpc.ssl_channel_credentials(*pem), self._options)
@@ -154,7 +162,7 @@ class Node:
         headers = [(name.encode(), value.encode()) for name, value in credentials.headers()]
         try:
             with flight.FlightClient(
-                f"{'grpc+tls' if self.uses_tls else 'grpc'}://{self._address}",
+                self._flight_url,
                 tls_root_certs=credentials.ca_cert,
                 cert_chain=credentials.client_certificate,
                 private_key=credentials.client_key,
