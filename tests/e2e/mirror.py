@@ -32,10 +32,10 @@ class Mirror:
         return self.cli.run("pipeline", "run", "-f", "shop.yaml", "--once", **options).stderr
 
     @contextlib.contextmanager
-    def running(self):
+    def running(self, *arguments):
         """Runs the pipeline until it is killed at the end. Yields a function that returns its diagnostics."""
         log = self.cli.cwd / "pipeline.log"
-        command = [self.cli.binary, "pipeline", "run", "-f", "shop.yaml"]
+        command = [self.cli.binary, "pipeline", "run", "-f", "shop.yaml", *arguments]
         with log.open("w") as output:
             process = subprocess.Popen(command, cwd=self.cli.cwd, env=self.cli.env, stdout=output, stderr=output)
 

@@ -90,7 +90,8 @@ ROUTES = [
     ("/api/session /api/attention /api/tables /api/jobs", SIGNED_IN),
     ("/api/job/cancel", MAINTAIN),
     ("/api/table /api/history", INSPECT),
-    ("/api/changes /api/rejects /api/sql", READ),
+    ("/api/mirror/check /api/mirror/start", PIPELINES),
+    ("/api/rows /api/changes /api/rejects /api/sql", READ),
     ("/unlisted", set()),
 ]
 
@@ -161,10 +162,12 @@ def test_every_route_admits_exactly_its_roles_and_leaks_no_secret(rig, repo):
     for path, allowed in routes.items():
         body = {"sql": "SELECT * FROM shop.orders"} if path == "/api/sql" else None
         body = {"codes": []} if allowed is OPERATE or path == "/api/job/cancel" else body
+        # Only an admin learns that a URL is not accepted in place of a reference.
+        body, passed = ({"url": "postgres://u:planted@127.0.0.1:1/d"}, 400) if allowed is PIPELINES else (body, 200)
         url = path.format(name="app.js") + "?table=shop.orders&pipeline=landing&job=check"
         for caller, token in CALLERS.items():
             code, text = rig.fetch(node, url, token, body)
-            assert code == (200 if caller in allowed else 403 if caller in SIGNED_IN else 401), (path, caller, text)
+            assert code == (passed if caller in allowed else 403 if caller in SIGNED_IN else 401), (path, caller, text)
             texts.append(text.replace(EVENT["note"], "") if code == 200 and allowed == READ else text)
     texts.append(node.fails("table", "list", env=env | {"TIDEGATE_TOKEN": CALLERS["impostor"]}))
     texts.append(node.run("config", "show", "--config", f"node-{node.port}.json", env=env).stdout)

@@ -147,3 +147,15 @@ def test_jobs_are_listed_by_role_and_an_operator_cancels_one(rig, aws, s3, event
         assert cancel("absent", "operator")[0] == 404
         assert cancel("a&b/c", "operator")[1]["state"] == "succeeded"
         assert cancel(held, "operator")[1]["state"] == lake.job(held).state == "cancelled"
+
+
+def test_a_reader_sees_sample_rows(rig):
+    node = rig.node(auth=rig.auth)
+    node.create(spec("shop.orders"))
+    node.apply("shop.orders", [EVENT | {"id": 2**53 + 1, "note": None}])
+    node.apply("shop.orders", [EVENT | {"id": key} for key in range(150)])
+    sample = get(rig, node, "rows?table=shop.orders", "reader")
+    assert ([column["name"] for column in sample["columns"]], len(sample["rows"])) == (list(EVENT), 100)
+    assert get(rig, node, "rows?table=shop.orders&version=1", "reader")["rows"] == [[str(2**53 + 1), "1", None]]
+    for caller, can_read in [("reader", True), ("operator", False)]:
+        assert get(rig, node, "table?table=shop.orders", caller)["can_read"] == can_read

@@ -10,12 +10,14 @@ from pathlib import Path
 import pytest
 import tidegate
 from confluent_kafka import Producer
+from hosted_console import Console
 from operations_rig import EVENT, TOKENS, Rig, held_downloads, http_stub, kill, spec, start_pipeline
 from playwright.sync_api import expect, sync_playwright
+from postgres_server import Database, Server
 
 MARKUP = "<img src=x onerror=alert(1)><b>bold</b>"
 LONG = 9007199254740993
-WINDOW = {"width": 1360, "height": 820}
+WINDOW = {"width": 1280, "height": 820}
 expect.set_options(timeout=60_000)
 
 
@@ -42,7 +44,7 @@ def check(page, name, *texts):
     for text in texts:
         expect(page.locator("main")).to_contain_text(text)
     assert page.locator("main img, main b").count() == 0
-    assert not re.search(r"planted-secret|undefined|NaN|\[object", page.content())
+    assert not re.search(r"planted-secret|sesame|undefined|NaN|\[object", page.content())
     # A taller window shows the whole page, and keeps the sidebar at full height.
     page.set_viewport_size(WINDOW | {"height": page.evaluate("document.documentElement.scrollHeight")})
     page.screenshot(path=Path(os.environ["TIDEGATE_TEST_TOOLS"]) / "screenshots" / f"{name}.png")
@@ -78,7 +80,11 @@ def test_every_page_shows_real_data_as_text(request, cli, page):
     check(page, "tables", "shop.orders", "Throughput", "Freshness")
     follow(page, "shop.orders")
     check(page, "schema", "3 columns", "note")
-    for tab, text in [("History", "Operation"), ("Changes", str(LONG)), ("Rejects", "NULL_KEY")]:
+    expect(page.locator("tbody tr", has_text="key").locator("td").nth(2)).to_have_text("no")
+    follow(page, "Show the rejects")
+    check(page, "rejects", "NULL_KEY", MARKUP)
+    assert page.locator(".reject pre").evaluate("event => event.getBoundingClientRect().right <= innerWidth")
+    for tab, text in [("Rows", "1 of 1 row"), ("History", "Operation"), ("Changes", str(LONG))]:
         follow(page, tab)
         check(page, tab.lower(), text, MARKUP)
     follow(page, "Nodes")
@@ -97,6 +103,8 @@ def test_every_page_shows_real_data_as_text(request, cli, page):
     follow(page, "Tables")
     expect(page.locator("tbody tr")).to_have_count(1)
     expect(page.get_by_role("link", name="Nodes")).to_be_hidden()
+    page.goto(f"{node.http}/#/mirror")
+    check(page, "mirror-denied", "requires the role admin")
     kill(node)
     check(page, "unreachable", "The node is unreachable")
 
@@ -237,3 +245,56 @@ def test_an_operator_follows_and_cancels_a_job(request, aws, s3, page):
         press(page, "Cancel")
         expect(state).to_have_text("cancelled")
         assert job.refresh().state == "cancelled"
+
+
+@pytest.fixture
+def db(cli, tmp_path_factory):
+    server = Server(tmp_path_factory.mktemp("postgres"))
+    yield Database(server, "store", cli)
+    server.close()
+
+
+def test_an_admin_sets_up_a_mirror_and_watches_its_copy(request, db, page):
+    db.sql("CREATE TABLE orders AS SELECT id, md5(id::text) AS note FROM generate_series(1, 1500000) id")
+    db.sql("ALTER TABLE orders ADD PRIMARY KEY (id); CREATE TABLE customers (id int PRIMARY KEY); ANALYZE orders")
+    db.admin('CREATE TABLE "<b>audit</b>" (id int PRIMARY KEY); ALTER ROLE store NOREPLICATION')
+    rig = Rig(request)
+    page.goto(rig.node(auth=rig.auth).http)
+    sign_in(page, TOKENS["admin"])
+    follow(page, "mirror a database")
+    reference, start = page.get_by_label("Secret reference"), page.get_by_role("button", name="Start mirror")
+    reference.fill(db.url)
+    assert not reference.evaluate("input => input.checkValidity()")
+    reference.fill("env:ABSENT")
+    press(page, "Check")
+    check(page, "mirror-no-secret", "ABSENT")
+    reference.fill("env:PG_URL")
+    press(page, "Check")
+    check(page, "mirror-preflight", "SOURCE_NOT_READY", "REPLICATION;")
+    expect(start).to_be_disabled()
+    db.admin(page.locator("pre.block").inner_text().splitlines()[0])
+    press(page, "Check")
+    check(page, "mirror-tables", "public.customers", "GRANT SELECT")
+    page.get_by_label("public.<b>audit</b>").uncheck()
+    press(page, "Check")
+    check(page, "mirror-ready", "2 tables will be copied", "1,500,000")
+    start.click()
+    check(page, "mirror-copy", "of about 1,500,000 rows")
+    expect(page.locator("progress")).to_have_count(0, timeout=200_000)
+    follow(page, "store.orders")
+    follow(page, "Rows")
+    check(page, "mirror-rows", "100 of 1,500,000 rows")
+
+
+def test_the_link_of_a_running_mirror_signs_in(db, page, eventually):
+    db.sql("CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1)")
+    db.pipeline()
+    with db.running("--http", "127.0.0.1:0") as diagnostics:
+        page.goto(Console(diagnostics, eventually).link)
+        check(page, "hosted-tables", "shop.orders")
+        assert "token" not in page.url
+        follow(page, "Pipelines")
+        check(page, "hosted-pipelines", "New mirror", "running")
+        follow(page, "shop")
+        check(page, "hosted-pipeline", "Events", "Pipeline file")
+        expect(page.get_by_role("button", name="Pause")).to_have_count(0)
