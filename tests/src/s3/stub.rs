@@ -174,6 +174,20 @@ impl State {
         let key = below.strip_prefix(BUCKET).unwrap_or_default();
         let key = key.trim_start_matches('/').to_owned();
         match request.method.as_str() {
+            // Only the probe uploads in parts here, and it has one part.
+            "PUT"
+                if request
+                    .parameter("partNumber")
+                    .is_some_and(|own| own != "1") =>
+            {
+                Answer::error(400, "InvalidPart")
+            }
+            "POST" if request.query.contains("uploads") => {
+                Answer::xml("<Result><UploadId>u</UploadId></Result>")
+            }
+            "POST" if request.query.contains("uploadId") => {
+                Answer::xml("<Result><ETag>e</ETag></Result>")
+            }
             "PUT" => self.put(request, key),
             "GET" if key.is_empty() => self.list(request),
             "GET" | "HEAD" => self.get(request, &key),

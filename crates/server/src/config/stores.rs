@@ -15,6 +15,8 @@ pub struct Stores {
     /// How long to retry a failed or throttled request, with exponential backoff and jitter.
     #[serde(rename = "retry_timeout", alias = "patience")]
     pub patience: Span,
+    /// Whether S3 and Azure get many deletes in one request. OneLake never does.
+    pub batch_deletes: bool,
     /// The local cache of a lake in an object store.
     pub cache: ObjectCache,
     /// Amazon S3 and compatible stores.
@@ -29,6 +31,7 @@ impl Default for Stores {
     fn default() -> Self {
         Self {
             patience: Span::from_ms(60_000),
+            batch_deletes: true,
             cache: ObjectCache::default(),
             s3: S3::default(),
             gcs: Gcs::default(),

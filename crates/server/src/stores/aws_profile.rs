@@ -64,9 +64,12 @@ pub(super) fn with_profile(mut builder: AmazonS3Builder, options: &S3) -> Result
     )
 }
 
-/// Reads a boolean setting as `object_store` does.
 pub(super) fn is_enabled(builder: &AmazonS3Builder, key: Key) -> bool {
-    let value = builder.get_config_value(&key).unwrap_or_default();
+    is_true(&builder.get_config_value(&key).unwrap_or_default())
+}
+
+/// Reads a boolean setting as `object_store` does.
+pub(super) fn is_true(value: &str) -> bool {
     matches!(
         value.to_ascii_lowercase().as_str(),
         "1" | "true" | "on" | "yes" | "y"

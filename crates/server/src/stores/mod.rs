@@ -15,7 +15,9 @@ pub(crate) mod download;
 mod endpoint;
 mod metered;
 mod objects;
+mod quirks;
 mod remote;
+mod single_deletes;
 
 pub use address::Address;
 pub(crate) use cache::CachedStore;

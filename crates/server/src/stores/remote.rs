@@ -12,7 +12,9 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::store::CheckedStore;
 
 use super::address::{Address, Provider};
-use super::aws_profile::{is_enabled, with_profile};
+use super::aws_profile::{is_enabled, is_true, with_profile};
+use super::quirks::Quirks;
+use super::single_deletes::{Bucket, SingleDeletes};
 use super::{endpoint, metered};
 use crate::config::{Catalogs, ObjectCache, SecretPlace, Stores};
 
@@ -114,8 +116,29 @@ impl RemoteStores {
 
     fn s3(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {
         let builder = self.s3_builder()?.with_bucket_name(&address.bucket);
-        let builder = with_bucket_endpoint(builder.with_retry(self.retry()), &address.bucket)?;
-        Ok(Arc::new(builder.build().map_err(|e| unusable(address, e))?))
+        let mut builder = with_bucket_endpoint(builder.with_retry(self.retry()), &address.bucket)?;
+        let is_directory = ["--x-s3", "--xa-s3"]
+            .iter()
+            .any(|own| address.bucket.ends_with(own));
+        // The client asks Amazon for the session of S3 Express, even with another endpoint.
+        if is_directory && custom_endpoint(&builder).is_none() {
+            builder = builder.with_s3_express(true);
+        }
+        let store = builder.clone().build().map_err(|e| unusable(address, e))?;
+        let single = (!self.options.batch_deletes).then(|| {
+            let setting = |key| builder.get_config_value(&AmazonS3ConfigKey::Client(key));
+            SingleDeletes::new(
+                Bucket::S3(store.clone()),
+                setting,
+                self.retry().retry_timeout,
+            )
+        });
+        let quirks = Quirks {
+            is_unordered: is_directory,
+            single_deletes: single.transpose().map_err(|e| unusable(address, e))?,
+            ..Quirks::default()
+        };
+        Ok(quirks.wrap(store))
     }
 
     fn s3_builder(&self) -> Result<AmazonS3Builder> {
@@ -160,7 +183,11 @@ impl RemoteStores {
         if let Some(path) = &options.service_account {
             builder = builder.with_service_account_path(path.display().to_string());
         }
-        Ok(Arc::new(builder.build().map_err(|e| unusable(address, e))?))
+        let quirks = Quirks {
+            swaps_copy_modes: true,
+            ..Quirks::default()
+        };
+        Ok(quirks.wrap(builder.build().map_err(|e| unusable(address, e))?))
     }
 
     fn azure(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {
@@ -201,7 +228,45 @@ impl RemoteStores {
                 .with_access_key(key)
                 .with_credentials(Arc::new(provider));
         }
-        Ok(Arc::new(builder.build().map_err(|e| unusable(address, e))?))
+        self.build_azure(&builder, container)
+            .map_err(|e| unusable(address, e))
+    }
+
+    fn build_azure(
+        &self,
+        builder: &MicrosoftAzureBuilder,
+        container: &str,
+    ) -> object_store::Result<Arc<dyn ObjectStore>> {
+        let store = builder.clone().build()?;
+        let get = |key| builder.get_config_value(&key);
+        let is_set = |key| get(key).is_some_and(|own| is_true(&own));
+        let account = get(AzureConfigKey::AccountName).unwrap_or_default();
+        let url = get(AzureConfigKey::Endpoint).unwrap_or_else(|| {
+            match is_set(AzureConfigKey::UseFabricEndpoint) {
+                true => format!("https://{account}.blob.fabric.microsoft.com"),
+                false => format!("https://{account}.blob.core.windows.net"),
+            }
+        });
+        let is_onelake = account == "onelake" || url.contains(".fabric.microsoft.com");
+        if is_set(AzureConfigKey::UseEmulator) || (self.options.batch_deletes && !is_onelake) {
+            return Ok(Arc::new(store));
+        }
+        let bucket = Bucket::Azure {
+            container_url: format!("{}/{container}", url.trim_end_matches('/')),
+            account,
+            credentials: Arc::clone(store.credentials()),
+        };
+        let setting = |key| get(AzureConfigKey::Client(key));
+        let single_deletes = Some(SingleDeletes::new(
+            bucket,
+            setting,
+            self.retry().retry_timeout,
+        )?);
+        let quirks = Quirks {
+            single_deletes,
+            ..Quirks::default()
+        };
+        Ok(quirks.wrap(store))
     }
 }
 
@@ -226,15 +291,18 @@ fn s3_environment(key_id: Option<&str>) -> AmazonS3Builder {
 
 /// With virtual-hosted addressing, `object_store` expects a custom endpoint to name the bucket already.
 fn with_bucket_endpoint(builder: AmazonS3Builder, bucket: &str) -> Result<AmazonS3Builder> {
-    let get = |key| builder.get_config_value(&key);
     let is_virtual = is_enabled(&builder, AmazonS3ConfigKey::VirtualHostedStyleRequest);
-    let custom = get(AmazonS3ConfigKey::S3Endpoint).or_else(|| get(AmazonS3ConfigKey::Endpoint));
-    let Some(custom) = custom.filter(|_| is_virtual) else {
+    let Some(custom) = custom_endpoint(&builder).filter(|_| is_virtual) else {
         return Ok(builder);
     };
     let invalid = || Error::new(Code::InvalidArgument, "stores.s3.endpoint: expected a URL");
     let url = endpoint::virtual_hosted(&custom, bucket).ok_or_else(invalid)?;
     Ok(builder.with_config(AmazonS3ConfigKey::S3Endpoint, url))
+}
+
+fn custom_endpoint(builder: &AmazonS3Builder) -> Option<String> {
+    let get = |key| builder.get_config_value(&key);
+    get(AmazonS3ConfigKey::S3Endpoint).or_else(|| get(AmazonS3ConfigKey::Endpoint))
 }
 
 fn secret(place: Option<&SecretPlace>) -> Result<Option<String>> {
