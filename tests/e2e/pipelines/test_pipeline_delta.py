@@ -77,13 +77,11 @@ def test_a_table_on_s3_is_a_source(cli, s3):
     assert cli.rows("old") == [{"id": 1}, {"id": 2}]
 
 
-@pytest.mark.parametrize(
-    ("fault", "code"),
-    [("log", "EXPIRED"), ("vacuum", "EXPIRED"), ("no feed", "NOT_RECORDED"), ("recreated", "SOURCE_RESET")],
-)
-def test_a_feed_with_a_gap_is_an_error_until_the_target_is_reloaded(cli, fault, code):
+@pytest.mark.parametrize("configuration", [FEED, None], ids=["feed", "files"])
+@pytest.mark.parametrize(("fault", "code"), [("log", "EXPIRED"), ("vacuum", "EXPIRED"), ("recreated", "SOURCE_RESET")])
+def test_a_feed_with_a_gap_is_an_error_until_the_target_is_reloaded(cli, fault, code, configuration):
     path = cli.cwd / "old"
-    write_deltalake(path, pyarrow.table({"id": [1]}), configuration=None if fault == "no feed" else FEED)
+    write_deltalake(path, pyarrow.table({"id": [1]}), configuration=configuration)
     file = pipeline(cli, {"delta": "./old"}, [{"keys": ["id"]}])
     once(cli, file)
     if fault == "recreated":

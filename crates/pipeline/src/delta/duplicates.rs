@@ -3,8 +3,6 @@
 //! A writer may append a key's new row before it deletes the old one. The feed does not say that a row remains, so
 //! the source is asked which of the deleted keys it still has.
 
-mod tally;
-
 use std::collections::HashSet;
 use std::path::Path;
 
@@ -15,15 +13,12 @@ use arrow::buffer::BooleanBuffer;
 use arrow::compute::{cast, filter_record_batch};
 use arrow::datatypes::{DataType, Int64Type, SchemaRef};
 use arrow::error::ArrowError;
-use arrow::row::{RowConverter, SortField};
 use tidegate_change::Result;
 use tidegate_delta::feed::COMMIT_VERSION;
-use xxhash_rust::xxh3::xxh3_128;
 
 use super::origin::{KeyScan, Origin};
-
+use super::tally::{Entry, Kind, Tally, row_hashes};
 use crate::staging::{StagedRows, failed};
-use tally::{Entry, Kind, Tally};
 
 /// The size of the filter of deleted keys, which keeps most of the source's other keys out of the tally.
 const FILTER_BITS: usize = 1 << 24;
@@ -190,12 +185,7 @@ impl Balance {
         if self.keys.is_empty() {
             return Ok(vec![0; batch.num_rows()]);
         }
-        let columns = self.columns(batch, self.keys.iter().copied())?;
-        let fields = columns
-            .iter()
-            .map(|column| SortField::new(column.data_type().clone()));
-        let rows = RowConverter::new(fields.collect())?.convert_columns(&columns)?;
-        Ok(rows.iter().map(|row| xxh3_128(row.as_ref())).collect())
+        row_hashes(&self.columns(batch, self.keys.iter().copied())?)
     }
 
     fn identities(&self, batch: &RecordBatch) -> Result<Vec<(u128, i64)>, ArrowError> {

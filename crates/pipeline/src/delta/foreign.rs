@@ -1,5 +1,6 @@
 //! Reads other engines' Delta tables with delta_kernel.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
@@ -16,7 +17,7 @@ use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 use tidegate_change::types::timestamp_utc;
 use tidegate_change::{Code, Error, Result, TableVersion, Warning};
-use tidegate_delta::cdc::CHANGE_TYPE;
+use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
 use tidegate_delta::feed::{COMMIT_TIMESTAMP, COMMIT_VERSION};
 use tidegate_delta::names;
 use tidegate_query::Rows;
@@ -188,8 +189,9 @@ impl Foreign {
         let engine = Arc::clone(&self.engine);
         produce(feed_schema(&declared)?, &declared, move |send| {
             for data in builder.build()?.execute(engine)? {
-                send(&as_inserts(
+                send(&as_changes(
                     data?.try_into_record_batch()?,
+                    change_type::INSERT,
                     version,
                     time_ms,
                 ))?;
@@ -231,7 +233,12 @@ impl Foreign {
     }
 
     /// The kernel reads no range across a schema change, even one that is undone, so the range ends before it.
-    pub(super) async fn changes(&self, first: u64, last: u64) -> Result<(Rows, u64)> {
+    pub(super) async fn changes(
+        &self,
+        first: u64,
+        last: u64,
+        scratch: &Path,
+    ) -> Result<(Rows, u64)> {
         let open = move |own: Self| {
             let last = own.last_unaltered(first, last)?;
             match TableChanges::try_new(own.root(), own.engine.as_ref(), first, Some(last)) {
@@ -241,7 +248,7 @@ impl Foreign {
         };
         let (changes, last) = match self.with(open).await {
             Err(error) if error.code() == Code::NotRecorded => {
-                return Box::pin(self.appended(first, last)).await?.ok_or(error);
+                return Box::pin(self.derived(first, last, scratch.to_owned())).await;
             }
             opened => opened?,
         };
@@ -269,10 +276,15 @@ pub(super) fn feed_schema(declared: &StructType) -> Result<Schema> {
     Ok(Schema::new(fields))
 }
 
-/// The columns of [`feed_schema`] for rows that a version inserted.
-pub(super) fn as_inserts(rows: RecordBatch, version: u64, time_ms: i64) -> Vec<ArrayRef> {
+/// The columns of [`feed_schema`] for rows that a version inserted or deleted.
+pub(super) fn as_changes(
+    rows: RecordBatch,
+    change: &str,
+    version: u64,
+    time_ms: i64,
+) -> Vec<ArrayRef> {
     let (_, mut columns, count) = rows.into_parts();
-    let types = StringArray::from_iter_values(std::iter::repeat_n("insert", count));
+    let types = StringArray::from_iter_values(std::iter::repeat_n(change, count));
     let times = TimestampMicrosecondArray::from_value(time_ms.saturating_mul(1000), count);
     columns.push(Arc::new(types));
     columns.push(Arc::new(Int64Array::from_value(
@@ -302,7 +314,7 @@ fn within_bounds(scan: &KeyScan, schema: &StructType) -> Option<Arc<Predicate>> 
     Some(Arc::new(range))
 }
 
-fn arrow_schema(schema: &StructType) -> Result<Schema> {
+pub(super) fn arrow_schema(schema: &StructType) -> Result<Schema> {
     schema
         .try_into_arrow()
         .map_err(|e: ArrowError| failed(e.into()))

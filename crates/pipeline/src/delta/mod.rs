@@ -1,8 +1,8 @@
 //! A Delta table as a source: first its snapshot, then its change feed, each version once.
 
-mod appended;
 mod column_ids;
 mod columns;
+mod derived;
 mod duplicates;
 mod engine;
 mod events;
@@ -11,6 +11,7 @@ mod foreign;
 mod growth;
 mod origin;
 mod own;
+mod tally;
 mod variant;
 
 use std::collections::BTreeMap;
@@ -41,7 +42,7 @@ const NEXT_VERSION: &str = "delta/";
 /// Most source versions in one batch.
 const VERSIONS_MAX: u64 = 256;
 const RELOAD_HINT: &str = "drop the target table to reload it from the source's snapshot; \
-    the source needs delta.enableChangeDataFeed, and a retention longer than any pause";
+    the source needs a retention longer than any pause and, if it is given by name, its change feed";
 
 /// One table's share of a batch.
 struct Step {

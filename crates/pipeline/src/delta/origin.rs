@@ -1,6 +1,7 @@
 //! The source table: one of this lake by name, or any Delta table by location.
 
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use tidegate_apply::erasure::Erasures;
@@ -22,6 +23,8 @@ pub(super) struct Origin {
     /// The columns that identify a row, if known.
     pub(super) keys: Vec<String>,
     erasures: Erasures,
+    /// The directory for temporary files.
+    scratch: PathBuf,
     table: Table,
 }
 
@@ -70,6 +73,7 @@ impl Origin {
                     version,
                     keys,
                     erasures: Erasures::of(&snapshot)?,
+                    scratch: host.sink.scratch(),
                     table: Table::Own(Own {
                         log,
                         latest: snapshot,
@@ -82,6 +86,7 @@ impl Origin {
             version: foreign.version(),
             keys: Vec::new(),
             erasures: Erasures::default(),
+            scratch: host.sink.scratch(),
             table: Table::Foreign(foreign),
         })
     }
@@ -120,7 +125,7 @@ impl Origin {
         let (first, last) = versions.into_inner();
         match &self.table {
             Table::Own(own) => own.changes(first, last).await,
-            Table::Foreign(foreign) => foreign.changes(first, last).await,
+            Table::Foreign(foreign) => foreign.changes(first, last, &self.scratch).await,
         }
     }
 

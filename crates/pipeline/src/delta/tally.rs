@@ -4,6 +4,11 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
+use arrow::array::ArrayRef;
+use arrow::error::ArrowError;
+use arrow::row::{RowConverter, SortField};
+use xxhash_rust::xxh3::xxh3_128;
+
 /// Keys are divided by their hash, and one bucket is sorted at a time.
 const BUCKETS: usize = 256;
 const ENTRY_BYTES: usize = 32;
@@ -115,6 +120,15 @@ impl Tally {
         }
         Ok(())
     }
+}
+
+/// The hash of each row, as the key of its entry.
+pub(super) fn row_hashes(columns: &[ArrayRef]) -> Result<Vec<u128>, ArrowError> {
+    let fields = columns
+        .iter()
+        .map(|column| SortField::new(column.data_type().clone()));
+    let rows = RowConverter::new(fields.collect())?.convert_columns(columns)?;
+    Ok(rows.iter().map(|row| xxh3_128(row.as_ref())).collect())
 }
 
 fn decoded(bytes: &[u8]) -> impl Iterator<Item = Entry> {
