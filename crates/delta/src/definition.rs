@@ -3,6 +3,7 @@
 //! `docs/table-format.md` describes the result.
 
 mod other_writers;
+mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
 

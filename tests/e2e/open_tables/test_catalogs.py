@@ -1,7 +1,9 @@
 """Entries in Unity Catalog and an Iceberg REST catalog, against a mock. The full tier has the real servers."""
 
 import json
+import re
 import threading
+from pathlib import Path
 from urllib.parse import parse_qs
 
 import pytest
@@ -152,3 +154,18 @@ def test_a_redirect_is_not_followed(cli, mock):
     mock.faults = [307]
     cli.create(SPEC | {"unity_catalog": None})
     assert "307" in errors(cli)["iceberg"] and mock.tokens == ["static"]
+
+
+@pytest.mark.parametrize("gives_up", [False, True])
+def test_an_entry_keeps_its_version_until_it_is_deleted(cli, mock, gives_up):
+    cli.create(SPEC | {"unity_catalog": None})
+    load(cli, NAME)
+    registered, mock.faults = delta_rows(cli, NAME), [403] * 100
+    warning = alter(cli, SPEC | {"unity_catalog": None, "iceberg_catalog": None}).stderr
+    cli.run("optimize", NAME, "--full")
+    assert cli.json("vacuum", NAME)["oldest_version"] == 3
+    assert_same(registered, mock.rows())
+    if gives_up:
+        Path(re.search(r"delete the file (?:file://)?(\S+json)", warning)[1]).unlink()
+    mock.faults = []
+    assert (cli.json("vacuum", NAME)["oldest_version"], REST_TABLE in mock.entries) == (5, gives_up)

@@ -6,7 +6,7 @@ import deltalake
 import pyarrow
 import pyarrow.parquet
 import pytest
-from open_tables_rig import check, events, load, spec
+from open_tables_rig import COLUMNS, check, events, load, spec
 from pyiceberg.table import StaticTable
 
 APPEND = {"mode": "append", "keys": None, "sequence_by": None, "apply_as_deletes": None}
@@ -98,3 +98,62 @@ def test_deleted_rows_stay_hidden_in_partitions_with_escaped_paths(cli, other_re
     cli.apply("t", events([1], 2, "d"))
     for reader, rows in other_readers(cli.location("t")).items():
         assert sorted(row["id"] for row in rows) == [0, 2, 3], reader
+
+
+@pytest.mark.parametrize("has_iceberg", [False, True])
+def test_a_restore_keeps_column_mapping_and_its_ids(cli, other_readers, has_iceberg):
+    def ids():
+        fields = deltalake.DeltaTable(cli.location("t")).schema().fields
+        return {field.name: field.metadata["delta.columnMapping.id"] for field in fields}
+
+    columns = {"gone": "long"} | COLUMNS | {"place": "struct<city:string>"}
+    cli.create(spec(columns=columns, iceberg=has_iceberg, change_data_feed=True))
+    cli.apply("t", events(range(3), 1, gone=7, place={"city": "Oslo"}))
+    rows = cli.rows("t")
+    cli.run("table", "alter", "t", "--drop-column", "gone")
+    cli.run("sql", "ALTER TABLE t SET TBLPROPERTIES ('tidegate.column_mapping' = 'name')")
+    before = ids()
+    cli.run("table", "alter", "t", "--rename-column", "note", "remark")
+    cli.run("restore", "t", "--version", 1)
+    assert cli.rows("t") == rows and before.items() < ids().items()
+    for reader, found in other_readers(cli.location("t"), polars=False).items():
+        assert sorted(found, key=str) == rows, reader
+    files = data_files(cli)
+    cli.run("table", "alter", "t", "--rename-column", "note", "text")
+    cli.run("table", "alter", "t", "--add-column", "new", "long")
+    assert data_files(cli) == files and len(set(ids().values())) == 7
+    assert not has_iceberg or check(cli) == 3
+
+
+@pytest.mark.parametrize(
+    ("kind", "has_iceberg", "reader"), [("string", False, "Velox"), ("long", True, "vectorized"), ("long", False, None)]
+)
+def test_files_of_an_earlier_release_warn_until_they_are_rewritten(cli, kind, has_iceberg, reader):
+    def messages_after(key):
+        cli.apply("t", [{"id": key, "seq": 1}])
+        found = cli.json("table", "describe", "t")["warnings"]
+        return [own["message"] for own in found if own["code"] == "SPLIT_PAGES"]
+
+    fields = {"iceberg": has_iceberg, "apply_as_deletes": None, "deleted_file_retention": "0s"}
+    cli.create(spec(columns={"id": "long", "seq": "long", "v": kind}, **fields))
+    assert messages_after(1) == messages_after(2) == []
+    version = cli.json("optimize", "t", "--full")["version"]
+    assert messages_after(3) == []
+    # Such a file is recognized by its missing tag.
+    commit = Path(cli.location("t")) / f"_delta_log/{version:020}.json"
+    commit.write_text(commit.read_text().replace("tidegate.ordinary", "tidegate.whatever"))
+    assert [reader in message for message in messages_after(4)] == [True] * bool(reader)
+    assert not has_iceberg or iceberg(cli).properties["read.parquet.vectorization.enabled"] == "false"
+    cli.run("optimize", "t", "--full")
+    cli.run("table", "acknowledge", "t")
+    assert messages_after(5) == []
+    cli.run("vacuum", "t")
+    assert not has_iceberg or "read.parquet.vectorization.enabled" not in iceberg(cli).properties
+
+
+def test_a_reserved_name_is_quoted_for_snowflake_and_files_name_their_writer(cli):
+    cli.create(spec("order"))
+    cli.apply("order", events([1], 1))
+    assert 'TABLE "ORDER"' in cli.run("table", "connect", "order", "--engine", "snowflake").stdout
+    [file] = Path(cli.location("order")).glob("*.parquet")
+    assert pyarrow.parquet.read_metadata(file).created_by.startswith("Tidegate version ")

@@ -1,6 +1,8 @@
 """After `tidegate erase`, no file has a key or its values, and the key stays erased."""
 
+import itertools
 import json
+import random
 import subprocess
 import threading
 from pathlib import Path
@@ -8,7 +10,7 @@ from pathlib import Path
 import iceberg_readers
 import pytest
 import tidegate
-from erasure_rig import KINDS, People, files_below, holders, objects_of
+from erasure_rig import KINDS, SEED, People, files_below, holders, objects_of
 
 
 def plain(cli, **fields):
@@ -218,6 +220,40 @@ def test_a_cluster_erases_under_batches_and_an_offline_node_cleans_up_when_it_re
     eventually(lambda: holders(markers, files_below(directories[3])) == [])
     assert [[row for row in own.rows() if not row["id"].startswith("new")] for own in tables] == expected
     assert len(tables[0].rows()) == len(expected[0]) + len(applied)
+
+
+@pytest.mark.sampled(len(KINDS))
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_cluster_completes_an_erasure_whose_coordinator_is_killed(aws, start_cluster, eventually, kind):
+    lake = "s3://lake/root"
+    cluster = start_cluster(lake=lake)
+    cli, victim = cluster.nodes[0], cluster.nodes[1]
+    people = People(cli, kind).load()
+    expected, directories = people.others(), [cli.cwd / f"node{number}" for number in range(3)]
+    assert holders(people.markers, objects_of(aws.bucket))
+    writes, last, is_started = itertools.count(), random.Random(SEED + kind).randrange(14), threading.Event()
+
+    def intercept(request, forward):
+        response = forward()
+        if request.method not in ("GET", "HEAD") and next(writes) == last:
+            is_started.wait()
+            victim.process.kill()
+        return response
+
+    aws.intercept = intercept
+    job = victim.json("erase", kind, *people.selection(), "--no-wait")["id"]
+    is_started.set()
+    victim.process.wait()
+    cluster.start(1, lake=lake)
+    cluster.wait()
+    cli.run("job", "wait", job)
+    assert people.rows() == expected
+    version = cli.json("table", "describe", kind)["version"]
+    people.replay(first_version=20)
+    cli.run("restore", kind, "--version", version)
+    assert (holders(people.markers, objects_of(aws.bucket)), people.rows()) == ([], expected)
+    eventually(lambda: holders(people.markers, files_below(*directories)) == [])
+    cli.run("verify", kind, "--erased")
 
 
 @pytest.mark.parametrize(

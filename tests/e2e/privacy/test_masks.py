@@ -92,3 +92,13 @@ def test_a_default_is_masked(cli):
     fields["schema"].append({"name": "nick", "type": "string", "default": "none"})
     cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(fields))
     assert [(row["email"], row["nick"]) for row in cli.rows("t")] == [(hashed("nobody"), hashed("none"))]
+
+
+def test_a_restore_keeps_the_mask_of_a_later_column(cli):
+    fields = {"name": "t", "keys": ["id"], "sequence_by": "seq"}
+    cli.create(fields)
+    cli.apply("t", [{"id": 1, "seq": 1}])
+    cli.run("table", "alter", "t", "-f", "-", stdin=json.dumps(fields | MASKS))
+    cli.run("restore", "t", "--version", 1)
+    cli.apply("t", [{"id": 1, "seq": 2, "email": "ann@plain", "phone": "555"}])
+    assert cli.rows("t") == [{"id": 1, "seq": 2, "email": hashed("ann@plain"), "phone": None}]

@@ -25,11 +25,17 @@ pub(super) fn warnings(snapshot: &TableSnapshot, actions: &[Action]) -> Vec<Warn
     let mut fields = snapshot.schema().arrow().fields().iter();
     let is_split = snapshot.files.may_have_split_pages()
         && fields.any(|field| matches!(field.data_type(), DataType::Utf8 | DataType::Binary));
-    let split_pages = is_split.then(|| {
-        warning(
-            WarningCode::SplitPages,
-            "may have pages of several zstd frames, which Velox (Presto C++, Gluten) cannot read",
+    let problem = if is_split {
+        Some("may have pages of several zstd frames, which Velox (Presto C++, Gluten) cannot read")
+    } else if snapshot.files.prevents_vectorized_reads()
+        && snapshot.schema().with_field_ids().is_some()
+    {
+        Some(
+            "have delta-encoded integers, for which Spark's vectorized Iceberg reader is turned off",
         )
-    });
+    } else {
+        None
+    };
+    let split_pages = problem.map(|problem| warning(WarningCode::SplitPages, problem));
     column_index.into_iter().chain(split_pages).collect()
 }

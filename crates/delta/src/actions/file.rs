@@ -282,6 +282,12 @@ impl AddFile {
         !self.is_ordinary() && !self.may_have_column_index() && is_compressed()
     }
 
+    /// Whether it is an Iceberg table's file of storage format 3, which Spark's vectorized reader cannot read.
+    #[must_use]
+    pub fn prevents_vectorized_reads(&self) -> bool {
+        !self.is_ordinary() && self.has_field_ids()
+    }
+
     /// Whether the file was written for Iceberg readers too.
     #[must_use]
     pub fn has_field_ids(&self) -> bool {

@@ -71,9 +71,16 @@ impl TableDefinition {
             ..target.metadata.as_ref().clone()
         };
         // Ids of mapped columns are never reused.
+        let max_id = |own: &TableSnapshot| {
+            own.property(properties::MAPPING_MAX_ID)?
+                .parse::<i64>()
+                .ok()
+        };
         let stays = |name: &str| {
             !name.starts_with(RESERVED)
-                || (name == properties::MAPPING_MAX_ID && target.property(name).is_some())
+                || (name == properties::MAPPING_MAX_ID
+                    && max_id(target).is_some()
+                    && max_id(target) < max_id(current))
         };
         let kept = current
             .metadata

@@ -13,6 +13,7 @@ pub struct FileMap {
     changes: u64,
     misread_by_trino: usize,
     with_split_pages: usize,
+    not_vectorized: usize,
 }
 
 impl FileMap {
@@ -63,7 +64,14 @@ impl FileMap {
         self.with_split_pages > 0
     }
 
+    /// Whether any file [`AddFile::prevents_vectorized_reads`].
+    #[must_use]
+    pub fn prevents_vectorized_reads(&self) -> bool {
+        self.not_vectorized > 0
+    }
+
     pub(crate) fn insert(&mut self, add: Arc<AddFile>) {
+        self.not_vectorized += usize::from(add.prevents_vectorized_reads());
         self.with_split_pages += usize::from(add.may_have_split_pages());
         self.misread_by_trino += usize::from(add.is_misread_by_trino());
         let replaced = self.files.insert(Arc::from(add.path.as_str()), add);
@@ -78,6 +86,7 @@ impl FileMap {
 
     fn count_change(&mut self, gone: Option<&AddFile>) {
         self.changes += 1;
+        self.not_vectorized -= usize::from(gone.is_some_and(AddFile::prevents_vectorized_reads));
         self.with_split_pages -= usize::from(gone.is_some_and(AddFile::may_have_split_pages));
         self.misread_by_trino -= usize::from(gone.is_some_and(AddFile::is_misread_by_trino));
     }

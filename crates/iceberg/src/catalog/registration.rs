@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidegate_change::{Code, Digest, Result, TableVersion};
+use tidegate_change::{Code, Digest, Error, Result, TableVersion};
 use tidegate_delta::TableRoot;
 
 use super::{Catalog, CatalogKind, Entry, Listing};
@@ -94,9 +94,15 @@ pub async fn register(
     checks: bool,
 ) -> Result<()> {
     let (root, path, next) = (table.root, path(entry.kind), Registration::of(entry, table));
-    let known = Registration::read(root, entry.kind)
-        .await?
-        .filter(|known| known.table == *entry);
+    let known = Registration::read(root, entry.kind).await?;
+    if let Some(former) = known.as_ref().filter(|known| known.table != *entry) {
+        let message = format!(
+            "{}: the former entry {} has yet to be deleted",
+            entry.label(),
+            former.table
+        );
+        return Err(Error::new(Code::Unavailable, message));
+    }
     if checks
         || known
             .as_ref()
@@ -131,7 +137,8 @@ pub async fn register(
     }
 }
 
-/// Deletes an entry. That is tried only once, because the catalog or its credentials may be gone for good.
+/// Deletes an entry. If that fails, it stays registered and vacuum keeps its version, unless the catalog never
+/// confirmed it.
 ///
 /// # Errors
 /// Those of the catalog, or a storage error.
@@ -142,6 +149,14 @@ pub async fn deregister(
     location: &str,
 ) -> Result<()> {
     let deleted = async { catalog?.delete(entry, location).await }.await;
-    root.delete(path(entry.kind)).await?;
-    deleted.map_err(|e| e.context(entry.label()))
+    let (path, mut hint) = (path(entry.kind), "delete it manually".to_owned());
+    if deleted.is_ok() || Registration::version_in(root, entry).await?.is_none() {
+        root.delete(path).await?;
+    } else {
+        hint = format!("this is retried; to give up, delete the file {location}/{path}");
+    }
+    deleted.map_err(|e| {
+        e.context(format!("failed to delete {}", entry.label()))
+            .with_hint(hint)
+    })
 }

@@ -14,8 +14,12 @@ pub(crate) const DELTA_VERSION: &str = "tidegate.delta-version";
 pub(crate) const DELTA_TIME: &str = "tidegate.delta-timestamp-ms";
 /// Key of a snapshot without the delta-encoded integers of earlier releases.
 pub(crate) const ORDINARY: &str = "tidegate.ordinary-files";
+/// Key of a snapshot that is not the last of its publication.
+pub(crate) const INTERMEDIATE: &str = "tidegate.intermediate";
+/// Publications that a file lists at most. After an outage one has many snapshots, and streams need them all.
+const PUBLICATIONS_MAX: usize = 100;
 /// Snapshots that a file lists at most.
-const SNAPSHOTS_MAX: usize = 100;
+const SNAPSHOTS_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename = "struct", rename_all = "kebab-case")]
@@ -89,8 +93,18 @@ impl TableMetadata {
             self.schemas.push(schema);
         }
         self.snapshots.push(snapshot);
-        let oldest = self.snapshots.iter().rev().nth(SNAPSHOTS_MAX - 1);
-        self.expire_before(oldest.map_or(0, |own| own.sequence_number));
+        let latest = || self.snapshots.iter().rev();
+        let mut publications = latest().filter(|own| !own.summary.get().contains(INTERMEDIATE));
+        let limits = [
+            publications.nth(PUBLICATIONS_MAX - 1),
+            latest().nth(SNAPSHOTS_MAX - 1),
+        ];
+        let oldest = limits
+            .into_iter()
+            .flatten()
+            .map(|own| own.sequence_number)
+            .max();
+        self.expire_before(oldest.unwrap_or(0));
     }
 
     /// Removes the snapshots below a sequence number, and the schemas that only they had.
@@ -139,5 +153,41 @@ impl TableMetadata {
         };
         serde_json::to_vec(&document)
             .map_err(|e| Error::internal("failed to encode Iceberg metadata").with_source(e))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The oldest listed snapshot after runs of final and of intermediate snapshots.
+    fn oldest_after(runs: &[(usize, &str)]) -> u64 {
+        let mut metadata = TableMetadata::default();
+        let labels = runs
+            .iter()
+            .flat_map(|&(count, label)| std::iter::repeat_n(label, count));
+        for (sequence_number, label) in (1..).zip(labels) {
+            let snapshot = Snapshot {
+                snapshot_id: 1,
+                parent_snapshot_id: None,
+                sequence_number,
+                timestamp_ms: 0,
+                manifest_list: String::new(),
+                schema_id: 0,
+                summary: serde_json::value::to_raw_value(&json!({label: "true"})).unwrap(),
+            };
+            metadata.push(snapshot, metadata.schema_with(Vec::new()));
+        }
+        metadata.snapshots[0].sequence_number
+    }
+
+    #[test]
+    fn a_long_catch_up_counts_as_one_publication() {
+        assert_eq!(oldest_after(&[(101, ORDINARY)]), 2);
+        assert_eq!(
+            oldest_after(&[(100, ORDINARY), (300, INTERMEDIATE), (1, ORDINARY)]),
+            2
+        );
+        assert_eq!(oldest_after(&[(1, ORDINARY), (1_001, INTERMEDIATE)]), 3);
     }
 }

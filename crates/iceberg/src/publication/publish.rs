@@ -13,7 +13,9 @@ use super::stages::{self, Stage};
 use super::state::State;
 use super::{deletes, is_lost, read_json, retry_conflicts, write_json};
 use crate::format::manifest::{Origin, encode_list};
-use crate::format::metadata::{DELTA_TIME, DELTA_VERSION, ORDINARY, Snapshot, TableMetadata};
+use crate::format::metadata::{
+    DELTA_TIME, DELTA_VERSION, INTERMEDIATE, ORDINARY, Snapshot, TableMetadata,
+};
 use crate::format::schema::{fields_json, require_distinct_names};
 use crate::names;
 
@@ -34,6 +36,14 @@ pub struct Publisher<'a> {
     pub checks_files: bool,
     /// A snapshot of this version or a later one reuses no file of an earlier one, which may name erased partitions.
     pub fresh_from: Option<tidegate_change::TableVersion>,
+}
+
+/// What a snapshot is within its publication.
+#[derive(Clone, Copy)]
+struct Role {
+    /// Whether it changes files, but no row.
+    is_rewrite: bool,
+    is_intermediate: bool,
 }
 
 impl Publisher<'_> {
@@ -84,14 +94,19 @@ impl Publisher<'_> {
                 continue;
             }
             let base = (&latest, previous, state);
-            let next = self
-                .add(base, &earlier, stage.is_rewrite && is_whole)
-                .await?;
+            let role = Role {
+                is_rewrite: stage.is_rewrite && is_whole,
+                is_intermediate: true,
+            };
+            let next = self.add(base, &earlier, role).await?;
             (latest.number, is_whole) = (Some(next.number), true);
             (state, previous) = (self.state_of(Some(&next)).await?, Some(next));
         }
-        self.add((&latest, previous, state), snapshot, is_rewrite && is_whole)
-            .await
+        let role = Role {
+            is_rewrite: is_rewrite && is_whole,
+            is_intermediate: false,
+        };
+        self.add((&latest, previous, state), snapshot, role).await
     }
 
     async fn state_of(&self, published: Option<&Published>) -> Result<Option<State>> {
@@ -130,7 +145,7 @@ impl Publisher<'_> {
         &self,
         (latest, previous, state): (&Latest, Option<Published>, Option<State>),
         snapshot: &TableSnapshot,
-        is_rewrite: bool,
+        role: Role,
     ) -> Result<Published> {
         let columns = readable_columns(snapshot)?;
         let number = latest.next_number(self.root).await?;
@@ -138,7 +153,7 @@ impl Publisher<'_> {
             .as_ref()
             .map(|own| State::path(origin_of(&own.current)));
         let metadata = previous.map_or_else(|| self.empty_metadata(snapshot), |own| own.metadata);
-        let target = (snapshot, &columns, is_rewrite);
+        let target = (snapshot, &columns, role);
         let metadata = match self.write(target, number, &metadata, state.as_ref()).await {
             Err(error) if is_lost(&error) && state.is_some() => {
                 tracing::warn!(%error, "the last Iceberg snapshot is unreadable; publishing all files");
@@ -227,7 +242,7 @@ impl Publisher<'_> {
     /// Writes the files of a snapshot, all of them without `state`, and returns the metadata that has it.
     async fn write(
         &self,
-        (snapshot, columns, is_rewrite): (&TableSnapshot, &Schema, bool),
+        (snapshot, columns, role): (&TableSnapshot, &Schema, Role),
         number: u64,
         metadata: &TableMetadata,
         state: Option<&State>,
@@ -266,11 +281,11 @@ impl Publisher<'_> {
             && (state.is_some() || parent.is_none());
         let operation = match is_append {
             true => "append",
-            false if is_rewrite && state.is_some() => "replace",
+            false if role.is_rewrite && state.is_some() => "replace",
             false => "overwrite",
         };
         let mut summary = plan::summary(before, &after, &plan, origin);
-        summary.extend(labels(snapshot, operation));
+        summary.extend(labels(snapshot, operation, role));
         let current = Snapshot {
             snapshot_id: origin.snapshot_id,
             parent_snapshot_id,
@@ -288,7 +303,11 @@ impl Publisher<'_> {
 }
 
 /// The entries of a summary that are not counts.
-fn labels(snapshot: &TableSnapshot, operation: &str) -> impl Iterator<Item = (String, String)> {
+fn labels(
+    snapshot: &TableSnapshot,
+    operation: &str,
+    role: Role,
+) -> impl Iterator<Item = (String, String)> {
     let is_ordinary = snapshot.files.iter().all(|file| file.is_ordinary());
     let labels = [
         ("operation", Some(operation.to_owned())),
@@ -297,6 +316,7 @@ fn labels(snapshot: &TableSnapshot, operation: &str) -> impl Iterator<Item = (St
             DELTA_TIME,
             snapshot.in_commit_timestamp_ms.map(|ms| ms.to_string()),
         ),
+        (INTERMEDIATE, role.is_intermediate.then(|| true.to_string())),
         (ORDINARY, is_ordinary.then(|| true.to_string())),
     ];
     labels

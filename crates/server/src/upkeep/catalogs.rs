@@ -6,8 +6,7 @@ use tidegate_change::{Error, Result};
 use tidegate_cluster::Stores;
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_iceberg::{
-    Catalog, CatalogKind, CatalogStatus, Entry, LOG_TARGET, Listing, deregister, register,
-    registered,
+    Catalog, CatalogKind, CatalogStatus, Entry, Listing, deregister, register, registered,
 };
 
 use super::spec_of;
@@ -42,35 +41,36 @@ impl Embedded {
                 errors.extend(Box::pin(entered).await.err());
             }
         }
-        let joined = errors
-            .into_iter()
-            .reduce(|first: Error, next| next.context(format!("{first}; also")));
-        joined.map_or(Ok(()), Err)
+        joined(errors)
     }
 
     /// Deletes the table's entries that are not `wanted`.
     pub(super) async fn leave_catalogs(
         &self,
-        table: &str,
         (root, location): (&TableRoot, &str),
         wanted: &[Entry],
     ) -> Result<()> {
         let known =
             futures::future::try_join_all(CatalogKind::ALL.map(|kind| registered(root, kind)))
                 .await?;
+        let mut errors = Vec::new();
         for entry in known
             .into_iter()
             .flatten()
             .filter(|entry| !wanted.contains(entry))
         {
-            if let Err(error) =
-                Box::pin(deregister(self.catalog(entry.kind), &entry, root, location)).await
-            {
-                tracing::warn!(target: LOG_TARGET, table, %entry, %error, "failed to delete a catalog entry; delete it manually");
-            }
+            let deleted = deregister(self.catalog(entry.kind), &entry, root, location);
+            errors.extend(Box::pin(deleted).await.err());
         }
-        Ok(())
+        joined(errors)
     }
+}
+
+fn joined(errors: Vec<Error>) -> Result<()> {
+    let joined = errors
+        .into_iter()
+        .reduce(|first, next| next.context(format!("{first}; also")));
+    joined.map_or(Ok(()), Err)
 }
 
 impl Lake {

@@ -183,8 +183,7 @@ impl Embedded {
         let (root, location) = (&root, url.as_str());
         let spec = spec_of(table, snapshot)?;
         let entries = Entry::wanted(table, &spec);
-        self.leave_catalogs(table, (root, location), &entries)
-            .await?;
+        let left = self.leave_catalogs((root, location), &entries).await;
         let (publications, now_ns) = (&self.upkeep.publications, self.options.clock.monotonic_ns());
         let checks = publications.with(table, |own| self.since(own.checked_ns) >= TRUSTED);
         let published = match spec.iceberg {
@@ -207,7 +206,7 @@ impl Embedded {
         if checks && published.is_ok() {
             publications.with(table, |own| own.checked_ns = Some(now_ns));
         }
-        published.and(registered)
+        published.and(left).and(registered)
     }
 
     async fn publish_iceberg(
@@ -240,8 +239,8 @@ impl Embedded {
                 self.lake().open(&state.location)?,
                 self.lake().url(&state.location),
             );
-            if let Err(error) = self.leave_catalogs(table, (&root, &url), &[]).await {
-                tracing::warn!(target: LOG_TARGET, table, %error, "failed to look for catalog entries to delete");
+            if let Err(error) = self.leave_catalogs((&root, &url), &[]).await {
+                tracing::warn!(target: LOG_TARGET, table, %error, "a catalog entry may remain; delete it manually");
             }
         }
         self.coordinator.drop_table(table, keep_files).await

@@ -10,6 +10,7 @@ mod target;
 use serde::Serialize;
 use tidegate_change::spec::FeedMode;
 use tidegate_change::{Code, Error, Kind, Result, TableVersion};
+use tidegate_delta::TableDefinition;
 use tidegate_delta::actions::Action;
 use tidegate_delta::feed::record_changes;
 
@@ -103,6 +104,7 @@ impl Coordinator {
         let target = self.restore_target(open.id, open.table, version).await;
         let target = target.map_err(|e: Error| e.context(format!("table {name}")))?;
         let current = self.head_snapshot(open.id, open.table).await?;
+        let target = TableDefinition::restorable(&current, target)?;
         let now_ms = self.parts.clock.now_ms();
         let (mut actions, rewind) =
             actions::plan(&current, &target, &open.table.producers, now_ms)?;
