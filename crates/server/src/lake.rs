@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::{Duration, UNIX_EPOCH};
 
 use object_store::ObjectStore;
 use object_store::path::Path as StorePath;
@@ -215,6 +216,23 @@ impl Lake {
             return Ok(());
         }
         remember(directory, ADDRESS_FILE, format!("{address}\n").as_bytes())
+    }
+
+    /// Deletes the unfinished files that were last written up to a time. No listing shows them, and in a shared directory
+    /// no recovery deletes them.
+    pub(crate) fn remove_unfinished(&self, root: &TableRoot, until_ms: i64) -> Result<u64> {
+        let Place::Local { store, .. } = &self.place else {
+            return Ok(0);
+        };
+        let until = UNIX_EPOCH + Duration::from_millis(until_ms.unsigned_abs());
+        let removed = store.remove_temporaries_until(root.path(), Some(until));
+        removed.map_err(|e| {
+            Error::new(
+                Code::Io,
+                format!("location {}: cleanup failed", root.path()),
+            )
+            .with_source(e)
+        })
     }
 
     /// Checks that the lake can be listed. A missing directory is an error only if it `must_exist`.

@@ -104,6 +104,15 @@ def test_the_search_finds_a_copy_that_came_back(cli):
     assert not file.exists()
 
 
+def test_the_unfinished_file_of_a_killed_node_is_deleted_from_a_shared_directory(start_cluster):
+    cli = start_cluster().nodes[0]
+    plain(cli)
+    [file] = Path(cli.location("t")).glob("*.parquet")
+    file.with_name(".tidegate-tmp-1").write_bytes(file.read_bytes())
+    cli.run("erase", "t", "--key", 1, "--key", 3)
+    assert holders(["owner-1"], files_below(file.parent)) == []
+
+
 def test_a_bad_request_changes_nothing(cli):
     plain(cli)
     for arguments, message in [
@@ -241,7 +250,7 @@ def test_a_cluster_completes_an_erasure_whose_coordinator_is_killed(aws, start_c
         return response
 
     aws.intercept = intercept
-    job = victim.json("erase", kind, *people.selection(), "--no-wait")["id"]
+    job = victim.json("erase", kind, *people.selection(), "--no-wait")["job_id"]
     is_started.set()
     victim.process.wait()
     cluster.start(1, lake=lake)

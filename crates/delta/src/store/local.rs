@@ -6,6 +6,7 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::path::{Path as FsPath, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
 use std::time::UNIX_EPOCH;
 
 use async_trait::async_trait;
@@ -77,6 +78,25 @@ impl LocalStore {
     /// # Errors
     /// The first file or directory that cannot be read or removed.
     pub fn remove_temporaries(&self, prefix: &Path) -> Result<u64> {
+        self.remove_temporaries_until(prefix, None)
+    }
+
+    /// The same for those that were last written up to a time. A live writer of such a file fails.
+    ///
+    /// # Errors
+    /// As [`Self::remove_temporaries`].
+    pub fn remove_temporaries_until(
+        &self,
+        prefix: &Path,
+        until: Option<SystemTime>,
+    ) -> Result<u64> {
+        let remove = |entry: &fs::DirEntry| {
+            let modified = entry.metadata()?.modified()?;
+            match until.is_none_or(|until| modified <= until) {
+                true => self.disk.delete(&entry.path()).map(|()| 1),
+                false => Ok(0),
+            }
+        };
         let mut removed = 0;
         let mut directories = vec![self.file_path(prefix)];
         while let Some(directory) = directories.pop() {
@@ -93,10 +113,10 @@ impl LocalStore {
                 {
                     directories.push(entry.path());
                 } else if is_temporary(&entry.file_name().to_string_lossy()) {
-                    self.disk
-                        .delete(&entry.path())
-                        .map_err(|e| failed(&entry.path(), e))?;
-                    removed += 1;
+                    removed += match remove(&entry) {
+                        Err(e) if e.kind() == io::ErrorKind::NotFound => 0,
+                        other => other.map_err(|e| failed(&entry.path(), e))?,
+                    };
                 }
             }
         }

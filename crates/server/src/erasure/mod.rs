@@ -252,9 +252,12 @@ impl Embedded {
             return Err(Error::new(Code::TimedOut, message)
                 .with_hint("repeat the erasure when it has ended"));
         }
+        let unfinished = self
+            .lake()
+            .remove_unfinished(&self.reader().root(table)?, start.time_ms)?;
         self.check_and_publish(table).await;
         let deleted = Box::pin(self.coordinator.delete_history(table, start)).await?;
-        receipt.files_deleted = deleted.files + deleted.log_files;
+        receipt.files_deleted = deleted.files + deleted.log_files + unfinished;
         Ok(erasures)
     }
 }
