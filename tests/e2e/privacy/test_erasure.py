@@ -270,6 +270,7 @@ def test_a_cluster_completes_an_erasure_whose_coordinator_is_killed(aws, start_c
     [
         ({"type": "date", "format": "dd/MM/yyyy"}, "03/02/1980", "1980-02-03"),
         ({"type": "decimal(9,2)", "scale": 2}, "MDk=", "123.45"),
+        ({"type": "struct<x:long,y:string>"}, {"x": 1, "y": "a"}, {"x": 1, "y": "a"}),
     ],
 )
 def test_rejects_are_found_by_a_key_in_a_declared_format(cli, column, given, key):
@@ -278,6 +279,30 @@ def test_rejects_are_found_by_a_key_in_a_declared_format(cli, column, given, key
     cli.apply("t", [{"id": given, "seq": 1}, {"id": given, "seq": "private"}])
     receipt = cli.json("erase", "t", "--key", json.dumps({"id": key}))
     assert (receipt["rows_deleted"], receipt["rejects_deleted"]) == (1, 1)
+
+
+def test_rejects_are_found_under_every_former_name_of_the_key(cli):
+    plain(cli, on_invalid="quarantine")
+    for old, new in itertools.pairwise(["id", "second", "third"]):
+        cli.apply("t", [{old: 1, "seq": "private"}, {old: 2, "seq": 6}])
+        cli.run("table", "alter", "t", "--rename-column", old, new)
+    assert cli.json("erase", "t", "--key", 1)["rejects_deleted"] == 2
+
+
+def test_malformed_csv_is_found_by_a_key_with_delimiters_or_quotes(cli):
+    schema = [{"name": "id", "type": "string"}, {"name": "seq", "type": "long"}]
+    cli.create({"name": "t", "schema": schema, "keys": ["id"], "sequence_by": "seq", "on_invalid": "quarantine"})
+    cli.apply("t", cli.write("a.csv", 'id,seq\nvalid,1\nidp|7,1,extra\n"A ""B"", C",1,extra\nother,1,extra\n'))
+    assert cli.json("erase", "t", "--key", "idp|7", "--key", json.dumps('A "B", C'))["rejects_deleted"] == 2
+
+
+def test_a_condition_reaches_earlier_versions_although_the_keys_are_erased_already(cli):
+    plain(cli)
+    cli.run("erase", "t", "--key", 1)
+    cli.apply("t", [{"id": 3, "seq": 6}])
+    cli.run("optimize", "t", "--full")
+    cli.run("erase", "t", "--key", 1, "--where", "owner = 'owner-1'")
+    assert holders(["owner-1"], files_below(cli.cwd / "data")) == []
 
 
 def test_an_old_invalid_event_is_withheld_after_its_key_has_returned(cli):

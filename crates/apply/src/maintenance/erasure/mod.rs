@@ -36,6 +36,9 @@ pub struct Selection {
     /// Whether the table has rejects, to which the condition does not apply.
     #[serde(default)]
     pub may_miss_rejects: bool,
+    /// Whether there is a condition, which may also match rows that only earlier versions have.
+    #[serde(default)]
+    pub has_condition: bool,
 }
 
 /// What an erasure would do to a version.
@@ -89,8 +92,8 @@ pub async fn estimate(
         .filter(|(_, entry)| entry.is_pending)
         .map(|(hash, _)| hash);
     let hashes: BTreeSet<_> = pending.chain(selection.hashes.iter().copied()).collect();
-    // A condition without a match may still match rows of earlier versions.
-    let has_begun = !hashes.is_empty() || Erasures::of(&work.snapshot)?.unfinished.is_some();
+    let has_begun = (!hashes.is_empty() && !selection.has_condition)
+        || Erasures::of(&work.snapshot)?.unfinished.is_some();
     let is_removed =
         has_begun && rewritten.files_rewritten == 0 && selection.hashes.iter().all(is_known);
     Ok(Estimate {

@@ -82,6 +82,7 @@ pub async fn select(
             &mut selection,
         ))
         .await?;
+        selection.has_condition = true;
         selection.may_miss_rejects = !progress::rejects_files(&work.snapshot)?.is_empty();
     }
     check_count(&selection)?;

@@ -56,6 +56,45 @@ fn tokenize(text: &str, depth: usize, tokens: &mut Vec<String>) {
     }
 }
 
+/// The cells of a line of CSV, with each of the usual delimiters. A cell may contain the others, and doubled quotes.
+fn cells(record: &str) -> Vec<String> {
+    let line = serde_json::from_str::<String>(record).unwrap_or_else(|_| record.to_owned());
+    let mut cells = Vec::new();
+    for delimiter in [',', ';', '|', '\t'] {
+        let mut is_quoted = false;
+        let parts = line.split(|own| {
+            is_quoted ^= own == '"';
+            own == delimiter && !is_quoted
+        });
+        cells.extend(parts.map(|cell| {
+            let quoted = cell.strip_prefix('"').and_then(|own| own.strip_suffix('"'));
+            quoted.map_or_else(|| cell.to_owned(), |own| own.replace("\"\"", "\""))
+        }));
+    }
+    cells
+}
+
+/// Appends the JSON of the fields with one of the names, at any depth, for a key that is more than one token.
+fn nested_values(value: &Value, names: &[String], found: &mut Vec<String>) {
+    match value {
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                if names.iter().any(|own| own.eq_ignore_ascii_case(name)) {
+                    found.push(field.to_string());
+                }
+                nested_values(field, names, found);
+            }
+        }
+        Value::Array(items) => items
+            .iter()
+            .for_each(|item| nested_values(item, names, found)),
+        Value::String(text) if text.starts_with('{') => {
+            nested_values(&text.parse().unwrap_or_default(), names, found)
+        }
+        _ => {}
+    }
+}
+
 /// What follows the names. The second token is the value of a wrapper such as Avro's `{"long": 7}`.
 fn values_of<'a>(tokens: &'a [String], names: &[impl AsRef<str>]) -> BTreeSet<&'a str> {
     let is_name = |token: &String| {
@@ -114,14 +153,16 @@ impl RecordKeys {
     ) -> Result<Self> {
         let mut columns = Vec::new();
         for key in layout.key_columns().filter(|_| layout.position.is_none()) {
-            let original = ColumnChange::original_name(&layout.column_changes, &key.name);
+            let changes = &layout.column_changes;
+            let former = (0..changes.len())
+                .map(|first| ColumnChange::original_name(&changes[first..], &key.name).to_owned());
             let mapped = spec.spec.source.columns.iter();
             let fields = mapped
                 .filter(|(_, column)| **column == key.name)
                 .map(|(field, _)| field.clone());
             columns.push(KeyColumn {
-                names: [key.name.clone(), original.to_owned()]
-                    .into_iter()
+                names: std::iter::once(key.name.clone())
+                    .chain(BTreeSet::from_iter(former))
                     .chain(fields)
                     .collect(),
                 data_type: key.data_type.clone(),
@@ -138,16 +179,20 @@ impl RecordKeys {
         let (has_names, mut columns, mut count) =
             (record.trim_start().starts_with('{'), Vec::new(), 1_usize);
         for key @ KeyColumn { names, .. } in &self.columns {
-            let sources = if names[0] == SOURCE_TABLE {
+            let mut others = if names[0] == SOURCE_TABLE {
                 source_tables(&tokens)
             } else {
                 Vec::new()
             };
-            let mut texts = values_of(&tokens, names);
-            texts.extend(sources.iter().map(String::as_str));
-            if texts.is_empty() && !has_names {
-                texts.extend(tokens.iter().map(String::as_str));
+            if key.data_type.is_nested() {
+                nested_values(&record.parse().unwrap_or_default(), names, &mut others);
             }
+            let mut texts = values_of(&tokens, names);
+            if texts.is_empty() && others.is_empty() && !has_names {
+                texts.extend(tokens.iter().map(String::as_str));
+                others = cells(record);
+            }
+            texts.extend(others.iter().map(String::as_str));
             let values = Vec::from_iter(texts.into_iter().flat_map(|text| key.parse(text)));
             count = count.saturating_mul(values.len());
             columns.push(values);
