@@ -150,6 +150,15 @@ def test_a_consumer_reads_the_delete_before_its_versions_are_lost(cli):
     assert "EXPIRED" in cli.run(*run, "-o", "json", code=1).stdout
 
 
+def test_a_pipeline_does_not_store_the_value_at_which_its_transform_fails(cli):
+    plain(cli)
+    table = {"name": "silver", "sequence_by": "seq", "transform": "SELECT *, CAST(owner AS int) n FROM source"}
+    file = cli.write("p.yaml", json.dumps({"name": "p", "source": {"delta": "t"}, "tables": [table]}))
+    assert "cannot cast '…' to int" in cli.fails("pipeline", "run", "-f", file, "--once")
+    cli.run("erase", "t", "--where", "true")
+    assert holders(["owner-"], files_below(cli.cwd / "data")) == []
+
+
 def test_a_python_erasure_waits_for_a_running_pipeline(serve, eventually):
     node = serve()
     plain(node)

@@ -102,3 +102,10 @@ def test_a_restore_keeps_the_mask_of_a_later_column(cli):
     cli.run("restore", "t", "--version", 1)
     cli.apply("t", [{"id": 1, "seq": 2, "email": "ann@plain", "phone": "555"}])
     assert cli.rows("t") == [{"id": 1, "seq": 2, "email": hashed("ann@plain"), "phone": None}]
+
+
+def test_a_mask_of_a_nested_field_fails_the_batch(cli):
+    cli.create(spec(mask={"contact.email": "hash"}))
+    batch = cli.write("a.jsonl", [{"id": 1, "seq": 1, "contact": {"email": "ann@plain"}}])
+    assert "mask the whole column contact" in cli.fails("apply", "t", batch, code=2)
+    assert holders(["ann@plain"], files_below(cli.cwd / "data")) == []

@@ -29,6 +29,16 @@ pub(super) fn domains(
         if resolved.find_column(name).is_some() || fields.any(|own| own.eq_ignore_ascii_case(name))
         {
             stored.used.insert(name.to_lowercase());
+        } else if let Some((outer, _)) = name.split_once('.')
+            && resolved.find_column(outer).is_some()
+        {
+            return Err(lost(
+                resolved,
+                &format!("the nested field {name} cannot be masked"),
+            )
+            .with_hint(format!(
+                "mask the whole column {outer}, or extract the field with a transform"
+            )));
         } else if spec.first && stored.used.contains(&name.to_lowercase()) {
             return Err(lost(resolved, &format!("the masked column {name} is missing"))
                 .with_hint("if the source renamed it, put the new name in `mask`; otherwise remove its mask"));

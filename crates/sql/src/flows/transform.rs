@@ -6,8 +6,8 @@ use std::sync::Arc;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use tidegate_change::Result;
 use tidegate_pipeline::{ROW_NUMBER, TransformInput, Transformer};
@@ -17,7 +17,7 @@ use tidegate_server::access::Caller;
 use tidegate_server::statements::ViewCounts;
 
 use crate::engine::{Context, Engine};
-use crate::error::{at, from_datafusion, invalid, unsupported};
+use crate::error::{at, from_datafusion, invalid, unsupported, without_value};
 use crate::execution::{session_state, spawn};
 use crate::plan::streams::{Role, Streams};
 use crate::plan::{Destination, Planner};
@@ -101,7 +101,13 @@ impl SqlTransformer {
             let mut context = engine.context(Caller::unrestricted());
             context.view_counts = view_counts;
             let rows = spawn(run(context, sql.to_owned(), input).boxed());
-            rows.await.map_err(|error| error.context("transform"))
+            let rows = rows
+                .await
+                .map_err(|error| without_value(error).context("transform"))?;
+            Ok(Rows::new(
+                Arc::clone(rows.schema()),
+                rows.into_stream().map_err(without_value),
+            ))
         })
     }
 }
