@@ -191,7 +191,10 @@ fn with_property(mut spec: TableSpec, key: &str, value: &str) -> Result<TableSpe
         "delta.universalformat.enabledformats" if word == "iceberg" => ("iceberg", json!(true)),
         "delta.deletedfileretentionduration" => ("deleted_file_retention", interval()),
         "delta.logretentionduration" => ("log_retention", interval()),
-        TOMBSTONE_RETENTION => ("tombstone_retention", json!(format!("{value}s"))),
+        // A table without a key has no tombstones, so it only stores the property.
+        TOMBSTONE_RETENTION if spec.mode != TableMode::Append => {
+            ("tombstone_retention", json!(format!("{value}s")))
+        }
         name if is_always_on(name, value) => return Ok(spec),
         "delta.appendonly"
             if word == "false"

@@ -14,6 +14,9 @@ use crate::syntax::{METADATA, MODIFICATION_TIME};
 /// The default name of the column for values that fit no other.
 pub(crate) const RESCUED_DATA: &str = "_rescued_data";
 
+/// Names a column for malformed records, which well-formed files have only if their schema declares it.
+const CORRUPT_RECORD: &str = "columnnameofcorruptrecord";
+
 const FEED_PREFIX: &str = "_exported";
 
 /// Options for how Databricks finds files, sizes batches and keeps state. They do not change the rows.
@@ -117,6 +120,21 @@ impl FileOptions {
                     .with_hint("remove it, or do its work in the query"));
             }
         }
+        let is_declared = |name: &str| {
+            options
+                .columns
+                .iter()
+                .any(|own| own.0.eq_ignore_ascii_case(name))
+        };
+        if arguments
+            .iter()
+            .any(|(name, value)| option_key(name) == CORRUPT_RECORD && is_declared(value))
+        {
+            return Err(
+                unsupported("a schema with the column of columnNameOfCorruptRecord")
+                    .with_hint("use rescuedDataColumn, or mode => 'DROPMALFORMED'"),
+            );
+        }
         let rescued = options.rescued.clone();
         options
             .columns
@@ -185,14 +203,16 @@ impl FileOptions {
                 (self.has_metadata, self.needs_modification_time) =
                     (true, field == MODIFICATION_TIME);
             }
-            ("inferschema", "true") => {}
+            ("inferschema", "true") | (CORRUPT_RECORD, _) => {}
             option => return Ok(WITHOUT_EFFECT.contains(&key) || ALWAYS.contains(&option)),
         }
         Ok(true)
     }
 
     fn declare(&mut self, option: &str, text: &str) -> Result<()> {
-        let DataType::Struct(fields) = parse_schema(text)? else {
+        // Earlier Spark versions read `"""id INT"""` as three adjacent strings, without the inner quotes.
+        let unquoted = text.strip_prefix('"').and_then(|own| own.strip_suffix('"'));
+        let DataType::Struct(fields) = parse_schema(unquoted.unwrap_or(text))? else {
             return Err(invalid(format!(
                 "{option}: expected columns, such as 'id INT, name STRING'"
             )));
