@@ -139,7 +139,8 @@ impl Decoder<'_> {
         if self.rows.len() == 0
             && let Some(warning) = check_snapshot(&self.plan.change, &record, operation)
         {
-            self.warn(&warning.code, &warning.message, place);
+            let at = format!("{} {place}", self.rows.source().file);
+            self.rows.warnings.push(warning.at(at));
         }
         match operation {
             SourceOperation::Delete => record.before = Some(self.row(row)),
