@@ -345,3 +345,16 @@ def test_a_pivot_filters_each_aggregate_of_an_expression(cli, pipeline):
         f"{odd}.pivot('team').sum('n').fillna(0).orderBy('odd').select('null', '`b c`')": [[20, 0], [0, 30]],
     }
     check_frames(cli, pipeline, cases)
+
+
+def test_the_name_of_a_table_qualifies_its_columns(cli, pipeline):
+    cli.run("sql", "CREATE TABLE zoo.pets AS SELECT 1 id, 'Rex' name; CREATE TABLE owners AS SELECT 1 id, 'Ada' name")
+    pets, owners = "spark.table('zoo.pets')", "spark.table('owners')"
+    cases = {
+        f"{pets}.where('pets.id = 1').select('Pets.name')": [["Rex"]],
+        f"{pets}.join({owners}, 'id').select('pets.name')": [["Rex"]],
+        f"{pets}.join({owners}.where('id > 0'), 'id').select('owners.name')": [["Ada"]],
+        f"{pets}.join({owners}, F.col('pets.id') == F.col('owners.id')).select(F.upper('owners.name'))": [["ADA"]],
+        f"{pets}.select(F.struct(F.lit(7).alias('id')).alias('pets')).select('pets.id')": [[7]],
+    }
+    check_frames(cli, pipeline, cases)

@@ -32,6 +32,8 @@ class Source:
     # Where its table names were written; None for a path.
     namespace: Namespace | None = None
     is_files: bool = False
+    # The name that qualifies its columns, if it is a table or view.
+    table: str = ""
 
 
 class DataFrame(StandaloneDataFrame):
@@ -42,10 +44,11 @@ class DataFrame(StandaloneDataFrame):
     def to_sql(self, restored: Sequence[str] = ()) -> str:
         """`restored` are dropped columns to add to the result."""
         (query,) = self._get_expressions(optimize=False)
+        sources = self.session.sources
+        _query.resolve_table_names(query, {name: source.table.lower() for name, source in sources.items()})
         for name in restored:
             _query.restore(query, query, name)
         _query.provide_filtered(query)
-        sources = self.session.sources
         _query.provide_metadata(query, {name for name, source in sources.items() if source.is_files})
         _query.keep_order(query)
         _query.copy_shared_streams(query, {name for name, source in sources.items() if source.is_stream})

@@ -1,7 +1,7 @@
 """Corrections to the query that sqlframe builds."""
 
 import functools
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from sqlglot import exp
@@ -48,6 +48,31 @@ def copy_shared_streams(query: Any, streams: Collection[str]) -> None:
             step.pop()
             if not steps.expressions:
                 steps.pop()
+
+
+def resolve_table_names(query: Any, tables: Mapping[str, str]) -> None:
+    """Replaces the table in `table.column` with the step that passes on that column. `tables` has each source's."""
+    steps = {cte.alias: cte.this for cte in query.ctes}
+
+    def inputs(select: Any) -> list[Any]:
+        return [own for own in select.find_all(exp.Table) if own.parent_select is select]
+
+    def passes_on(relation: str, table: str, name: str) -> bool:
+        if relation not in steps:
+            return tables.get(relation) == table
+        found = [own.unalias() for own in steps[relation].selects if own.alias_or_name.lower() == name]
+        if len(found) != 1 or not isinstance(found[0], exp.Column) or found[0].name.lower() != name:
+            return False
+        origins = (own for own in inputs(steps[relation]) if found[0].table in ("", own.alias_or_name))
+        return any(passes_on(own.name, table, name) for own in origins)
+
+    for select in (*steps.values(), query):
+        for column in select.find_all(exp.Column):
+            parts = [part.name.lower() for part in column.parts]
+            if len(parts) > 1 and parts[0] in tables.values() and column.parent_select is select:
+                having = [own for own in inputs(select) if own.name in steps and passes_on(own.name, *parts[:2])]
+                if len(having) == 1:
+                    column.parts[0].set("this", having[0].alias_or_name)
 
 
 def provide_filtered(query: Any) -> None:

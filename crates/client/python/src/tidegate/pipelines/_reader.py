@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from .._statements import identifier, literal
+from .._statements import identifier, literal, name_parts
 from . import _types
 from ._failure import unsupported
 from ._frame import DataFrame, Source
@@ -49,7 +49,7 @@ class Reader:
             _take(options, "skipChangeCommits")
         relation = table_relation(name, options, self._is_stream)
         is_stream = self._is_stream or is_streaming_view
-        return self._spark.frame(Source(relation, is_stream, datasets.namespace))
+        return self._spark.frame(Source(relation, is_stream, datasets.namespace, table=name_parts(tableName)[-1]))
 
     def load(
         self, path: str | None = None, format: str | None = None, schema: Any = None, **options: object
