@@ -58,9 +58,5 @@ async fn replay(context: &Context, table: &str, dry_run: bool) -> Result<()> {
     if dry_run {
         context.say("dry run: nothing is applied");
     }
-    commands::batch::report(
-        context,
-        &BatchStatus::Done(Box::new(result)),
-        arguments.dry_run,
-    )
+    commands::batch::report(context, &BatchStatus::Done(Box::new(result)), dry_run)
 }
