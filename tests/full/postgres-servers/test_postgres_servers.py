@@ -141,16 +141,22 @@ def test_a_tunnel_checks_the_host_key_and_returns_after_it_is_cut_or_goes_silent
             for number, fault in enumerate([signal.SIGKILL, signal.SIGSTOP]):
                 sessions = descendants(sshd.pid)
                 with writers(db.sql, change, "SELECT pg_sleep(0.02)"):
-                    for process in sessions:
-                        os.kill(process, fault)
+                    send_signal(sessions, fault)
                     db.sql(f"DELETE FROM keyed WHERE id % 7 = {number}")
                 eventually(lambda: not db.differences("keyed") and not db.differences("heap"), 120)
-            for process in sessions:
-                os.kill(process, signal.SIGKILL)
+            send_signal(sessions, signal.SIGKILL)
         assert db.recopies() == {}
         kill_under_schema_changes(db)
         db.sync()
     db.assert_mirrored("keyed", "heap")
+
+
+def send_signal(processes, number):
+    assert processes
+    for process in processes:
+        # A session's monitor exits when its child is killed.
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(process, number)
 
 
 def descendants(process):
