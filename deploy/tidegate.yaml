@@ -1,5 +1,5 @@
 # A single node with TLS and authentication, for the container image and the systemd unit.
-# deploy/credentials creates the files in /etc/tidegate/credentials. docs/configuration.md lists every setting.
+# deploy/credentials creates the files in /etc/tidegate/credentials. docs/reference/settings.md lists every setting.
 listen: 0.0.0.0:7420
 http:
   listen: 0.0.0.0:7480

@@ -24,7 +24,7 @@ auth:
   # Or list hashed tokens here, as {name, sha256, roles}, and the chart creates that secret.
   tokens: []
 
-# More node settings, such as memory, sources, stores or auth.oidc. See docs/configuration.md.
+# More node settings, such as memory, sources, stores or auth.oidc. See docs/reference/settings.md.
 config: {}
 
 # Object store and Kafka credentials, for example envFrom: [{secretRef: {name: lake-credentials}}].

@@ -1,9 +1,11 @@
 """The manual's examples work as written."""
 
+import os
+
 import pytest
 from transcript import follow
 
-WALKTHROUGHS = [["README.md", "docs/table-format.md"], ["docs/getting-started.md"], ["docs/python.md"]]
+WALKTHROUGHS = [["README.md", "docs/table-format.md"], ["docs/python.md"]]
 WALKTHROUGHS += [["docs/warnings.md"], ["docs/expectations.md"], ["docs/python-pipelines.md"]]
 WALKTHROUGHS += [["docs/open-tables.md"], ["docs/jobs.md"]]
 
@@ -13,6 +15,25 @@ def test_commands_print_what_the_page_shows(pages, repo, tmp_path, binary, monke
     monkeypatch.setenv("PYTHONPATH", str(repo / "crates/client/python/src"))
     text = "".join((repo / page).read_text() for page in pages)
     assert follow(text, tmp_path, binary) == text.count("\n$ ") + text.count("```python\n") > 0
+
+
+def test_getting_started_and_the_mirror_page(repo, tmp_path, binary, monkeypatch):
+    monkeypatch.syspath_prepend(repo / "tests/e2e/postgres")
+    from postgres_server import Server
+
+    def check(page):
+        text = (repo / "docs" / page).read_text().replace("5432", str(server.port)).replace("localhost", "127.0.0.1")
+        assert follow(text, tmp_path, binary) == text.count("\n$ ") + text.count("```python\n") > 0
+
+    server = Server(tmp_path)
+    try:
+        monkeypatch.setenv("PATH", f"{server.bin}{os.pathsep}{os.environ['PATH']}")
+        check("getting-started.md")
+        assert server.sql("TABLE pg_replication_slots") == ""
+        monkeypatch.setenv("DATABASE_URL", server.url("shop"))
+        check("mirrors.md")
+    finally:
+        server.close()
 
 
 @pytest.mark.parametrize("session", ["$ tidegate read missing | cat", "$ tidegate --version\nanother program"])
