@@ -24,12 +24,12 @@ function copyProgress({ copied_rows: done, lag_events: left }) {
 }
 
 function targetGrid(pipeline) {
+  const pending = ["Pending (offsets, files or versions)", (table) => count(table.pending), "number"];
   const copy = ["Copy", (table) => isCopying(table) && copyProgress(table)];
   const columns = [
     ["Table", tableLink],
     ["State", (table) => badge(isCopying(table) && table.state === "active" ? "copying" : table.state)],
-    ...(pipeline.tables.some(isCopying) ? [copy] : []),
-    ["Pending (offsets, files or versions)", (table) => count(table.pending), "number"],
+    pipeline.tables.some(isCopying) ? copy : pending,
     ["Lag (events)", (table) => count(table.lag_events), "number"],
     ["Lag (time)", (table) => duration(table.lag_seconds), "number"],
   ];
