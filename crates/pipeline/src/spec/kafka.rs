@@ -42,7 +42,7 @@ pub(crate) struct KafkaSpec {
     #[serde(default)]
     pub(crate) properties: BTreeMap<String, Value>,
     /// The schema registry: a URL, or a mapping that also has credentials.
-    #[schemars(default, schema_with = "super::schema::registry")]
+    #[schemars(with = "Option<super::schema::Registry>")]
     pub(crate) schema_registry: Option<RegistrySpec>,
 }
 

@@ -3,8 +3,6 @@
 use std::sync::LazyLock;
 
 use schemars::JsonSchema;
-use schemars::r#gen::SchemaGenerator;
-use schemars::schema::Schema;
 use serde_json::{Value, json};
 use tidegate_change::{Result, TableSpec, json_schema};
 
@@ -47,6 +45,15 @@ struct EntrySettings {
     scope_by: Option<Vec<String>>,
 }
 
+/// The two forms of `schema_registry`.
+#[derive(JsonSchema)]
+#[schemars(untagged)]
+#[expect(dead_code, reason = "`RegistrySpec` parses both forms")]
+pub(super) enum Registry {
+    Url(String),
+    Mapping(RegistrySpec),
+}
+
 /// The schemas of the fields of `defaults`.
 static DEFAULTS: LazyLock<Fields> = LazyLock::new(|| {
     fields::<TableSpec>()
@@ -87,11 +94,6 @@ impl Document {
             check(&format!("tables: entry {number}"), entry, &ENTRY)
         })
     }
-}
-
-pub(super) fn registry(generator: &mut SchemaGenerator) -> Schema {
-    let mapping = generator.subschema_for::<Option<RegistrySpec>>();
-    json_schema::literal(&json!({"anyOf": [{"type": "string"}, mapping]}))
 }
 
 fn fields<T: JsonSchema>() -> impl Iterator<Item = (String, Value)> {
