@@ -1,5 +1,6 @@
 """One bucket in memory that speaks the XML APIs of S3, Google Cloud Storage and Azure, with their documented limits."""
 
+import logging
 import re
 import threading
 import zlib
@@ -20,6 +21,7 @@ class StoreStub:
     """`lacks` names the operations that it rejects. `throttled` counts the next deletes that must be retried."""
 
     def __init__(self) -> None:
+        logging.getLogger("werkzeug").setLevel(logging.ERROR)
         self.objects: dict[str, bytes] = {}
         self.parts: dict[str, bytes] = {}
         self.lacks: set[str] = set()
