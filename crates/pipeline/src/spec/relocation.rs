@@ -38,7 +38,7 @@ impl PipelineSpec {
         while let Some((name, value)) = open.pop() {
             match value {
                 Value::Object(fields) => {
-                    open.extend(fields.iter_mut().map(|(name, own)| (name.as_str(), own)))
+                    open.extend(fields.iter_mut().map(|(name, own)| (name.as_str(), own)));
                 }
                 Value::Array(items) => open.extend(items.iter_mut().map(|own| (name, own))),
                 Value::String(text) if text.starts_with("env:") => variables.push(text.clone()),
