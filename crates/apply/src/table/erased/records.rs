@@ -89,7 +89,7 @@ fn nested_values(value: &Value, names: &[String], found: &mut Vec<String>) {
             .iter()
             .for_each(|item| nested_values(item, names, found)),
         Value::String(text) if text.starts_with('{') => {
-            nested_values(&text.parse().unwrap_or_default(), names, found)
+            nested_values(&text.parse().unwrap_or_default(), names, found);
         }
         _ => {}
     }
