@@ -109,3 +109,10 @@ def test_a_mask_of_a_nested_field_fails_the_batch(cli):
     batch = cli.write("a.jsonl", [{"id": 1, "seq": 1, "contact": {"email": "ann@plain"}}])
     assert "mask the whole column contact" in cli.fails("apply", "t", batch, code=2)
     assert holders(["ann@plain"], files_below(cli.cwd / "data")) == []
+
+
+def test_a_dump_is_masked_before_it_is_compared(cli):
+    cli.create(spec())
+    dump = cli.write("dump.jsonl", [{"id": 1, "seq": 1, "email": "ann@plain", "phone": 555}])
+    cli.apply("t", dump)
+    assert cli.json("verify", "t", "--against", dump)["equal"] == 1

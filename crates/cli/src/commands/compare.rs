@@ -114,6 +114,10 @@ fn dump_spec(resolved: &ResolvedSpec) -> Result<TableSpec> {
     {
         column.default = None;
     }
+    spec.mask = resolved.masks();
+    spec.mask
+        .retain(|name, _| columns.iter().any(|own| own.name.to_lowercase() == *name));
+    spec.mask_secret.clone_from(&resolved.spec.mask_secret);
     spec.schema = Some(columns);
     Ok(spec)
 }
