@@ -50,3 +50,44 @@ def test_iso_timestamps_are_ordered_as_instants(cli):
     cli.create(cli.run("init", source, "--keys", "id", "--sequence-by", "at").stdout)
     cli.apply("t", source)
     assert cli.rows("t")[0]["v"] == "new"
+
+
+def test_all_missing_options_are_requested_at_once(cli):
+    error = cli.fails("init", cli.write("t.csv", "id,at\n1,2\n"), code=2)
+    assert "--keys and --sequence-by are required" in error and "id, at" in error
+    events = [
+        {"op": "c", "after": {"id": 1}, "source": {"connector": "postgresql", "schema": "s", "table": name, "lsn": 1}}
+        for name in ("orders", "items")
+    ]
+    mixed = cli.write("mixed.jsonl", events)
+    assert "--table, and pass its --keys" in cli.fails("init", mixed, code=2)
+    assert 'did you mean "s.orders"?' in cli.fails("init", mixed, "--table", "ordres", code=2)
+
+
+@pytest.mark.parametrize("marker", ["NA", "#N/A", "NULL", r"\N", "-"])
+def test_a_null_marker_does_not_make_a_column_text(cli, marker):
+    source = cli.write("t.csv", "id,delay,day,note\n1,5,2024-01-31,?\n2,?,?,?\n".replace("?", marker))
+    spec = cli.run("init", source, "--keys", "id", "--sequence-by", "id").stdout
+    assert [column["type"] for column in yaml.safe_load(spec)["schema"]] == ["long", "long", "date", "string"]
+    assert "Check that it also means NULL in note" in spec
+    cli.create(spec)
+    cli.apply("t", source)
+    assert [(row["delay"], row["day"]) for row in cli.rows("t")] == [(5, "2024-01-31"), (None, None)]
+
+
+@pytest.mark.parametrize(
+    ("content", "null_value", "kept"),
+    [
+        ("id,country\n1,NA\n2,DE\n", None, "`NA` is kept as text in country"),
+        ("id,n\nNA,1\nDE,NA\n", None, "`NA` is kept as text in n, id"),
+        ("id,a,b,c\n1,1,1,1\n2,NA,NULL,NULL\n", "NULL", "`NA` is kept as text in a"),
+    ],
+    ids=["only in text", "in a text key", "two markers"],
+)
+def test_a_doubtful_marker_is_only_mentioned(cli, content, null_value, kept):
+    spec = cli.run("init", cli.write("t.csv", content), "--keys", "id", "--mode", "snapshot").stdout
+    assert yaml.safe_load(spec)["source"].get("null_value") == null_value and kept in spec
+
+
+def test_json_has_no_null_markers(cli):
+    assert "NA" not in cli.run("init", cli.write("t.jsonl", [{"n": 1}, {"n": "NA"}]), "--mode", "append").stdout

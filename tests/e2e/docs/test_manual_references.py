@@ -52,35 +52,6 @@ def test_every_cited_rule_is_defined_once(repo):
     assert sorted(defined) == sorted(cited)
 
 
-def test_the_error_codes_are_the_documented_ones(repo):
-    codes = re.findall(r'= "([A-Z0-9_]+)", \w+;', (repo / "crates/change/src/error.rs").read_text())
-    documented = re.findall(r"^\| `([A-Z0-9_]+)` \|", prose(repo / "docs/errors.md"), re.MULTILINE)
-    assert "NULL_KEY" in codes
-    assert sorted(documented) == sorted(codes)
-
-
-def test_every_command_is_documented(repo, cli):
-    def commands(*words):
-        section = cli.run(*words, "-h").stdout.partition("Commands:\n")[2].partition("\n\n")[0]
-        names = [name for name in re.findall(r"^  (\S+)", section, re.MULTILINE) if name != "help"]
-        return [command for name in names for command in commands(*words, name)] or [" ".join(words)]
-
-    found, page = commands(), prose(repo / "docs/cli.md")
-    assert "table create" in found
-    assert [command for command in found if not re.search(f"`{command}[` ]", page)] == []
-
-
-def test_every_setting_is_documented(repo, cli):
-    def names(value, *path):
-        if isinstance(value, dict) and value:
-            return [name for key, inner in value.items() for name in names(inner, *path, key)]
-        return [".".join(path)]
-
-    found, page = names(cli.json("config", "show")["node"]), prose(repo / "docs/configuration.md")
-    assert "limits.batches" in found
-    assert [name for name in found if f"`{name}`" not in page] == []
-
-
 def test_every_spec_field_is_documented(repo):
     source = "".join(path.read_text() for path in files(repo, "crates/change/src/spec/*.rs"))
     structs = re.findall(r"^pub struct (?:Table|Column|Source)Spec \{(.*?)^\}", source, re.MULTILINE | re.DOTALL)

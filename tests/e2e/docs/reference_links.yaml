@@ -1,0 +1,101 @@
+# Links of the generated pages: page, entry, phrase, and target within docs.
+commands:
+  --config: {Configuration: reference/settings.md}
+  --memory-limit: {Memory limit: memory.md}
+  apply: {its result: reference/commands.md#batch-result}
+  apply --batch-id: {Idempotency key: commit-protocol.md#batch-ids-and-retries}
+  apply --snapshot: {snapshot: snapshots.md}
+  apply --snapshot-scope: {limits the snapshot: snapshots.md#snapshots-of-one-region-or-day}
+  cluster: {cluster: cluster.md}
+  cluster upgrade: {rolling upgrade: upgrading.md#rolling-upgrade}
+  config: {configuration: reference/settings.md}
+  demo --serve: {console: console.md}
+  erase: {Remove keys: privacy.md}
+  export: {plain Parquet: open-tables.md#plain-parquet}
+  job: {jobs: jobs.md}
+  mirror: {MySQL: mysql.md, PostgreSQL: postgres.md}
+  mirror --catalog: {catalogs: catalogs.md}
+  optimize: {maintenance: maintenance.md}
+  pipeline create: {in the cluster: pipelines.md#on-a-cluster}
+  pipeline events: {events: pipelines.md#events}
+  pipeline recopy: {replication slot: postgres.md#the-replication-slot}
+  pipeline run: {pipeline: pipelines.md}
+  pipeline seek: {Move the positions: kafka.md#move-a-position}
+  pipeline verify: {Compare: mirrors.md#verify-and-repair}
+  pipeline versions: {as of one transaction: consistent-reads.md}
+  read --as-of: {point-in-time reads: history.md#point-in-time-reads}
+  recover: {Register all tables: runbooks.md#recovering-a-lake}
+  restore: {undoing: restore.md}
+  result.expectations: {expectation: expectations.md}
+  result.unresolved: {key changes: semantics.md#key-changes}
+  result.warnings: {Warnings: reference/warnings.md}
+  sql: {SQL: sql.md}
+  table acknowledge: {warnings: warnings.md}
+  table alter: {change one column: column-changes.md}
+  table connect: {open a table in another engine: open-tables.md}
+  table create: {spec: spec.md}
+  table new-epoch: {log restarted: debezium.md#positions-that-restart}
+  token: {access tokens: security.md#tokens}
+  vacuum: {retention period: maintenance.md#retention}
+  verify: {compare: verify-and-repair.md}
+errors:
+  CONSUMER_BEHIND: {erasure: privacy.md#consumers}
+  EXPECTATION_FAILED: {expectation: expectations.md}
+  EXPIRED: {Kafka's retention: kafka.md#gaps-and-resets, MySQL's binlog: mysql.md#retention-and-failover, replication slot: postgres.md#the-replication-slot, retention: maintenance.md#retention}
+  FOREIGN_DUPLICATE: {Another engine: table-format.md#other-writers}
+  INVALID_ALTER: {cannot change: spec.md#changing-a-spec}
+  PERMISSION_DENIED: {roles: security.md#roles}
+  QUARANTINED: {leaving quarantine: runbooks.md#leaving-quarantine}
+  RESNAPSHOT: {second initial snapshot: debezium.md#a-second-initial-snapshot}
+  RESOURCE_EXHAUSTED: {limit: limits.md}
+  SOURCE_NOT_READY: {MySQL: mysql.md, PostgreSQL: postgres.md}
+  SOURCE_RESET: {'`pipeline recopy`': postgres.md#the-replication-slot, '`pipeline seek`': kafka.md#gaps-and-resets, log positions restarted: debezium.md#positions-that-restart}
+  UNSUPPORTED: {'`cluster upgrade`': upgrading.md#features-that-need-a-later-protocol}
+settings:
+  auth.audit_log: {audit log: security.md#audit-log}
+  auth.certificates: {client certificates: security.md#client-certificates}
+  auth.oidc.issuer: {OIDC provider: security.md#oidc}
+  auth.tokens_file: {tokens: security.md#tokens}
+  catalogs: {catalog entries: catalogs.md}
+  catalogs.iceberg.recreate: {Create an entry again: catalogs.md#servers-that-cannot-update-an-entry}
+  catalogs.unity.recreate: {Create an entry again: catalogs.md#servers-that-cannot-update-an-entry}
+  exports: {export jobs: jobs.md}
+  http.listen: {console: console.md, metrics and health checks: monitoring.md}
+  limits.query_memory: {memory limit: memory.md}
+  limits.spool_bytes: {stages the rest in the lake: cluster.md#large-jobs}
+  memory_limit: {Memory: memory.md}
+  stores: {cloud stores: cloud-stores.md}
+  stores.cache.size: {disk cache: cloud-stores.md#disk-cache}
+warnings:
+  AMBIGUOUS_DIALECT: {may not mean what you intended: python.md#the-dialect-of-conditions}
+  AMBIGUOUS_EXPORT: {export's: snapshots.md#a-landing-zone-of-exports}
+  BEYOND_DEDUP_HORIZON: {deduplication horizon: deduplication.md}
+  CASCADE_NOT_LOGGED: {without logging them: mysql.md#cascades}
+  COLUMN_NOT_FILLED: {changed its type or has a computed default: postgres.md#schema-changes}
+  COLUMN_SKIPPED: {generated column: postgres.md#types}
+  DDL_NOT_APPLIED: {did not follow: column-changes.md#what-the-source-reports}
+  DUPLICATE_SOURCE_KEY: {Delta source: pipelines.md#delta-tables}
+  ERASED_KEY_RETURNED: {erased key: privacy.md#after-an-erasure}
+  EXPECTATION_VIOLATED: {expectation: expectations.md}
+  FILE_MOVED: {archived: file-sources.md#archiving}
+  HISTORY_GAP: {copied again: postgres.md#schema-changes}
+  KEY_CHANGE_PENDING: {key change: semantics.md#key-changes}
+  KEY_NOT_IDENTITY: {replica identity: debezium.md#keys}
+  LATE_EXPORT: {full export: snapshots.md#a-landing-zone-of-exports}
+  MISORDERED: {lone tombstones: debezium.md#compacted-topics}
+  NEW_COLUMN: {set it: column-changes.md}
+  NO_REPLICA_IDENTITY: {replica identity: postgres.md#tables-without-a-replica-identity}
+  PARTITION_IDENTITY: {'`REPLICA IDENTITY FULL`': postgres.md#statements-that-postgresql-rejects}
+  SCOPE_CHANGED: {scoped snapshot: snapshots.md#snapshots-of-one-region-or-day}
+  SHARED_KEY: {tenants: tenants.md#when-a-table-is-merged}
+  SOURCE_COLUMN_DIVERGED: {Delta source: pipelines.md#delta-tables}
+  SOURCE_DDL: {DMS message: cdc-formats.md#dms-messages, 'dropped, renamed or truncated a table or partition': column-changes.md#what-the-source-reports}
+  STATEMENT_LOGGED: {logged a write as a statement: mysql.md#what-the-binlog-lacks}
+  STREAMS_INTERRUPTED: {Restart Spark's streams: column-changes.md#streams-and-column-mapping}
+  TABLE_RECREATED: {key changed: postgres.md#schema-changes}
+  TOMBSTONE_SKIPPED: {compacted topics: debezium.md#compacted-topics}
+  TOPIC_MISSING: {Kafka topic: kafka.md#gaps-and-resets}
+  TRANSACTIONS_HIDDEN: {polled: polling.md#late-commits}
+  UNCHECKED_KEY: {'`keys`': mirrors.md#table-settings}
+  UNRESOLVED_VALUES: {key change: semantics.md#key-changes, overlapping keys: semantics.md#overlapping-keys}
+  UNROUTED_RECORDS: {invalid records: kafka.md#records}
