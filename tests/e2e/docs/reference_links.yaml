@@ -49,7 +49,7 @@ errors:
   RESNAPSHOT: {second initial snapshot: debezium.md#a-second-initial-snapshot}
   RESOURCE_EXHAUSTED: {limit: limits.md}
   SOURCE_NOT_READY: {MySQL: mysql.md, PostgreSQL: postgres.md}
-  SOURCE_RESET: {'`pipeline recopy`': postgres.md#the-replication-slot, '`pipeline seek`': kafka.md#gaps-and-resets, log positions restarted: debezium.md#positions-that-restart}
+  SOURCE_RESET: {'`pipeline recopy`': mirrors.md#failures, '`pipeline seek`': kafka.md#gaps-and-resets, log positions restarted: debezium.md#positions-that-restart}
   UNSUPPORTED: {'`cluster upgrade`': upgrading.md#features-that-need-a-later-protocol}
 settings:
   auth.audit_log: {audit log: security.md#audit-log}
@@ -71,14 +71,14 @@ warnings:
   AMBIGUOUS_EXPORT: {export's: snapshots.md#a-landing-zone-of-exports}
   BEYOND_DEDUP_HORIZON: {deduplication horizon: deduplication.md}
   CASCADE_NOT_LOGGED: {without logging them: mysql.md#cascades}
-  COLUMN_NOT_FILLED: {changed its type or has a computed default: postgres.md#schema-changes}
+  COLUMN_NOT_FILLED: {changed its type or has a computed default: mirrors.md#in-tables-with-history}
   COLUMN_SKIPPED: {generated column: postgres.md#types}
   DDL_NOT_APPLIED: {did not follow: column-changes.md#what-the-source-reports}
   DUPLICATE_SOURCE_KEY: {Delta source: pipelines.md#delta-tables}
   ERASED_KEY_RETURNED: {erased key: privacy.md#after-an-erasure}
   EXPECTATION_VIOLATED: {expectation: expectations.md}
   FILE_MOVED: {archived: file-sources.md#archiving}
-  HISTORY_GAP: {copied again: postgres.md#schema-changes}
+  HISTORY_GAP: {copied again: mirrors.md#copies}
   KEY_CHANGE_PENDING: {key change: semantics.md#key-changes}
   KEY_NOT_IDENTITY: {replica identity: debezium.md#keys}
   LATE_EXPORT: {full export: snapshots.md#a-landing-zone-of-exports}
@@ -92,7 +92,7 @@ warnings:
   SOURCE_DDL: {DMS message: cdc-formats.md#dms-messages, 'dropped, renamed or truncated a table or partition': column-changes.md#what-the-source-reports}
   STATEMENT_LOGGED: {logged a write as a statement: mysql.md#what-the-binlog-lacks}
   STREAMS_INTERRUPTED: {Restart Spark's streams: column-changes.md#streams-and-column-mapping}
-  TABLE_RECREATED: {key changed: postgres.md#schema-changes}
+  TABLE_RECREATED: {key changed: mirrors.md#schema-changes}
   TOMBSTONE_SKIPPED: {compacted topics: debezium.md#compacted-topics}
   TOPIC_MISSING: {Kafka topic: kafka.md#gaps-and-resets}
   TRANSACTIONS_HIDDEN: {polled: polling.md#late-commits}
