@@ -102,4 +102,4 @@ def test_both_the_schema_and_the_parser_reject(cli, validators, kind, fields, me
 
 def test_a_described_spec_with_all_its_defaults_is_valid(cli, validators):
     cli.create(VALID["spec"])
-    validators["spec"].validate(cli.json("table", "describe", "t")["spec"])
+    validators["spec"].validate(cli.json("table", "describe", "t")["spec"]["spec"])

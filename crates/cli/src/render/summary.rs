@@ -6,11 +6,11 @@ use tidegate_change::BatchResult;
 /// The version and the counts that are not zero, such as `orders, version 3: 4 events in 0.07s (3 inserted, 1 late)`.
 pub(crate) fn summary(result: &BatchResult, is_dry_run: bool) -> String {
     let counters = &result.counters;
+    // `unchanged` is left out, because it counts the rows of late and duplicated events again.
     let counts = [
         (counters.inserted, "inserted"),
         (counters.updated, "updated"),
         (counters.deleted, "deleted"),
-        (counters.unchanged, "unchanged"),
         (counters.late, "late"),
         (counters.duplicates, "duplicated"),
         (counters.ties, "tied"),
