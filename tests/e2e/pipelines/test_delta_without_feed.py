@@ -110,3 +110,42 @@ def test_a_rewrite_may_change_the_columns_and_the_feed_may_begin(cli):
         DeltaTable(path).alter.set_table_properties({"delta.enableChangeDataFeed": json.dumps(is_enabled)})
         DeltaTable(path).update({"id": "id + 2"})
     check_copy(cli, path)
+
+
+def overwrite(path, **columns):
+    write_deltalake(path, pyarrow.table(columns), mode="overwrite", schema_mode="overwrite")
+
+
+def test_an_overwrite_with_other_types_replaces_the_values(cli):
+    path = cli.cwd / "old"
+    overwrite(path, id=[1, 2], v=[1.5, 2.5], code=["007", "n/a"], point=[{"x": 1, "y": 2}] * 2)
+    check_copy(cli, path)
+    overwrite(path, id=[1, 2], v=[1, 2], code=[7, None], point=[{"x": 1}] * 2)
+    check_copy(cli, path)
+    assert [(row["code"], row["point"].get("y")) for row in cli.rows("copy")] == [("7", None), (None, None)]
+
+
+def test_a_key_whose_new_type_changes_its_values_stops_the_table(cli):
+    path = cli.cwd / "old"
+    overwrite(path, id=["01"], v=[1])
+    check_copy(cli, path)
+    overwrite(path, id=[1], v=[1])
+    file = pipeline(cli, {"delta": str(path)}, [{"name": "copy", "keys": ["id"]}])
+    assert "key column id changed its type" in cli.run("pipeline", "run", "-f", file, "--once", code=1).stderr
+    assert cli.rows("copy") == [{"id": "01", "v": 1}]
+
+
+@pytest.mark.parametrize("has_feed", ["false", "true"])
+def test_a_merge_that_adds_a_column_and_replaces_the_id_is_followed(cli, has_feed):
+    path = cli.cwd / "old"
+    write_deltalake(path, pyarrow.table({"id": [1], "v": [1]}), configuration={"delta.enableChangeDataFeed": has_feed})
+    check_copy(cli, path)
+    for key, column in [(2, "a"), (3, "b")]:
+        DeltaTable(path).update({"v": "v + 1"})
+        rows = pyarrow.table({"id": [key], "v": [key], column: ["x"]})
+        merger = DeltaTable(path).merge(rows, "s.id = t.id", source_alias="s", target_alias="t", merge_schema=True)
+        merger.when_not_matched_insert_all().execute()
+    check_copy(cli, path)
+    assert [(row["a"], row["b"]) for row in cli.rows("copy")] == [(None, None), ("x", None), (None, "x")]
+    DeltaTable(path).restore(0)
+    check_copy(cli, path)

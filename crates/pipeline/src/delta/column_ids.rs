@@ -1,8 +1,11 @@
 //! Compares the schemas of two versions of another engine's table, by column id where it has column mapping.
 
+use arrow::datatypes::DataType as ArrowType;
 use delta_kernel::Snapshot;
+use delta_kernel::engine::arrow_conversion::TryFromKernel;
 use delta_kernel::schema::{DataType, StructField, StructType};
 use delta_kernel::table_features::ColumnMappingMode;
+use tidegate_change::types;
 
 use super::columns::ColumnChanges;
 
@@ -32,6 +35,8 @@ pub(super) fn compare(before: &Snapshot, after: &Snapshot) -> ColumnChanges {
         }
         if has_ids && !keeps_members(&field.data_type, &now.data_type, max_id) {
             changes.diverged.push(now.name.clone());
+        } else if !keeps_values(&field.data_type, &now.data_type) {
+            changes.retyped.push(field.name.clone());
         }
     }
     for field in new.fields() {
@@ -43,6 +48,18 @@ pub(super) fn compare(before: &Snapshot, after: &Snapshot) -> ColumnChanges {
         }
     }
     changes
+}
+
+/// Whether a conversion to the new type never turns one value into another.
+fn keeps_values(old: &DataType, new: &DataType) -> bool {
+    match [old, new].map(ArrowType::try_from_kernel) {
+        [Ok(old), Ok(new)] => {
+            types::widens_to(&old, &new)
+                || types::gains_fields(&old, &new)
+                || (old.is_integer() && (new.is_integer() || new == ArrowType::Utf8))
+        }
+        _ => old == new,
+    }
 }
 
 fn by_id<'a>(schema: &'a StructType, field: &StructField) -> Option<&'a StructField> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use arrow::datatypes::Schema;
 use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SchemaEvolution, TableMode};
-use tidegate_change::{Result, TableSpec, Warning, WarningCode, types};
+use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, types};
 
 use crate::session::Session;
 
@@ -17,6 +17,8 @@ pub(super) struct ColumnChanges {
     pub(super) added: Vec<String>,
     /// Columns whose values changed in a way that no alter reproduces.
     pub(super) diverged: Vec<String>,
+    /// Columns whose new type may not hold their earlier values.
+    pub(super) retyped: Vec<String>,
 }
 
 impl ColumnChanges {
@@ -52,6 +54,7 @@ pub(super) async fn follow(
     }
     let sink = session.host.sink.clone();
     let stored = sink.resolved(table).await?;
+    check_retyped(session, table, &stored, &changes.retyped).await?;
     // An append table is a record of past events, which keep their values.
     if stored.spec.mode == TableMode::Append {
         changes.dropped.clear();
@@ -88,6 +91,34 @@ pub(super) async fn follow(
     for name in &changes.added {
         if let Some(spec) = adding_again(&sink.resolved(table).await?, name, schema)? {
             alter(spec).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The rows that the version removes arrive in its new types, in which a key may name another row.
+async fn check_retyped(
+    session: &mut Session,
+    table: &str,
+    stored: &ResolvedSpec,
+    columns: &[String],
+) -> Result<()> {
+    for name in columns {
+        if stored.spec.mode == TableMode::Append || session.transform_of(table).is_some() {
+            let message = "the source changed this column's type, so the rows that it removed have converted values or \
+                           NULL; if the table's key depends on the column, drop the table to reload it";
+            let warning = Warning::new(WarningCode::SourceColumnDiverged, message).in_column(name);
+            session.warn(Some(table), warning).await?;
+        } else if column_of(stored, name).is_some_and(|column| {
+            stored
+                .spec
+                .keys
+                .iter()
+                .any(|key| key.eq_ignore_ascii_case(&column))
+        }) {
+            let message =
+                format!("key column {name} changed its type, so earlier rows cannot be matched");
+            return Err(Error::new(Code::SourceReset, message));
         }
     }
     Ok(())

@@ -123,6 +123,17 @@ impl Foreign {
             .to_owned()
     }
 
+    pub(super) async fn id_at(&self, version: u64) -> Result<String> {
+        self.with(move |own| {
+            Ok(Self {
+                snapshot: own.at(version)?,
+                ..own
+            }
+            .id())
+        })
+        .await
+    }
+
     pub(super) fn version(&self) -> u64 {
         self.snapshot.version()
     }

@@ -37,7 +37,7 @@ use crate::staging::stage;
 use growth::Growth;
 use origin::Origin;
 
-/// Prefix of the position that holds the next version; the source table's id follows.
+/// Prefix of the position that holds the next version; the source's id in the version before it follows.
 const NEXT_VERSION: &str = "delta/";
 /// Most source versions in one batch.
 const VERSIONS_MAX: u64 = 256;
@@ -168,7 +168,12 @@ pub(crate) async fn measure(session: &mut Session, source: &str) -> Result<()> {
 
 /// `events` are those of all pending versions, if they were just read.
 async fn set_lag(session: &mut Session, origin: &Origin, table: &str, events: Option<u64>) {
-    let next = next_version(session, origin, table).unwrap_or(origin.version);
+    // A position beyond the log is that of a source that was replaced.
+    let is_replaced = last_position(session, table)
+        .is_some_and(|(next, id)| id != origin.id && next > origin.version);
+    let next = next_version(session, origin, table)
+        .filter(|_| !is_replaced)
+        .unwrap_or(origin.version);
     let pending = (origin.version + 1).saturating_sub(next);
     let lag = &mut session.progress(table).lag;
     if pending == 0 {
@@ -185,11 +190,19 @@ async fn set_lag(session: &mut Session, origin: &Origin, table: &str, events: Op
     }
 }
 
+/// The version after the last one that a table committed, and the id that the source had then.
+fn last_position(session: &Session, table: &str) -> Option<(u64, String)> {
+    let positions = session.positions_of(table, NEXT_VERSION).into_iter();
+    let (name, next) = positions.max_by_key(|(_, next)| *next)?;
+    Some((
+        next.cast_unsigned(),
+        name.strip_prefix(NEXT_VERSION)?.to_owned(),
+    ))
+}
+
 /// The first version that a table has not applied; none if it needs the snapshot.
 fn next_version(session: &mut Session, origin: &Origin, table: &str) -> Option<u64> {
-    let stored = session
-        .position(table, &format!("{NEXT_VERSION}{}", origin.id))
-        .map(i64::cast_unsigned);
+    let stored = last_position(session, table).map(|(next, _)| next);
     let skipped = session
         .progress(table)
         .feed
@@ -202,15 +215,20 @@ fn next_version(session: &mut Session, origin: &Origin, table: &str) -> Option<u
         .map(|next| origin.resume_at(next))
 }
 
-/// Fails if the source is not the table that `position` refers to, or is the target itself.
-fn check_origin(session: &mut Session, origin: &Origin, table: &str, position: &str) -> Result<()> {
-    let stored = session.position(table, position);
-    let follows_another = stored.is_none()
-        && session
-            .positions(NEXT_VERSION)
-            .iter()
-            .any(|(name, _)| *name == table);
-    if follows_another || stored > Some(origin.version.cast_signed() + 1) {
+/// Whether the source's log continues the one that a table has read.
+async fn continues(session: &mut Session, origin: &Origin, table: &str) -> Result<bool> {
+    let Some((next, id)) = last_position(session, table) else {
+        return Ok(true);
+    };
+    let passed = session.progress(table).feed.as_ref();
+    let is_known = id == origin.id || passed.is_some_and(|(id, _)| *id == origin.id);
+    Ok(next <= origin.version + 1
+        && (is_known || origin.id_at(next.saturating_sub(1)).await? == id))
+}
+
+/// Fails if the source is not the table that was read before, or is the target itself.
+async fn check_origin(session: &mut Session, origin: &Origin, table: &str) -> Result<()> {
+    if !continues(session, origin, table).await? {
         return Err(Error::new(
             Code::SourceReset,
             "it is not the table that was read before: it was recreated or replaced",
@@ -232,8 +250,7 @@ fn check_origin(session: &mut Session, origin: &Origin, table: &str, position: &
 
 /// Reads what is new for a table, if anything is.
 async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Option<Step>> {
-    let position = format!("{NEXT_VERSION}{}", origin.id);
-    check_origin(session, origin, table, &position)?;
+    check_origin(session, origin, table).await?;
     let first = next_version(session, origin, table);
     if first > Some(origin.version) {
         return Ok(None);
@@ -245,7 +262,7 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
     let (next, schema) = (last + 1, Arc::clone(rows.schema()));
     // A version that alters columns starts its range. It is committed even without rows, so that it is followed once.
     let mut is_altered = false;
-    if let Some(first) = first.filter(|_| session.position(table, &position).is_some()) {
+    if let Some(first) = first.filter(|_| last_position(session, table).is_some()) {
         let changes = Box::pin(origin.column_changes(first)).await?;
         is_altered = !changes.is_empty();
         if is_altered {
@@ -287,6 +304,7 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
     for warning in origin.take_warnings() {
         session.warn(Some(table), warning).await?;
     }
+    let position = format!("{NEXT_VERSION}{}", origin.id_at(last).await?);
     let positions = BTreeMap::from([(position, next.cast_signed())]);
     // Rows that a view dropped are committed as their counts.
     let has_dropped = view_counts.report().values().any(|own| own.failed > 0);

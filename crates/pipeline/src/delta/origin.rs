@@ -91,6 +91,14 @@ impl Origin {
         })
     }
 
+    /// The table's id in a version. delta-rs replaces the id in a merge that adds a column.
+    pub(super) async fn id_at(&self, version: u64) -> Result<String> {
+        match &self.table {
+            Table::Foreign(foreign) if version < self.version => foreign.id_at(version).await,
+            _ => Ok(self.id.clone()),
+        }
+    }
+
     /// The next version to read instead of `next`, which an erasure may have deleted because it changes no row.
     pub(super) fn resume_at(&self, next: u64) -> u64 {
         self.erasures.resume_at(next)

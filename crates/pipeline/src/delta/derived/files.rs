@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow::array::{RecordBatch, new_null_array};
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::filter_record_batch;
+use arrow::compute::{can_cast_types, cast, filter_record_batch};
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use delta_kernel::engine::arrow_data::EngineDataArrowExt;
@@ -51,12 +51,14 @@ impl Files {
         })
     }
 
-    /// Whether rows may have come unchanged from the files of the previous version. If a column was replaced, a target
-    /// has lost its values, and needs equal rows too.
+    /// Whether rows may have come unchanged from the files of the previous version. If a column was replaced or has
+    /// another type, a target needs even the rows that look equal.
     pub(super) fn may_copy_from(&self, before: &Self) -> bool {
         let keeps_columns = before.scan.logical_schema().fields().all(|old| {
             let new = self.scan.logical_schema().field(old.name());
-            new.is_some_and(|new| new.column_mapping_id() == old.column_mapping_id())
+            new.is_some_and(|new| {
+                new.column_mapping_id() == old.column_mapping_id() && new.data_type == old.data_type
+            })
         });
         keeps_columns
             && self
@@ -140,8 +142,12 @@ impl Files {
                 .fields()
                 .iter()
                 .map(|field| match rows.column_by_name(field.name()) {
-                    Some(column) => conform(column, field.data_type()).map_err(|e| {
-                        ArrowError::CastError(format!("column {}: {e}", field.name()))
+                    // Only removed rows have another type. A value that the new type cannot hold becomes NULL.
+                    Some(column) => conform(column, field.data_type()).or_else(|_| {
+                        match can_cast_types(column.data_type(), field.data_type()) {
+                            true => cast(column, field.data_type()),
+                            false => Ok(new_null_array(field.data_type(), rows.num_rows())),
+                        }
                     }),
                     None => Ok(new_null_array(field.data_type(), rows.num_rows())),
                 });
