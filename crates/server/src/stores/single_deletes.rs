@@ -15,11 +15,13 @@ use object_store::{ClientConfigKey, ClientOptions, Error, Result};
 use reqwest::header::CONTENT_LENGTH;
 use reqwest::{Method, StatusCode, Url};
 
-use crate::group::pause;
+use crate::group::{pause, within};
 
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(900);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
+/// The time beyond the retry timeout for the last backoff and request.
+const LAST_ATTEMPT: Duration = Duration::from_secs(45);
 /// The settings that are taken from the store's own client.
 const CLIENT_SETTINGS: [ClientConfigKey; 7] = [
     ClientConfigKey::AllowHttp,
@@ -69,8 +71,13 @@ impl SingleDeletes {
         }))
     }
 
-    /// A missing object counts as deleted, because a retry may follow its own success.
     pub(super) async fn delete(&self, path: Path) -> Result<Path> {
+        let outcome = within(self.retry_timeout + LAST_ATTEMPT, self.retry(path)).await;
+        outcome.unwrap_or_else(|| Err(failed("DELETE timed out")))
+    }
+
+    /// A missing object counts as deleted, because a retry may follow its own success.
+    async fn retry(&self, path: Path) -> Result<Path> {
         let mut waited = Duration::ZERO;
         loop {
             let response = self.client.execute(self.request(&path).await?).await;
