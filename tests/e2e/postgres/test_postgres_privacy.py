@@ -66,3 +66,12 @@ def test_rows_enter_and_leave_a_filter_with_the_values_that_the_log_lacks(db):
             expected = db.sql(f"SELECT json_agg(t ORDER BY id) FROM {name} t WHERE {filters[name]}")
             assert db.cli.rows(f"shop.{name}") == json.loads(expected), change
     assert statuses(db) == ["equal", "equal"]
+
+
+def test_a_receipt_names_the_other_targets_of_the_source(db):
+    db.sql(PEOPLE + "; CREATE TABLE other (id int PRIMARY KEY)")
+    history = "{match: public.people, name: shop.history, stored_as_scd_type: 2}"
+    db.pipeline(f"[{{match: 'public.*', name: 'shop.{{table}}'}}, {history}]")
+    db.sync()
+    receipt = db.cli.json("erase", "shop.people", "--key", 1)
+    assert [table["table"] for table in receipt["downstream"]] == ["shop.history"]

@@ -1,4 +1,4 @@
-//! The pipelines, flows and materialized views that read a table, and so have copies of its rows.
+//! The pipelines, flows and materialized views that read a table or its source, and so have copies of its rows.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -10,13 +10,13 @@ use crate::Embedded;
 /// The property that holds the query of a materialized view.
 const VIEW_DEFINITION: &str = "view.definition";
 
-/// A table that is filled from the erased one.
+/// A table that is filled from the erased one, or from the same source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Consumer {
     pub table: String,
     /// The pipeline or flow; none for a materialized view, which reads only the latest version.
     pub pipeline: Option<String>,
-    /// The first version that it has not read.
+    /// The first version that it has not read, if it reads the feed.
     pub next_version: Option<u64>,
     /// Whether it needs a version that the erasure deletes.
     pub is_behind: bool,
@@ -54,15 +54,42 @@ pub(super) fn of_feed(state: &State, source: &TableId, needed: u64) -> Vec<Consu
     found
 }
 
+/// The other tables that a table's pipelines fill from its sources, such as a mirror's history table.
+fn of_same_source(state: &State, table: &str) -> Vec<Consumer> {
+    let mut found = Vec::new();
+    for (pipeline, record) in &state.pipelines {
+        let sources_of = |table: &str| progress(record, table)?["sources"].as_array().cloned();
+        let Some(sources) = sources_of(table) else {
+            continue;
+        };
+        for other in state.tables.values().filter(|other| other.name != table) {
+            let theirs = sources_of(&other.name).unwrap_or_default();
+            if theirs.iter().any(|source| sources.contains(source)) {
+                found.push(Consumer {
+                    table: other.name.clone(),
+                    pipeline: Some(pipeline.clone()),
+                    next_version: None,
+                    is_behind: false,
+                    is_running: false,
+                });
+            }
+        }
+    }
+    found
+}
+
+/// What a pipeline's checkpoint records about a table.
+fn progress(record: &PipelineRecord, table: &str) -> Option<Value> {
+    let part = record.parts.saved().get(&format!("table/{table}"))?;
+    part.parse::<Value>()
+        .ok()?
+        .get_mut("progress")
+        .map(Value::take)
+}
+
 /// A pipeline passes versions without changes in its checkpoint, and commits nothing to the table.
 fn passed(record: &PipelineRecord, table: &str, source: &TableId) -> Option<u64> {
-    let part: Value = record
-        .parts
-        .saved()
-        .get(&format!("table/{table}"))?
-        .parse()
-        .ok()?;
-    let feed = &part["progress"]["feed"];
+    let feed = &progress(record, table)?["feed"];
     feed[1].as_u64().filter(|_| feed[0] == source.0.as_str())
 }
 
@@ -100,6 +127,7 @@ impl Embedded {
         );
         let state = self.member().state();
         let mut found = of_feed(&state, &id, needed);
+        found.extend(of_same_source(&state, table));
         let may_be_view = state
             .tables
             .values()
