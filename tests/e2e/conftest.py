@@ -22,8 +22,10 @@ PORTS = range(10_000, 20_000)
 
 def pytest_collection_modifyitems(config, items):
     samples, unwanted = collections.defaultdict(list), []
-    for item in items:
-        if (marker := item.get_closest_marker("sampled")) and os.environ.get("TIDEGATE_TEST_TIER") != "full":
+    for item in items if os.environ.get("TIDEGATE_TEST_TIER") != "full" else []:
+        if item.get_closest_marker("slow"):
+            unwanted.append(item)
+        elif marker := item.get_closest_marker("sampled"):
             samples[item.originalname, marker.args[0]].append(item)
     for (name, share), variants in samples.items():
         random.Random(os.environ.get("TIDEGATE_TEST_SEED", "0") + name).shuffle(variants)

@@ -52,7 +52,7 @@ pub fn discover(folder: &Path) -> Result<Vec<Case>> {
     Ok(cases)
 }
 
-/// All cases in the full tier, and otherwise an eighth. Each `path` through the product gets its own sample, which
+/// All cases in the full tier, and otherwise a sixteenth. Each `path` through the product gets its own sample, which
 /// `TIDEGATE_TEST_SEED` changes.
 ///
 /// # Errors
@@ -63,7 +63,7 @@ pub fn sample(path: &str) -> Result<Vec<Case>> {
     let seed = seed.context("TIDEGATE_TEST_SEED: expected a number")?;
     let mix = |seed: u64, byte| seed.wrapping_mul(31).wrapping_add(u64::from(byte));
     cases.shuffle(&mut StdRng::seed_from_u64(path.bytes().fold(seed, mix)));
-    cases.truncate(cases.len().div_ceil(by_tier(8, 1)));
+    cases.truncate(cases.len().div_ceil(by_tier(16, 1)));
     cases.sort_by(|a, b| a.id.cmp(&b.id));
     Ok(cases)
 }

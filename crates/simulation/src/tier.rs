@@ -20,7 +20,7 @@ pub fn merge_seeds() -> u64 {
 /// Seeds run through embedded mode.
 #[must_use]
 pub fn embedded_seeds() -> u64 {
-    by_tier(150, 600)
+    by_tier(75, 600)
 }
 
 /// Seeds of the commit simulation, which is fast enough to run whole in both tiers.

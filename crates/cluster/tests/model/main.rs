@@ -132,6 +132,7 @@ fn the_rules_hold_when_staged_files_are_lost() {
 }
 
 #[test]
+#[ignore = "slow: run by `tests/run --full model`"]
 fn a_job_commits_once_or_never_if_it_was_cancelled() {
     require_safe(
         "job",

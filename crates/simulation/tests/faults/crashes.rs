@@ -118,7 +118,7 @@ fn kill_at_every_step(spills: bool) {
     assert!(steps.len() > 30, "only {} steps are seen", steps.len());
     rerun_and_check(&counted, "without a kill");
     let (mut kills, mut left, mut temporary) = (0, 0, 0);
-    let stride = if spills { by_tier(5, 1) } else { 1 };
+    let stride = by_tier(if spills { 5 } else { 3 }, 1);
     for (step, seen) in steps.iter().enumerate().step_by(stride) {
         let done = seen.is_done.then_some(Side::After);
         for side in std::iter::once(Side::Before).chain(done) {

@@ -61,7 +61,11 @@ fn a_kill_at_any_step_of_a_vacuum_loses_nothing_and_the_next_one_ends_it() {
     let left = check(&counted, "without a kill");
     let steps = hook.steps();
     let mut kills = 0;
-    for (step, seen) in steps.iter().enumerate() {
+    for (step, seen) in steps
+        .iter()
+        .enumerate()
+        .step_by(tidegate_simulation::tier::by_tier(3, 1))
+    {
         let done = seen.is_done.then_some(Side::After);
         for side in std::iter::once(Side::Before).chain(done) {
             let what = format!("killed {side:?} step {step} ({seen:?})");

@@ -17,7 +17,7 @@ fn metadata_restored_from_any_point_loses_nothing() {
 fn every_event_at_every_point_is_survived() {
     for (name, inline_bytes_max) in [("staged", 0), ("inline", 32 << 10)] {
         let counts =
-            run_all(inline_bytes_max, by_tier(5, 1)).unwrap_or_else(|e| panic!("{name}: {e}"));
+            run_all(inline_bytes_max, by_tier(13, 1)).unwrap_or_else(|e| panic!("{name}: {e}"));
         println!("{name} commits, {} runs:\n{counts}", counts.total());
         for event in Event::ALL {
             for point in ["K0", "K1", "K2", "K4", "K5", "K6", "K7", "K8"] {

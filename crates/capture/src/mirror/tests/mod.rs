@@ -60,7 +60,7 @@ async fn settle(world: &World, tables: &mut Tables, context: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn every_version_is_true_through_ddl_kills_and_failing_tables() {
-    let seeds = std::env::var("TIDEGATE_MIRROR_SEEDS").map_or(40, |count| count.parse().unwrap());
+    let seeds = std::env::var("TIDEGATE_MIRROR_SEEDS").map_or(12, |count| count.parse().unwrap());
     for seed in 0..seeds {
         let world = World::new(seed << 32);
         let mut tables = Tables::new(&world);

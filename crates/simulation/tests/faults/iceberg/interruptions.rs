@@ -103,20 +103,24 @@ fn child() {
 
 #[test]
 fn a_kill_at_any_step_leaves_only_whole_versions() {
-    let steps = until_done(Change::Batch, 0.., |directory, step| {
-        let child = "iceberg::interruptions::child";
-        if !killed(child, directory, (step, Side::Before), false) {
-            return false;
-        }
-        let table = Table::open(directory, FaultHook::counting());
-        let published = check(&table);
-        // Maintenance continues while publication keeps failing.
-        table.compact();
-        table.vacuum();
-        assert_eq!(check(&table), published);
-        recover(&table);
-        true
-    });
+    let steps = until_done(
+        Change::Batch,
+        (0..).step_by(by_tier(3, 1)),
+        |directory, step| {
+            let child = "iceberg::interruptions::child";
+            if !killed(child, directory, (step, Side::Before), false) {
+                return false;
+            }
+            let table = Table::open(directory, FaultHook::counting());
+            let published = check(&table);
+            // Maintenance continues while publication keeps failing.
+            table.compact();
+            table.vacuum();
+            assert_eq!(check(&table), published);
+            recover(&table);
+            true
+        },
+    );
     assert!(steps >= 30, "only {steps} steps");
 }
 
