@@ -106,6 +106,7 @@ pub(crate) fn spool(start: Bookmark, events: &[Vec<u8>]) -> Result<Spool> {
 /// The events that a spool has for `shop.t (id int)`.
 pub(crate) fn changes(spool: Spool) -> Result<Vec<Value>> {
     let route = Route {
+        has_column_grants: false,
         shape: table(&["id int"]).shape,
         former: None,
         epoch: 1,

@@ -40,6 +40,21 @@ def test_its_statements_are_followed(db):
         db.assert_mirrored("t")
 
 
+def test_its_own_defaults_and_a_table_that_becomes_a_partition(db):
+    db.sql("""
+        CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u LIKE t; INSERT INTO t VALUES (11); INSERT INTO u VALUES (1);
+        CREATE TABLE p (id int PRIMARY KEY) PARTITION BY RANGE (id) (PARTITION p0 VALUES LESS THAN (10))
+    """)
+    db.sync()
+    db.sql(r"""
+        ALTER TABLE p CONVERT TABLE t TO PARTITION p1 VALUES LESS THAN (100);
+        CREATE TABLE t LIKE u; CREATE INDEX i ON t (id);
+        SET sql_mode = 'EMPTY_STRING_IS_NULL'; ALTER TABLE u ADD a text DEFAULT 'a\Z', ADD b varchar(4) DEFAULT ''
+    """)
+    db.sync()
+    db.assert_mirrored("t", "u", "p")
+
+
 def test_a_system_versioned_table_is_polled(db):
     db.sql("CREATE TABLE t (id int PRIMARY KEY, v int) WITH SYSTEM VERSIONING; INSERT INTO t VALUES (1, 1), (2, 2)")
     assert "poll it instead" in db.sync(code=1)

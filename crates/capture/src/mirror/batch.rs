@@ -321,7 +321,17 @@ impl<D: Database> Driver<'_, D> {
         } else if let Some(repair) = compared {
             self.repairs.end(table, now);
             if repair.scope == Scope::Whole {
-                self.target.withdraw(table, &REPAIRED).await?;
+                // A comparison does not reveal the foreign keys that the account cannot see.
+                let lasting = self
+                    .sources
+                    .get(table)
+                    .map(|source| source.warnings(true))
+                    .unwrap_or_default();
+                let lasts = |code| {
+                    code == WarningCode::CascadeNotLogged && lasting.iter().any(|own| own.is(code))
+                };
+                let ended = Vec::from_iter(REPAIRED.into_iter().filter(|code| !lasts(*code)));
+                self.target.withdraw(table, &ended).await?;
             }
         }
         Ok(())

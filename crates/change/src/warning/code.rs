@@ -21,8 +21,8 @@ crate::codes::documented_codes! {
     /// Events are older than the deduplication horizon.
     BeyondDedupHorizon = "BEYOND_DEDUP_HORIZON";
     /// A foreign key changes rows of a MySQL table without logging them, and `mode: append` or `on_truncate: ignore`
-    /// rules out reading them again. It ends when the whole table has been compared, or is copied without that
-    /// foreign key.
+    /// rules out reading them again, or the account cannot see the key. It ends when the whole table has been compared,
+    /// or is copied without that foreign key.
     CascadeNotLogged = "CASCADE_NOT_LOGGED";
     /// Rows of a table with `NO_REPLICA_IDENTITY` were updated or deleted, so its mirror differs. Each further change
     /// raises it again. It ends when the whole table has been compared or copied.

@@ -20,6 +20,9 @@ pub struct Bookmark {
     /// If the sets have [positions in files](files) instead of GTIDs: the name of those, without their number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) files: Option<String>,
+    /// Until there is a `last`: the number of its file, and when that was created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    created: Option<(u64, u64)>,
 }
 
 /// The transactions that a server has committed, and those that are no longer in its binlog.
@@ -79,6 +82,17 @@ impl Bookmark {
     pub(super) fn in_file(&self, position: Lsn) -> Option<(String, u64)> {
         let (number, offset) = files::parts(position);
         Some((format!("{}.{number:06}", self.files.as_ref()?), offset))
+    }
+
+    /// Notes when the file of a position was created. Fails if that is another file than before.
+    pub(super) fn enter_file(&mut self, position: Lsn, time: u64) -> Result<()> {
+        let (number, _) = files::parts(position);
+        match self.created {
+            _ if self.last.is_some() => {}
+            Some((known, created)) if known == number && created != time => return Err(diverged()),
+            _ => self.created = Some((number, time)),
+        }
+        Ok(())
     }
 
     /// The transactions that the server need not send.

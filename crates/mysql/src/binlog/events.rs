@@ -34,7 +34,9 @@ pub(super) const HEARTBEATS: [u8; 2] = [27, 41];
 const WITHOUT_CHANGES: [u8; 19] = [
     3, 4, 5, 9, 11, 13, 14, 17, 27, 28, 29, 35, 36, 37, 41, 160, 161, 163, 164,
 ];
+/// Flags of the header.
 const IGNORABLE: u64 = 0x80;
+const THREAD_SPECIFIC: u64 = 4;
 
 /// An event's type and body. None if it changes nothing.
 pub(super) fn split(event: &[u8]) -> Result<Option<(u8, Fields<'_>)>> {
@@ -101,7 +103,9 @@ pub(super) fn gtid(kind: u8, mut fields: Fields<'_>) -> Result<(Gtid, i64)> {
 }
 
 /// The statement of a query event.
-pub(super) fn statement(kind: u8, mut fields: Fields<'_>) -> Result<Statement<'_>> {
+pub(super) fn statement(kind: u8, event: &[u8]) -> Result<Statement<'_>> {
+    let mut fields = Fields(event);
+    let (_, flags) = (fields.bytes(HEADER_BYTES - 2)?, fields.uint(2)?);
     let (_, database_bytes, _) = (fields.bytes(8)?, fields.u8()?, fields.uint(2)?);
     let status_bytes = fields.uint(2)? as usize;
     fields.bytes(if kind == EXECUTE_LOAD { 13 } else { 0 })?;
@@ -109,6 +113,7 @@ pub(super) fn statement(kind: u8, mut fields: Fields<'_>) -> Result<Statement<'_
     let mut statement = Statement {
         database: utf8(fields.bytes(database_bytes.into())?)?,
         sql: fields.u8().map(|_| fields.0)?,
+        is_session_specific: flags & THREAD_SPECIFIC != 0,
         ..Statement::default()
     };
     // The variables have no lengths, but the server writes these ones first.

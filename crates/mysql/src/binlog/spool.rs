@@ -193,7 +193,10 @@ impl Spooler {
             Some((events::FORMAT_DESCRIPTION, Fields(body))) => {
                 // The algorithm precedes this event's own checksum.
                 self.has_checksums = body.iter().rev().nth(4) == Some(&1);
-                Ok(())
+                match self.offset {
+                    Some(offset) => self.spool.end.enter_file(offset, Fields(event).uint(4)?),
+                    None => Ok(()),
+                }
             }
             Some(_) if self.has_checksums => self.handle(events::verified(event)?, false),
             Some(_) => self.handle(event, false),
@@ -232,7 +235,7 @@ impl Spooler {
                 self.events += usize::from(kind != events::TABLE_MAP);
                 self.push(event.get(TYPE_AT..).unwrap_or_default())
             }
-            events::QUERY | events::EXECUTE_LOAD => self.run(&events::statement(kind, body)?),
+            events::QUERY | events::EXECUTE_LOAD => self.run(&events::statement(kind, event)?),
             events::XID => self.commit(),
             events::XA_PREPARE => self.prepare(body.u8()? == 1),
             events::PAYLOAD if !is_inflated => events::inflate(body, |own| self.handle(own, true)),

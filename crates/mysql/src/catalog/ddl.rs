@@ -119,7 +119,16 @@ pub fn compare(known: &Shape, effects: &[&Effect], table: &Table) -> Verdict {
     let mut statements = Vec::new();
     for effect in effects {
         match &effect.action {
-            Action::Truncate | Action::Partitions(_) | Action::Rebuild | Action::Cascade => {}
+            Action::DropIndex if table.is_key_chosen => {
+                return Verdict::Recopy(
+                    "an index was dropped, so its key may have had duplicates".to_owned(),
+                );
+            }
+            Action::DropIndex
+            | Action::Truncate
+            | Action::Partitions(_)
+            | Action::Rebuild
+            | Action::Cascade => {}
             Action::Alter(edits) => statements.push((effect.lsn, edits.as_slice())),
             Action::Write => {
                 return Verdict::Recopy("a write was logged as a statement".to_owned());

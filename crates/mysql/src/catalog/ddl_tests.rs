@@ -10,8 +10,8 @@ fn effects(statements: &[&str]) -> Vec<Effect> {
         let statement = Statement {
             sql: sql.as_bytes(),
             database: "shop",
-            sql_mode: 0,
             is_utf8: true,
+            ..Statement::default()
         };
         let own = statement.effects().into_iter();
         effects.extend(own.map(|(scope, action)| Effect { lsn, scope, action }));
@@ -43,7 +43,8 @@ fn harmless_statements_and_those_of_other_tables_have_no_effect() {
         "DROP INDEX i ON t",
         "OPTIMIZE TABLE t",
     ] {
-        let is_rebuild = |effect: &Effect| effect.action == Action::Rebuild;
+        let is_rebuild =
+            |effect: &Effect| matches!(effect.action, Action::Rebuild | Action::DropIndex);
         assert!(effects(&[sql]).iter().all(is_rebuild), "{sql}");
     }
 }

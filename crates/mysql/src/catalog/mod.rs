@@ -53,6 +53,12 @@ pub struct Table {
     pub(crate) defaults: BTreeMap<String, Option<String>>,
     /// The account, if it may not read every column.
     pub(crate) denied: Option<String>,
+    /// Whether the account has grants only on columns, so that the catalog may omit other columns and foreign keys.
+    pub has_column_grants: bool,
+    /// This table or one above it, if the account cannot see all of its foreign keys.
+    pub(crate) hidden_keys: Option<String>,
+    /// Whether its key is a unique index.
+    pub(crate) is_key_chosen: bool,
 }
 
 impl Name {
@@ -151,7 +157,29 @@ pub async fn describe(connection: &mut Connection, names: &[Name]) -> Result<Vec
         [table.shape.database, table.shape.name] = id;
         found.push(table);
     }
+    note_column_grants(connection, &mut found).await?;
     Ok(found)
+}
+
+async fn note_column_grants(connection: &mut Connection, tables: &mut [Table]) -> Result<()> {
+    let grants = connection.query("SHOW GRANTS").await?;
+    if !grants
+        .iter()
+        .flatten()
+        .flatten()
+        .any(|own| own.contains("SELECT ("))
+    {
+        return Ok(());
+    }
+    for table in tables.iter_mut().filter(|own| !own.is_view) {
+        let sql = format!("SHOW CREATE TABLE {}", table.shape.relation());
+        match connection.query(&sql).await {
+            Err(error) if error.code() == Code::PermissionDenied => table.has_column_grants = true,
+            Err(error) if error.code() != Code::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 fn partitions_of(rows: &[Row]) -> Result<Partitions> {
@@ -239,6 +267,7 @@ impl Table {
             .min_by_key(|(key, _)| !is_stored(key));
         if let Some(chosen) = chosen {
             (self.shape.key, self.shape.is_unordered) = chosen.clone();
+            self.is_key_chosen = true;
         }
     }
 }

@@ -128,8 +128,7 @@ impl Preflight {
     }
 
     /// Whether table maps have the names of columns.
-    #[must_use]
-    pub fn logs_names(&self) -> bool {
+    fn logs_names(&self) -> bool {
         self.setting("binlog_row_metadata") == "FULL"
     }
 
@@ -233,6 +232,14 @@ impl Preflight {
                     identifier(&shape.database)
                 ),
             ),
+            Problem::when(
+                table.has_column_grants && !self.logs_names(),
+                format!(
+                    "account {account} may read only some columns of {}, and the binlog lacks their names",
+                    shape.source()
+                ),
+                self.server.setting_statement("binlog_row_metadata", "FULL"),
+            ),
         ];
         problems.into_iter().flatten().collect()
     }
@@ -334,6 +341,13 @@ pub fn table_warnings(table: &Table, can_compare: bool) -> Vec<Warning> {
         );
         Warning::new(WarningCode::CascadeNotLogged, message)
     });
+    let hidden = table.hidden_keys.as_ref().map(|relation| {
+        let message = format!(
+            "the account cannot see all foreign keys of {relation}, so rows of {name} that they delete or change \
+             are missed; grant SELECT on that table, and run `tidegate pipeline verify --repair`"
+        );
+        Warning::new(WarningCode::CascadeNotLogged, message)
+    });
     let engine = (table.engine != "InnoDB").then(|| {
         let message = format!(
             "{name} uses the engine {}, so its copy and the binlog may disagree; run: ALTER TABLE {} ENGINE = InnoDB;",
@@ -342,5 +356,5 @@ pub fn table_warnings(table: &Table, can_compare: bool) -> Vec<Warning> {
         );
         Warning::new(WarningCode::NotTransactional, message)
     });
-    cascades.into_iter().chain(engine).collect()
+    cascades.or(hidden).into_iter().chain(engine).collect()
 }

@@ -171,7 +171,7 @@ async fn read_rules(
             );
             match connection.row(&sql).await {
                 Ok(row) => drop(rules.insert(id.clone(), stated_rules(&cell::<String>(&row, 1)?))),
-                // It was just dropped, or the account may read only some columns, and so cannot mirror it.
+                // It was just dropped, or the account may read only some columns, which raises a warning.
                 Err(error) if matches!(error.code(), Code::NotFound | Code::PermissionDenied) => {}
                 Err(error) => return Err(error),
             }
@@ -264,6 +264,7 @@ pub async fn add_watches(connection: &mut Connection, tables: &mut [Table]) -> R
     let id = |shape: &Shape| [shape.database.clone(), shape.name.clone()];
     let mut shapes: BTreeMap<Id, &Shape> = tables
         .iter()
+        .filter(|table| !table.has_column_grants)
         .map(|table| (id(&table.shape), &table.shape))
         .collect();
     let others: BTreeSet<_> = keys
@@ -281,7 +282,7 @@ pub async fn add_watches(connection: &mut Connection, tables: &mut [Table]) -> R
     shapes.extend(
         others
             .iter()
-            .filter(|own| own.denied.is_none())
+            .filter(|own| own.denied.is_none() && !own.has_column_grants)
             .map(|own| (id(&own.shape), &own.shape)),
     );
     for key in keys.values_mut().flatten() {
@@ -297,8 +298,17 @@ pub async fn add_watches(connection: &mut Connection, tables: &mut [Table]) -> R
             }
         }
     }
+    let visible = BTreeSet::from_iter(shapes.into_keys());
     for table in tables {
         table.watches = watches(&id(&table.shape), &keys);
+        let mut chain = table
+            .watches
+            .iter()
+            .map(|own| &own.table)
+            .chain([&table.shape]);
+        table.hidden_keys = chain
+            .find(|own| !visible.contains(&id(own)))
+            .map(Shape::relation);
     }
     Ok(())
 }

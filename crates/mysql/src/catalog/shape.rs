@@ -189,6 +189,7 @@ pub(super) fn unquote(text: &str) -> Option<(String, &str)> {
                 '0' => '\0',
                 'n' => '\n',
                 'r' => '\r',
+                'Z' => '\x1a',
                 other => other,
             },
             other => other,

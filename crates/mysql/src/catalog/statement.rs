@@ -55,6 +55,8 @@ pub(crate) enum Action {
     Partitions(Vec<String>),
     /// It may have been rebuilt with the same rows.
     Rebuild,
+    /// It lost an index or a constraint.
+    DropIndex,
     /// It got a foreign key that changes its rows.
     Cascade,
     /// Rows were written by a statement that was logged instead of them.
@@ -123,6 +125,8 @@ pub(crate) struct Statement<'a> {
     pub(crate) database: &'a str,
     pub(crate) sql_mode: u64,
     pub(crate) is_utf8: bool,
+    /// Whether it uses a temporary table, which hides any other of its name.
+    pub(crate) is_session_specific: bool,
 }
 
 impl Statement<'_> {
@@ -164,13 +168,14 @@ impl Statement<'_> {
             })
         } else if cursor.take("TRUNCATE") {
             cursor.take("TABLE");
+            (!self.is_session_specific).then_some(())?;
             Some(vec![(self.table(&mut cursor)?, Action::Truncate)])
         } else if cursor.take("ALTER") {
             cursor.take("ONLINE");
             // `IGNORE` deletes the rows that violate a new unique index.
             (!cursor.take("IGNORE")).then_some(())?;
             match cursor.take("TABLE") {
-                true => self.alter(cursor),
+                true => self.alter(cursor).filter(|_| !self.is_session_specific),
                 false => Some(self.rebuilt(all)),
             }
         } else if cursor.take("RENAME") && cursor.take("TABLE TABLES") {
@@ -182,8 +187,11 @@ impl Statement<'_> {
                 cursor.take("IF").then(|| cursor.take("EXISTS"));
                 return Some(vec![(Scope::Database(cursor.name()?), action)]);
             }
-            if cursor.take("INDEX") && names_primary_key(cursor) {
-                return Some(self.named(cursor.0, &Action::Recopy("its key was dropped")));
+            if cursor.take("INDEX") {
+                return Some(match names_primary_key(cursor) {
+                    true => self.named(cursor.0, &Action::Recopy("its key was dropped")),
+                    false => self.named(cursor.0, &Action::DropIndex),
+                });
             }
             Some(if cursor.take("TABLE TABLES") {
                 self.named(cursor.0, &action)
@@ -267,6 +275,7 @@ impl Statement<'_> {
             if clause
                 .first()
                 .is_some_and(|first| first.is("RENAME EXCHANGE"))
+                || matches!(clause, [verb, what, ..] if verb.is("CONVERT") && what.is("TABLE PARTITION"))
             {
                 effects.extend(self.named(clause, &action));
             }
@@ -279,12 +288,18 @@ impl Statement<'_> {
             .windows(3)
             .any(is_action)
             .then(|| (scope.clone(), Action::Cascade));
+        let is_drop = |words: &[Token]| words[0].is("DROP") && words[1].is("INDEX KEY CONSTRAINT");
+        let dropped = cursor
+            .0
+            .windows(2)
+            .any(is_drop)
+            .then(|| (scope.clone(), Action::DropIndex));
         let mut all = match is_known {
             true if edits.is_empty() => vec![(scope, Action::Rebuild)],
             true => vec![(scope, Action::Alter(edits))],
             false => [(scope, action)].into_iter().chain(effects).collect(),
         };
-        all.extend(cascade);
+        all.extend(cascade.into_iter().chain(dropped));
         Some(all)
     }
 }

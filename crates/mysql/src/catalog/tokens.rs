@@ -77,8 +77,10 @@ pub(super) fn split(sql: &str, sql_mode: u64) -> Vec<Token> {
             ('"' | '\'', ..) => {
                 let raw = quoted(&mut characters.clone(), first, false);
                 let text = quoted(&mut characters, first, has_escapes);
+                // MariaDB's `EMPTY_STRING_IS_NULL`.
+                let may_be_null = text.is_empty() && sql_mode & 1 << 32 != 0;
                 tokens.push(Token::Literal(
-                    (text == raw && text.is_ascii()).then_some(text),
+                    (!may_be_null && text == raw && text.is_ascii()).then_some(text),
                 ));
             }
             _ if first.is_ascii_whitespace() => {}

@@ -1,6 +1,6 @@
 //! Translates a spool into the events of each target table.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 
 use tidegate_capture::{Cell, Changes, Lsn, Stamp};
@@ -34,6 +34,8 @@ pub struct Route {
     pub from: Lsn,
     /// The changes that make its foreign keys act.
     pub watches: Vec<Watch>,
+    /// Whether the shape may lack columns, so that only names identify them.
+    pub has_column_grants: bool,
 }
 
 /// What is known about the server that wrote a spool.
@@ -45,8 +47,6 @@ pub struct Reading {
     pub charsets: Charsets,
     /// Whether it ignores the case of table names.
     pub folds_names: bool,
-    /// Whether it logs the names of columns.
-    pub logs_names: bool,
 }
 
 /// Where a column's value is in logged rows.
@@ -76,7 +76,7 @@ struct Target {
 struct Translation<'a> {
     targets: Vec<Target>,
     reading: &'a Reading,
-    /// By table id, which changes with the table's definition.
+    /// By table id.
     mappings: HashMap<u64, Mapping>,
     stamp: Stamp,
 }
@@ -91,6 +91,11 @@ pub fn translate(
     reading: &Reading,
     directory: &Path,
 ) -> Result<Vec<Changes>> {
+    let steps = routes
+        .iter()
+        .flat_map(|own| &own.former)
+        .flat_map(|own| &own.steps);
+    let steps = BTreeSet::from_iter(steps.map(|(lsn, _)| *lsn));
     let target = |route: Route| Target {
         changes: Changes::new(route.shape.layout(), route.epoch, directory),
         route,
@@ -103,9 +108,7 @@ pub fn translate(
         stamp: Stamp::default(),
     };
     let (effects, folds_names) = (spool.effects.iter(), reading.folds_names);
-    for effect in
-        effects.filter(|own| own.is_write() || (!reading.logs_names && own.moves_columns()))
-    {
+    for effect in effects.filter(|own| own.is_write() || own.moves_columns()) {
         for Target { route, changes, .. } in own
             .targets
             .iter_mut()
@@ -119,7 +122,17 @@ pub fn translate(
     }
     spool.file.replay(|message| {
         match Message::parse(message)? {
-            Message::Begin(stamp) => own.stamp = stamp,
+            Message::Begin(stamp) => {
+                // After a restart, an altered table may have the same id and table map as before.
+                if steps
+                    .range(own.stamp.lsn..)
+                    .next()
+                    .is_some_and(|step| *step <= stamp.lsn)
+                {
+                    own.mappings.clear();
+                }
+                own.stamp = stamp;
+            }
             Message::Event(TABLE_MAP, body) => own.map(body)?,
             Message::Event(kind, body) => own.rows(kind, body)?,
             Message::Truncate(index) => {
@@ -174,7 +187,7 @@ fn bind(route: &Route, map: &TableMap, lsn: Lsn, reading: &Reading) -> Result<Op
             continue;
         };
         let found = match map.names.is_empty() {
-            true => by_position(index),
+            true => by_position(index).filter(|_| !route.has_column_grants),
             false => map.names.iter().position(|own| is_same_name(own, name)),
         };
         let (kind, found) = (

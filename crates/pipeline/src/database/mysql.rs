@@ -58,6 +58,9 @@ pub(crate) struct Tracked {
     /// Set by releases that did not follow cascades, so that the table is compared once.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_hidden_cascades: bool,
+    /// Whether the shape may lack columns that the account cannot see.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_column_grants: bool,
     /// The fingerprints of what is watched for its foreign keys.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     watches: BTreeSet<u32>,
@@ -400,7 +403,9 @@ impl Database for Mysql {
     async fn record(&mut self, session: &mut Session) -> Result<()> {
         let capture = &mut session.checkpoint.mysql;
         capture.log.end = self.end;
-        if self.spool.start == self.stream.position {
+        if self.spool.start == self.stream.position
+            && capture.log.bookmark(self.spool.start) == self.spool.end
+        {
             return Ok(());
         }
         let tables = capture.tables.values().map(|mirror| mirror.next);
@@ -447,6 +452,8 @@ impl Database for Mysql {
             routes.push(Route {
                 shape: source.shape,
                 former: source.former,
+                has_column_grants: source.has_column_grants
+                    || live.is_some_and(|own| own.has_column_grants),
                 epoch,
                 watches: live.map(|table| table.watches.clone()).unwrap_or_default(),
                 from: next.max(source.snapshot.unwrap_or_default()),
@@ -470,7 +477,6 @@ impl Database for Mysql {
     async fn read_tables(&mut self, session: &mut Session) -> Result<Vec<Table>> {
         let preflight = Preflight::read(&mut self.connection, "").await?;
         check(&preflight, Some(self.stream.position), &[])?;
-        self.reading.logs_names = preflight.logs_names();
         Ok(select(&mut self.connection, &session.spec).await?.0)
     }
 
@@ -576,6 +582,7 @@ impl Database for Mysql {
             snapshot: None,
             unexplained: None,
             has_hidden_cascades: false,
+            has_column_grants: source.has_column_grants,
             watches: fingerprints(source),
             partitions: source.partitions.clone(),
             created: source.created,
