@@ -10,7 +10,12 @@ fn common_type(one: &DataType, other: &DataType) -> DataType {
     if [one, other].contains(&&DataType::Binary) && [one, other].contains(&&DataType::Utf8) {
         return DataType::Binary;
     }
-    let decimal = match (one, other) {
+    let as_decimal = |own: &DataType| match own {
+        DataType::Int8 | DataType::Int16 | DataType::Int32 => DataType::Decimal128(10, 0),
+        DataType::Int64 => DataType::Decimal128(20, 0),
+        other => other.clone(),
+    };
+    let decimal = match (&as_decimal(one), &as_decimal(other)) {
         (DataType::Decimal128(p, s), DataType::Decimal128(q, t)) => {
             let whole = (p.cast_signed() - s).max(q.cast_signed() - t);
             let precision = (whole + s.max(t)).cast_unsigned();
@@ -86,6 +91,11 @@ mod tests {
         ]);
         assert_eq!(all.fields, expected.fields);
         assert_eq!(all.keys(), [SOURCE_TABLE, "id"]);
+    }
+
+    #[test]
+    fn an_integer_beside_a_narrow_decimal_widens_it() {
+        assert_eq!(common_type(&Int32, &Decimal128(8, 2)), Decimal128(12, 2));
     }
 
     #[test]
