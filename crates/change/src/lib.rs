@@ -39,6 +39,7 @@ pub mod spelling;
 pub mod store;
 pub mod text;
 pub mod types;
+pub mod variant;
 mod warning;
 pub mod yaml;
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Fields, TimeUnit};
 
+use crate::variant::{VARIANT, has_variant};
 use crate::{Code, Error, Result};
 
 /// Most digits that a Delta decimal holds.
@@ -28,7 +29,23 @@ pub fn timestamp_utc() -> DataType {
 /// # Errors
 /// `INVALID_SPEC` for an unknown name, with a hint that offers `string` for decimals of more than 38 digits (R-K9).
 pub fn parse_type(text: &str) -> Result<DataType> {
-    let mut parser = Parser { rest: text, text };
+    parse(text, false)
+}
+
+/// Like [`parse_type`], and accepts `variant`.
+///
+/// # Errors
+/// As for [`parse_type`].
+pub fn parse_sql_type(text: &str) -> Result<DataType> {
+    parse(text, true)
+}
+
+fn parse(text: &str, has_variants: bool) -> Result<DataType> {
+    let mut parser = Parser {
+        rest: text,
+        text,
+        has_variants,
+    };
     let parsed = parser.parse(0)?;
     parser.skip_space();
     if parser.rest.is_empty() {
@@ -43,8 +60,20 @@ pub fn parse_type(text: &str) -> Result<DataType> {
 /// # Errors
 /// `UNSUPPORTED` for an Arrow type that no Delta type stands for.
 pub fn type_name(data_type: &DataType) -> Result<String> {
+    match has_variant(data_type) {
+        true => Err(no_delta_type(&VARIANT)),
+        false => sql_type_name(data_type),
+    }
+}
+
+/// The inverse of [`parse_sql_type`].
+///
+/// # Errors
+/// As for [`type_name`].
+pub fn sql_type_name(data_type: &DataType) -> Result<String> {
     Ok(match data_type {
         DataType::Utf8 => "string".into(),
+        &VARIANT => "variant".into(),
         DataType::Int64 => "long".into(),
         DataType::Int32 => "integer".into(),
         DataType::Int16 => "short".into(),
@@ -57,10 +86,10 @@ pub fn type_name(data_type: &DataType) -> Result<String> {
         DataType::Timestamp(TimeUnit::Microsecond, Some(_)) => "timestamp".into(),
         DataType::Timestamp(TimeUnit::Microsecond, None) => "timestamp_ntz".into(),
         DataType::Decimal128(precision, scale) => format!("decimal({precision},{scale})"),
-        DataType::List(item) => format!("array<{}>", type_name(item.data_type())?),
+        DataType::List(item) => format!("array<{}>", sql_type_name(item.data_type())?),
         DataType::Map(entries, _) => match entries.data_type() {
             DataType::Struct(pair) if pair.len() == 2 => {
-                let mut names = pair.iter().map(|field| type_name(field.data_type()));
+                let mut names = pair.iter().map(|field| sql_type_name(field.data_type()));
                 let key = names.next().transpose()?.unwrap_or_default();
                 let value = names.next().transpose()?.unwrap_or_default();
                 format!("map<{key},{value}>")
@@ -73,7 +102,7 @@ pub fn type_name(data_type: &DataType) -> Result<String> {
                 members.push(format!(
                     "{}:{}",
                     member_name(field.name()),
-                    type_name(field.data_type())?
+                    sql_type_name(field.data_type())?
                 ));
             }
             format!("struct<{}>", members.join(","))
@@ -179,6 +208,7 @@ const TYPE_NAMES: &str = "use string, long, integer, short, byte, double, float,
 struct Parser<'a> {
     text: &'a str,
     rest: &'a str,
+    has_variants: bool,
 }
 
 impl Parser<'_> {
@@ -189,6 +219,7 @@ impl Parser<'_> {
         let name = self.word();
         Ok(match name.to_ascii_lowercase().as_str() {
             "string" => DataType::Utf8,
+            "variant" if self.has_variants => VARIANT,
             "long" | "bigint" => DataType::Int64,
             "integer" | "int" => DataType::Int32,
             "short" | "smallint" => DataType::Int16,

@@ -4,8 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, RecordBatch, RecordBatchOptions,
-    new_null_array,
+    Array, ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, RecordBatch, new_null_array,
 };
 use arrow::compute::prep_null_mask_filter;
 use arrow::datatypes::{DataType, Schema, SchemaRef};
@@ -21,6 +20,7 @@ use datafusion_optimizer::simplify_expressions::ExprSimplifier;
 use datafusion_physical_expr::{PhysicalExpr, create_physical_expr};
 use datafusion_sql::planner::{ParserOptions, PlannerContext, SqlToRel};
 use tidegate_change::spec::Dialect;
+use tidegate_change::variant::relabel_all;
 use tidegate_change::{Code, Error, Result};
 
 use crate::catalog::{Catalog, GROWTH_MAX};
@@ -204,7 +204,7 @@ impl Compiled {
     }
 
     fn input_of(&self, batch: &RecordBatch) -> Result<RecordBatch> {
-        let columns = self
+        let columns: Vec<_> = self
             .input
             .fields()
             .iter()
@@ -213,15 +213,12 @@ impl Compiled {
                 None => new_null_array(field.data_type(), batch.num_rows()),
             })
             .collect();
-        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-        RecordBatch::try_new_with_options(Arc::clone(&self.input), columns, &options).map_err(
-            |_| {
-                Error::internal(format!(
-                    "expression {}: a batch has columns of other types than it was compiled for",
-                    quoted(&self.sql)
-                ))
-            },
-        )
+        relabel_all(&self.input, &columns, batch.num_rows()).map_err(|_| {
+            Error::internal(format!(
+                "expression {}: a batch has columns of other types than it was compiled for",
+                quoted(&self.sql)
+            ))
+        })
     }
 
     /// The cause may quote values of the row, so only its kind is told.

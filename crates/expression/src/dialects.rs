@@ -29,7 +29,7 @@ const CONFIRMED: &str = "dialect.confirmed";
 /// Those of [`Compiled::condition_in`] in the spec's dialect.
 pub fn spec_condition(spec: &TableSpec, sql: &str, schema: &Schema) -> Result<Compiled> {
     if spec.dialect == Dialect::Legacy || !is_assumed(spec) {
-        return Compiled::new_in(spec.dialect, sql, schema);
+        return Compiled::new_in(spec.dialect, sql, &*spec.sql_schema(schema)?);
     }
     in_spark(sql, schema).or_else(|error| Compiled::condition(sql, schema).map_err(|_| error))
 }

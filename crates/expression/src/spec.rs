@@ -30,7 +30,7 @@ pub fn check_conditions(spec: &TableSpec) -> Result<()> {
     let is_complete = spec.schema.is_some()
         && !spec.source.format.has_envelope()
         && spec.source.metadata_columns.is_empty();
-    let schema = Schema::new(declared);
+    let schema = spec.sql_schema(&Schema::new(declared))?;
     let conditions = [
         ("apply_as_deletes", &spec.apply_as_deletes),
         ("apply_as_truncates", &spec.apply_as_truncates),

@@ -9,6 +9,7 @@ use datafusion::common::ScalarValue;
 use datafusion::execution::SessionState;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use tidegate_change::variant::stored_schema;
 use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_query::Rows;
 use tidegate_rpc::sql::SqlTicket;
@@ -289,7 +290,7 @@ impl Context {
         let rows = if explain {
             planner.explain(&plan).await?
         } else if self.plans_only {
-            Rows::empty(planner.result_schema(&plan)?)
+            Rows::empty(stored_schema(&*planner.result_schema(&plan)?))
         } else {
             planner.result(plan).await?
         };

@@ -148,10 +148,8 @@ async fn columns(context: &Context, reader: &Reader, name: &Name) -> Result<Rows
     } else {
         let table = inspected(context, reader, name)?;
         let snapshot = reader.snapshot(&table, None).await?;
-        (
-            snapshot.schema().arrow().to_owned(),
-            reader.resolved(&table).await?.spec.properties,
-        )
+        let spec = reader.resolved(&table).await?.spec;
+        (spec.sql_schema(snapshot.schema().arrow())?, spec.properties)
     };
     column_rows(&schema, &properties)
 }

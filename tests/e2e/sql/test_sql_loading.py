@@ -1,4 +1,4 @@
-"""`REPLACE WHERE`, `COPY INTO`, variants and schema hints."""
+"""`REPLACE WHERE`, `COPY INTO` and schema hints."""
 
 
 def rows(cli, query):
@@ -22,12 +22,6 @@ def test_copy_into_loads_each_file_once(cli):
     cli.write("in/b.csv", "name,id\nb,2\n")
     cli.run("sql", f"{copy}; {copy}")
     assert rows(cli, "SELECT * FROM t ORDER BY id") == [(1, "a"), (2, "b")]
-
-
-def test_a_variant_is_stored_as_json_text(cli):
-    cli.run("sql", """CREATE TABLE t (body VARIANT); INSERT INTO t SELECT parse_json('{"b": {"c": 2}, "a": "x"}')""")
-    assert rows(cli, "SELECT body:a::string AS a, variant_get(body, '$.b.c', 'int') AS c FROM t") == [("x", 2)]
-    assert rows(cli, "SELECT body FROM t") == [('{"a":"x","b":{"c":2}}',)]
 
 
 def test_schema_hints_do_not_move_a_column(cli):

@@ -35,8 +35,12 @@ impl Rule {
         Ok(Self {
             name: rule.name.clone(),
             action: rule.on_violation,
-            condition: Compiled::condition_in(Dialect::Spark, &rule.expect, schema)
-                .map_err(context)?,
+            condition: Compiled::condition_in(
+                Dialect::Spark,
+                &rule.expect,
+                &*spec.sql_schema(schema)?,
+            )
+            .map_err(context)?,
         })
     }
 

@@ -7,8 +7,8 @@
 
 mod cache;
 mod cast;
-mod fold;
 mod functions;
+mod higher_order;
 mod json;
 mod kernel;
 mod resolve;
@@ -18,7 +18,8 @@ mod types;
 mod value;
 
 pub use cast::{CastMode, convert};
-pub use fold::higher_order;
+pub use higher_order::higher_order;
+pub use json::variant::read_variants;
 pub use kernel::guard_constants;
 pub use resolve::{Resolver, Typed, carrier, function_names};
-pub use types::{common_type, table_type};
+pub use types::{common_type, sql_type, table_type};

@@ -1,7 +1,8 @@
 //! Spark's types as Arrow types, and its rules for combining them in ANSI mode.
 
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
-use tidegate_change::types::{list_of, map_of, timestamp_utc, type_name};
+use tidegate_change::types::{contains, list_of, map_of, sql_type_name, timestamp_utc};
+use tidegate_change::variant::{VARIANT, stored_type};
 
 pub(super) const TIMESTAMP_NTZ: DataType = DataType::Timestamp(TimeUnit::Microsecond, None);
 /// `INTERVAL YEAR TO MONTH`, or one of the two.
@@ -20,10 +21,16 @@ const ADJUSTED_SCALE_MIN: i32 = 6;
 /// The table column type that holds values of an Arrow type; text where Delta has none.
 #[must_use]
 pub fn table_type(data_type: &DataType) -> DataType {
+    stored_type(&sql_type(data_type))
+}
+
+/// Like [`table_type`], but keeps variants.
+#[must_use]
+pub fn sql_type(data_type: &DataType) -> DataType {
     normalized(data_type, false)
 }
 
-/// Like [`table_type`], but keeps intervals and the type of NULL.
+/// Like [`sql_type`], but keeps intervals and the type of NULL.
 pub(super) fn working_type(data_type: &DataType) -> DataType {
     normalized(data_type, true)
 }
@@ -52,7 +59,7 @@ fn normalized(data_type: &DataType, is_working: bool) -> DataType {
         T::Map(..) => {
             map_parts(data_type).map_or(T::Utf8, |(key, value)| map_of(inner(key), inner(value)))
         }
-        other if type_name(other).is_ok() => other.clone(),
+        other if sql_type_name(other).is_ok() => other.clone(),
         _ => T::Utf8,
     }
 }
@@ -94,7 +101,7 @@ pub(super) fn display(data_type: &DataType) -> String {
         _ if is_interval(data_type) => "interval".to_owned(),
         _ => match map_parts(data_type) {
             Some((key, value)) => format!("map<{},{}>", display(key), display(value)),
-            None => type_name(data_type).unwrap_or_else(|_| data_type.to_string()),
+            None => sql_type_name(data_type).unwrap_or_else(|_| data_type.to_string()),
         },
     }
 }
@@ -192,6 +199,9 @@ pub(super) fn can_cast(from: &DataType, to: &DataType) -> bool {
                 || ((*from == DAYS || *from == DURATION) && (to.is_integer() || *to == T::Utf8))
         }
         (_, T::Utf8) => true,
+        // JSON text could not tell bytes from a string.
+        (_, &VARIANT) => !contains(from, &|own| *own == T::Binary),
+        (&VARIANT, _) => !is_interval(to),
         (T::Utf8, _) => !to.is_nested() && !is_interval(to),
         (T::Boolean, other) | (other, T::Boolean) => other.is_numeric(),
         (T::Timestamp(_, Some(_)), other) | (other, T::Timestamp(_, Some(_)))

@@ -20,7 +20,8 @@ use crate::session::exists;
 use crate::syntax::statement::{CreateTable, Name, TableCommand, TableDefinition};
 use crate::views::check_no_view;
 pub(crate) use spec::{
-    APPEND_ONLY, column_comment, columns_of, find_column, is_not_null, parse_spec, without_effect,
+    APPEND_ONLY, column_comment, columns_of, declared_columns, find_column, is_not_null,
+    parse_spec, without_effect,
 };
 
 const HOUR_MS: i128 = 3_600_000;

@@ -27,7 +27,7 @@ pub(super) async fn replace(
     let kept = alter(stored, altered.clone()).ok();
     let property = |name| stored.spec.properties.get(name);
     let is_same =
-        |new: &ResolvedSpec| new.columns == stored.columns && new.spec.schema == stored.spec.schema;
+        |new: &ResolvedSpec| new.columns == stored.columns && new.spec.has_columns_of(&stored.spec);
     if kept.as_ref().is_some_and(is_same) && property(DEFINITION).is_none() {
         return overwrite(context, stored, altered, query).boxed().await;
     }

@@ -1,12 +1,13 @@
 //! Column definitions and table properties as fields of a table spec. Pure.
 
-use arrow::datatypes::Schema;
+use arrow::datatypes::{Field, Schema, SchemaRef};
 use serde_json::{Value, json};
 use tidegate_apply::CLUSTERING_COLUMNS;
 use tidegate_change::spec::{ColumnSpec, TableMode};
+use tidegate_change::variant::{UNORDERED, has_variant};
 use tidegate_change::{Code, Error, Result, TableSpec, types, yaml};
 
-use crate::error::{unknown_column, unsupported};
+use crate::error::{invalid, unknown_column, unsupported};
 use crate::syntax::statement::{ColumnDefinition, TableDefinition};
 
 /// Properties that every table has in effect, so that `true` asks for nothing new.
@@ -108,7 +109,7 @@ pub(crate) fn columns_of(schema: &Schema) -> Result<Vec<ColumnDefinition>> {
     let columns = schema.fields().iter().map(|field| {
         Ok(ColumnDefinition {
             name: field.name().clone(),
-            type_name: types::type_name(field.data_type())?,
+            type_name: types::sql_type_name(field.data_type())?,
             ..ColumnDefinition::default()
         })
     });
@@ -128,9 +129,10 @@ impl TableDefinition {
     /// Adds the definition to a spec.
     pub(crate) fn apply_to(&self, mut spec: TableSpec) -> Result<TableSpec> {
         for column in &self.columns {
-            let declared = serde_json::from_value::<ColumnSpec>(
-                json!({"name": column.name, "type": column.type_name}),
-            );
+            let stored =
+                spec.declare_sql_type(&column.name, &types::parse_sql_type(&column.type_name)?)?;
+            let declared =
+                serde_json::from_value::<ColumnSpec>(json!({"name": column.name, "type": stored}));
             spec.schema
                 .get_or_insert_default()
                 .push(declared.map_err(|e| Error::internal("invalid column").with_source(e))?);
@@ -175,7 +177,34 @@ impl TableDefinition {
         self.properties
             .iter()
             .try_fold(spec, |spec, (key, value)| with_property(spec, key, value))
+            .and_then(with_ordered_keys)
     }
+}
+
+/// The columns of a spec, with their variants.
+pub(crate) fn declared_columns(spec: &TableSpec) -> Result<SchemaRef> {
+    let fields = spec
+        .schema
+        .iter()
+        .flatten()
+        .map(|own| Ok(Field::new(&own.name, own.data_type()?, true)));
+    spec.sql_schema(&Schema::new(fields.collect::<Result<Vec<_>>>()?))
+}
+
+/// Rejects a variant in the key or the sequence.
+fn with_ordered_keys(spec: TableSpec) -> Result<TableSpec> {
+    for field in declared_columns(&spec)?.fields() {
+        let (name, mut sequence) = (
+            field.name(),
+            spec.sequence_by.iter().flat_map(|by| by.names()),
+        );
+        if has_variant(field.data_type())
+            && (spec.keys.contains(name) || sequence.any(|own| *own == *name))
+        {
+            return Err(invalid(format!("column {name}: {UNORDERED}")));
+        }
+    }
+    Ok(spec)
 }
 
 fn with_property(mut spec: TableSpec, key: &str, value: &str) -> Result<TableSpec> {

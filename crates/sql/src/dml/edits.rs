@@ -15,7 +15,7 @@ use tidegate_apply::edit::{RowEdit, RowEdits, TargetRows};
 use tidegate_change::{Code, Error, Result};
 use tidegate_query::Rows;
 
-use super::target::Target;
+use super::target::{Target, as_stored};
 use crate::error::{from_arrow, from_datafusion};
 use crate::sources::ROW_ID;
 use crate::syntax::statement::Action;
@@ -166,8 +166,7 @@ impl Converter {
         let old = || -> Result<TargetRows> {
             let ids = row_ids(batch).values().iter();
             Ok(TargetRows {
-                rows: RecordBatch::try_new(Arc::clone(&self.target.stored), stored.to_vec())
-                    .map_err(from_arrow)?,
+                rows: as_stored(&self.target.stored, stored)?,
                 omits_values: self.target.omits_values,
                 addresses: ids
                     .map(|id| (Arc::clone(&self.files[(id >> 32) as usize]), *id as u32))

@@ -4,6 +4,7 @@ use arrow::datatypes::Field;
 use futures::FutureExt;
 use serde_json::json;
 use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::variant::stored_type;
 use tidegate_change::{Result, types};
 
 use crate::ddl::parse_spec;
@@ -40,27 +41,33 @@ pub(super) async fn evolve(context: &Context, table: &str, merge: &Merge) -> Res
         .map(|own| own.column.clone())
         .collect();
     let (mut columns, mut added) = (known.clone(), Vec::new());
+    let mut spec = stored.spec.clone();
     for field in source
         .fields()
         .iter()
         .filter(|own| is_assigned(merge, own, &stored))
     {
-        let type_name = types::type_name(field.data_type())?;
+        let data_type = stored_type(field.data_type());
         match columns
             .iter_mut()
             .find(|own| own.name.eq_ignore_ascii_case(field.name()))
         {
-            Some(column) if types::gains_fields(&column.data_type()?, field.data_type()) => {
-                column.type_name = type_name;
+            Some(column)
+                if column.data_type()? != data_type
+                    && types::gains_fields(&column.data_type()?, &data_type) =>
+            {
+                column.type_name = spec.declare_sql_type(&column.name, field.data_type())?;
             }
             Some(_) => {}
-            None => added.push((field.name(), type_name)),
+            None => added.push((
+                field.name(),
+                spec.declare_sql_type(field.name(), field.data_type())?,
+            )),
         }
     }
     if columns == known && added.is_empty() {
         return Ok(());
     }
-    let mut spec = stored.spec;
     if let Some(kept) = &mut spec.column_list {
         kept.extend(added.iter().map(|own| own.0.clone()));
     }

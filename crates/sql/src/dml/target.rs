@@ -9,6 +9,7 @@ use datafusion::functions::core::expr_fn::{get_field, named_struct};
 use datafusion::logical_expr::{Expr, LogicalPlanBuilder, lit};
 use tidegate_apply::edit::{needs_stored_values, only_compares_stored_values};
 use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::variant::{relabel_all, stored_schema};
 use tidegate_change::{Code, Error, Result, TableSpec, json};
 use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_query::Scan;
@@ -53,11 +54,11 @@ impl Target {
             qualifier,
             omits_values: matches!(statement.kind, DmlKind::Merge(_))
                 && only_compares_stored_values(&resolved.spec),
+            visible: resolved.spec.sql_schema(&layout.table_schema())?,
+            stored: resolved.spec.sql_schema(&layout.file_schema())?,
             spec: resolved.spec,
             evolves_schema: matches!(&statement.kind, DmlKind::Merge(own) if own.evolves_schema),
             scan,
-            visible: layout.table_schema(),
-            stored: layout.file_schema(),
             deadline,
         })
     }
@@ -243,8 +244,14 @@ impl Target {
                 ));
             }
         }
-        RecordBatch::try_new(Arc::clone(&self.visible), columns.to_vec()).map_err(from_arrow)
+        as_stored(&self.visible, columns)
     }
+}
+
+/// The rows with variants as JSON text.
+pub(super) fn as_stored(schema: &SchemaRef, columns: &[ArrayRef]) -> Result<RecordBatch> {
+    let rows = columns.first().map_or(0, |own| own.len());
+    relabel_all(&stored_schema(schema), columns, rows).map_err(from_arrow)
 }
 
 /// The path of a column or field, and its new value.

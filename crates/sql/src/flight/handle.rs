@@ -11,13 +11,14 @@ use datafusion::common::ScalarValue;
 use futures::{TryStreamExt, future};
 use prost::Message;
 use serde_json::Value;
+use tidegate_change::variant::relabel;
 use tidegate_change::{Code, Error, Result, json, types};
 use tidegate_query::Rows;
 use tidegate_server::extension::FlightMessages;
 
 use crate::engine::{Context, parse};
 use crate::error::{from_arrow, from_datafusion, unsupported};
-use crate::functions::{convert, table_type};
+use crate::functions::{convert, sql_type, table_type};
 use crate::outcome::single;
 use crate::syntax::{Fragment, Located};
 
@@ -85,8 +86,10 @@ impl Handle {
     pub(super) fn finished(rows: &RecordBatch) -> Result<Self> {
         let mut columns = Vec::new();
         for (field, column) in rows.schema_ref().fields().iter().zip(rows.columns()) {
-            let typed =
-                convert(column, &table_type(column.data_type()), false).map_err(from_arrow)?;
+            // A client's long strings are not variants.
+            let typed = convert(column, &sql_type(column.data_type()), false)
+                .and_then(|own| relabel(&own, &table_type(own.data_type())))
+                .map_err(from_arrow)?;
             let values = (0..typed.len())
                 .map(|row| json::value_at(&typed, row))
                 .collect::<Result<Value>>()?;

@@ -10,11 +10,12 @@ use tidegate_change::spec::{
     Dialect, Expectation, OnViolation, ResolvedSpec, ScdType, SchemaEvolution, TableMode, Ties,
     alter,
 };
+use tidegate_change::variant::{have_same_variants, stored_type};
 use tidegate_change::{Code, Error, Result, TableSpec, types};
 use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
 
 use super::common_form;
-use crate::ddl::{columns_of, find_column, parse_spec};
+use crate::ddl::{columns_of, declared_columns, find_column, parse_spec};
 use crate::engine::Context;
 use crate::error::{invalid, unsupported};
 use crate::session::{Session, exists};
@@ -22,6 +23,7 @@ use crate::sources::{FEED_COLUMNS, RESCUED_DATA};
 use crate::syntax::statement::{
     CdcClauses, Choice, ColumnDefinition, Flow, FlowKind, TableDefinition,
 };
+use crate::syntax::types::sql_name;
 use crate::syntax::{Fragment, quote_name};
 use crate::views::{DEFINITION, check_no_view, move_timed_rules};
 
@@ -385,7 +387,27 @@ impl Events {
             rule.expect = Fragment::of(&rule.expect)?.to_renamed_sql(event_name);
         }
         self.add_columns(&mut spec, &mut definition, target.stored.as_ref())?;
-        definition.apply_to(spec)
+        let spec = definition.apply_to(spec)?;
+        self.check_variants(&spec)?;
+        Ok(spec)
+    }
+
+    /// Events carry a variant as JSON text, which nothing converts to or from another type.
+    fn check_variants(&self, spec: &TableSpec) -> Result<()> {
+        for declared in declared_columns(spec)?.fields() {
+            if let Ok(found) = self.columns.field_with_name(declared.name())
+                && !have_same_variants(declared.data_type(), found.data_type())
+            {
+                let (name, expected, found) = (
+                    found.name(),
+                    sql_name(declared.data_type())?,
+                    sql_name(found.data_type())?,
+                );
+                return Err(invalid(format!("column {name}: expected {expected}, found {found}"))
+                    .with_hint("convert it with CAST, parse_json or to_json, or declare it in schemaHints"));
+            }
+        }
+        Ok(())
     }
 
     /// Leaves the columns that the table lacks in the definition. Declared ones come first and determine their types.
@@ -410,7 +432,8 @@ impl Events {
                 .flatten()
                 .filter(|own| own.name == column.name)
             {
-                stored.type_name.clone_from(&column.type_name);
+                stored.type_name =
+                    types::type_name(&stored_type(&types::parse_sql_type(&column.type_name)?))?;
             }
         }
         let is_new = stored.is_none_or(|own| own.columns.is_empty());

@@ -11,9 +11,10 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::sql::sqlparser::ast;
+use tidegate_change::variant::VARIANT;
 use tidegate_change::{Code, Error};
-pub(crate) use tidegate_expression::spark::table_type;
 use tidegate_expression::spark::{self, CastMode};
+pub(crate) use tidegate_expression::spark::{sql_type, table_type};
 
 use crate::error::to_datafusion;
 use crate::syntax::types::sql_name;
@@ -131,7 +132,11 @@ pub(crate) fn convert(
 
 /// Casts values to the type of the column that stores them. The error quotes no value.
 fn assign(values: &ArrayRef, column: &str, to: &DataType) -> Result<ArrayRef, Error> {
-    let from = table_type(values.data_type());
+    let from = sql_type(values.data_type());
+    if *values.data_type() == DataType::Utf8 && *to == VARIANT {
+        let message = format!("column {column}: expected variant, found string");
+        return Err(Error::new(Code::InvalidValue, message).with_hint("convert it with parse_json"));
+    }
     let is_ambiguous =
         (from.is_numeric() && to.is_temporal()) || (from.is_temporal() && to.is_numeric());
     match convert(values, to, false) {

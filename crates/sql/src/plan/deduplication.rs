@@ -9,9 +9,10 @@ use datafusion::datasource::MemTable;
 use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::functions_aggregate::min_max::{MaxAccumulator, MinAccumulator};
 use datafusion::logical_expr::{
-    Accumulator, Expr, JoinType, LogicalPlan, LogicalPlanBuilder, ident, lit,
+    Accumulator, Expr, JoinType, LogicalPlan, LogicalPlanBuilder, cast, ident, lit,
 };
 use tidegate_change::Result;
+use tidegate_change::variant::{has_variant, stored_type};
 
 use super::Planner;
 use crate::error::from_datafusion;
@@ -28,7 +29,7 @@ impl Planner<'_> {
         table: &str,
     ) -> Result<LogicalPlan> {
         let scan = self.latest(table).await?;
-        let stored = Arc::new(TableRows::visible(table.to_owned(), scan));
+        let stored = Arc::new(TableRows::visible(table.to_owned(), scan)?);
         let stored = scan_of("__tidegate_stored".into(), stored)?;
         let (mut rows, mut batches) = (self.result(plan).await?, Vec::new());
         let memory = MemoryConsumer::new("the distinct rows of a batch")
@@ -59,6 +60,11 @@ fn anti_join(
         let name = field.name().to_ascii_lowercase();
         let known = stored.schema().field_with_unqualified_name(&name);
         let (value, data_type) = match known {
+            // The batch has its variants as JSON text already.
+            Ok(own) if has_variant(own.data_type()) => {
+                let text = stored_type(own.data_type());
+                (cast(ident(own.name()), text.clone()), text)
+            }
             Ok(own) => (ident(own.name()), own.data_type().clone()),
             Err(_) => (lit(ScalarValue::Null), field.data_type().clone()),
         };

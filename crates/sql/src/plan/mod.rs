@@ -13,6 +13,7 @@ mod expectations;
 mod external;
 mod incremental;
 mod operators;
+mod ordering;
 mod relations;
 mod results;
 mod rewrite;
@@ -108,6 +109,7 @@ impl<'a> Planner<'a> {
             let plan = self.prepare(&mut tree).await?.subquery(tree)?;
             self.check_variables(query, &variables, &|_| false)?;
             self.note_functions(&plan)?;
+            ordering::check(&plan)?;
             Ok(plan)
         })
     }

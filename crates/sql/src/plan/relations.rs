@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::Schema;
+use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::catalog::TableProvider;
 use datafusion::common::ScalarValue;
 use datafusion::datasource::ViewTable;
@@ -18,7 +18,7 @@ use super::external::{is_location, location};
 use super::rewrite::Relation;
 use crate::error::{at, from_datafusion, invalid, unsupported};
 use crate::session::find_view;
-use crate::sources::{StreamedRows, TableRows, inserts_only};
+use crate::sources::{StreamedRows, TableRows, inserts_only, with_variants};
 use crate::syntax::HISTORY;
 use crate::{inspect, views};
 
@@ -95,7 +95,7 @@ impl Planner<'_> {
         let version = self.version(&table, as_of).await?;
         let scan = self.scan(&table, Some(version)).await?;
         self.remember(scan.snapshot.schema().arrow());
-        Ok(Arc::new(TableRows::visible(table, scan)))
+        Ok(Arc::new(TableRows::visible(table, scan)?))
     }
 
     /// The latest rows of a table.
@@ -111,7 +111,20 @@ impl Planner<'_> {
         }
         let scan = self.latest(&table).await?;
         self.remember(scan.snapshot.schema().arrow());
-        Ok(Arc::new(TableRows::visible(table, scan)))
+        Ok(Arc::new(TableRows::visible(table, scan)?))
+    }
+
+    /// Columns of a table's feed, with the variants that the table declares.
+    pub(super) async fn declared(&mut self, table: &str, columns: &SchemaRef) -> Result<SchemaRef> {
+        if is_location(table)
+            || self
+                .context
+                .assumed
+                .contains_key(&table.to_ascii_lowercase())
+        {
+            return Ok(Arc::clone(columns));
+        }
+        with_variants(&self.latest(table).await?, columns)
     }
 
     async fn history(&mut self, name: &[String]) -> Result<Provider> {

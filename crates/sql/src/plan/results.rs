@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::execution::SessionState;
@@ -12,6 +11,7 @@ use datafusion::physical_plan::displayable;
 use datafusion::sql::sqlparser::ast;
 use futures::StreamExt;
 use serde_json::json;
+use tidegate_change::variant::{relabel_all, stored_schema};
 use tidegate_change::{Error, Result};
 use tidegate_query::Rows;
 
@@ -20,7 +20,7 @@ use super::columns::unique;
 use super::size;
 use super::streams::outside_of_flow;
 use crate::error::{from_arrow, from_datafusion};
-use crate::functions::{convert, hide_padded_constants, table_type};
+use crate::functions::{convert, hide_padded_constants, sql_type};
 use crate::outcome::rows_of;
 use crate::repetition;
 
@@ -78,7 +78,7 @@ impl Planner<'_> {
             .map_err(from_datafusion)
     }
 
-    /// The columns that users see: unique names in their original spelling, and the types that tables have.
+    /// The columns that users see: unique names in their original spelling, and the types that tables can declare.
     pub(crate) fn result_schema(&self, plan: &LogicalPlan) -> Result<SchemaRef> {
         let (plan, mut taken) = (self.coerced(plan.clone())?, HashSet::new());
         let fields = plan.schema().fields().iter().map(|field| {
@@ -86,29 +86,25 @@ impl Planner<'_> {
                 .spellings
                 .get(field.name())
                 .unwrap_or_else(|| field.name());
-            Field::new(
-                unique(name, &mut taken),
-                table_type(field.data_type()),
-                true,
-            )
+            Field::new(unique(name, &mut taken), sql_type(field.data_type()), true)
         });
         Ok(Arc::new(Schema::new(fields.collect::<Vec<_>>())))
     }
 
+    /// The rows that users see. Variants are JSON text.
     pub(crate) async fn result(&self, plan: LogicalPlan) -> Result<Rows> {
-        let schema = self.result_schema(&plan)?;
+        let typed = self.result_schema(&plan)?;
+        let schema = stored_schema(&typed);
         let own = Arc::clone(&schema);
         let batches = self.execute(&plan).await?.into_stream().map(move |batch| {
             let batch = batch?;
             let columns = batch
                 .columns()
                 .iter()
-                .zip(own.fields())
+                .zip(typed.fields())
                 .map(|(column, field)| convert(column, field.data_type(), false));
-            let columns = columns.collect::<Result<_, _>>().map_err(from_arrow)?;
-            let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-            RecordBatch::try_new_with_options(Arc::clone(&own), columns, &options)
-                .map_err(from_arrow)
+            let columns = columns.collect::<Result<Vec<_>, _>>().map_err(from_arrow)?;
+            relabel_all(&own, &columns, batch.num_rows()).map_err(from_arrow)
         });
         Ok(Rows::new(schema, batches))
     }

@@ -254,9 +254,11 @@ impl Planner<'_> {
             .try_flatten()
             .boxed()
         };
+        let columns = Arc::clone(checked.schema());
+        let columns = self.declared(table, &columns).await?;
         Ok(StreamedRows::new(
             format!("changes of {table}"),
-            checked.schema(),
+            &columns,
             vec![Arc::new(open)],
         ))
     }

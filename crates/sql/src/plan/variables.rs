@@ -2,6 +2,7 @@
 
 use arrow::array::AsArray;
 use arrow::datatypes::DataType;
+use tidegate_change::variant::VARIANT;
 use tidegate_change::{Code, Error, Result};
 
 use super::Planner;
@@ -76,6 +77,7 @@ pub(crate) async fn assign(context: &mut Context, assignment: Assignment) -> Res
     };
     let mut planner = Planner::open(context).await?;
     let plan = planner.query(&query).await?;
+    let is_variant = *planner.result_schema(&plan)?.field(0).data_type() == VARIANT;
     let row = context
         .deadline
         .stream(planner.result(plan).await?)
@@ -83,8 +85,10 @@ pub(crate) async fn assign(context: &mut Context, assignment: Assignment) -> Res
         .await?;
     let row = row.ok_or_else(|| Error::internal("an expression has no value"))?;
     let value = row.column(0);
-    if value.data_type().is_nested() || *value.data_type() == DataType::Binary {
-        return Err(unsupported("a variable of a nested or binary type"));
+    if is_variant || value.data_type().is_nested() || *value.data_type() == DataType::Binary {
+        return Err(unsupported(
+            "a variable of a nested, binary or variant type",
+        ));
     }
     let text = convert(value, &DataType::Utf8, false).map_err(from_arrow)?;
     let variable = Variable {

@@ -178,7 +178,8 @@ async fn look_up(context: &Context, statement: &Statement) -> Vec<Error> {
 
 fn columns(spec: TableSpec) -> Result<SchemaRef> {
     spec.validate()?;
-    Ok(ResolvedSpec::declared(spec).layout()?.table_schema())
+    let resolved = ResolvedSpec::declared(spec);
+    resolved.spec.sql_schema(&resolved.layout()?.table_schema())
 }
 
 /// Plans a statement, and records the columns of the table that it would create.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::array::{RecordBatch, RecordBatchOptions};
+use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -17,6 +17,7 @@ use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use tidegate_change::Result;
+use tidegate_change::variant::relabel_all;
 
 use crate::error::to_datafusion;
 
@@ -52,12 +53,7 @@ impl DataSource for Partitions {
         let own = stream::iter((partition..parts.len()).step_by(self.count));
         let batches = own.flat_map(move |part| parts[part]()).map(move |batch| {
             let (_, columns, rows) = batch.map_err(to_datafusion)?.into_parts();
-            let options = RecordBatchOptions::new().with_row_count(Some(rows));
-            Ok(RecordBatch::try_new_with_options(
-                Arc::clone(&schema),
-                columns,
-                &options,
-            )?)
+            Ok(relabel_all(&schema, &columns, rows)?)
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(
             Arc::clone(&self.schema),

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, UInt64Array};
+use arrow::array::{ArrayRef, BooleanArray, RecordBatch, UInt64Array};
 use arrow::compute::{filter_record_batch, take};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use arrow::error::ArrowError;
@@ -17,6 +17,9 @@ use datafusion::physical_plan::ExecutionPlan;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use roaring::RoaringTreemap;
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::variant::{has_variant, relabel_all, stored_schema};
+use tidegate_delta::actions::SPEC_DOMAIN;
 use tidegate_delta::data::FileBatch;
 use tidegate_query::{Scan, ScanUnit};
 
@@ -42,6 +45,17 @@ pub(crate) fn row_id(file: u64, position: u32) -> u64 {
 pub(crate) fn file_numbers(scan: &Scan) -> HashMap<&str, u64> {
     let paths = scan.snapshot.files.iter().map(|file| file.path.as_str());
     paths.zip(0..).collect()
+}
+
+/// Columns of a table, with the variants that this version declares.
+pub(crate) fn with_variants(
+    scan: &Scan,
+    columns: &SchemaRef,
+) -> tidegate_change::Result<SchemaRef> {
+    match scan.snapshot.domain::<Option<ResolvedSpec>>(SPEC_DOMAIN)? {
+        Some(resolved) => resolved.spec.sql_schema(columns),
+        None => Ok(Arc::clone(columns)),
+    }
 }
 
 /// Which rows of a DML target are read.
@@ -106,9 +120,8 @@ impl Subset {
             .fields()
             .iter()
             .map(column)
-            .collect::<Result<_, _>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(read.positions.len()));
-        let rows = RecordBatch::try_new_with_options(Arc::clone(wanted), columns, &options)?;
+            .collect::<Result<Vec<_>, _>>()?;
+        let rows = relabel_all(wanted, &columns, read.positions.len())?;
         match self {
             Self::Except(excluded) => {
                 let kept: BooleanArray = ids().map(|id| Some(!excluded.contains(id))).collect();
@@ -137,13 +150,13 @@ pub(crate) struct TableRows {
 }
 
 impl TableRows {
-    pub(crate) fn visible(name: String, scan: Scan) -> Self {
-        Self {
+    pub(crate) fn visible(name: String, scan: Scan) -> tidegate_change::Result<Self> {
+        Ok(Self {
             name,
-            columns: Arc::clone(scan.snapshot.schema().arrow()),
+            columns: with_variants(&scan, scan.snapshot.schema().arrow())?,
             scan,
             subset: Subset::All,
-        }
+        })
     }
 
     /// The stored columns, hidden ones included, and then [`ROW_ID`].
@@ -158,7 +171,7 @@ impl TableRows {
         }
     }
 
-    /// The filters as one predicate over the columns in their original spelling.
+    /// The filters as one predicate over the columns in their original spelling. Statistics say nothing about variants.
     fn predicate(
         &self,
         state: &dyn Session,
@@ -168,10 +181,20 @@ impl TableRows {
             Subset::Within(bounds) => bounds.as_slice(),
             _ => &[],
         };
-        let Some(filter) = conjunction(filters.iter().chain(bounds).cloned()) else {
+        let schema = self.schema();
+        let is_variant = |name: &str| {
+            schema
+                .field_with_name(name)
+                .is_ok_and(|own| has_variant(own.data_type()))
+        };
+        let filters = filters.iter().chain(bounds).filter(|own| {
+            !own.column_refs()
+                .iter()
+                .any(|column| is_variant(&column.name))
+        });
+        let Some(filter) = conjunction(filters.cloned()) else {
             return Ok(None);
         };
-        let schema = self.schema();
         let respelled = filter.transform(|node| match &node {
             Expr::Column(column) => Ok(Transformed::yes(ident(
                 self.columns.field(schema.index_of(&column.name)?).name(),
@@ -250,7 +273,7 @@ impl TableRows {
         let is_stored =
             |field: &&FieldRef| field.name() != ROW_ID && self.subset.known(field.name()).is_none();
         let stored = wanted.fields().iter().filter(is_stored);
-        let stored = Arc::new(Schema::new(stored.cloned().collect::<Vec<_>>()));
+        let stored = stored_schema(&Schema::new(stored.cloned().collect::<Vec<_>>()));
         let (scan, wanted) = (self.scan.clone(), Arc::clone(wanted));
         let subset = self.subset.clone();
         Arc::new(move || {

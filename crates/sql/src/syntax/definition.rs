@@ -128,7 +128,7 @@ impl Cursor {
             .any(|own| self.is_at(own));
         if has_type || defined == Defined::Table {
             let data_type = arrow_type(&self.parse(|parser| parser.parse_data_type())?);
-            column.type_name = types::type_name(&data_type.map_err(|error| at(start, error))?)?;
+            column.type_name = types::sql_type_name(&data_type.map_err(|error| at(start, error))?)?;
         }
         while matches!(self.peek(0), Token::Word(_)) {
             if self.take("NOT NULL") {

@@ -11,6 +11,6 @@ pub(crate) fn sql_name(data_type: &DataType) -> Result<String> {
         DataType::Int32 => "int".to_owned(),
         DataType::Int16 => "smallint".to_owned(),
         DataType::Int8 => "tinyint".to_owned(),
-        other => types::type_name(other)?,
+        other => types::sql_type_name(other)?,
     })
 }

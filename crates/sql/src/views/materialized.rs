@@ -163,7 +163,7 @@ pub(crate) async fn create(
         new.spec.location = new.spec.location.or_else(|| old.spec.location.clone());
         // Rows that stay are not tested, so new rules need a new table too.
         let is_same =
-            old.spec.schema == new.spec.schema && old.spec.expectations == new.spec.expectations;
+            old.spec.has_columns_of(&new.spec) && old.spec.expectations == new.spec.expectations;
         if is_same && alter(&old, new.spec.clone()).is_ok() {
             writer.alter_table(&table, new.spec).boxed().await?;
             None

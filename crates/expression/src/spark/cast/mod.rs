@@ -10,7 +10,10 @@ use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Fields};
 use arrow::error::ArrowError;
 use datafusion_common::{DataFusionError, Result};
+use tidegate_change::variant::VARIANT;
 
+use super::json::convert::to_variant;
+use super::json::variant;
 use super::kernel::by_row;
 use super::time::{self, DAY, SECOND};
 use super::types::{DAYS, can_cast, display, is_interval, map_parts, working_type};
@@ -61,6 +64,8 @@ pub fn convert(values: &ArrayRef, to: &DataType, mode: CastMode) -> Result<Array
 pub(super) fn cast(value: &Value, from: &DataType, to: &DataType, mode: CastMode) -> Result<Value> {
     let result = match (value, from, to) {
         _ if from == to || value.is_null() => return Ok(value.clone()),
+        (_, &VARIANT, _) => variant::get(value.text(), "$", to, mode),
+        (_, _, &VARIANT) => to_variant(value, from),
         (_, _, DataType::Utf8) => return Ok(text::of(value, from)?.into()),
         (Value::List(items), DataType::List(from), DataType::List(to)) => items
             .iter()

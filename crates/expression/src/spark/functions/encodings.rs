@@ -88,15 +88,14 @@ pub(super) const FUNCTIONS: &[Definition] = &[
     strict("schema_of_json(string) string", |a| {
         schema::of(a[0].text()).map(Value::from)
     }),
-    strict("parse_json(string) string", |a| variant::parse(a[0].text())),
-    attempt("try_parse_json(string) string", |a| {
+    strict("parse_json(string) variant", |a| {
         variant::parse(a[0].text())
     }),
-    super::nullable("is_variant_null(string) boolean", |a| {
-        Ok((a[0].text() == "null").into())
+    attempt("try_parse_json(string) variant", |a| {
+        variant::parse(a[0].text())
     }),
-    strict("__json_at(string, string) string", |a| {
-        Ok(path::extract_variant(a[0].text(), a[1].text()))
+    super::nullable("is_variant_null(variant) boolean", |a| {
+        Ok((a[0].text() == "null").into())
     }),
     strict("__json_path(string, string) string", |a| {
         Ok(path::extract(a[0].text(), a[1].text()))

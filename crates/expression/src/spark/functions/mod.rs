@@ -18,7 +18,7 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::datatypes::DataType;
 use datafusion_expr::ScalarUDF;
-use tidegate_change::types::{list_of, map_of, parse_type};
+use tidegate_change::types::{list_of, map_of, parse_sql_type};
 
 use super::kernel::{Body, RowFunction};
 use super::types::{self, can_cast_implicitly, common_type, is_same_kind, map_parts};
@@ -117,7 +117,7 @@ impl Pattern {
             "any" => Self::Any,
             "interval" => Self::Exact(types::INTERVAL),
             "duration" => Self::Exact(types::DURATION),
-            _ => Self::Exact(parse_type(text).ok()?),
+            _ => Self::Exact(parse_sql_type(text).ok()?),
         })
     }
 

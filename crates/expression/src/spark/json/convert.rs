@@ -4,6 +4,7 @@ use arrow::datatypes::DataType;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use datafusion_common::Result;
+use tidegate_change::variant::VARIANT;
 
 use super::{Json, is_integer, separate, write_float, write_name, write_string};
 use crate::spark::cast::{self, text};
@@ -46,6 +47,7 @@ pub(in crate::spark) fn from_json(text: &str, to: &DataType, how: Reading<'_>) -
 /// None if the value does not fit the type.
 fn typed(json: &Json<'_>, to: &DataType, how: Reading<'_>) -> Option<Value> {
     match (json, to) {
+        (_, &VARIANT) => super::variant::text_of(json).map(Value::from),
         (Json::Null, _) => Some(Value::Null),
         (_, DataType::Utf8) => Some(json.to_text().into()),
         (Json::Bool(flag), DataType::Boolean) => Some((*flag).into()),
@@ -123,12 +125,26 @@ pub(in crate::spark) fn to_json(
     let mut writer = Writer {
         out: String::new(),
         keeps_nulls,
+        is_variant: false,
     };
     writer.write(value, data_type)?;
     Ok(writer.out.into())
 }
 
+/// A value as a variant.
+pub(in crate::spark) fn to_variant(value: &Value, data_type: &DataType) -> Result<Value> {
+    let mut writer = Writer {
+        out: String::new(),
+        keeps_nulls: true,
+        is_variant: true,
+    };
+    writer.write(value, data_type)?;
+    super::variant::parse(&writer.out)
+}
+
 struct Writer {
+    /// A variant keeps the microseconds of a timestamp.
+    is_variant: bool,
     out: String,
     keeps_nulls: bool,
 }
@@ -140,6 +156,7 @@ impl Writer {
             (Value::Null | Value::Bool(_) | Value::Int(_), _) => {
                 out.push_str(&text::of(value, data_type)?);
             }
+            (Value::Text(json), &VARIANT) => out.push_str(json),
             (Value::Float(_) | Value::Double(_), _) => {
                 write_float(&text::of(value, data_type)?, out);
             }
@@ -147,6 +164,12 @@ impl Writer {
                 out.push_str(&text::scientific_decimal(*unscaled, *scale));
             }
             (Value::Bytes(bytes), _) => write_string(&STANDARD.encode(bytes), out),
+            (Value::Timestamp(_), DataType::Timestamp(_, zone)) if self.is_variant => {
+                write_string(
+                    &(text::of(value, data_type)? + zone.as_ref().map_or("", |_| "+00:00")),
+                    out,
+                );
+            }
             (Value::Timestamp(micros), DataType::Timestamp(_, zone)) => {
                 let zone = if zone.is_some() { "Z" } else { "" };
                 write_string(

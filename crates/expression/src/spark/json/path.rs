@@ -125,18 +125,6 @@ pub(in crate::spark) fn extract(text: &str, path: &str) -> Value {
         .into()
 }
 
-/// `column:path` as a variant.
-pub(in crate::spark) fn extract_variant(text: &str, path: &str) -> Value {
-    let found = steps(path)
-        .zip(Json::parse(text))
-        .map(|(steps, json)| follow(json, &steps));
-    found
-        .filter(|found| !matches!(found, Json::Null))
-        .as_ref()
-        .and_then(super::variant::text_of)
-        .into()
-}
-
 fn follow<'a>(json: Json<'a>, steps: &[Step<'_>]) -> Json<'a> {
     let Some((step, rest)) = steps.split_first() else {
         return json;

@@ -1,11 +1,14 @@
 //! Variants, which are compact JSON text with sorted keys, as Spark prints them.
 
+use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use datafusion_common::Result;
+use tidegate_change::variant::VARIANT;
 
 use super::path::{Step, steps};
 use super::{Json, is_integer, separate, write_name};
 use crate::spark::cast::{self, CastMode, quoted};
+use crate::spark::kernel::by_row;
 use crate::spark::types::{display, map_parts};
 use crate::spark::value::{Value, invalid_value};
 
@@ -15,7 +18,8 @@ fn write(json: &Json<'_>, out: &mut String) -> Option<()> {
         Json::Number(word) if !word.ends_with(|c: char| c.is_ascii_digit()) => return None,
         // Spark keeps such a number as a decimal.
         Json::Number(digits) if !is_integer(digits) && !digits.contains(['e', 'E']) => {
-            out.push_str(digits.trim_end_matches('0').trim_end_matches('.'));
+            let short = digits.trim_end_matches('0').trim_end_matches('.');
+            out.push_str(if short == "-0" { "0" } else { short });
         }
         Json::Array(items) => {
             out.push('[');
@@ -64,11 +68,36 @@ pub(in crate::spark) fn parse(text: &str) -> Result<Value> {
     })
 }
 
-/// `variant_get`. Without a type, the result is a variant.
+/// Reads JSON records, or one member of each, as a type that has variants.
+///
+/// # Errors
+/// If a record is not JSON, or does not fit the type.
+pub fn read_variants(
+    records: &ArrayRef,
+    member: Option<&str>,
+    to: &DataType,
+    mode: CastMode,
+) -> Result<ArrayRef> {
+    by_row(
+        std::slice::from_ref(records),
+        records.len(),
+        to,
+        &|row| match (Json::parse(row[0].text()), member) {
+            (Some(record), None) => convert(&record, to, mode),
+            (Some(Json::Object(members)), Some(name)) => {
+                let found = members.iter().rfind(|own| own.0.eq_ignore_ascii_case(name));
+                found.map_or(Ok(Value::Null), |own| convert(&own.1, to, mode))
+            }
+            _ => Err(invalid_value("expected a JSON record".to_owned())),
+        },
+    )
+}
+
+/// `variant_get`.
 pub(in crate::spark) fn get(
     text: &str,
     path: &str,
-    to: Option<&DataType>,
+    to: &DataType,
     mode: CastMode,
 ) -> Result<Value> {
     let normal = path.replace("[\"", "['").replace("\"]", "']");
@@ -86,10 +115,7 @@ pub(in crate::spark) fn get(
             (Json::Array(items), Step::Index(index)) => items.get(*index),
             _ => None,
         });
-    match found.zip(to) {
-        Some((json, to)) => convert(json, to, mode),
-        None => Ok(found.and_then(text_of).into()),
-    }
+    found.map_or(Ok(Value::Null), |json| convert(json, to, mode))
 }
 
 fn convert(json: &Json<'_>, to: &DataType, mode: CastMode) -> Result<Value> {
@@ -98,6 +124,9 @@ fn convert(json: &Json<'_>, to: &DataType, mode: CastMode) -> Result<Value> {
         cast::cast(&value, &from, to, CastMode::Strict)
     };
     let converted = match (json, to) {
+        (_, &VARIANT) => text_of(json)
+            .map(Value::from)
+            .ok_or_else(|| invalid_value("expected distinct keys and finite numbers".to_owned())),
         (Json::Null, _) => Ok(Value::Null),
         (Json::Text(text), DataType::Utf8) => Ok(text.as_str().into()),
         (_, DataType::Utf8) => Ok(text_of(json).into()),

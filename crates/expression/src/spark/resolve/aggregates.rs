@@ -197,6 +197,7 @@ pub(super) fn resolve(name: &str, whole: &Expr, schema: &DFSchema) -> Result<Exp
         Expr::WindowFunction(own) => Typed::all(&own.params.args, schema)?,
         _ => Vec::new(),
     };
+    super::check_comparable(name, &arguments)?;
     let clauses = Clauses {
         whole: whole.clone(),
         schema,

@@ -12,7 +12,7 @@ use datafusion_expr::{
     Case, Expr, Like, LogicalPlanBuilder, Operator, Subquery, binary_expr, cast, lit,
 };
 use datafusion_functions::core::expr_fn::coalesce;
-use tidegate_change::types::parse_type;
+use tidegate_change::types::parse_sql_type;
 
 use super::numeric::beside_decimal;
 use super::{Typed, call, comparison_operator, unresolved};
@@ -129,7 +129,7 @@ fn choose(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> {
 }
 
 fn named_type(name: &str) -> Result<DataType> {
-    parse_type(name).map_err(|error| DataFusionError::External(Box::new(error)))
+    parse_sql_type(name).map_err(|error| DataFusionError::External(Box::new(error)))
 }
 
 /// A literal such as `10L` or `1.5BD`.

@@ -23,6 +23,7 @@ use datafusion_expr::{
     Volatility,
 };
 use datafusion_sql::sqlparser::ast::BinaryOperator;
+use tidegate_change::variant::{UNORDERED, has_variant};
 
 use super::functions::{self, Implementation};
 use super::types::display;
@@ -221,8 +222,25 @@ fn comparison_operator(name: &str) -> Option<Operator> {
     })
 }
 
+/// Rejects variants as the operands that a function compares.
+fn check_comparable(name: &str, arguments: &[Typed]) -> Result<()> {
+    let compared = match name {
+        "max_by" | "min_by" => arguments.get(1..).unwrap_or_default(),
+        "__in" | "__between" | "nullif" | "greatest" | "least" | "max" | "min" | "array_max"
+        | "array_min" | "array_sort" | "sort_array" | "array_contains" | "array_position"
+        | "array_remove" => arguments,
+        _ if comparison_operator(name).is_some() => arguments,
+        _ => &[],
+    };
+    match compared.iter().any(|own| has_variant(&own.data_type)) {
+        true => plan_err!("{UNORDERED}"),
+        false => Ok(()),
+    }
+}
+
 /// Resolves a function or operator. Arguments that Spark would reject get DataFusion's function of that name.
 fn call(name: &str, arguments: &[Typed]) -> Result<Typed> {
+    check_comparable(name, arguments)?;
     for (_, rules) in RULES {
         if let Some(resolved) = rules(name, arguments)? {
             return Ok(resolved);

@@ -6,6 +6,7 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use datafusion_common::{DFSchema, Result};
 use datafusion_expr::{Expr, ExprSchemable};
+use tidegate_change::variant::{VARIANT, stored_type};
 
 use super::{Typed, mismatch};
 use crate::catalog::Catalog;
@@ -36,7 +37,7 @@ pub(super) fn call(name: &str, arguments: &[Typed]) -> Result<Typed> {
             .map(|argument| argument.expr.clone())
             .collect(),
     );
-    Ok(Typed::new(result, data_type.clone()).natively(&working_type(&data_type)))
+    Ok(Typed::new(result, data_type.clone()).natively(&stored_type(&working_type(&data_type))))
 }
 
 /// Checks the size of a function's result, and beforehand the counts that it is given.
@@ -72,6 +73,10 @@ pub(super) fn bounded(whole: &Expr, schema: &DFSchema) -> Result<Expr> {
             arguments[0].data_type.clone(),
         )
         .expr;
+    }
+    // The long strings of DataFusion's functions are not variants.
+    if whole.get_type(schema)? == VARIANT {
+        whole = whole.cast_to(&DataType::Utf8, schema)?;
     }
     let data_type = whole.get_type(schema)?;
     if !data_type.is_nested() && !data_type.is_string() {

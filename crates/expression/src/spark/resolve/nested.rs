@@ -1,5 +1,6 @@
 //! Functions that build or take apart structs, maps, arrays and JSON, and the rows of generators.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, StructArray};
@@ -7,6 +8,7 @@ use arrow::datatypes::{DataType, Field, Fields};
 use datafusion_common::{DataFusionError, Result, plan_datafusion_err, plan_err};
 use datafusion_functions::core::expr_fn::get_field;
 use tidegate_change::types::{list_of, map_of};
+use tidegate_change::variant::VARIANT;
 
 use super::{Typed, call, mismatch, native};
 use crate::spark::CastMode;
@@ -16,10 +18,10 @@ use crate::spark::json::path::member_text;
 use crate::spark::json::variant;
 use crate::spark::kernel::{Body, Row};
 use crate::spark::syntax::parse_schema;
-use crate::spark::types::{display, is_datetime, is_interval, map_parts, struct_of};
+use crate::spark::types::{common_type, display, is_datetime, is_interval, map_parts, struct_of};
 use crate::spark::value::Value;
 
-pub(super) const NAMES: &str = "named_struct map map_entries map_from_entries __arrays_zip sequence \
+pub(super) const NAMES: &str = "named_struct map map_entries map_from_entries __arrays_zip __zip_maps sequence \
     concat_ws from_json to_json variant_get try_variant_get to_variant_object to_number try_to_number __explode __posexplode __inline __json_tuple __column";
 
 pub(super) fn resolve(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> {
@@ -81,6 +83,7 @@ pub(super) fn resolve(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> 
                 map_of(key.data_type().clone(), value.data_type().clone()),
             )
         }
+        ("__zip_maps", [left, right]) => zip_maps(left, right)?,
         ("sequence", [_, _] | [_, _, _]) => sequence(arguments)?,
         _ => return serialization(name, arguments),
     }))
@@ -128,8 +131,6 @@ fn serialization(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> {
                 to,
             )
         }
-        // Spark takes no string here, so this is a variant.
-        ("to_json", [value]) if value.data_type == DataType::Utf8 => value.clone(),
         ("to_json", [value, options @ ..]) if options.len() < 2 => {
             let keeps_nulls =
                 Typed::literal(option(options, "ignoreNullFields", &["true", "false"])? == 1);
@@ -158,34 +159,30 @@ fn conversion(name: &str, arguments: &[Typed]) -> Result<Option<Typed>> {
                 to,
             )
         }
-        ("variant_get" | "try_variant_get", [text, path, to @ ..]) if to.len() < 2 => {
-            let body = Body::Strict(|a| {
-                let mode = if a[3].is_true() {
-                    CastMode::Try
-                } else {
-                    CastMode::Strict
-                };
-                variant::get(
-                    a[0].text(),
-                    a[1].text(),
-                    a[2].is_true().then_some(&a.result),
-                    mode,
-                )
+        ("__json_path", [value, _]) if value.data_type == VARIANT => {
+            call("variant_get", arguments)?
+        }
+        ("variant_get" | "try_variant_get", [value, path, to @ ..]) if to.len() < 2 => {
+            let body = Body::Strict(match name {
+                "variant_get" => {
+                    |a| variant::get(a[0].text(), a[1].text(), &a.result, CastMode::Strict)
+                }
+                _ => |a| variant::get(a[0].text(), a[1].text(), &a.result, CastMode::Try),
             });
-            let wanted = to.first().map(Typed::constant_text).transpose()?;
-            let is_typed = wanted.is_some_and(|own| !own.eq_ignore_ascii_case("variant"));
-            let to = to.first().map_or(Ok(DataType::Utf8), type_in)?;
-            let flags = [is_typed, name == "try_variant_get"].map(Typed::literal);
-            let texts = [
-                text.implicitly(&DataType::Utf8)?,
-                path.implicitly(&DataType::Utf8)?,
-            ];
-            Typed::kernel(&format!("{name}<{to}>"), body, &[texts, flags].concat(), to)
+            // A string is read as JSON text, which is how mirrors store a JSON column.
+            let value = match value.data_type {
+                DataType::Utf8 => value.clone(),
+                _ => value.implicitly(&VARIANT)?,
+            };
+            let to = to.first().map_or(Ok(VARIANT), type_in)?;
+            Typed::kernel(
+                &format!("{name}<{to}>"),
+                body,
+                &[value, path.implicitly(&DataType::Utf8)?],
+                to,
+            )
         }
-        ("to_variant_object", [value]) => {
-            let body = Body::Strict(|a| variant::parse(to_json(&a[0], &a.types[0], true)?.text()));
-            Typed::kernel(name, body, std::slice::from_ref(value), DataType::Utf8)
-        }
+        ("to_variant_object", [value]) => value.to(&VARIANT)?,
         _ => return generator(name, arguments),
     }))
 }
@@ -321,6 +318,47 @@ fn option(options: &[Typed], name: &str, values: &[&str]) -> Result<usize> {
         })?;
     }
     Ok(chosen)
+}
+
+/// A struct for each key of two maps, with its value in both.
+fn zip_maps(left: &Typed, right: &Typed) -> Result<Typed> {
+    let parts = map_parts(&left.data_type).zip(map_parts(&right.data_type));
+    let Some((key, l, r)) =
+        parts.and_then(|(a, b)| Some((common_type(a.0, b.0)?, a.1.clone(), b.1.clone())))
+    else {
+        return Err(mismatch("map_zip_with", &[left.clone(), right.clone()]));
+    };
+    let body = Body::Strict(|a| {
+        let mut others: BTreeMap<_, _> = a[1]
+            .entries()
+            .iter()
+            .map(|(key, value)| (key, value))
+            .collect();
+        let firsts = a[0]
+            .entries()
+            .iter()
+            .map(|(key, value)| [key, value, others.remove(key).unwrap_or(&Value::Null)]);
+        let mut entries = Vec::from_iter(firsts);
+        let rest = a[1]
+            .entries()
+            .iter()
+            .filter(|(key, _)| others.contains_key(key));
+        entries.extend(rest.map(|(key, value)| [key, &Value::Null, value]));
+        Ok(entries
+            .into_iter()
+            .map(|own| Value::Struct(own.map(Value::clone).into()))
+            .collect())
+    });
+    let maps = [
+        left.to(&map_of(key.clone(), l.clone()))?,
+        right.to(&map_of(key.clone(), r.clone()))?,
+    ];
+    Ok(Typed::kernel(
+        "zip_maps",
+        body,
+        &maps,
+        list_of(struct_of([("key", key), ("l", l), ("r", r)])),
+    ))
 }
 
 fn sequence(arguments: &[Typed]) -> Result<Typed> {

@@ -130,15 +130,7 @@ impl Typed {
             // The optimizer sees through its own casts, so a filter on a widened column still skips files.
             _ if widens || (from.is_integer() && *to == DataType::Float64) => self.natively(to),
             CastMode::Try => self.converted("try_cast", mode, to),
-            _ => self.converted(
-                if *from == DataType::Utf8 {
-                    "parse"
-                } else {
-                    "cast"
-                },
-                mode,
-                to,
-            ),
+            _ => self.converted(if from.is_string() { "parse" } else { "cast" }, mode, to),
         })
     }
 

@@ -48,14 +48,10 @@ pub fn arrow_type(sql: &SqlType) -> Result<DataType> {
         SqlType::Custom(name, _) if name.to_string().eq_ignore_ascii_case("timestamp_ltz") => {
             "timestamp".to_owned()
         }
-        // A variant is its JSON text, which every reader can open.
-        SqlType::Custom(name, _) if name.to_string().eq_ignore_ascii_case("variant") => {
-            "string".to_owned()
-        }
         SqlType::Real => "float".to_owned(),
         other => other.to_string(),
     };
-    types::parse_type(&name)
+    types::parse_sql_type(&name)
         .map_err(|_| Error::new(Code::Unsupported, format!("type {sql} is not supported")))
 }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, AsArray, BinaryArray, BooleanArray, ListArray, MapArray, NullArray,
-    PrimitiveArray, StringArray, StructArray,
+    Array, ArrayRef, AsArray, BinaryArray, BooleanArray, LargeStringArray, ListArray, MapArray,
+    NullArray, PrimitiveArray, StringArray, StructArray,
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::datatypes::{
@@ -14,6 +14,7 @@ use arrow::datatypes::{
     IntervalYearMonthType, TimeUnit, TimestampMicrosecondType,
 };
 use datafusion_common::{Result, not_impl_err};
+use tidegate_change::variant::VARIANT;
 
 use super::{Value, overflow};
 use crate::spark::time::DAY;
@@ -43,6 +44,7 @@ pub(in crate::spark) fn read(array: &dyn Array, row: usize) -> Result<Value> {
         DataType::Float64 => at::<Float64Type>(array, row).into(),
         DataType::Decimal128(_, scale) => Value::Decimal(at::<Decimal128Type>(array, row), *scale),
         DataType::Utf8 => array.as_string::<i32>().value(row).into(),
+        &VARIANT => array.as_string::<i64>().value(row).into(),
         DataType::Binary => array.as_binary::<i32>().value(row).to_vec().into(),
         DataType::Date32 => Value::Date(at::<Date32Type>(array, row)),
         DataType::Timestamp(TimeUnit::Microsecond, _) => {
@@ -131,6 +133,7 @@ pub(in crate::spark) fn build(values: &[&Value], to: &DataType) -> Result<ArrayR
             primitive::<Decimal128Type>(values, to, |value| value.decimal().0)
         }
         DataType::Utf8 => Arc::new(each(values, Value::text).collect::<StringArray>()),
+        &VARIANT => Arc::new(each(values, Value::text).collect::<LargeStringArray>()),
         DataType::Binary => Arc::new(each(values, Value::bytes).collect::<BinaryArray>()),
         DataType::Date32 => primitive::<Date32Type>(values, to, |value| value.int() as i32),
         DataType::Timestamp(TimeUnit::Microsecond, _) => {

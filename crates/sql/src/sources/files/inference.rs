@@ -9,7 +9,7 @@ use tidegate_change::text::time::{parse_date, parse_timestamp};
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::{FileFormat, Findings, evolve};
 
-use super::options::{NewColumns, decoded_name, original_name};
+use super::options::{NewColumns, decoded_name, is_variant, original_name};
 use super::{Decoder, FileOptions, Files, check};
 
 const STRING: &str = "string";
@@ -58,9 +58,12 @@ impl FileOptions {
         let spec = self.spec(true)?;
         let spec = evolve(&spec, &findings, true)?.unwrap_or(spec);
         let columns = spec.columns.into_iter().map(|own| own.column);
-        self.columns = columns
-            .map(|own| (original_name(&own.name).to_owned(), own.type_name))
-            .collect();
+        let columns = columns.map(|own| (original_name(&own.name).to_owned(), own.type_name));
+        for declared in std::mem::replace(&mut self.columns, columns.collect()) {
+            if is_variant(&declared.1) {
+                self.put(declared);
+            }
+        }
         if let (Inference::Later, NewColumns::Fail, Some((name, _))) =
             (inference, self.new_columns, self.columns.get(known))
         {

@@ -11,7 +11,7 @@ mod rescue;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray, UInt32Array, new_null_array};
-use arrow::compute::take;
+use arrow::compute::{filter_record_batch, is_not_null, take};
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
@@ -19,15 +19,17 @@ use globset::GlobBuilder;
 use serde_json::Value;
 use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::source::InvalidEvent;
+use tidegate_change::variant::has_variant;
 use tidegate_change::{Code, Error, Result, SourceBatch, types};
 use tidegate_decode::{Chunks, DecodePlan, Decoded, FileFormat, Input};
+use tidegate_expression::spark::{CastMode, read_variants};
 use tidegate_server::extension::NodeHandle;
 use tidegate_server::statements::QueryFiles;
 
 use super::StreamedRows;
 use super::partitions::Part;
 use crate::engine::Context;
-use crate::error::{from_arrow, invalid};
+use crate::error::{from_arrow, from_datafusion, invalid, unsupported};
 use crate::syntax::METADATA;
 pub(crate) use inference::Inference;
 pub(crate) use options::{FileOptions, RESCUED_DATA};
@@ -201,8 +203,9 @@ struct Reader {
 
 impl Reader {
     fn new(files: &Files, options: &FileOptions) -> Result<Self> {
-        let field =
-            |(name, kind): &(String, String)| Ok(Field::new(name, types::parse_type(kind)?, true));
+        let field = |(name, kind): &(String, String)| {
+            Ok(Field::new(name, types::parse_sql_type(kind)?, true))
+        };
         let mut all = options
             .columns
             .iter()
@@ -215,7 +218,9 @@ impl Reader {
                 .iter()
                 .any(|own| own.name().eq_ignore_ascii_case(name))
         };
-        options.rescued = options.rescued.filter(|name| is_free(name));
+        options.rescued = options
+            .rescued
+            .filter(|name| is_free(name) && !options.is_single_variant);
         options.has_metadata &= is_free(METADATA);
         all.extend(
             options
@@ -269,6 +274,43 @@ impl Reader {
         Ok(batches)
     }
 
+    /// A column with variants. Decoded text would not tell the number 1 from the string "1".
+    fn variants(
+        &self,
+        format: Option<FileFormat>,
+        batch: &SourceBatch,
+        field: &Field,
+    ) -> Result<ArrayRef> {
+        if format.is_some_and(|own| own != FileFormat::JsonLines) {
+            return Err(unsupported("VARIANT in files other than JSON")
+                .with_hint("read a STRING, and use parse_json"));
+        }
+        let records: StringArray = (0..batch.len()).map(|row| batch.origin.raw(row)).collect();
+        let member = (!self.options.is_single_variant).then(|| field.name().as_str());
+        let mode = match self.options.mode == Mode::Permissive || self.drops_variants() {
+            true => CastMode::Try,
+            false => CastMode::Strict,
+        };
+        read_variants(
+            &(Arc::new(records) as ArrayRef),
+            member,
+            field.data_type(),
+            mode,
+        )
+        .map_err(|error| {
+            from_datafusion(error).context(format!(
+                "{}: column {}",
+                batch.origin.file,
+                field.name()
+            ))
+        })
+    }
+
+    /// Whether a record that is no valid variant is skipped.
+    fn drops_variants(&self) -> bool {
+        self.options.is_single_variant && self.options.mode == Mode::Drop
+    }
+
     /// `rescued` is empty, or has an entry for each row.
     fn batch(
         &self,
@@ -276,15 +318,18 @@ impl Reader {
         batch: &SourceBatch,
         rescued: Vec<Members>,
     ) -> Result<RecordBatch> {
-        let is_csv = self.decoder.format(file) == Some(FileFormat::Csv);
+        let format = self.decoder.format(file);
         let (file, rows) = (&self.decoder.files.selected[file], batch.len());
         let column =
             |field: &Arc<Field>| match batch.columns.column_by_name(&decoded_name(field.name())) {
-                Some(values) if is_csv => trimmed(values, self.options.trims),
-                Some(values) => Arc::clone(values),
-                None => new_null_array(field.data_type(), rows),
+                _ if has_variant(field.data_type()) => self.variants(format, batch, field),
+                Some(values) if format == Some(FileFormat::Csv) => {
+                    Ok(trimmed(values, self.options.trims))
+                }
+                Some(values) => Ok(Arc::clone(values)),
+                None => Ok(new_null_array(field.data_type(), rows)),
             };
-        let mut columns: Vec<_> = self.fields.iter().map(column).collect();
+        let mut columns = self.fields.iter().map(column).collect::<Result<Vec<_>>>()?;
         if self.options.rescued.is_some() {
             let (url, mut rescued) = (metadata::url(file, &self.options), rescued.into_iter());
             let texts = (0..rows).map(|_| {
@@ -299,7 +344,12 @@ impl Reader {
             columns
                 .push(take(&value, &UInt32Array::from(vec![0; rows]), None).map_err(from_arrow)?);
         }
-        RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(from_arrow)
+        let rows = RecordBatch::try_new(Arc::clone(&self.schema), columns);
+        rows.and_then(|rows| match self.drops_variants() {
+            true => filter_record_batch(&rows, &is_not_null(rows.column(0))?),
+            false => Ok(rows),
+        })
+        .map_err(from_arrow)
     }
 }
 

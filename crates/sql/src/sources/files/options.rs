@@ -4,6 +4,7 @@ use arrow::datatypes::{DataType, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::variant::has_variant;
 use tidegate_change::{Result, types};
 
 use crate::error::{invalid, unsupported};
@@ -89,6 +90,9 @@ pub(crate) struct FileOptions {
     pub(crate) columns: Vec<(String, String)>,
     /// Whether other columns are ignored instead of inferred.
     pub(crate) is_fixed: bool,
+    /// Whether the only column is the whole record, as a variant.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_single_variant: bool,
     /// Fields of a table spec's `source`.
     pub(super) source: Map<String, Value>,
     pub(super) mode: Mode,
@@ -135,6 +139,11 @@ impl FileOptions {
                     .with_hint("use rescuedDataColumn, or mode => 'DROPMALFORMED'"),
             );
         }
+        if options.is_single_variant && options.columns.len() > 1 {
+            return Err(invalid(
+                "singleVariantColumn cannot be combined with a schema",
+            ));
+        }
         let rescued = options.rescued.clone();
         options
             .columns
@@ -166,6 +175,10 @@ impl FileOptions {
             ("schema" | "schemahints", _) => {
                 self.declare(key, value)?;
                 self.is_fixed |= key == "schema";
+            }
+            ("singlevariantcolumn", _) => {
+                self.put((value.to_owned(), "variant".to_owned()));
+                (self.is_fixed, self.is_single_variant) = (true, true);
             }
             ("header", "false") => source("header", json!(false)),
             ("header", "true") => drop(self.source.remove("header")),
@@ -218,12 +231,21 @@ impl FileOptions {
             )));
         };
         for field in Schema::new(fields).fields() {
-            self.put((field.name().clone(), types::type_name(field.data_type())?));
+            if has_variant(field.data_type())
+                && types::sql_type_name(field.data_type())?.contains("struct<")
+            {
+                return Err(unsupported(&format!("a VARIANT in a struct in {option}"))
+                    .with_hint("declare the whole column as VARIANT"));
+            }
+            self.put((
+                field.name().clone(),
+                types::sql_type_name(field.data_type())?,
+            ));
         }
         Ok(())
     }
 
-    fn put(&mut self, column: (String, String)) {
+    pub(super) fn put(&mut self, column: (String, String)) {
         let mut known = self.columns.iter_mut();
         match known.find(|known| known.0.eq_ignore_ascii_case(&column.0)) {
             Some(known) => *known = column,
@@ -234,6 +256,7 @@ impl FileOptions {
     /// Whether a table's own decoding reads the files in the same way.
     pub(crate) fn are_defaults(&self) -> bool {
         let changes_values = self.infers_strings
+            || self.columns.iter().any(|own| is_variant(&own.1))
             || self.trims != [false; 2]
             || self.date_format.is_some()
             || self.timestamp_format.is_some();
@@ -272,7 +295,11 @@ impl FileOptions {
                 "timestamp" | "timestamp_ntz" => self.timestamp_format.as_ref(),
                 _ => None,
             };
-            json!({"name": decoded_name(name), "type": kind, "format": format})
+            // Variants are read from the record, and any JSON value fits a string.
+            let kind = if is_variant(kind) { "string" } else { kind };
+            // With a default, the records need no field of this name.
+            let default = self.is_single_variant.then_some("");
+            json!({"name": decoded_name(name), "type": kind, "format": format, "default": default})
         };
         let mut source = json!(is_original.then_some(&self.source));
         for name in FEED_COLUMNS {
@@ -289,6 +316,11 @@ impl FileOptions {
             .map_err(|e| invalid("invalid read_files options").with_source(e))?;
         Ok(ResolvedSpec::declared(spec))
     }
+}
+
+/// Whether the type of this name has variants.
+pub(super) fn is_variant(type_name: &str) -> bool {
+    types::parse_sql_type(type_name).is_ok_and(|own| has_variant(&own))
 }
 
 /// The decoder rejects the names of a change feed's columns, which files that were exported from a feed have.

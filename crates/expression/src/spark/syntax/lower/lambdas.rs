@@ -4,9 +4,12 @@ use datafusion_sql::sqlparser::ast::{
     AccessExpr, Expr, Ident, LambdaFunction, OneOrManyWithParens, Value,
 };
 
+use crate::spark::higher_order::SORT_BY;
 use crate::spark::syntax::{call, substitute, text};
 
-pub(super) const NAMES: [&str; 8] = [
+pub(super) const NAMES: [&str; 10] = [
+    "array_sort",
+    "map_zip_with",
     "transform",
     "filter",
     "zip_with",
@@ -38,8 +41,12 @@ fn applied(lambda: &LambdaFunction, values: &[Expr]) -> Expr {
     body
 }
 
-/// A lambda of one pair, whose body gets the two named fields.
-fn of_pair(lambda: &LambdaFunction, fields: [&str; 2], body: impl FnOnce(&[Expr]) -> Expr) -> Expr {
+/// A lambda of one struct, whose body gets the named fields.
+fn of_fields<const N: usize>(
+    lambda: &LambdaFunction,
+    fields: [&str; N],
+    body: impl FnOnce(&[Expr]) -> Expr,
+) -> Expr {
     let mut pair = lambda.params[0].clone();
     pair.name = Ident::new(format!(
         "{}__{}",
@@ -51,6 +58,26 @@ fn of_pair(lambda: &LambdaFunction, fields: [&str; 2], body: impl FnOnce(&[Expr]
         body,
         ..lambda.clone()
     })
+}
+
+/// `map_zip_with`.
+fn zip_maps(maps: [&Expr; 2], lambda: &LambdaFunction) -> Expr {
+    let entries = call("__zip_maps", maps.map(Expr::clone).into());
+    let entry = of_fields(lambda, ["key", "l", "r"], |own| {
+        call(
+            "named_struct",
+            vec![
+                text("key"),
+                own[0].clone(),
+                text("value"),
+                applied(lambda, own),
+            ],
+        )
+    });
+    call(
+        "map_from_entries",
+        vec![call("transform", vec![entries, entry])],
+    )
 }
 
 pub(super) fn rewrite(name: &str, arguments: &[&Expr]) -> Option<Expr> {
@@ -73,21 +100,24 @@ pub(super) fn rewrite(name: &str, arguments: &[&Expr]) -> Option<Expr> {
     let (Expr::Lambda(lambda), values) = arguments.split_last()? else {
         return None;
     };
+    if let ("map_zip_with", [left, right], 3) = (name, values, lambda.params.len()) {
+        return Some(zip_maps([left, right], lambda));
+    }
     if lambda.params.len() != 2 {
         return None;
     }
     let of = |function: &str| call(function, vec![values[0].clone()]);
-    let over = |function: &str, pairs: Expr, fields| {
+    let over = |function: &str, pairs: Expr, fields: [&str; 2]| {
         call(
             function,
-            vec![pairs, of_pair(lambda, fields, |own| applied(lambda, own))],
+            vec![pairs, of_fields(lambda, fields, |own| applied(lambda, own))],
         )
     };
     let entries = |function: &str| over(function, of("map_entries"), ["key", "value"]);
     Some(match (name, values) {
         ("transform", [_]) => over("transform", of("__posexplode"), ["col", "pos"]),
         ("filter", [_]) => {
-            let elements = of_pair(lambda, ["col", "pos"], |own| own[0].clone());
+            let elements = of_fields(lambda, ["col", "pos"], |own| own[0].clone());
             call(
                 "transform",
                 vec![over("filter", of("__posexplode"), ["col", "pos"]), elements],
@@ -107,6 +137,10 @@ pub(super) fn rewrite(name: &str, arguments: &[&Expr]) -> Option<Expr> {
         ("transform_values", [_]) => call(
             "map_from_arrays",
             vec![of("map_keys"), entries("transform")],
+        ),
+        ("array_sort", [array]) => call(
+            SORT_BY,
+            vec![(*array).clone(), Expr::Lambda(lambda.clone())],
         ),
         ("map_filter", [_]) => call("map_from_entries", vec![entries("filter")]),
         _ => return None,

@@ -1,15 +1,15 @@
 //! Rewrites of an expression before its operands are lowered.
 
 use datafusion_sql::sqlparser::ast::{
-    CastKind, Expr, Ident, LambdaFunction, OneOrManyWithParens, UnaryOperator, Value,
-    ValueWithSpan, WindowType,
+    Expr, Ident, LambdaFunction, OneOrManyWithParens, UnaryOperator, Value, ValueWithSpan,
+    WindowType,
 };
 
 use super::{LAMBDA_PREFIX, calls, intervals};
 use crate::spark::syntax::{as_call, call, own_name, substitute, take, text};
 
 pub(super) fn prepare(expression: &mut Expr) {
-    prepare_types(expression);
+    prepare_fold(expression);
     match expression {
         Expr::UnaryOp {
             op: UnaryOperator::Minus,
@@ -79,74 +79,14 @@ pub(super) fn prepare(expression: &mut Expr) {
     }
 }
 
-/// Rewrites the casts of variants, and the start of a fold.
-fn prepare_types(expression: &mut Expr) {
-    match expression {
-        Expr::Cast {
-            kind,
-            expr,
-            data_type,
-            ..
-        } => {
-            let is_try = matches!(kind, CastKind::TryCast | CastKind::SafeCast);
-            let to = data_type.to_string();
-            if to.eq_ignore_ascii_case("variant") {
-                if is_variant(expr) {
-                    *expression = Expr::Nested(Box::new(as_json(take(expr))));
-                } else {
-                    *expression = call("to_variant_object", vec![take(expr)]);
-                }
-            } else if is_variant(expr)
-                && (!matches!(**expr, Expr::JsonAccess { .. }) || to.contains('<'))
-            {
-                let name = if is_try {
-                    "try_variant_get"
-                } else {
-                    "variant_get"
-                };
-                *expression = call(name, vec![as_json(take(expr)), text("$"), text(&to)]);
-            }
-        }
-        // DataFusion would make a literal start a BIGINT.
-        Expr::Function(_)
-            if let Some((name, [array, start, merge])) = as_call(expression)
-                .and_then(|(name, all)| Some((name, <[&Expr; 3]>::try_from(all).ok()?)))
-                && matches!(name.as_str(), "aggregate" | "reduce") =>
-        {
-            *expression = call(
-                &name,
-                vec![
-                    array.clone(),
-                    call("coalesce", vec![start.clone()]),
-                    merge.clone(),
-                ],
-            );
-        }
-        _ => {}
-    }
-}
-
-/// Whether an expression is a variant by its form. A stored one is JSON text, like any other string.
-fn is_variant(expression: &Expr) -> bool {
-    match (expression, as_call(expression)) {
-        (Expr::Nested(inner), _) => is_variant(inner),
-        (_, Some((name, arguments))) => match name.trim_start_matches("try_") {
-            "variant_get" => arguments.len() == 2,
-            name => name == "parse_json",
-        },
-        (other, None) => matches!(other, Expr::JsonAccess { .. }),
-    }
-}
-
-/// `column:path` returns a string without its quotes, which a variant needs.
-fn as_json(variant: Expr) -> Expr {
-    match variant {
-        Expr::Nested(inner) => as_json(*inner),
-        Expr::JsonAccess { value, path } => match super::replace::json_path(&path) {
-            Ok(steps) => call("__json_at", vec![*value, text(&steps)]),
-            Err(_) => Expr::JsonAccess { value, path },
-        },
-        other => other,
+/// DataFusion would make the literal start of a fold a BIGINT.
+fn prepare_fold(expression: &mut Expr) {
+    if let Some((name, arguments)) = as_call(expression)
+        && let ("aggregate" | "reduce", &[array, start, merge]) =
+            (name.as_str(), arguments.as_slice())
+    {
+        let start = call("coalesce", vec![start.clone()]);
+        *expression = call(&name, vec![array.clone(), start, merge.clone()]);
     }
 }
 

@@ -31,7 +31,7 @@ pub(super) fn replacement(expression: &mut Expr) -> Result<Option<Expr>> {
             ..
         } => {
             // DataFusion handles or rejects the types that tables lack.
-            let Ok(to) = arrow_type(data_type).and_then(|to| types::type_name(&to)) else {
+            let Ok(to) = arrow_type(data_type).and_then(|to| types::sql_type_name(&to)) else {
                 return Ok(None);
             };
             let name = if matches!(kind, CastKind::TryCast | CastKind::SafeCast) {
@@ -42,7 +42,8 @@ pub(super) fn replacement(expression: &mut Expr) -> Result<Option<Expr>> {
             resolved(name, vec![take(expr), text(&to)])
         }
         Expr::TypedString(literal) => {
-            let Ok(to) = arrow_type(&literal.data_type).and_then(|to| types::type_name(&to)) else {
+            let Ok(to) = arrow_type(&literal.data_type).and_then(|to| types::sql_type_name(&to))
+            else {
                 return Ok(None);
             };
             resolved(
@@ -215,7 +216,7 @@ fn access(root: Expr, chain: Vec<AccessExpr>) -> Result<Expr> {
 }
 
 /// The steps of `column:path` in the notation of `get_json_object`.
-pub(super) fn json_path(path: &JsonPath) -> Result<String> {
+fn json_path(path: &JsonPath) -> Result<String> {
     let steps = path.path.iter().map(|step| match step {
         JsonPathElem::Dot { key, .. } if key.contains(['.', '[']) => Ok(format!("['{key}']")),
         JsonPathElem::Dot { key, .. } => Ok(format!(".{key}")),

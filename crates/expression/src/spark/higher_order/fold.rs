@@ -4,33 +4,23 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, UInt32Array};
 use arrow::compute::{interleave, is_null, nullif, take, take_arrays};
-use arrow::datatypes::{DataType, Field, FieldRef};
+use arrow::datatypes::{DataType, FieldRef};
 use datafusion_common::{Result, plan_err};
 use datafusion_expr::{
     ColumnarValue, HigherOrderFunctionArgs, HigherOrderReturnFieldArgs, HigherOrderSignature,
-    HigherOrderUDF, HigherOrderUDFImpl, LambdaParametersProgress, ValueOrLambda, Volatility,
+    HigherOrderUDFImpl, LambdaParametersProgress, ValueOrLambda,
 };
 
-use super::{CastMode, convert};
+use super::nullable;
+use crate::spark::{CastMode, common_type, convert, types};
 
-const NAME: &str = "aggregate";
-
-/// The higher-order function that a planner's catalog must return for this name, if any.
-#[must_use]
-pub fn higher_order(name: &str) -> Option<Arc<HigherOrderUDF>> {
-    let signature = || HigherOrderSignature::any(3, Volatility::Immutable);
-    (name == NAME).then(|| Arc::new(HigherOrderUDF::new_from_impl(Fold(signature()))))
-}
+pub(super) const NAME: &str = "aggregate";
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Fold(HigherOrderSignature);
+pub(super) struct Fold(pub(super) HigherOrderSignature);
 
 fn misused<T>() -> Result<T> {
     plan_err!("{NAME} expects an array, a start value and a lambda with two parameters")
-}
-
-fn nullable(data_type: &DataType) -> FieldRef {
-    Arc::new(Field::new("", data_type.clone(), true))
 }
 
 impl HigherOrderUDFImpl for Fold {
@@ -75,8 +65,8 @@ impl HigherOrderUDFImpl for Fold {
         };
         let (start, merged) = (start.data_type(), merged.data_type());
         // Converting each step would round it, or cut it off.
-        if super::common_type(start, merged).is_none_or(|common| common != *start) {
-            let name = super::types::display;
+        if common_type(start, merged).is_none_or(|common| common != *start) {
+            let name = types::display;
             return plan_err!(
                 "{NAME}: expected the lambda to return {}, found {}; cast the start value",
                 name(start),
