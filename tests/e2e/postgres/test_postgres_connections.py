@@ -56,7 +56,7 @@ CASES = {
         (ME, "PGSSLMODE=verify-full PGSSLROOTCERT=ca.crt PGCHANNELBINDING=require", "tls"),
         (ME, "PGSSLMODE=verify-full PGSSLROOTCERT=other.crt", "refused"),
         (ME, "PGSSLMODE=verify-ca PGSSLROOTCERT=missing.crt", "refused"),
-        (f"{ME}?sslmode=require", "HOME={directory}/home", "refused"),
+        (f"{ME}?sslmode=require", "HOME={directory}/home # 15", "refused"),
         (f"{ME}?sslrootcert=system&sslmode=require", "# 16", "refused"),
         (f"{ME}?sslrootcert=system", "SSL_CERT_FILE=ca.crt # 16", "tls"),
         (f"{ME}?sslmode=verify-ca&{ROOT}&sslcrl=revoked.crl", "", "refused"),
@@ -76,7 +76,7 @@ CASES = {
         (f"me:p@db.example:{{port}}/postgres?hostaddr=127.0.0.1&sslmode=verify-full&{ROOT}", "", "tls"),
     ],
     "plain": [(f"{ME}?sslmode=verify-full&{ROOT}&channel_binding=require", "", "tls")],
-    "p521": [(f"me:p@127.0.0.1:{{port}}/postgres?sslmode=verify-full&{ROOT}", "", "tls")],
+    "p521": [(f"me:p@127.0.0.1:{{port}}/postgres?sslmode=verify-full&{ROOT}", "# 15", "tls")],
 }
 POLLED = "name: p\nsource: {postgres: {url: 'env:URL'}}\ntables: [{match: public.t, name: t, poll: {}}]\n"
 
@@ -121,7 +121,7 @@ def test_the_same_url_and_environment_give_the_same_connection_as_in_psql(cli, f
                 results = {
                     "tidegate": result([cli.binary, "pipeline", "validate", "-f", file], variables | {"URL": url})
                 }
-                if "# 16" not in text or server.version >= 16:
+                if server.version >= int(text.partition("# ")[2] or 0):
                     results["psql"] = result([server.bin / "psql", "-Xw", url, "-c", "SELECT 1"], variables)
                 wrong += [(client, url, text, found) for client, found in results.items() if found[0] != expected]
         assert not wrong, "\n".join(map(str, wrong))

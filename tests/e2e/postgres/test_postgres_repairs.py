@@ -104,6 +104,8 @@ def test_names_stay_distinct_and_extensions_are_left_out(db):
 
 
 def test_a_row_filter_on_the_publication_is_removed(db):
+    if db.server.version < 15:
+        pytest.skip("publications have filters from PostgreSQL 15")
     db.sql("CREATE TABLE t (id int PRIMARY KEY)")
     db.sync()
     db.sql(f"ALTER PUBLICATION {db.slots()[0]} SET TABLE t WHERE (id < 2); INSERT INTO t VALUES (1), (2)")
