@@ -15,6 +15,8 @@ const READ_BYTES: usize = 256 << 10;
 /// A response for which a reader has waited this often is a stream.
 const WAITS_MAX: u32 = 16;
 const PAUSE: Duration = Duration::from_millis(1);
+/// A stream that sent less than [`READ_BYTES`] between two pauses is too slow to fill the socket in a longer one.
+const SLOW_PAUSE: Duration = Duration::from_millis(4);
 
 /// Unread input. A server streams rows and changes in small writes, and waking for each costs more than decoding it. So
 /// a reader that has drained a stream pauses, and lets the socket fill.
@@ -23,6 +25,8 @@ pub struct Input {
     bytes: BytesMut,
     /// How often the socket was empty since the last request.
     waits: u32,
+    /// The bytes that were read since the last pause.
+    burst: usize,
 }
 
 impl Input {
@@ -44,14 +48,17 @@ impl Input {
             None => {
                 self.waits = self.waits.saturating_add(1);
                 if self.waits > WAITS_MAX {
-                    sleep(PAUSE).await;
+                    let is_slow = std::mem::take(&mut self.burst) < READ_BYTES;
+                    sleep(if is_slow { SLOW_PAUSE } else { PAUSE }).await;
                 }
                 socket.read_buf(&mut self.bytes).await
             }
         };
         match read {
             Ok(0) => Err(dialect.broken("the server closed it")),
-            read => read.map(drop).map_err(|e| dialect.broken(e)),
+            read => read
+                .map(|bytes| self.burst += bytes)
+                .map_err(|e| dialect.broken(e)),
         }
     }
 }

@@ -5,12 +5,13 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use arrow::array::{RecordBatch, new_null_array};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::text::Failure;
-use tidegate_change::{Code, Error, Result, capture, types};
+use tidegate_change::{Code, Error, Result, capture};
 
+use super::controls::Controls;
 use super::staged::{Staged, StagedWriter, failed};
 use crate::{Cell, Layout, Lsn, Values};
 
@@ -32,13 +33,6 @@ pub struct Stamp {
     pub xid: Option<i64>,
 }
 
-struct Controls {
-    operation: SourceOperation,
-    stamp: Stamp,
-    unchanged: Option<String>,
-    unrepresentable: Option<String>,
-}
-
 /// A file of events under construction.
 pub struct EventFile {
     schema: SchemaRef,
@@ -46,7 +40,9 @@ pub struct EventFile {
     columns: Vec<Values>,
     /// The position of each key column, and its previous values.
     old_keys: Vec<(usize, Values)>,
-    controls: Vec<Controls>,
+    /// The events that `old_keys` covers. It is padded when one has an old key.
+    old_count: usize,
+    controls: Controls,
     unrepresentable: BTreeSet<usize>,
     bytes: usize,
     output: StagedWriter,
@@ -56,10 +52,6 @@ impl fmt::Debug for EventFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EventFile").finish_non_exhaustive()
     }
-}
-
-fn names(names: &[&str]) -> Option<String> {
-    (!names.is_empty()).then(|| serde_json::json!(names).to_string())
 }
 
 impl EventFile {
@@ -82,7 +74,8 @@ impl EventFile {
             epoch,
             columns,
             old_keys,
-            controls: Vec::new(),
+            old_count: 0,
+            controls: Controls::default(),
             unrepresentable: BTreeSet::new(),
             bytes: 0,
             output: StagedWriter::new(directory),
@@ -127,17 +120,11 @@ impl EventFile {
                 }
             }
         }
-        for (position, values) in &mut self.old_keys {
-            let cell = old.and_then(|old| old.get(*position).copied());
-            // The delete of the old key reports a value that does not fit.
-            let _ = values.push(cell.unwrap_or(Cell::Null));
+        self.controls
+            .push(operation, stamp, &unchanged, &unrepresentable);
+        if let Some(old) = old {
+            self.push_old_key(old);
         }
-        self.controls.push(Controls {
-            operation,
-            stamp,
-            unchanged: names(&unchanged),
-            unrepresentable: names(&unrepresentable),
-        });
         self.bytes += CONTROL_BYTES;
         match self.bytes >= BATCH_BYTES {
             true => self.flush(),
@@ -159,38 +146,42 @@ impl EventFile {
         self.push(SourceOperation::Delete, stamp, &key, None)
     }
 
-    /// The control columns, in the order of [`capture::controls`].
-    fn control_columns(&self) -> [ArrayRef; 8] {
-        let events = || self.controls.iter();
-        let letters = events().map(|own| capture::letter(own.operation));
-        let stamps = || events().map(|own| own.stamp);
-        let times = TimestampMicrosecondArray::from_iter_values(stamps().map(|s| s.time_micros));
-        [
-            Arc::new(StringArray::from_iter_values(letters)),
-            Arc::new(Int64Array::from_value(self.epoch, self.controls.len())),
-            Arc::new(Int64Array::from_iter_values(stamps().map(|s| s.lsn.0))),
-            Arc::new(Int64Array::from_iter_values(stamps().map(|s| s.ordinal))),
-            Arc::new(times.with_data_type(types::timestamp_utc())),
-            Arc::new(Int64Array::from_iter(stamps().map(|s| s.xid))),
-            Arc::new(StringArray::from_iter(
-                events().map(|e| e.unchanged.as_ref()),
-            )),
-            Arc::new(StringArray::from_iter(
-                events().map(|e| e.unrepresentable.as_ref()),
-            )),
-        ]
+    /// Gives the last event the key of this row, and those before it none.
+    fn push_old_key(&mut self, old: &[Cell<'_>]) {
+        let missing = self.controls.count - self.old_count;
+        for (position, values) in &mut self.old_keys {
+            for later in (0..missing).rev() {
+                let cell = old.get(*position).filter(|_| later == 0);
+                // The delete of the old key reports a value that does not fit.
+                let _ = values.push(cell.copied().unwrap_or(Cell::Null));
+            }
+        }
+        self.old_count = self.controls.count;
     }
 
     fn flush(&mut self) -> Result<()> {
-        if self.controls.is_empty() {
+        let count = self.controls.count;
+        if count == 0 {
             return Ok(());
         }
-        let old_keys = self.old_keys.iter_mut().map(|(_, values)| values);
-        let columns = self.columns.iter_mut().chain(old_keys);
-        let mut arrays: Vec<_> = columns.map(Values::finish).collect();
-        arrays.extend(self.control_columns());
-        self.controls.clear();
-        self.bytes = 0;
+        if self.old_count > 0 {
+            self.push_old_key(&[]);
+        }
+        let mut arrays: Vec<_> = self.columns.iter_mut().map(Values::finish).collect();
+        // The next batch is likely as large, unless this one had an outsized row.
+        if self.bytes / BATCH_BYTES == 1 {
+            self.columns = arrays.iter().map(Values::sized_like).collect();
+        }
+        arrays.extend(
+            self.old_keys
+                .iter_mut()
+                .map(|(_, values)| match values.finish() {
+                    none if none.is_empty() => new_null_array(none.data_type(), count),
+                    keys => keys,
+                }),
+        );
+        arrays.extend(std::mem::take(&mut self.controls).columns(self.epoch));
+        (self.bytes, self.old_count) = (0, 0);
         let batch = RecordBatch::try_new(Arc::clone(&self.schema), arrays).map_err(failed)?;
         self.output.write(&batch)
     }

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use arrow::array::{
-    ArrayRef, BinaryBuilder, BooleanBuilder, Date32Builder, Decimal128Builder, Float32Builder,
-    Float64Builder, Int8Builder, Int16Builder, Int32Builder, Int64Builder, ListArray,
-    NullBufferBuilder, StringBuilder, TimestampMicrosecondBuilder,
+    ArrayRef, AsArray, BinaryBuilder, BooleanBuilder, Date32Builder, Decimal128Builder,
+    Float32Builder, Float64Builder, Int8Builder, Int16Builder, Int32Builder, Int64Builder,
+    ListArray, NullBufferBuilder, StringBuilder, TimestampMicrosecondBuilder,
 };
 use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, FieldRef};
@@ -113,24 +113,37 @@ impl Values {
     /// An empty column.
     #[must_use]
     pub fn new(data_type: &DataType) -> Self {
+        Self::with_capacity(data_type, 0, 0)
+    }
+
+    /// An empty column with room for a little more than this one has.
+    pub(super) fn sized_like(column: &ArrayRef) -> Self {
+        let bytes = column
+            .as_string_opt::<i32>()
+            .map_or(0, |own| own.value_data().len());
+        let [rows, bytes] = [column.len(), bytes].map(|count| count + count / 8);
+        Self::with_capacity(column.data_type(), rows, bytes)
+    }
+
+    fn with_capacity(data_type: &DataType, rows: usize, bytes: usize) -> Self {
         let own = data_type.clone();
         match data_type {
-            DataType::Boolean => Self::Boolean(BooleanBuilder::with_capacity(0)),
-            DataType::Int8 => Self::Byte(Int8Builder::with_capacity(0)),
-            DataType::Int16 => Self::Short(Int16Builder::with_capacity(0)),
-            DataType::Int32 => Self::Integer(Int32Builder::with_capacity(0)),
-            DataType::Int64 => Self::Long(Int64Builder::with_capacity(0)),
-            DataType::Float32 => Self::Float(Float32Builder::with_capacity(0)),
-            DataType::Float64 => Self::Double(Float64Builder::with_capacity(0)),
+            DataType::Boolean => Self::Boolean(BooleanBuilder::with_capacity(rows)),
+            DataType::Int8 => Self::Byte(Int8Builder::with_capacity(rows)),
+            DataType::Int16 => Self::Short(Int16Builder::with_capacity(rows)),
+            DataType::Int32 => Self::Integer(Int32Builder::with_capacity(rows)),
+            DataType::Int64 => Self::Long(Int64Builder::with_capacity(rows)),
+            DataType::Float32 => Self::Float(Float32Builder::with_capacity(rows)),
+            DataType::Float64 => Self::Double(Float64Builder::with_capacity(rows)),
             DataType::Decimal128(precision, scale) => {
-                let builder = Decimal128Builder::with_capacity(0).with_data_type(own);
+                let builder = Decimal128Builder::with_capacity(rows).with_data_type(own);
                 Self::Decimal(builder, *precision, *scale)
             }
-            DataType::Date32 => Self::Date(Date32Builder::with_capacity(0)),
-            DataType::Timestamp(..) => {
-                Self::Timestamp(TimestampMicrosecondBuilder::with_capacity(0).with_data_type(own))
-            }
-            DataType::Binary => Self::Binary(BinaryBuilder::with_capacity(0, 0)),
+            DataType::Date32 => Self::Date(Date32Builder::with_capacity(rows)),
+            DataType::Timestamp(..) => Self::Timestamp(
+                TimestampMicrosecondBuilder::with_capacity(rows).with_data_type(own),
+            ),
+            DataType::Binary => Self::Binary(BinaryBuilder::with_capacity(rows, bytes)),
             DataType::List(field) => {
                 let elements = Box::new(Self::new(field.data_type()));
                 Self::List(
@@ -140,7 +153,7 @@ impl Values {
                     elements,
                 )
             }
-            _ => Self::Text(StringBuilder::with_capacity(0, 0)),
+            _ => Self::Text(StringBuilder::with_capacity(rows, bytes)),
         }
     }
 
@@ -148,8 +161,10 @@ impl Values {
     ///
     /// # Errors
     /// If it does not fit the type. It or its element is then NULL.
+    #[inline]
     pub fn push(&mut self, cell: Cell<'_>) -> Parsed<()> {
         match (&mut *self, cell) {
+            (Self::Text(own), Cell::Text(text)) => own.append_value(text),
             (_, Cell::Text(text)) => return self.parse(Some(text)),
             (_, Cell::Null | Cell::Unchanged) => return self.parse(None),
             (_, Cell::Unrepresentable) => {

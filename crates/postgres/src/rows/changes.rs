@@ -1,6 +1,7 @@
 //! Translates a spool into the events of each target table.
 
-use std::collections::HashMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
 use tidegate_capture::{Cell, Changes, Lsn, Stamp};
@@ -75,7 +76,7 @@ pub fn translate(
     routes: Vec<Route>,
     directory: &Path,
 ) -> Result<Vec<(Changes, Moves)>> {
-    let mut targets: HashMap<u32, Vec<usize>> = HashMap::new();
+    let mut targets: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
     let mut all = Vec::new();
     for route in routes {
         targets.entry(route.shape.oid).or_default().push(all.len());
@@ -129,7 +130,12 @@ pub fn translate(
         .collect())
 }
 
-fn project<'a>(origins: &'a [Origin], row: &[Cell<'a>]) -> Vec<Cell<'a>> {
+fn project<'a>(origins: &'a [Origin], row: &'a [Cell<'a>]) -> Cow<'a, [Cell<'a>]> {
+    let is_in_place =
+        |(at, origin): (usize, &Origin)| matches!(origin, Origin::Position(own) if *own == at);
+    if origins.len() == row.len() && origins.iter().enumerate().all(is_in_place) {
+        return Cow::Borrowed(row);
+    }
     let cell = |origin: &'a Origin| match origin {
         Origin::Position(at) => row.get(*at).copied().unwrap_or(Cell::Null),
         Origin::Fill(text) => Cell::of(text.as_deref()),
@@ -191,6 +197,7 @@ impl Translation {
                 }
                 let [old, new] = [old, new].map(|row| Some(project(&origins, row.as_ref()?)));
                 self.change(stamp, old.as_deref(), new, *is_update)?;
+                drop(old);
                 self.binding = Some((count, origins));
             }
             Message::Begin(_) | Message::Commit(_) | Message::Other => {}
@@ -216,11 +223,16 @@ impl Translation {
         &mut self,
         stamp: Stamp,
         old: Option<&[Cell<'a>]>,
-        mut new: Option<Vec<Cell<'a>>>,
+        mut new: Option<Cow<'_, [Cell<'a>]>>,
         is_update: bool,
     ) -> Result<()> {
         // An unchanged value is never NULL, so a NULL in the old row means that it was not logged.
-        for (cell, before) in new.iter_mut().flatten().zip(old.into_iter().flatten()) {
+        let pairs = new
+            .as_mut()
+            .zip(old)
+            .into_iter()
+            .flat_map(|(new, old)| new.to_mut().iter_mut().zip(old));
+        for (cell, before) in pairs {
             if *cell == Cell::Unchanged && !matches!(before, Cell::Null) {
                 *cell = *before;
             }

@@ -1,6 +1,5 @@
 //! Reads a table's rows with `COPY`.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tidegate_capture::{Address, Cell, Chunk, Chunks, CopyPlan};
 use tidegate_change::{Code, Error, Result};
@@ -168,25 +167,34 @@ impl TableCopy {
     async fn read(&mut self) -> Result<Option<Chunk>> {
         if !self.chunks.plan.is_exact {
             let (begin, path) = (self.table.begin(), &self.table.search_path);
-            let sql = format!("{begin}; {path}; {}", self.statement());
+            // Otherwise the server may scan and sort the whole table for each range.
+            let plan = &self.chunks.plan;
+            let is_whole = self.table.is_table
+                && plan.filter.is_none()
+                && plan.ranges.is_none()
+                && self.table.row_filter.is_none();
+            let by_index = if is_whole {
+                "SET LOCAL enable_sort = off; "
+            } else {
+                ""
+            };
+            let sql = format!("{begin}; {path}; {by_index}{}", self.statement());
             self.connection.start(&sql).await?;
         }
-        let mut last = Bytes::new();
-        let has_ended = loop {
-            let message = match self.connection.buffered()? {
-                Some(message) => message,
-                None => self.connection.receive().await?,
+        let mut last = Vec::new();
+        let mut is_full_with = |body: &[u8]| {
+            let Some(row) = self.decoder.decode(body)? else {
+                return Ok(false);
             };
-            match message {
-                (b'd', body) => {
-                    let Some(row) = self.decoder.decode(&body)? else {
-                        continue;
-                    };
-                    if self.chunks.push(&row, body.len())? {
-                        break false;
-                    }
-                    last = body;
-                }
+            body.clone_into(&mut last);
+            self.chunks.push(&row, body.len())
+        };
+        let has_ended = loop {
+            if self.connection.visit_data(&mut is_full_with)? {
+                break false;
+            }
+            match self.connection.receive().await? {
+                (b'd', body) if is_full_with(&body)? => break false,
                 (b'E', body) => return Err(server_error(&body)),
                 (b'Z', _) => break true,
                 _ => {}

@@ -47,6 +47,7 @@ impl fmt::Debug for Connection {
     }
 }
 
+#[cold]
 pub(crate) fn malformed(what: &str) -> Error {
     Dialect::Postgres.malformed(what)
 }
@@ -160,6 +161,24 @@ impl Connection {
         }
         self.input.advance(5);
         Ok(Some((tag, self.input.split_to(length - 4).freeze())))
+    }
+
+    /// Visits the `CopyData` messages that have arrived, in place, until `visit` returns true. Returns whether it did.
+    pub(crate) fn visit_data(
+        &mut self,
+        mut visit: impl FnMut(&[u8]) -> Result<bool>,
+    ) -> Result<bool> {
+        let (mut rest, mut has_stopped) = (&self.input[..], false);
+        while !has_stopped
+            && let Some((&[b'd', a, b, c, d], after)) = rest.split_first_chunk()
+            && let Some(length) = u32::from_be_bytes([a, b, c, d]).checked_sub(4)
+            && let Some((body, after)) = after.split_at_checked(length as usize)
+        {
+            (has_stopped, rest) = (visit(body)?, after);
+        }
+        let visited = self.input.len() - rest.len();
+        self.input.advance(visited);
+        Ok(has_stopped)
     }
 
     /// Waits for more input. Cancelling it loses nothing.
