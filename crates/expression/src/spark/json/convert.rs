@@ -44,6 +44,17 @@ pub(in crate::spark) fn from_json(text: &str, to: &DataType, how: Reading<'_>) -
     }
 }
 
+/// The only JSON strings that Spark reads as floating-point numbers.
+const NON_FINITE: [&str; 7] = [
+    "NaN",
+    "Infinity",
+    "+Infinity",
+    "-Infinity",
+    "INF",
+    "+INF",
+    "-INF",
+];
+
 /// None if the value does not fit the type.
 fn typed(json: &Json<'_>, to: &DataType, how: Reading<'_>) -> Option<Value> {
     match (json, to) {
@@ -62,17 +73,7 @@ fn typed(json: &Json<'_>, to: &DataType, how: Reading<'_>) -> Option<Value> {
             cast::parse(&text.replace(',', ""), to)?.fit(to).ok()
         }
         (Json::Text(text), DataType::Float32 | DataType::Float64) => {
-            let is_special = [
-                "NaN",
-                "Infinity",
-                "+Infinity",
-                "-Infinity",
-                "INF",
-                "+INF",
-                "-INF",
-            ]
-            .contains(&text.as_str());
-            cast::parse(text, to).filter(|_| is_special)
+            cast::parse(text, to).filter(|_| NON_FINITE.contains(&text.as_str()))
         }
         (Json::Text(text), DataType::Date32) if !how.date_format.is_empty() => {
             let days = pattern::parse(text, how.date_format, false)
