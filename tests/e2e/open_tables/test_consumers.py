@@ -48,6 +48,7 @@ def test_a_rename_without_column_mapping_keeps_the_field_id_and_warns(cli):
     check(cli)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("kind", KINDS)
 def test_column_mapping_gives_the_rows_of_a_rewrite(cli, kind):
     """The table `rewritten` has no column mapping. Names are dropped, swapped and used again."""

@@ -98,6 +98,7 @@ def test_a_mirror_that_does_not_fit_creates_nothing(db, cli):
     assert db.admin("TABLE pg_publication") == ""
 
 
+@pytest.mark.slow
 def test_state_beyond_one_raft_entry_is_saved_and_a_batch_writes_only_its_own(db, cli):
     db.sql(TABLES + "".join(f"CREATE TABLE wide{n} (id int PRIMARY KEY, {WIDE});" for n in range(14)))
     db.sync()

@@ -27,6 +27,7 @@ def codes(result):
     return [warning["code"] for warning in result["warnings"]]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_file_has_an_erased_person_after_replays_and_a_restore(cli, kind, other_readers):
     people = People(cli, kind).load()

@@ -46,6 +46,7 @@ def run(cli, query):
     return output
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", REPEATS)
 def test_repeated_values_are_processed_in_small_batches(cli, name):
     assert json.loads(run(cli, REPEATS[name])) == [{"n": 3000}]

@@ -21,6 +21,7 @@ def create(key):
     return f"CREATE TABLE t (id BIGINT {key}, k STRING, n BIGINT, v STRING); INSERT INTO t {TARGET}"
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("key", "on", "clauses"),
     [

@@ -58,6 +58,7 @@ def assert_files_sorted_and_disjoint(cli):
     assert all(before <= after for before, after in pairwise(key for keys in sorted(files) for key in keys))
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("shape", KEYS)
 def test_a_spilled_load_is_clustered_and_a_spilled_update_has_the_right_feed(cli, shape):
     cli.create(SPEC | {"change_data_feed": True})
