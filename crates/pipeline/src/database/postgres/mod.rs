@@ -1,5 +1,8 @@
 //! PostgreSQL for the driver: a replication slot, publications, and DDL that only the catalog shows.
 
+mod checks;
+mod notices;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -8,24 +11,22 @@ use serde::{Deserialize, Serialize};
 use tidegate_capture::mirror::{
     self, Database, Distances, Followed, Mirror, Span, TableCopy, Tracking, Verdict,
 };
-use tidegate_capture::{Address, Changes, CopyPlan, Layout, Lsn, PROMPT_SILENCE_MAX, Problem};
-use tidegate_change::{Code, Error, Result};
+use tidegate_capture::{Address, Changes, CopyPlan, Layout, Lsn, PROMPT_SILENCE_MAX};
+use tidegate_change::Result;
 use tidegate_postgres::{
-    self as pg, Anchor, Barrier, Connection, Descriptions, Former, Moves, NewPartitions, Preflight,
-    Relations, Retention, Route, Shape, Slot, Snapshot, Spool, Stream, Table, table_problems,
-    table_warnings,
+    self as pg, Anchor, Barrier, Connection, Descriptions, Former, Moves, NewPartitions, Relations,
+    Retention, Route, Shape, Slot, Snapshot, Spool, Stream, Table, table_warnings,
 };
 
+pub(super) use self::checks::survey;
+use self::checks::{check, check_again, select};
+use self::notices::give_notices;
 use super::divided::Divider;
 use super::reader::Selection;
 use crate::host::blocking;
 use crate::parts::json_bytes;
 use crate::run::Event;
 use crate::session::Session;
-use crate::spec::PipelineSpec;
-
-/// Names that a notice lists.
-const LISTED_MAX: usize = 5;
 
 pub(crate) type Capture = mirror::Capture<Log, Tracked>;
 
@@ -72,186 +73,6 @@ pub(super) struct Postgres {
     unseen: Vec<u32>,
     /// The tables that were published since the catalog was read.
     published: BTreeSet<u32>,
-}
-
-/// The tables that the pipeline file selects, and the names of the others.
-async fn select(
-    connection: &mut Connection,
-    spec: &PipelineSpec,
-    slot: &Slot,
-    known: &mut Descriptions,
-) -> Result<(Vec<Table>, Vec<String>)> {
-    let (mut oids, mut others) = (Vec::new(), Vec::new());
-    for (oid, name) in pg::list(connection).await? {
-        match !spec.follows_log(&name) {
-            true => others.push(name),
-            false => oids.push(oid),
-        }
-    }
-    let mut tables = known.describe(connection, slot, &oids).await?;
-    tables.sort_by_cached_key(|table| table.shape.source());
-    // A pattern means the application's tables, or those that an administrator has published.
-    let is_shared = slot.shared_publication().is_some();
-    let is_foreign = |table: &mut Table| {
-        let is_left_out = match is_shared {
-            true => table.is_of_extension || (table.is_logged() && !table.is_published()),
-            false => table.is_of_extension && !table.is_published(),
-        };
-        is_left_out && !spec.names_table(&table.shape.source())
-    };
-    others.extend(
-        tables
-            .extract_if(.., is_foreign)
-            .map(|table| table.shape.source()),
-    );
-    Ok((tables, others))
-}
-
-/// The first few names of a list.
-fn some_of(names: &[String]) -> String {
-    let more = names.len().checked_sub(LISTED_MAX).filter(|more| *more > 0);
-    let more = more.map(|more| format!("and {more} more"));
-    Vec::from_iter(names.iter().take(LISTED_MAX).cloned().chain(more)).join(", ")
-}
-
-/// Says what a user may not expect, once for each state of affairs. `strings` are columns of type `numeric`.
-fn give_notices(session: &mut Session, tables: &[Table], others: &[String], strings: &[String]) {
-    let schema = |name: &String| name.split('.').next().unwrap_or_default().to_owned();
-    let selected: BTreeSet<String> = session
-        .checkpoint
-        .tables
-        .values()
-        .flat_map(|table| &table.sources)
-        .map(schema)
-        .chain(tables.iter().map(|table| schema(&table.shape.source())))
-        .collect();
-    let left_out: BTreeSet<String> = others
-        .iter()
-        .map(schema)
-        .filter(|name| !selected.contains(name))
-        .collect();
-    let left_out = (!left_out.is_empty()).then(|| {
-        let names = some_of(&Vec::from_iter(left_out));
-        format!("these schemas are not mirrored: {names}; to add one, select it as in --tables 'public.*,SCHEMA.*'")
-    });
-    let publication = session.checkpoint.postgres.log.slot.shared_publication();
-    let unpublished = Vec::from_iter(
-        others
-            .iter()
-            .filter(|name| session.spec.follows_log(name))
-            .cloned(),
-    );
-    let unpublished = publication.filter(|_| !unpublished.is_empty()).map(|name| {
-        format!("these tables are not mirrored, because publication {name} lacks them or they belong to an extension: {}", some_of(&unpublished))
-    });
-    let script: Vec<String> = tables
-        .iter()
-        .filter_map(Table::identity_statement)
-        .collect();
-    let identities = (!script.is_empty()).then(|| {
-        format!(
-            "the log lacks updates and deletes of {} tables, so they are compared with the database instead, which \
-             reads them whole; to stream them, run as their owner:\n{}",
-            script.len(),
-            script.join("\n")
-        )
-    });
-    let numerics = (!strings.is_empty()).then(|| {
-        format!(
-            "numeric columns without a precision are strings, which sort and compare as text: {}; to make them \
-             decimals, set source.postgres.numeric in the pipeline file, as in {{\"*\": \"decimal(38,10)\"}}",
-            some_of(strings)
-        )
-    });
-    for (topic, text) in [
-        ("schemas", left_out),
-        ("unpublished", unpublished),
-        ("identities", identities),
-        ("numerics", numerics),
-    ] {
-        let Some(text) = text else { continue };
-        let hash = match topic {
-            "numerics" => 0,
-            // An application may create such tables all the time, so the script returns only when their number doubles.
-            "identities" => script.len().max(1).ilog2().into(),
-            _ => xxhash_rust::xxh3::xxh3_64(text.as_bytes()),
-        };
-        if session
-            .checkpoint
-            .postgres
-            .log
-            .notices
-            .insert(topic.to_owned(), hash)
-            != Some(hash)
-        {
-            session.notify(Event::Notice(&text));
-        }
-    }
-}
-
-/// Fails with every problem of the server and the tables. Gives a new slot its publication.
-async fn check(
-    (address, connection): (&Address, &mut Connection),
-    spec: &PipelineSpec,
-    slot: &mut Slot,
-    is_new: bool,
-) -> Result<(Preflight, Vec<Table>, Vec<String>)> {
-    let preflight = Preflight::read(connection).await?;
-    if is_new {
-        slot.choose_publication(connection, spec.publication())
-            .await?;
-    }
-    let (tables, others) = select(connection, spec, slot, &mut Descriptions::default()).await?;
-    let (mut problems, logged) = (
-        preflight.problems(is_new),
-        tables.iter().filter(|table| table.is_logged()),
-    );
-    match is_new {
-        true => problems.extend(preflight.problems_of(
-            slot,
-            spec.publication(),
-            &Vec::from_iter(logged),
-        )),
-        false => problems.extend(logged.flat_map(table_problems)),
-    }
-    Problem::check(&problems)?;
-    connection.check_replicates(address).await?;
-    Ok((preflight, tables, others))
-}
-
-/// Runs all checks. Returns the selected tables, and the names of the others.
-pub(super) async fn survey(
-    address: &Address,
-    spec: &PipelineSpec,
-    capture: &Capture,
-) -> Result<(Vec<Table>, Vec<String>)> {
-    let (mut connection, mut slot) = (Connection::open(address).await?, capture.log.slot.clone());
-    let checked = check(
-        (address, &mut connection),
-        spec,
-        &mut slot,
-        capture.position.is_none(),
-    )
-    .await;
-    connection.close().await;
-    let (_, mut tables, others) = checked?;
-    tables.retain(Table::is_logged);
-    for table in &mut tables {
-        spec.choose_decimals(table);
-    }
-    Ok((tables, others))
-}
-
-/// Checks that a slot that exists can still be read, with the publication that the pipeline file names.
-async fn check_again(connection: &mut Connection, spec: &PipelineSpec, slot: &Slot) -> Result<()> {
-    if let Some(name) = spec
-        .publication()
-        .filter(|name| slot.shared_publication() != Some(name))
-    {
-        let message = format!("the mirror began with another publication than {name}");
-        return Err(Error::new(Code::SourceReset, message));
-    }
-    Problem::check(&Preflight::read(connection).await?.problems(false))
 }
 
 /// Checks the slot, and notes what it retains.

@@ -1,5 +1,7 @@
 //! MySQL for the driver: bookmarks in the binlog, and DDL that is logged in order with the rows.
 
+mod checks;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,21 +12,22 @@ use tidegate_capture::mirror::{
     self, Database, Distances, Followed, Mirror, News, Span, TableCopy, Tracking, Verdict,
 };
 use tidegate_capture::{
-    Address, Changes, CopyPlan, Layout, Lsn, PROMPT_SILENCE_MAX, Problem, RowsWith, Scope, Staged,
+    Address, Changes, CopyPlan, Layout, Lsn, PROMPT_SILENCE_MAX, RowsWith, Scope, Staged,
 };
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_mysql::{
-    self as my, Bookmark, Connection, Effect, Former, History, Name, Partitions, Preflight,
-    Reading, Route, Shape, Spool, Stream, Table, table_problems,
+    self as my, Bookmark, Connection, Effect, Former, History, Partitions, Preflight, Reading,
+    Route, Shape, Spool, Stream, Table,
 };
 
+pub(super) use self::checks::survey;
+use self::checks::{check, select};
 use super::divided::Divider;
 use super::reader::Selection;
 use crate::host::{blocking, sleep};
 use crate::parts::json_bytes;
 use crate::run::Event;
 use crate::session::Session;
-use crate::spec::PipelineSpec;
 
 /// How long a cut waits for the stream to reach the end of the binlog, so that the catalog is not ahead of it.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
@@ -90,69 +93,6 @@ pub(super) struct Mysql {
     /// The end of the binlog before the latest cut.
     end: Lsn,
     reading: Reading,
-}
-
-/// The table that gh-ost or pt-online-schema-change would be altering with one of this name.
-fn shadowed(name: &str) -> Option<&str> {
-    let (table, suffix) = name
-        .strip_prefix('_')?
-        .trim_start_matches('_')
-        .rsplit_once('_')?;
-    // gh-ost can add a timestamp to the name of the old table.
-    let stamped = table
-        .rsplit_once('_')
-        .filter(|(_, time)| time.len() == 14 && time.bytes().all(|byte| byte.is_ascii_digit()));
-    matches!(suffix, "gho" | "ghc" | "del" | "new" | "old")
-        .then(|| stamped.map_or(table, |(table, _)| table))
-}
-
-/// The tables that the pipeline file selects, and the names of the others.
-async fn select(
-    connection: &mut Connection,
-    spec: &PipelineSpec,
-) -> Result<(Vec<Table>, Vec<String>)> {
-    let mut names = my::list(connection).await?;
-    names.retain(|name| !name.is_view);
-    let all: BTreeSet<_> = names
-        .iter()
-        .map(|name| (name.database.clone(), name.table.clone()))
-        .collect();
-    let is_selected = |name: &Name| {
-        let is_shadow = shadowed(&name.table)
-            .is_some_and(|table| all.contains(&(name.database.clone(), table.to_owned())));
-        let source = name.source();
-        spec.follows_log(&source)
-            && (!is_shadow || spec.names_table(&source) || spec.has_table_for(&source))
-    };
-    let (selected, others): (Vec<_>, Vec<_>) = names.into_iter().partition(is_selected);
-    let mut tables = my::describe(connection, &selected).await?;
-    my::add_watches(connection, &mut tables).await?;
-    Ok((tables, others.iter().map(Name::source).collect()))
-}
-
-/// Fails with every problem of the server and the tables.
-fn check(preflight: &Preflight, reached: Option<Lsn>, tables: &[Table]) -> Result<()> {
-    let mut problems = preflight.problems(reached.is_some_and(|own| !my::is_in_file(own)));
-    for table in tables {
-        problems.extend(
-            table_problems(table)
-                .into_iter()
-                .chain(preflight.problems_of(table)),
-        );
-    }
-    Problem::check(&problems)
-}
-
-/// Runs all checks. Returns the selected tables, and the names of the others.
-pub(super) async fn survey(
-    address: &Address,
-    spec: &PipelineSpec,
-) -> Result<(Vec<Table>, Vec<String>)> {
-    let mut connection = Connection::open(address).await?;
-    let preflight = Preflight::read(&mut connection, address.database()).await?;
-    let (tables, others) = select(&mut connection, spec).await?;
-    connection.close().await;
-    check(&preflight, None, &tables).map(|()| (tables, others))
 }
 
 /// Checks that the binlog still has what the pipeline needs, and notes its end.

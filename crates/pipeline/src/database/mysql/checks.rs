@@ -1,0 +1,72 @@
+//! Selects the tables of a MySQL mirror, and checks that they can be mirrored.
+
+use std::collections::BTreeSet;
+
+use tidegate_capture::{Address, Lsn, Problem};
+use tidegate_change::Result;
+use tidegate_mysql::{self as my, Connection, Name, Preflight, Table, table_problems};
+
+use crate::spec::PipelineSpec;
+
+/// The table that gh-ost or pt-online-schema-change would be altering with one of this name.
+fn shadowed(name: &str) -> Option<&str> {
+    let (table, suffix) = name
+        .strip_prefix('_')?
+        .trim_start_matches('_')
+        .rsplit_once('_')?;
+    // gh-ost can add a timestamp to the name of the old table.
+    let stamped = table
+        .rsplit_once('_')
+        .filter(|(_, time)| time.len() == 14 && time.bytes().all(|byte| byte.is_ascii_digit()));
+    matches!(suffix, "gho" | "ghc" | "del" | "new" | "old")
+        .then(|| stamped.map_or(table, |(table, _)| table))
+}
+
+/// The tables that the pipeline file selects, and the names of the others.
+pub(super) async fn select(
+    connection: &mut Connection,
+    spec: &PipelineSpec,
+) -> Result<(Vec<Table>, Vec<String>)> {
+    let mut names = my::list(connection).await?;
+    names.retain(|name| !name.is_view);
+    let all: BTreeSet<_> = names
+        .iter()
+        .map(|name| (name.database.clone(), name.table.clone()))
+        .collect();
+    let is_selected = |name: &Name| {
+        let is_shadow = shadowed(&name.table)
+            .is_some_and(|table| all.contains(&(name.database.clone(), table.to_owned())));
+        let source = name.source();
+        spec.follows_log(&source)
+            && (!is_shadow || spec.names_table(&source) || spec.has_table_for(&source))
+    };
+    let (selected, others): (Vec<_>, Vec<_>) = names.into_iter().partition(is_selected);
+    let mut tables = my::describe(connection, &selected).await?;
+    my::add_watches(connection, &mut tables).await?;
+    Ok((tables, others.iter().map(Name::source).collect()))
+}
+
+/// Fails with every problem of the server and the tables.
+pub(super) fn check(preflight: &Preflight, reached: Option<Lsn>, tables: &[Table]) -> Result<()> {
+    let mut problems = preflight.problems(reached.is_some_and(|own| !my::is_in_file(own)));
+    for table in tables {
+        problems.extend(
+            table_problems(table)
+                .into_iter()
+                .chain(preflight.problems_of(table)),
+        );
+    }
+    Problem::check(&problems)
+}
+
+/// Runs all checks. Returns the selected tables, and the names of the others.
+pub(crate) async fn survey(
+    address: &Address,
+    spec: &PipelineSpec,
+) -> Result<(Vec<Table>, Vec<String>)> {
+    let mut connection = Connection::open(address).await?;
+    let preflight = Preflight::read(&mut connection, address.database()).await?;
+    let (tables, others) = select(&mut connection, spec).await?;
+    connection.close().await;
+    check(&preflight, None, &tables).map(|()| (tables, others))
+}

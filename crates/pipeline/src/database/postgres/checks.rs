@@ -1,0 +1,112 @@
+//! Selects the tables of a PostgreSQL mirror, and checks that they can be mirrored.
+
+use tidegate_capture::{Address, Problem};
+use tidegate_change::{Code, Error, Result};
+use tidegate_postgres::{
+    self as pg, Connection, Descriptions, Preflight, Slot, Table, table_problems,
+};
+
+use super::Capture;
+use crate::spec::PipelineSpec;
+
+/// The tables that the pipeline file selects, and the names of the others.
+pub(super) async fn select(
+    connection: &mut Connection,
+    spec: &PipelineSpec,
+    slot: &Slot,
+    known: &mut Descriptions,
+) -> Result<(Vec<Table>, Vec<String>)> {
+    let (mut oids, mut others) = (Vec::new(), Vec::new());
+    for (oid, name) in pg::list(connection).await? {
+        match !spec.follows_log(&name) {
+            true => others.push(name),
+            false => oids.push(oid),
+        }
+    }
+    let mut tables = known.describe(connection, slot, &oids).await?;
+    tables.sort_by_cached_key(|table| table.shape.source());
+    // A pattern means the application's tables, or those that an administrator has published.
+    let is_shared = slot.shared_publication().is_some();
+    let is_foreign = |table: &mut Table| {
+        let is_left_out = match is_shared {
+            true => table.is_of_extension || (table.is_logged() && !table.is_published()),
+            false => table.is_of_extension && !table.is_published(),
+        };
+        is_left_out && !spec.names_table(&table.shape.source())
+    };
+    others.extend(
+        tables
+            .extract_if(.., is_foreign)
+            .map(|table| table.shape.source()),
+    );
+    Ok((tables, others))
+}
+
+/// Fails with every problem of the server and the tables. Gives a new slot its publication.
+pub(super) async fn check(
+    (address, connection): (&Address, &mut Connection),
+    spec: &PipelineSpec,
+    slot: &mut Slot,
+    is_new: bool,
+) -> Result<(Preflight, Vec<Table>, Vec<String>)> {
+    let preflight = Preflight::read(connection).await?;
+    if is_new {
+        slot.choose_publication(connection, spec.publication())
+            .await?;
+    }
+    let (tables, others) = select(connection, spec, slot, &mut Descriptions::default()).await?;
+    let (mut problems, logged) = (
+        preflight.problems(is_new),
+        tables.iter().filter(|table| table.is_logged()),
+    );
+    match is_new {
+        true => problems.extend(preflight.problems_of(
+            slot,
+            spec.publication(),
+            &Vec::from_iter(logged),
+        )),
+        false => problems.extend(logged.flat_map(table_problems)),
+    }
+    Problem::check(&problems)?;
+    connection.check_replicates(address).await?;
+    Ok((preflight, tables, others))
+}
+
+/// Runs all checks. Returns the selected tables, and the names of the others.
+pub(crate) async fn survey(
+    address: &Address,
+    spec: &PipelineSpec,
+    capture: &Capture,
+) -> Result<(Vec<Table>, Vec<String>)> {
+    let (mut connection, mut slot) = (Connection::open(address).await?, capture.log.slot.clone());
+    let checked = check(
+        (address, &mut connection),
+        spec,
+        &mut slot,
+        capture.position.is_none(),
+    )
+    .await;
+    connection.close().await;
+    let (_, mut tables, others) = checked?;
+    tables.retain(Table::is_logged);
+    for table in &mut tables {
+        spec.choose_decimals(table);
+    }
+    Ok((tables, others))
+}
+
+/// Checks that a slot that exists can still be read, with the publication that the pipeline file names.
+pub(super) async fn check_again(
+    connection: &mut Connection,
+    spec: &PipelineSpec,
+    slot: &Slot,
+) -> Result<()> {
+    if let Some(name) = spec
+        .publication()
+        .filter(|name| slot.shared_publication() != Some(name))
+    {
+        let message = format!("the mirror began with another publication than {name}");
+        return Err(Error::new(Code::SourceReset, message));
+    }
+    Problem::check(&Preflight::read(connection).await?.problems(false))
+}

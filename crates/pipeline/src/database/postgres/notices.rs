@@ -1,0 +1,98 @@
+//! Notices about what a PostgreSQL mirror leaves out or treats differently.
+
+use std::collections::BTreeSet;
+
+use tidegate_postgres::Table;
+
+use crate::run::Event;
+use crate::session::Session;
+
+/// Names that a notice lists.
+const LISTED_MAX: usize = 5;
+
+/// The first few names of a list.
+fn some_of(names: &[String]) -> String {
+    let more = names.len().checked_sub(LISTED_MAX).filter(|more| *more > 0);
+    let more = more.map(|more| format!("and {more} more"));
+    Vec::from_iter(names.iter().take(LISTED_MAX).cloned().chain(more)).join(", ")
+}
+
+/// Says what a user may not expect, once for each state of affairs. `strings` are columns of type `numeric`.
+pub(super) fn give_notices(
+    session: &mut Session,
+    tables: &[Table],
+    others: &[String],
+    strings: &[String],
+) {
+    let schema = |name: &String| name.split('.').next().unwrap_or_default().to_owned();
+    let selected: BTreeSet<String> = session
+        .checkpoint
+        .tables
+        .values()
+        .flat_map(|table| &table.sources)
+        .map(schema)
+        .chain(tables.iter().map(|table| schema(&table.shape.source())))
+        .collect();
+    let left_out: BTreeSet<String> = others
+        .iter()
+        .map(schema)
+        .filter(|name| !selected.contains(name))
+        .collect();
+    let left_out = (!left_out.is_empty()).then(|| {
+        let names = some_of(&Vec::from_iter(left_out));
+        format!("these schemas are not mirrored: {names}; to add one, select it as in --tables 'public.*,SCHEMA.*'")
+    });
+    let publication = session.checkpoint.postgres.log.slot.shared_publication();
+    let unpublished = Vec::from_iter(
+        others
+            .iter()
+            .filter(|name| session.spec.follows_log(name))
+            .cloned(),
+    );
+    let unpublished = publication.filter(|_| !unpublished.is_empty()).map(|name| {
+        format!("these tables are not mirrored, because publication {name} lacks them or they belong to an extension: {}", some_of(&unpublished))
+    });
+    let script: Vec<String> = tables
+        .iter()
+        .filter_map(Table::identity_statement)
+        .collect();
+    let identities = (!script.is_empty()).then(|| {
+        format!(
+            "the log lacks updates and deletes of {} tables, so they are compared with the database instead, which \
+             reads them whole; to stream them, run as their owner:\n{}",
+            script.len(),
+            script.join("\n")
+        )
+    });
+    let numerics = (!strings.is_empty()).then(|| {
+        format!(
+            "numeric columns without a precision are strings, which sort and compare as text: {}; to make them \
+             decimals, set source.postgres.numeric in the pipeline file, as in {{\"*\": \"decimal(38,10)\"}}",
+            some_of(strings)
+        )
+    });
+    for (topic, text) in [
+        ("schemas", left_out),
+        ("unpublished", unpublished),
+        ("identities", identities),
+        ("numerics", numerics),
+    ] {
+        let Some(text) = text else { continue };
+        let hash = match topic {
+            "numerics" => 0,
+            // An application may create such tables all the time, so the script returns only when their number doubles.
+            "identities" => script.len().max(1).ilog2().into(),
+            _ => xxhash_rust::xxh3::xxh3_64(text.as_bytes()),
+        };
+        if session
+            .checkpoint
+            .postgres
+            .log
+            .notices
+            .insert(topic.to_owned(), hash)
+            != Some(hash)
+        {
+            session.notify(Event::Notice(&text));
+        }
+    }
+}
