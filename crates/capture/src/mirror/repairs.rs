@@ -138,7 +138,7 @@ impl<D: Database> Driver<'_, D> {
                 let layout = mirror.source.layout();
                 let is_ready = match mirror.phase() {
                     Phase::Following => true,
-                    Phase::CatchingUp => layout.has_key,
+                    Phase::CatchingUp => layout.has_key && !mirror.source.has_snapshot(),
                     _ => false,
                 };
                 // The catalog may show columns that the stream has not reached.

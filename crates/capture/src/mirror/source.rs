@@ -124,6 +124,10 @@ pub trait Tracking: Clone + Debug + Send + Sync + 'static {
 
     /// Forgets what only changes before `next` needed. `is_settled` if the stream has passed the end of its last read.
     fn advance(&mut self, next: Lsn, is_settled: bool);
+    /// Whether the stream relies on the table being exactly a copy's snapshot plus the later changes.
+    fn has_snapshot(&self) -> bool {
+        false
+    }
     /// Prepares for a time in which the stream passes without it. Returns false if it waits for a position.
     fn rest(&mut self) -> bool;
     /// Ends that time. Nothing before `next` has concerned it.

@@ -35,7 +35,8 @@ pub struct Route {
     pub from: Lsn,
     /// The snapshot of an exact copy, whose transactions are skipped.
     pub snapshot: Option<Snapshot>,
-    /// From here on, the table has all values of every row, so a key change can inherit them. None during a copy.
+    /// From here on, the table has all values of every row, so a key change can inherit them. None during a copy or
+    /// a comparison.
     pub complete: Option<Lsn>,
 }
 

@@ -1,4 +1,4 @@
-//! Reads the unchanged values of rows whose key changed during a copy.
+//! Reads the unchanged values of rows whose key changed during a copy or a comparison.
 //!
 //! Such a row may have moved from an unread chunk into a finished one, so that neither the copy nor the stream has
 //! them. The row is read at its new key instead. If it has changed since, a later event overrides what was read.

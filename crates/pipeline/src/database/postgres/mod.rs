@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use tidegate_capture::mirror::{
-    self, Database, Distances, Followed, Mirror, Span, TableCopy, Tracking, Verdict,
+    self, Database, Distances, Followed, Mirror, Phase, Span, TableCopy, Tracking, Verdict,
 };
 use tidegate_capture::{Address, Changes, CopyPlan, Layout, Lsn, PROMPT_SILENCE_MAX};
 use tidegate_change::Result;
@@ -165,7 +165,9 @@ async fn open_stream(
 }
 
 fn route(mirror: Mirror<Tracked>) -> Route {
-    let complete = match (mirror.is_copying(), &mirror.source.snapshot) {
+    // A comparison's corrections are ordered before the changes during it, and may delete or replace the old key's row.
+    let is_read = mirror.is_copying() || mirror.phase() == Phase::Comparing;
+    let complete = match (is_read, &mirror.source.snapshot) {
         (true, _) => None,
         // An exact copy has every value.
         (false, Some(_)) => Some(Lsn::default()),
@@ -504,6 +506,10 @@ impl Tracking for Tracked {
         self.former.take_if(|former| former.until <= next);
         self.new_partitions.take_if(|new| new.until <= next);
         self.snapshot.take_if(|_| is_settled);
+    }
+
+    fn has_snapshot(&self) -> bool {
+        self.snapshot.is_some()
     }
 
     fn rest(&mut self) -> bool {
