@@ -50,6 +50,7 @@ pub use embedded::recovery::RecoveredTable;
 pub use embedded::sink::{Sink, TableBatch};
 pub use embedded::source::{LocalFile, LocalInput, LocalStream, SourceArgument, local_files};
 pub use embedded::{Embedded, OpenOptions, statements};
+pub use erasure::redaction::redacted_message;
 pub use export::{Exported, export};
 pub use lake::Lake;
 pub use node::{HostedAccess, HostedNode, LocalSocket, Node, NodeEnd};

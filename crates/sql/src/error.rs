@@ -83,21 +83,16 @@ pub(crate) fn from_datafusion(error: DataFusionError) -> Error {
     }
 }
 
-/// Leaves out the text that a failed cast or function quotes. A pipeline stores its errors, beyond any erasure or mask.
+/// A pipeline stores its errors, beyond any erasure or mask.
 pub(crate) fn without_value(error: Error) -> Error {
-    let message = error.to_string();
-    let Some((before, quoted)) = message
-        .split_once(" '")
-        .filter(|_| error.code() == Code::InvalidValue)
-    else {
+    let message = tidegate_server::redacted_message(&error);
+    if message == error.to_string() {
         return error;
-    };
-    let after = quoted.rsplit_once("' ").unwrap_or_default().1;
-    let message = format!("{before} '…' {after}");
+    }
     let hint = error
         .hint()
         .unwrap_or("run the query with `tidegate sql` to see the value");
-    Error::new(Code::InvalidValue, message.trim_end()).with_hint(hint)
+    Error::new(Code::InvalidValue, message).with_hint(hint)
 }
 
 fn schema_error(error: &SchemaError) -> Error {

@@ -160,6 +160,18 @@ def test_a_pipeline_does_not_store_the_value_at_which_its_transform_fails(cli):
     assert holders(["owner-"], files_below(cli.cwd / "data")) == []
 
 
+def test_a_node_does_not_log_the_value_at_which_a_statement_fails(serve):
+    node = serve()
+    node.create({"name": "t", "keys": ["id"], "sequence_by": "seq"})
+    node.apply("t", [{"id": 1, "seq": 1, "name": "Ann Marker", "phone": 4915112345678, "n": 0}])
+    node.run("sql", "CREATE TABLE copy (id bigint PRIMARY KEY, n int)")
+    for column, value in (("name", "Ann Marker"), ("phone", "4915112345678")):
+        assert value in node.fails("sql", f"INSERT INTO copy SELECT id, CAST({column} AS int) FROM t")
+        (log,) = node.cwd.glob("node-*.log")
+        assert value not in log.read_text()
+    assert log.read_text().count("batch failed") == 2
+
+
 def test_a_python_erasure_waits_for_a_running_pipeline(serve, eventually):
     node = serve()
     plain(node)

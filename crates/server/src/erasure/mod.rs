@@ -4,6 +4,7 @@
 //! `report` has the results.
 
 mod consumers;
+pub(crate) mod redaction;
 mod report;
 pub(crate) mod scrub;
 

@@ -95,7 +95,7 @@ impl BatchTimer {
             "failed"
         };
         metrics().count_batch(table, outcome);
-        let (batch_id, error) = (request.key.id.0.as_str(), error.to_string());
+        let (batch_id, error) = (request.key.id.0.as_str(), crate::redacted_message(error));
         tracing::warn!(target: "tidegate::commit", table, batch_id, %code, error, "batch {outcome}");
     }
 
