@@ -1,5 +1,6 @@
 //! The lake of a directory: where tables may lie, and nowhere else.
 
+mod remembered;
 mod root;
 
 use std::fs;
@@ -24,10 +25,6 @@ use crate::stores::{Address, CachedStore, RemoteStores, metered};
 const LAKE_DIRECTORY: &str = "lake";
 /// Default name of the object cache's directory.
 const CACHE_DIRECTORY: &str = "object-cache";
-/// Name of the file that holds the address of a lake in an object store.
-const ADDRESS_FILE: &str = "lake.address";
-/// Name of the file that holds the path of a lake in another directory.
-const ROOT_FILE: &str = "lake.directory";
 
 /// The tables' root: a local directory, or a prefix of a bucket.
 #[derive(Clone, Debug)]
@@ -150,12 +147,15 @@ impl Lake {
         stores: &RemoteStores,
         hook: Option<Arc<dyn StepHook>>,
     ) -> Result<Self> {
-        let known = known_address(directory)?;
+        let known = remembered::address(directory)?;
         let named = address.filter(|text| !text.is_empty());
         let asked = match named {
             Some(text) if text.contains("://") => Some(Address::parse(text)?),
             // The root is a directory.
-            Some(root) if known.is_none() => return Self::at(Path::new(root), hook),
+            Some(root) if known.is_none() => {
+                remembered::check_root(directory, Path::new(root))?;
+                return Self::at(Path::new(root), hook);
+            }
             _ => None,
         };
         let other = |lake: &str| {
@@ -178,14 +178,7 @@ impl Lake {
                 return Err(other("its own lake"));
             }
             (None, Some(asked)) => (asked, false),
-            (None, None) => {
-                let root =
-                    known_root(directory)?.filter(|_| !directory.join(LAKE_DIRECTORY).is_dir());
-                return Self::at(
-                    &root.unwrap_or_else(|| directory.join(LAKE_DIRECTORY)),
-                    hook,
-                );
-            }
+            (None, None) => return Self::at(&remembered::root(directory)?, hook),
         };
         let place = Place::Remote {
             store: stores.open(&address)?,
@@ -207,7 +200,7 @@ impl Lake {
                 store,
                 is_known,
             } => (address, store, is_known),
-            Place::Local { root, .. } => return remember_root(directory, root),
+            Place::Local { root, .. } => return remembered::set_root(directory, root),
         };
         if !is_known || always {
             probe(store.as_ref(), address.path(), random).await?;
@@ -215,7 +208,7 @@ impl Lake {
         if *is_known {
             return Ok(());
         }
-        remember(directory, ADDRESS_FILE, format!("{address}\n").as_bytes())
+        remembered::set_address(directory, address)
     }
 
     /// Deletes the unfinished files that were last written up to a time. No listing shows them, and in a shared directory
@@ -339,48 +332,6 @@ impl Lake {
         let message = format!("location {location}: store {scheme} is not configured");
         Err(Error::new(Code::Unsupported, message)
             .with_hint("a data directory has one lake, set by --lake on first use"))
-    }
-}
-
-/// Writes a small file durably.
-fn remember(directory: &Path, name: &str, content: &[u8]) -> Result<()> {
-    let (path, new) = (directory.join(name), directory.join(format!("{name}.new")));
-    let sync = |path: &Path| fs::File::open(path)?.sync_all();
-    fs::write(&new, content)
-        .and_then(|()| sync(&new))
-        .and_then(|()| fs::rename(&new, &path))
-        .and_then(|()| sync(directory))
-        .map_err(|e| Error::io(path.display(), e))
-}
-
-/// Records a local lake outside of the directory: at its first use, and after it has moved.
-fn remember_root(directory: &Path, root: &Path) -> Result<()> {
-    let own = directory.join(LAKE_DIRECTORY);
-    let is_own = own.is_dir() || std::path::absolute(&own).is_ok_and(|own| own == root);
-    match is_own || known_root(directory)?.is_some_and(|known| known == root || known.is_dir()) {
-        true => Ok(()),
-        false => remember(directory, ROOT_FILE, root.to_string_lossy().as_bytes()),
-    }
-}
-
-fn known_root(directory: &Path) -> Result<Option<PathBuf>> {
-    let path = directory.join(ROOT_FILE);
-    match fs::read_to_string(&path) {
-        Ok(text) => Ok(Some(text.into())),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(Error::io(path.display(), e)),
-    }
-}
-
-/// The address of the lake that a directory began with.
-fn known_address(directory: &Path) -> Result<Option<Address>> {
-    let path = directory.join(ADDRESS_FILE);
-    match fs::read_to_string(&path) {
-        Ok(text) => Address::parse(text.trim())
-            .map(Some)
-            .map_err(|e| Error::corrupt(path.display().to_string()).with_source(e)),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(Error::io(path.display(), e)),
     }
 }
 

@@ -95,7 +95,8 @@ impl Url {
         let dialect = match scheme {
             "postgres" | "postgresql" => Dialect::Postgres,
             "mysql" | "mariadb" => Dialect::Mysql,
-            other => {
+            _ => {
+                let other = text.trim().trim_start_matches("jdbc:");
                 let error = invalid("expected the scheme postgres, postgresql, mysql or mariadb");
                 let captured = [
                     "mongodb",
