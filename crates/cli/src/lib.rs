@@ -49,7 +49,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 fn dispatch(context: &Context, command: Command) -> Result<Served> {
     let is_node = matches!(command, Command::Serve(_));
-    logging::start(is_node)?;
+    logging::start(&command)?;
     allow_many_files();
     let memory = context.memory.plan();
     allocator::fit(&memory, is_node);

@@ -5,20 +5,35 @@ use std::io::IsTerminal;
 use tidegate_change::{Code, Error, Result};
 use tracing_subscriber::EnvFilter;
 
+use crate::arguments::Command;
+use crate::commands::pipeline::{Mirror, Noun};
+
 /// openraft warns during every ordinary election.
 const NODE_FILTER: &str = "warn,openraft=error,tidegate::commit=info,tidegate::node=info";
 /// Stays on at any level, unless `TIDEGATE_LOG` names this target.
 const AUDIT_FILTER: &str = "tidegate::audit=info";
 /// A failed publication does not fail its command, so nothing else would show it.
 const COMMAND_FILTER: &str = "tidegate::iceberg=warn";
+/// Stored pipelines have no command that would show their errors.
+const HOST_FILTER: &str =
+    "tidegate::iceberg=warn,tidegate_pipeline::node=warn,tidegate_pipeline::session=warn";
 
-/// Unless `TIDEGATE_LOG` is set, commands other than `serve` log only failures of Iceberg publication.
-pub(crate) fn start(is_node: bool) -> Result<()> {
+/// Unless `TIDEGATE_LOG` is set, commands other than `serve` log only failures of background work.
+pub(crate) fn start(command: &Command) -> Result<()> {
+    let is_node = matches!(command, Command::Serve(_));
+    let default = match command {
+        Command::Mirror(Mirror { mode, .. }) | Command::Pipeline(Noun::Run { mode, .. })
+            if !mode.once =>
+        {
+            HOST_FILTER
+        }
+        _ => COMMAND_FILTER,
+    };
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let filter = variable("TIDEGATE_LOG").or_else(|| is_node.then(|| NODE_FILTER.to_owned()));
     let filter = filter.map(|filter| format!("{AUDIT_FILTER},{filter}"));
     let log = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::new(filter.as_deref().unwrap_or(COMMAND_FILTER)))
+        .with_env_filter(EnvFilter::new(filter.as_deref().unwrap_or(default)))
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal() && variable("NO_COLOR").is_none())
         // Otherwise a node would panic once its stderr is closed.

@@ -119,10 +119,20 @@ impl Session {
     }
 
     /// A path of a statement, as this process must open it.
-    pub(crate) fn path(&self, path: &str) -> String {
+    pub(crate) fn path(&self, path: &str) -> Result<String> {
+        let is_private = ["/dev/stdin", "/dev/fd/", "/proc/self/"]
+            .iter()
+            .any(|own| path.starts_with(own));
         match &self.directory {
-            Some(directory) => tidegate_pipeline::resolve_path(directory, path),
-            None => path.to_owned(),
+            Some(_) if is_private => {
+                let message = format!(
+                    "{path}: the running mirror or pipeline cannot read this command's streams"
+                );
+                Err(Error::new(Code::Unsupported, message)
+                    .with_hint("write the data to a file first"))
+            }
+            Some(directory) => Ok(tidegate_pipeline::resolve_path(directory, path)),
+            None => Ok(path.to_owned()),
         }
     }
 

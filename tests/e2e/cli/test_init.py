@@ -67,7 +67,9 @@ def test_all_missing_options_are_requested_at_once(cli):
 @pytest.mark.parametrize("marker", ["NA", "#N/A", "NULL", r"\N", "-"])
 def test_a_null_marker_does_not_make_a_column_text(cli, marker):
     source = cli.write("t.csv", "id,delay,day,note\n1,5,2024-01-31,?\n2,?,?,?\n".replace("?", marker))
-    spec = cli.run("init", source, "--keys", "id", "--sequence-by", "id").stdout
+    done = cli.run("init", source, "--keys", "id", "--sequence-by", "id")
+    assert "NULL in the text of note" in done.stderr
+    spec = done.stdout
     assert [column["type"] for column in yaml.safe_load(spec)["schema"]] == ["long", "long", "date", "string"]
     assert "Check that it also means NULL in note" in spec
     cli.create(spec)

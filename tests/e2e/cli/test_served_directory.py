@@ -80,6 +80,21 @@ def test_commands_write_through_the_holder_with_their_own_paths(cli, hold):
     assert (holder.wait(), socket_of(cli).parent.exists()) == (0, False)
 
 
+def test_a_command_never_reads_the_files_or_the_input_of_the_holder(cli, hold):
+    hold()
+    missing = cli.run("pipeline", "apply", "-f", "-", "in/1.jsonl", stdin=pipeline("other"), code=None)
+    assert "NOT_FOUND" in missing.stderr and keys(cli, "other") == []
+    statement = "CREATE TABLE t AS SELECT * FROM read_files('/dev/stdin', format => 'csv')"
+    assert "write the data to a file" in cli.run("sql", statement, stdin="id\n1\n", code=None).stderr
+
+
+def test_the_holder_shows_the_errors_of_stored_pipelines(cli, hold, eventually):
+    holder = hold()
+    mirror = {"name": "crm", "source": {"postgres": {"url": "env:NO_SUCH_URL"}}, "tables": [{"match": "public.*"}]}
+    cli.run("pipeline", "create", "-f", "-", stdin=json.dumps(mirror))
+    eventually(lambda: "NO_SUCH_URL" in holder.diagnostics())
+
+
 def test_a_flow_keeps_its_progress_with_and_without_a_holder(cli, hold, eventually):
     cli.write("in/1.jsonl", events(1))
     cli.run("sql", FLOW)

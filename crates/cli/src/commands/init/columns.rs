@@ -8,6 +8,7 @@ use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SourceSpec};
 use tidegate_decode::evolve;
 use tidegate_server::LocalFile;
 
+use crate::context::Context;
 use crate::sampling;
 
 /// Most NULL markers that are tried. Each one reads the sample again.
@@ -60,6 +61,7 @@ impl Inferred {
     /// Namibia. Returns comments on all markers for the spec.
     pub(super) fn choose_null_value(
         &mut self,
+        context: &Context,
         source: &mut SourceSpec,
         files: &[LocalFile],
         keys: &[String],
@@ -91,10 +93,10 @@ impl Inferred {
                 typed.join(", ")
             ));
             if !text.is_empty() {
-                comments.push(format!(
-                    "Check that it also means NULL in {}.",
-                    text.join(", ")
-                ));
+                let names = text.join(", ");
+                // The spec is usually redirected to a file.
+                context.say(&format!("`{marker}` is also read as NULL in the text of {names}; if it is a value there, remove null_value and declare {} as string", typed.join(", ")));
+                comments.push(format!("Check that it also means NULL in {names}."));
             }
         }
         Ok(comments)

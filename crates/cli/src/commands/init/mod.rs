@@ -52,7 +52,7 @@ pub(crate) fn run(context: &Context, arguments: &Arguments) -> Result<()> {
         );
     }
     let source_comments =
-        inferred.choose_null_value(&mut detection.source, &files, &arguments.keys)?;
+        inferred.choose_null_value(context, &mut detection.source, &files, &arguments.keys)?;
     let stem = arguments.sources.first().and_then(|path| {
         std::path::Path::new(path)
             .file_name()?

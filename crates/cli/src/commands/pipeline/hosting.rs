@@ -19,7 +19,7 @@ use crate::context::{Context, working_directory};
 pub(crate) struct RunMode {
     /// Stop when the tables have caught up, and fail if any table did.
     #[arg(long)]
-    pub(super) once: bool,
+    pub(crate) once: bool,
     /// Serve the console on this loopback IP:PORT, and print a link that signs in.
     #[arg(long, value_name = "ADDRESS", conflicts_with = "once")]
     pub(super) http: Option<SocketAddr>,

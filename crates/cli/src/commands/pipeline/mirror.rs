@@ -37,7 +37,7 @@ pub(crate) struct Mirror {
     #[arg(long, value_name = "KIND:NAME")]
     catalog: Vec<String>,
     #[command(flatten)]
-    mode: RunMode,
+    pub(crate) mode: RunMode,
     /// Print the pipeline file instead of running it.
     #[arg(long, conflicts_with_all = ["once", "http"])]
     print: bool,

@@ -254,7 +254,10 @@ async fn discover(
 ) -> Result<Vec<v1::PipelineRoute>> {
     if let Some(client) = context.node()? {
         return client
-            .discover_pipeline(&file_for_node(context, text)?, &running::absolute(sources))
+            .discover_pipeline(
+                &file_for_node(context, text)?,
+                &running::absolute(context, sources),
+            )
             .await;
     }
     let spec = PipelineSpec::from_yaml(text)?.with_sources(sources)?;

@@ -102,11 +102,14 @@ pub(crate) async fn apply_feed(
 }
 
 /// Makes local paths absolute, for nodes that have another working directory.
-pub(super) fn absolute(sources: &[String]) -> Vec<String> {
+pub(super) fn absolute(context: &Context, sources: &[String]) -> Vec<String> {
     let resolve = |source: &String| {
-        let is_pattern = source.contains(['*', '?']) && !source.contains("://");
-        let path = match is_pattern {
-            true => std::path::absolute(source),
+        if source == "-" || source.contains("://") {
+            return source.clone();
+        }
+        // A pattern or a missing file has no canonical path. A cluster may have a file that this machine lacks.
+        let path = match source.contains(['*', '?']) || context.cluster().is_none() {
+            true => std::fs::canonicalize(source).or_else(|_| std::path::absolute(source)),
             false => std::fs::canonicalize(source),
         };
         path.map_or_else(|_| source.clone(), |path| path.display().to_string())
@@ -135,7 +138,11 @@ async fn execute(
             .with_hint("`tidegate pipeline create` runs a pipeline on the cluster continuously"));
         }
         let text = hosting::file_for_node(context, text)?;
-        let report = Report::try_from(client.run_pipeline(&text, &absolute(sources)).await?)?;
+        let report = Report::try_from(
+            client
+                .run_pipeline(&text, &absolute(context, sources))
+                .await?,
+        )?;
         for table in report.tables.iter().filter(|_| shows_progress) {
             output::warnings(&table.result).for_each(|line| context.say(&line));
         }

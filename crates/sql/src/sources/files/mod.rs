@@ -64,7 +64,7 @@ impl Files {
             true => (options.origin(), None),
             false => (options.path.clone(), include),
         };
-        let listed = host.files(&context.session.path(&path)).await?;
+        let listed = host.files(&context.session.path(&path)?).await?;
         let selected = select(listed.files(), include.as_deref())?;
         if selected.is_empty() {
             let message = format!("source {}: no files match", options.origin());
