@@ -28,6 +28,8 @@ def test_a_mistyped_or_missing_lake_quarantines_nothing(cli):
     insert = ("sql", "INSERT INTO t VALUES (1)")
     assert f"stored in {cli.cwd}/lake" in cli.fails("--lake", "laek", *insert, code=2)
     (cli.cwd / "lake").rename(cli.cwd / "unmounted")
+    (cli.cwd / "lake").mkdir()
+    assert "uses a different lake" in cli.fails("--lake", "laek", *insert, code=2)
     assert "failed to find its lake" in cli.fails(*insert, code=2)
     (cli.cwd / "unmounted").rename(cli.cwd / "lake")
     cli.run(*insert)

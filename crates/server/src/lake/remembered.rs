@@ -38,7 +38,7 @@ pub(super) fn root(directory: &Path) -> Result<PathBuf> {
     // A copy of a project must not change the tables of the original.
     let problem = if owner.is_some_and(|owner| owner != current) {
         "was moved or copied since it used the lake"
-    } else if !root.is_dir() && !locations(directory)?.is_empty() {
+    } else if is_vacant(&root) && !locations(directory)?.is_empty() {
         "failed to find its lake"
     } else {
         return Ok(root);
@@ -48,20 +48,23 @@ pub(super) fn root(directory: &Path) -> Result<PathBuf> {
         directory.display(),
         root.display()
     );
-    Err(Error::new(Code::InvalidArgument, message)
-        .with_hint("name the lake with --lake; the next write remembers it"))
+    Err(Error::new(Code::InvalidArgument, message).with_hint(
+        "check where the tables are, and pass that as --lake; the next write remembers it",
+    ))
 }
 
-/// Rejects a lake without the tables that the previous one has, because a write would quarantine them.
+/// Rejects another lake that has none of the tables, because a write would quarantine them. The previous lake is always
+/// accepted by name, so that lost tables can be dropped.
 pub(super) fn check_root(directory: &Path, root: &Path) -> Result<()> {
-    let previous =
-        stored_root(directory)?.map_or_else(|| directory.join(LAKE_DIRECTORY), |(root, _)| root);
-    if !previous.is_dir() || previous == normalized(root)? {
+    let stored = stored_root(directory)?.map(|(root, _)| root);
+    let is_stored = stored.is_some();
+    let previous = stored.unwrap_or_else(|| directory.join(LAKE_DIRECTORY));
+    if normalized(&previous)? == normalized(root)? {
         return Ok(());
     }
     let locations = locations(directory)?;
     let has_tables = |root: &Path| locations.iter().any(|own| root.join(own).is_dir());
-    if has_tables(root) || !has_tables(&previous) {
+    if locations.is_empty() || has_tables(root) || !(is_stored || has_tables(&previous)) {
         return Ok(());
     }
     let message = format!(
@@ -94,6 +97,11 @@ fn stored_root(directory: &Path) -> Result<Option<(PathBuf, Option<PathBuf>)>> {
     let text = read(&directory.join(ROOT_FILE))?.unwrap_or_default();
     let mut paths = text.lines().map(PathBuf::from);
     Ok(paths.next().map(|root| (root, paths.next())))
+}
+
+/// Whether a directory is missing, unreadable, or empty like a mount point without its disk.
+fn is_vacant(root: &Path) -> bool {
+    !fs::read_dir(root).is_ok_and(|mut entries| entries.next().is_some())
 }
 
 fn locations(directory: &Path) -> Result<Vec<String>> {
