@@ -78,7 +78,7 @@ warnings:
   ERASED_KEY_RETURNED: {erased key: privacy.md#after-an-erasure}
   EXPECTATION_VIOLATED: {expectation: expectations.md}
   FILE_MOVED: {archived: file-sources.md#archiving}
-  HISTORY_GAP: {copied again: mirrors.md#copies}
+  HISTORY_GAP: {copied again: mirrors.md#copies, compared: mirrors.md#comparisons}
   KEY_CHANGE_PENDING: {key change: semantics.md#key-changes}
   KEY_NOT_IDENTITY: {replica identity: debezium.md#keys}
   LATE_EXPORT: {full export: snapshots.md#a-landing-zone-of-exports}

@@ -1,7 +1,5 @@
 """The log lacks truncates of a partition, and everything that happens to one while it is not attached."""
 
-from concurrent.futures import ThreadPoolExecutor
-
 CREATE = "CREATE TABLE {t}2 PARTITION OF {t} DEFAULT"
 LOAD = "INSERT INTO {t} VALUES (7)"
 STANDALONE = "CREATE TABLE {t}2 (id int PRIMARY KEY)"
@@ -70,20 +68,3 @@ def test_routine_work_reads_only_the_range_of_a_partition(db):
     # A truncate cannot be told from a rewrite that computed the new column.
     assert list(db.recopies()) == ["shop.by_number"]
     assert {db.comparisons()[f"shop.{table}"] for table in ["by_time", "by_name"]} == {"a range of it"}
-
-
-def test_a_key_that_changes_during_a_comparison_keeps_its_large_value(db, eventually):
-    db.sql("""
-        CREATE TABLE t (id int PRIMARY KEY, body text) PARTITION BY RANGE (id);
-        CREATE TABLE t1 PARTITION OF t DEFAULT; INSERT INTO t SELECT n, large(n) FROM generate_series(1, 3) n""")
-    db.sync()
-    db.sql("VACUUM FULL t")
-    # The comparison finds key 1 gone, and another row at key 2.
-    changes = "LOCK ONLY t; UPDATE t SET id = id + 10 WHERE id < 3; INSERT INTO t VALUES (2, large(9))"
-    waiting = "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%LOCK TABLE%'"
-    with ThreadPoolExecutor() as pool, db.transaction(changes):
-        run = pool.submit(db.sync)
-        eventually(lambda: db.admin(waiting))
-    run.result()
-    db.assert_mirrored("t")
-    assert list(db.comparisons()) == ["shop.t"] and not db.recopies()

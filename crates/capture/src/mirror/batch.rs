@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use arrow::array::AsArray;
 use futures::TryStreamExt;
-use tidegate_change::{Error, Result, WarningCode};
+use tidegate_change::{Code, Error, Result, WarningCode};
 
 use super::driver::Driver;
 use super::repairs::REPAIRED;
@@ -85,7 +85,13 @@ impl<D: Database> Driver<'_, D> {
         for (table, changes) in self.translate(span).await? {
             match self.resolve(&table, changes, span.end).await {
                 Ok(share) => shares.extend(share.map(|share| (table, share))),
-                Err(error) => self.fail(&table, error).await?,
+                Err(error) => {
+                    // Corrections must not be committed before the changes during their read.
+                    if self.is_compared(&table) && chunks.contains_key(&table) {
+                        self.interrupt_read(&table);
+                    }
+                    self.fail(&table, error).await?;
+                }
             }
         }
         for (table, chunk) in chunks {
@@ -166,6 +172,9 @@ impl<D: Database> Driver<'_, D> {
         };
         let layout = mirror.source.layout();
         if let Some(file) = share.changes.take() {
+            if self.target.reads_source(table, &file) && !self.database.is_visible().await? {
+                return Err(not_visible());
+            }
             share.changes = self.target.convert(table, &layout, file, true).await?;
         }
         // The corrections of a comparison are converted already.
@@ -179,7 +188,9 @@ impl<D: Database> Driver<'_, D> {
                 self.reads.gather(table, chunk);
             }
         }
-        Ok(share.delivery(mirror, self.reads.is_joint(table)))
+        self.drop_superseded(table, &layout, share).await?;
+        let mirror = self.mirrors().get(table);
+        Ok(mirror.and_then(|mirror| share.delivery(mirror, self.reads.is_joint(table))))
     }
 
     /// The changes of each table that the spool continues.
@@ -224,6 +235,9 @@ impl<D: Database> Driver<'_, D> {
             let has_all = self.database.look_up(lookups, source, &mut changes).await?;
             let read = *complete.insert(self.database.mark().await?);
             self.goal = if has_all { self.goal } else { read };
+            if let Some(superseded) = self.reads.superseded.get_mut(table) {
+                superseded.is_inexact = true;
+            }
         }
         if changes.needs_rows() {
             Box::pin(self.offer_rows(table, &mut changes)).await?;
@@ -336,6 +350,16 @@ impl<D: Database> Driver<'_, D> {
         }
         Ok(())
     }
+}
+
+/// The error for changes whose rows the source cannot be asked for yet.
+#[must_use]
+pub fn not_visible() -> Error {
+    Error::new(
+        Code::Unavailable,
+        "a committed transaction is not visible to queries yet",
+    )
+    .with_hint("check the database's synchronous standbys")
 }
 
 /// Describes a copy. `estimate` is none after its last chunk.

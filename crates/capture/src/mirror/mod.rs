@@ -27,6 +27,7 @@ mod target;
 #[cfg(test)]
 mod tests;
 
+pub use batch::not_visible;
 pub use catalog::missing_source;
 pub use driver::run;
 pub use members::{member_name, members_of, split_member};

@@ -12,6 +12,7 @@ use super::members::split_member;
 use super::source::{Database, Span, TableCopy};
 use super::state::Phase;
 use super::target::{Comparer, Target};
+use crate::rows::superseded::Superseded;
 use crate::{Chunk, Lsn};
 
 struct Running {
@@ -31,6 +32,8 @@ pub(super) struct Reads {
     finished: BTreeMap<String, (Lsn, Chunk)>,
     /// The members whose copies are committed together, each with its last chunk once that was read.
     joint: BTreeMap<String, Option<Chunk>>,
+    /// For each table with history that is being compared.
+    pub(super) superseded: BTreeMap<String, Superseded>,
     has_chunk: Arc<Notify>,
 }
 
@@ -53,6 +56,7 @@ impl Reads {
         self.gathered.remove(table);
         self.finished.remove(table);
         self.joint.remove(table);
+        self.superseded.remove(table);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -184,6 +188,9 @@ impl<D: Database> Driver<'_, D> {
             .gathered
             .retain(|table, _| mirrors.contains_key(table));
         reads.joint.retain(|table, _| mirrors.contains_key(table));
+        reads
+            .superseded
+            .retain(|table, _| mirrors.contains_key(table));
         let mut chunks = BTreeMap::new();
         for (table, chunk) in reads.receive() {
             let mirror = mirrors.get(&table);
@@ -194,7 +201,8 @@ impl<D: Database> Driver<'_, D> {
                     reads.running.remove(&table);
                     reads.joint.insert(table, Some(chunk));
                 }
-                Ok(chunk) if may_wait && !chunk.files.is_empty() => {
+                // Also without corrections: a row may have moved from an unread range into a read one.
+                Ok(chunk) if may_wait => {
                     reads.running.remove(&table);
                     reads
                         .finished

@@ -6,11 +6,13 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use tidegate_change::{Result, Warning, WarningCode};
 
+use super::batch::Share;
 use super::driver::Driver;
 use super::source::{Database, SourceTable, Tracking};
 use super::state::{Compared, Mirror, Phase, Repair};
 use super::target::{News, Options, Target};
 use crate::rows::references::tuples;
+use crate::rows::superseded::Superseded;
 use crate::{Chunk, CopyPlan, Layout, Lsn, Ranges, Rank, RowsWith, Scope};
 
 /// A comparison is followed by a pause so many times as long, and at least this long.
@@ -184,7 +186,8 @@ impl<D: Database> Driver<'_, D> {
         let Some(mut repair) = mirror.repair.take() else {
             return Ok(());
         };
-        if !self.target.profile(table).await?.can_compare {
+        let profile = self.target.profile(table).await?;
+        if !profile.can_compare {
             // Such a table keeps the rows that a truncate removes.
             match repair.scope {
                 Scope::Ranges(ranges) if !ranges.adds_rows => {
@@ -195,24 +198,7 @@ impl<D: Database> Driver<'_, D> {
             return Ok(());
         }
         let layout = source.layout();
-        // Without a key, a row that is both read and streamed would be added twice. Only the stream can skip it, and
-        // only for the whole table.
-        let ranges = match repair.scope {
-            Scope::Ranges(ranges)
-                if ranges.fit(&layout) && (layout.has_key || !ranges.adds_rows) =>
-            {
-                Some(ranges)
-            }
-            _ => None,
-        };
-        let ranges = match ranges.filter(|_| !self.target.has_transform(table)) {
-            Some(ranges) => self
-                .target
-                .stored_rows(table, std::slice::from_ref(&ranges.column), None)
-                .await?
-                .map(|_| ranges),
-            None => None,
-        };
+        let ranges = self.usable_ranges(table, &layout, repair.scope).await?;
         repair.scope = ranges.clone().map_or(Scope::Whole, Scope::Ranges);
         let filter = match &ranges {
             Some(ranges) if layout.has_key && !ranges.adds_rows => {
@@ -243,8 +229,72 @@ impl<D: Database> Driver<'_, D> {
             .began
             .insert(table.to_owned(), self.target.elapsed());
         self.capture_mut().tables.insert(table.to_owned(), mirror);
+        self.reads.cancel(table);
+        if profile.keeps_history && layout.has_key {
+            self.reads
+                .superseded
+                .insert(table.to_owned(), Superseded::default());
+        }
         self.reads.spawn(table, copy, is_exact, Some(comparer));
         Ok(())
+    }
+
+    /// The ranges to which a comparison can be limited.
+    async fn usable_ranges(
+        &self,
+        table: &str,
+        layout: &Layout,
+        scope: Scope,
+    ) -> Result<Option<Ranges>> {
+        // Without a key, a row that is both read and streamed would be added twice. Only the stream can skip it, and
+        // only for the whole table.
+        match scope {
+            Scope::Ranges(ranges)
+                if ranges.fit(layout)
+                    && (layout.has_key || !ranges.adds_rows)
+                    && !self.target.has_transform(table) =>
+            {
+                let columns = [ranges.column.clone()];
+                let stored = self.target.stored_rows(table, &columns, None).await?;
+                Ok(stored.map(|_| ranges))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Keeps corrections out of a table's history where the stream has changed their rows since.
+    pub(super) async fn drop_superseded(
+        &mut self,
+        table: &str,
+        layout: &Layout,
+        share: &mut Share,
+    ) -> Result<()> {
+        let is_compared = self.is_compared(table);
+        let Some(superseded) = self.reads.superseded.get_mut(table).filter(|_| is_compared) else {
+            return Ok(());
+        };
+        let keys = layout.keys();
+        if let Some(changes) = &share.changes {
+            superseded.note(changes, &keys).await?;
+        }
+        if let Some(chunk) = &mut share.chunk {
+            for file in std::mem::take(&mut chunk.files) {
+                let needed = superseded.filter(file, &keys, self.scratch.path());
+                chunk.files.extend(needed.await?);
+            }
+        }
+        if std::mem::take(&mut superseded.is_inexact) {
+            let message = "rows changed during a comparison, so their earlier versions may have later values or lack \
+                large ones; current rows are right";
+            self.target
+                .warn(table, Warning::new(WarningCode::HistoryGap, message))
+                .await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_compared(&self, table: &str) -> bool {
+        self.mirrors().get(table).map(Mirror::phase) == Some(Phase::Comparing)
     }
 
     /// The keys that a table has within some ranges, if they are few. Without an index on the ranges' column, looking

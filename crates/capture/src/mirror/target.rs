@@ -89,6 +89,8 @@ pub struct Profile {
     pub filters_rows: bool,
     /// Whether correcting its differences from the source is what its settings ask for.
     pub can_compare: bool,
+    /// Whether it keeps earlier versions or deleted rows.
+    pub keeps_history: bool,
 }
 
 /// A table that is ready for a copy.
@@ -238,6 +240,11 @@ pub trait Target: Send + Sync {
 
     /// Whether a query computes a table's columns.
     fn has_transform(&self, table: &str) -> bool;
+
+    /// Whether [`Self::convert`] may ask the source for values that these changes lack.
+    fn reads_source(&self, _table: &str, _changes: &Staged) -> bool {
+        false
+    }
 
     /// Whether a table takes copied rows as they are, so that they need not pass through this node.
     fn takes_remote_files(&self, _table: &str) -> bool {

@@ -9,4 +9,5 @@ mod multiset;
 pub(crate) mod ranges;
 pub(crate) mod references;
 pub(crate) mod staged;
+pub(crate) mod superseded;
 pub(crate) mod values;

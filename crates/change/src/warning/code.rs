@@ -69,7 +69,7 @@ crate::codes::documented_codes! {
     /// A file repeats records of an earlier file of its name, and they were appended again. Or the table has rows of
     /// that name without checksums, so records are compared one by one.
     FileNameReused = "FILE_NAME_REUSED";
-    /// An SCD 2 mirror was copied again, so it may lack versions from just before that.
+    /// An SCD 2 mirror was copied again or compared, so versions from that time may be missing or inexact.
     HistoryGap = "HISTORY_GAP";
     /// A topic's first records had expired before the pipeline read it. Snapshot the source table again.
     IncompleteHistory = "INCOMPLETE_HISTORY";

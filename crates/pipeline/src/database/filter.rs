@@ -95,6 +95,13 @@ fn lacking(events: &RecordBatch, row: usize) -> Result<Vec<String>> {
         .unwrap_or_default())
 }
 
+/// Whether an event omits a value. A file that cannot be read fails its batch later.
+pub(super) fn lacks_values(file: &Staged) -> bool {
+    file.batches().map_while(Result::ok).any(|events| {
+        control(&events, capture::UNCHANGED).is_ok_and(|names| names.null_count() < names.len())
+    })
+}
+
 /// Follows which rows a table has while it takes some events.
 #[derive(Default)]
 struct Presence {
@@ -218,13 +225,7 @@ impl Session {
         else {
             return Ok(file);
         };
-        let lacks_values = |events: Result<RecordBatch>| {
-            events.is_ok_and(|own| {
-                control(&own, capture::UNCHANGED)
-                    .is_ok_and(|names| names.null_count() < names.len())
-            })
-        };
-        if !file.batches().any(lacks_values) {
+        if !lacks_values(&file) {
             return Ok(file);
         }
         let directory = file

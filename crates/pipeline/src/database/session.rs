@@ -16,7 +16,7 @@ use tidegate_capture::mirror::{
     Refreshed, member_name, split_member,
 };
 use tidegate_capture::{CopyPlan, Layout, Ranges, Staged};
-use tidegate_change::spec::{OnInvalid, OnTruncate, OnUnrepresentable, TableMode};
+use tidegate_change::spec::{OnInvalid, OnTruncate, OnUnrepresentable, ScdType, TableMode};
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 
@@ -278,6 +278,11 @@ impl mirror::Target for Session {
         self.selection_of(split_member(name).0)
     }
 
+    fn reads_source(&self, name: &str, changes: &Staged) -> bool {
+        let target = self.target(split_member(name).0);
+        target.is_some_and(|own| own.filter.is_some()) && super::filter::lacks_values(changes)
+    }
+
     fn has_transform(&self, name: &str) -> bool {
         self.transform_of(split_member(name).0).is_some()
     }
@@ -302,6 +307,7 @@ impl mirror::Target for Session {
                 || spec.on_invalid == OnInvalid::Quarantine
                 || spec.on_unrepresentable == OnUnrepresentable::Quarantine,
             can_compare: !appends && target.on_truncate != OnTruncate::Ignore,
+            keeps_history: spec.stored_as_scd_type == ScdType::Two || spec.is_soft_delete(),
         })
     }
 

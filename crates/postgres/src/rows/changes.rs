@@ -1,11 +1,12 @@
 //! Translates a spool into the events of each target table.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
 
+use tidegate_capture::mirror::not_visible;
 use tidegate_capture::{Cell, Changes, Lsn, Stamp};
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::Result;
 
 use super::lookup::{self, Move};
 use crate::catalog::ddl::{Origin, bind};
@@ -54,6 +55,8 @@ impl Route {
 #[derive(Debug, Default)]
 pub struct Moves {
     pub(super) list: Vec<Move>,
+    /// Their new keys. What is read for them may be from a later time, so no other key may inherit it.
+    keys: HashSet<Vec<String>>,
     bytes: usize,
 }
 
@@ -249,11 +252,18 @@ impl Translation {
             self.changes.doubt = Some("a change in the log does not identify its row".to_owned());
             return Ok(());
         }
-        let inherits = self.route.complete.is_some_and(|at| stamp.lsn >= at);
+        let key_of = |row: &[Cell<'_>]| -> Vec<String> {
+            let texts = self.keys.iter().filter_map(|at| row.get(*at)?.text());
+            texts.map(str::to_owned).collect()
+        };
+        let inherits = |old: &[Cell<'_>]| {
+            self.route.complete.is_some_and(|at| stamp.lsn >= at)
+                && !self.moves.keys.contains(&key_of(old))
+        };
         let is_incomplete = |new: &&[Cell<'_>]| {
             new.contains(&Cell::Unchanged)
                 && match old {
-                    Some(old) => !inherits && self.changes.changes_key(old, new),
+                    Some(old) => self.changes.changes_key(old, new) && !inherits(old),
                     // A row filter turns an update into an insert if only the new row meets it.
                     None => !is_update,
                 }
@@ -263,6 +273,7 @@ impl Translation {
         };
         let sizes = new.iter().map(|cell| cell.text().map_or(0, str::len) + 32);
         self.moves.bytes += sizes.sum::<usize>();
+        self.moves.keys.insert(key_of(new));
         self.moves.list.push(Move::new(stamp, new));
         if self.moves.bytes > MOVED_BYTES_MAX {
             self.changes.doubt = Some("too many keys changed while it was copied".to_owned());
@@ -291,9 +302,7 @@ impl Moves {
     ) -> Result<bool> {
         let xids = self.list.iter().filter_map(|own| own.stamp.xid);
         if !await_visible(connection, &mut xids.map(|xid| xid as u32).collect()).await? {
-            let message = "a committed transaction is not visible to queries yet";
-            return Err(Error::new(Code::Unavailable, message)
-                .with_hint("check the database's synchronous standbys"));
+            return Err(not_visible());
         }
         lookup::complete(connection, table, &self.list, &mut changes.file).await
     }

@@ -354,6 +354,7 @@ impl Target for Tables {
             is_faithful: true,
             filters_rows: false,
             can_compare: true,
+            keeps_history: true,
         })
     }
 
