@@ -1,5 +1,6 @@
 """One PostgreSQL server for each test process, and a database for each test."""
 
+import contextlib
 import itertools
 
 import pytest
@@ -20,4 +21,7 @@ def postgres(tmp_path_factory):
 def db(postgres, cli):
     database = Database(postgres, f"db{next(NUMBERS)}", cli)
     database.sql(SETUP)
-    return database
+    yield database
+    # The server has fewer slots than a process has tests. One that a node takes meanwhile goes after the next test.
+    with contextlib.suppress(AssertionError):
+        postgres.sql("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active")
