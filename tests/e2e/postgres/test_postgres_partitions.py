@@ -54,8 +54,10 @@ def test_routine_work_reads_only_the_range_of_a_partition(db):
             db.sql(f"{parent}; INSERT INTO {table} SELECT {value.format(n=n)}, generate_series(1, 3)")
     db.sync()
     for table in bounds:
+        # Without a key, a truncate compares the whole table.
+        remove = "DROP TABLE" if table == "by_time" else "TRUNCATE"
         db.sql(f"""
-            INSERT INTO {table} SELECT p, id + 10 FROM {table}; DROP TABLE {table}1; TRUNCATE {table}3;
+            INSERT INTO {table} SELECT p, id + 10 FROM {table}; DROP TABLE {table}1; {remove} {table}3;
             INSERT INTO {table} SELECT p, id + 100 FROM {table}""")
     db.sql("ALTER TABLE by_number ADD flag int DEFAULT 7")
     db.sql("CREATE TABLE plain (p int PRIMARY KEY) PARTITION BY RANGE (p)")
@@ -68,3 +70,13 @@ def test_routine_work_reads_only_the_range_of_a_partition(db):
     # A truncate cannot be told from a rewrite that computed the new column.
     assert list(db.recopies()) == ["shop.by_number"]
     assert {db.comparisons()[f"shop.{table}"] for table in ["by_time", "by_name"]} == {"a range of it"}
+
+
+def test_an_append_table_keeps_the_rows_of_a_truncated_partition(db):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY) PARTITION BY RANGE (id)")
+    db.sql("CREATE TABLE part PARTITION OF t FOR VALUES FROM (0) TO (9); INSERT INTO t VALUES (1)")
+    db.pipeline("[{match: t, name: shop.t, mode: append}]")
+    db.sync()
+    db.sql("TRUNCATE part")
+    db.sync()
+    assert db.read("t")["id"].to_pylist() == [1]

@@ -97,3 +97,51 @@ def test_grants_on_the_published_columns_are_enough(db, cli):
     db.sync()
     assert cli.rows("shop.a") == [{"id": 1, "v": "c"}, {"id": 20, "v": "b"}]
     assert [own["status"] for own in cli.json("pipeline", "verify", "shop")] == ["equal"]
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("scope", ["ALL TABLES", "TABLES IN SCHEMA public"])
+def test_rows_that_were_loaded_outside_the_log_or_the_schema_are_not_lost(db, scope):
+    if db.server.version < 15 and "SCHEMA" in scope:
+        pytest.skip("publications have schemas from PostgreSQL 15")
+    db.sql("CREATE SCHEMA s; CREATE TABLE p (id int PRIMARY KEY) PARTITION BY RANGE (id)")
+    db.sql("CREATE TABLE part PARTITION OF p FOR VALUES FROM (0) TO (9); INSERT INTO p VALUES (1)")
+    db.admin(f"CREATE PUBLICATION tidegate FOR {scope} WITH (publish_via_partition_root)")
+    db.sync()
+    for table in ["a", "part"]:
+        db.sql(f"ALTER TABLE {table} SET UNLOGGED; INSERT INTO {table} VALUES (2); ALTER TABLE {table} SET LOGGED")
+    db.sql("ALTER TABLE b SET SCHEMA s; INSERT INTO s.b VALUES (2); ALTER TABLE s.b SET SCHEMA public")
+    db.sync()
+    db.assert_mirrored("a", "b", "p")
+
+
+def test_a_history_warns_of_a_large_value_that_only_the_source_had(db):
+    if db.server.version < 15:
+        pytest.skip("publications have row filters from PostgreSQL 15")
+    db.sql(f"UPDATE a SET v = {LARGE}")
+    db.admin("CREATE PUBLICATION tidegate FOR TABLE a WHERE (id < 10)")
+    db.pipeline("[{match: public.a, name: shop.a, stored_as_scd_type: 2}]")
+    db.sync()
+    db.sql("UPDATE a SET id = 5 WHERE id = 20; UPDATE a SET id = 21 WHERE id = 5")
+    db.sync()
+    assert "HISTORY_GAP" in db.warnings("shop.a")
+
+
+def test_a_wildcard_in_the_schema_skips_an_unpublished_tenant(db):
+    db.sql("CREATE SCHEMA private; CREATE TABLE private.b (id int PRIMARY KEY); INSERT INTO private.b VALUES (2)")
+    db.admin("CREATE PUBLICATION tidegate FOR TABLE b")
+    db.pipeline("[{match: 'p*.b', name: shop.b}]")
+    assert "private.b" in db.sync()
+    assert db.cli.rows("shop.b") == [{"_source_table": "public.b", "id": 1}]
+
+
+def test_a_publication_that_was_missing_for_a_time_needs_a_new_copy(db, cli):
+    db.admin("CREATE PUBLICATION tidegate FOR TABLE b")
+    db.sync()
+    db.admin("ALTER PUBLICATION tidegate RENAME TO o; INSERT INTO b VALUES (2); ALTER PUBLICATION o RENAME TO tidegate")
+    # Later versions skip the changes.
+    if db.server.version < 18:
+        assert "pipeline recopy" in db.sync(code=None)
+        cli.run("pipeline", "recopy", "shop")
+    db.sync()
+    db.assert_mirrored("b")

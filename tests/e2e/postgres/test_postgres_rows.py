@@ -155,3 +155,17 @@ def test_history_and_table_settings_apply(db, cli):
     db.sync()
     versions = [(row["id"], row["v"], row["until"] is None) for row in cli.rows("history")]
     assert versions == [(1, "a", False), (1, "c", False), (1, "d", True), (2, "b", False)]
+
+
+def test_keys_of_enums_and_composite_types_are_copied_in_ranges(db):
+    db.sql("CREATE TYPE letter AS ENUM ('z', 'y', 'x'); CREATE TYPE two AS (a int, b int); CREATE DOMAIN mark letter")
+    keys = {"letter": "{x,y,z}", "mark": "{x,y,z}", "two": '{"(1,1)","(1,10)","(1,2)"}'}
+    for name, values in keys.items():
+        db.sql(f"CREATE TABLE by_{name} (k {name} PRIMARY KEY, r regclass DEFAULT 'by_{name}')")
+        db.sql(f"INSERT INTO by_{name} SELECT ('{values}'::{name}[])[n] FROM generate_series(1, 3) n")
+    db.pipeline(trigger="{max_events: 2}")
+    db.sync()
+    for name in keys:
+        # The log has the schema in a regclass.
+        expected = [{"k": key, "r": f"public.by_{name}"} for key in sorted(db.sql(f"SELECT k FROM by_{name}").split())]
+        assert db.cli.rows(f"shop.by_{name}") == expected

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use arrow::array::AsArray;
 use futures::TryStreamExt;
-use tidegate_change::{Code, Error, Result, WarningCode};
+use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 
 use super::driver::Driver;
 use super::repairs::REPAIRED;
@@ -237,6 +237,11 @@ impl<D: Database> Driver<'_, D> {
             self.goal = if has_all { self.goal } else { read };
             if let Some(superseded) = self.reads.superseded.get_mut(table) {
                 superseded.is_inexact = true;
+            } else if self.target.profile(table).await?.keeps_history {
+                let message = "the log lacks large values of rows whose key changed, so their earlier versions may have \
+                    later values or NULL; current rows are right; REPLICA IDENTITY FULL prevents this";
+                let warning = Warning::new(WarningCode::HistoryGap, message);
+                self.target.warn(table, warning).await?;
             }
         }
         if changes.needs_rows() {

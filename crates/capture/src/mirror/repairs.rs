@@ -201,7 +201,7 @@ impl<D: Database> Driver<'_, D> {
         let ranges = self.usable_ranges(table, &layout, repair.scope).await?;
         repair.scope = ranges.clone().map_or(Scope::Whole, Scope::Ranges);
         let filter = match &ranges {
-            Some(ranges) if layout.has_key && !ranges.adds_rows => {
+            Some(ranges) if layout.has_key && !ranges.adds_rows && !ranges.is_rewritten => {
                 self.stored_keys(table, &layout, ranges).await?
             }
             _ => None,
@@ -251,7 +251,7 @@ impl<D: Database> Driver<'_, D> {
         match scope {
             Scope::Ranges(ranges)
                 if ranges.fit(layout)
-                    && (layout.has_key || !ranges.adds_rows)
+                    && (layout.has_key || !(ranges.adds_rows || ranges.is_rewritten))
                     && !self.target.has_transform(table) =>
             {
                 let columns = [ranges.column.clone()];

@@ -33,6 +33,9 @@ pub struct Ranges {
     pub ranges: Vec<ValueRange>,
     /// Whether rows may have appeared there, and not only disappeared.
     pub adds_rows: bool,
+    /// Whether their rows are in a new file. That is usually a truncate, but may be a load that was not logged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rewritten: bool,
 }
 
 /// The values between two bounds, which are written as PostgreSQL prints them.
@@ -69,6 +72,7 @@ impl Scope {
             {
                 one.ranges.extend(other.ranges);
                 one.adds_rows |= other.adds_rows;
+                one.is_rewritten |= other.is_rewritten;
                 Self::Ranges(one)
             }
             _ => Self::Whole,
@@ -179,6 +183,7 @@ mod tests {
             column: "n".to_owned(),
             ranges: vec![below, between, ValueRange::only("9")],
             adds_rows: false,
+            is_rewritten: false,
         };
         assert_eq!(
             ranges.condition("n", str::to_owned),

@@ -217,6 +217,7 @@ impl<'a> Matcher<'a> {
             column: column.clone(),
             ranges: vec![range],
             adds_rows: false,
+            is_rewritten: false,
         })
     }
 }

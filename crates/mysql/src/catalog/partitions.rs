@@ -116,6 +116,7 @@ impl Partitions {
                     column: self.column.clone(),
                     ranges,
                     adds_rows: false,
+                    is_rewritten: false,
                 })
             }
             _ => Scope::Whole,

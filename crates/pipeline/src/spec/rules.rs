@@ -186,6 +186,14 @@ impl PipelineSpec {
             .any(|rule| is_literal(rule) && rule.select(source, false).is_some())
     }
 
+    /// Whether a `match` selects a source table without a wildcard in its name or its schema.
+    pub(crate) fn names_exactly(&self, source: &str) -> bool {
+        self.rules.iter().any(|rule| {
+            !rule.matcher.glob().glob().contains(['*', '?', '['])
+                && rule.select(source, false).is_some()
+        })
+    }
+
     /// The `match` patterns that select none of the source tables.
     pub(crate) fn unmatched<'a>(
         &'a self,
@@ -419,6 +427,11 @@ impl Target {
                 .fields
                 .get("mode")
                 .is_some_and(|mode| mode == "insert_only")
+    }
+
+    /// The fields of a spec that the pipeline file sets.
+    pub(crate) fn settings(&self) -> Result<TableSpec> {
+        parse(&self.fields)
     }
 
     /// Whether it has `mode: append`.

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use tidegate_capture::Problem;
 
-use super::{Description, Table};
+use super::{Description, Shape, Table};
 use crate::wire::identifier;
 
 #[derive(Deserialize)]
@@ -13,6 +13,10 @@ pub(super) struct Membership {
     oid: u32,
     /// Changes whenever the publication's options are altered.
     version: u32,
+    /// Whether the publication names the table itself.
+    is_listed: bool,
+    /// If it is published with its schema: a number that changes whenever it moves there.
+    placement: Option<u32>,
     filter: Option<String>,
     columns: Option<Vec<i16>>,
     is_via_root: bool,
@@ -27,6 +31,8 @@ pub(crate) struct Sharing {
     filter: Option<String>,
     /// Whether the changes of partitions are logged as those of their root.
     is_via_root: bool,
+    /// Whether the publication names the table itself.
+    is_listed: bool,
 }
 
 impl Membership {
@@ -34,7 +40,7 @@ impl Membership {
     /// filter or a column list has none, so that it is replaced.
     pub(super) fn stamp(&self, is_shared: bool) -> Option<u32> {
         match is_shared {
-            true => Some(self.oid.rotate_left(16) ^ self.version),
+            true => Some(self.oid.rotate_left(16) ^ self.version ^ self.placement.unwrap_or(0)),
             false => (self.filter.is_none() && self.columns.is_none()).then_some(self.oid),
         }
     }
@@ -65,6 +71,7 @@ impl Description {
             publication: publication.to_owned(),
             filter: membership.and_then(|own| own.filter.clone()),
             is_via_root: membership.is_none_or(|own| own.is_via_root),
+            is_listed: membership.is_some_and(|own| own.is_listed),
         }
     }
 }
@@ -92,6 +99,15 @@ impl Sharing {
 }
 
 impl Table {
+    /// Whether it may have been unlogged since an earlier shape. The server rejects that only for a table that a
+    /// publication names, and it leaves no trace except a new file.
+    #[must_use]
+    pub fn may_have_been_unlogged(&self, earlier: &Shape) -> bool {
+        self.sharing.as_ref().is_some_and(|own| !own.is_listed)
+            && !self.shape.is_partitioned
+            && self.shape.files != earlier.files
+    }
+
     /// The SQL condition that its mirrored rows meet.
     pub(crate) fn row_filter(&self) -> Option<String> {
         self.sharing.as_ref()?.filter.clone()

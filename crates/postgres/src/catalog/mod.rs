@@ -61,7 +61,8 @@ pub struct Table {
 #[derive(Deserialize)]
 struct Attribute {
     column: Column,
-    type_schema: String,
+    /// Only a base type has comparison operators of its own.
+    operator_schema: String,
     is_omitted: bool,
     is_generated: bool,
     may_select: bool,
@@ -197,7 +198,7 @@ impl Description {
         self.access.has_column_grants =
             !self.access.may_select && !kept.is_empty() && kept.iter().all(|own| own.may_select);
         Table {
-            key_schemas: keys.map(|own| own.type_schema.clone()).collect(),
+            key_schemas: keys.map(|own| own.operator_schema.clone()).collect(),
             shape: Shape {
                 oid: self.oid,
                 schema: self.schema,

@@ -45,7 +45,13 @@ impl NewPartitions {
                 Some((_, again)) if again != attached => {
                     scopes.extend([scope(known, *oid, true), scope(live, *oid, true)]);
                 }
-                Some((new, _)) if new != file => scopes.push(scope(live, *oid, false)),
+                Some((new, _)) if new != file => scopes.push(match scope(live, *oid, false) {
+                    Scope::Ranges(ranges) => Scope::Ranges(Ranges {
+                        is_rewritten: true,
+                        ..ranges
+                    }),
+                    Scope::Whole => Scope::Whole,
+                }),
                 Some(_) => {}
             }
         }
@@ -93,6 +99,7 @@ fn scope(shape: &Shape, oid: u32, adds_rows: bool) -> Scope {
             column: column.name.clone(),
             ranges,
             adds_rows,
+            is_rewritten: false,
         })
     })
 }
@@ -146,6 +153,7 @@ mod tests {
                     column: String::new(),
                     ranges: ranges(bounds)?,
                     adds_rows: false,
+                    is_rewritten: false,
                 }
                 .condition("c", str::to_owned),
             )

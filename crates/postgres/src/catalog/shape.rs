@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_capture::{Layout, source_name};
 use tidegate_change::types;
 
-use crate::wire::identifier;
+use crate::wire::{identifier, literal};
 
 const TEXT: u32 = 25;
 pub(super) const NUMERIC: u32 = 1700;
@@ -179,6 +179,33 @@ impl Shape {
         let columns = positions.into_iter().filter_map(|at| self.columns.get(at));
         let names: Vec<_> = columns.map(|column| identifier(&column.name)).collect();
         names.join(", ")
+    }
+
+    /// The key's columns as an SQL row, to compare with a [`Self::key_row`].
+    pub(crate) fn key_operand(&self) -> String {
+        let positions = self.key_positions().into_iter();
+        let columns = positions.filter_map(|at| self.columns.get(at));
+        let names = columns.map(|column| match column.labels.is_empty() {
+            true => identifier(&column.name),
+            // A domain over an enum has no operators. This has the enum's type, and still uses the index.
+            false => format!("CASE WHEN true THEN {} END", identifier(&column.name)),
+        });
+        format!("({})", Vec::from_iter(names).join(", "))
+    }
+
+    /// The values of a key as an SQL row.
+    pub(crate) fn key_row<'a>(&self, values: impl Iterator<Item = &'a str>) -> String {
+        let positions = self.key_positions().into_iter();
+        let columns = positions.filter_map(|at| self.columns.get(at));
+        let values = columns.zip(values).map(|(column, value)| {
+            let (name, value) = (identifier(&column.name), literal(value));
+            match column.labels.is_empty() {
+                true => value,
+                // This gives the literal the column's type, which the operators of composite types do not.
+                false => format!("CASE WHEN false THEN {name} ELSE {value} END"),
+            }
+        });
+        format!("({})", Vec::from_iter(values).join(", "))
     }
 
     /// A query for the rows with a value that Delta cannot represent in one of some columns; none without columns.

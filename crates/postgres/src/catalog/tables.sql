@@ -51,7 +51,7 @@ WITH RECURSIVE tree(root, oid, attached, bound) AS (
       'number', a.attnum, 'name', attname, 'type', atttypid::int8, 'version', a.xmin::text::int8,
       'base', nullif(t.oid, atttypid)::int8, 'modifier', nullif(modifier, -1), 'is_array', coalesce(is_array, false),
       'labels', coalesce(labels, '{}')),
-    'type_schema', typnamespace::regnamespace::text,
+    'operator_schema', CASE typtype WHEN 'b' THEN typnamespace::regnamespace::text ELSE 'pg_catalog' END,
     'is_omitted', attgenerated = 'v' OR (attgenerated = 's' AND current_setting('server_version_num')::int < 180000),
     'is_generated', attgenerated <> '',
     'may_select', coalesce(has_column_privilege(a.attrelid, a.attnum, 'SELECT'), false),
@@ -95,6 +95,9 @@ SELECT c.oid::int8, nspname AS schema, relname AS name, relkind = 'p' AS is_part
   coalesce(bounds, '{}') AS bounds, (SELECT partattrs[0] FROM pg_partitioned_table WHERE partrelid = c.oid) AS partition_column,
   ARRAY(
     SELECT json_build_object('name', pubname, 'oid', coalesce(m.oid, s.oid, p.oid)::int8, 'version', p.xmin::text::int8,
+      'is_listed', m.oid IS NOT NULL, 'placement', (
+        SELECT min(d.xmin::text::int8) FROM pg_depend d WHERE m.oid IS NULL AND s.oid IS NOT NULL
+        AND classid = 'pg_class'::regclass AND objid = c.oid AND refclassid = 'pg_namespace'::regclass),
       'filter', CASE WHEN s.oid IS NULL THEN pg_get_expr({prqual}, prrelid) END, 'columns', {prattrs}::int2[],
       'is_via_root', pubviaroot, 'has_generated', coalesce(to_jsonb(p) ->> 'pubgencols' = 's', false))
     FROM pg_publication p

@@ -199,6 +199,22 @@ impl Stream {
     }
 }
 
+/// The server looks up a publication as of each change, so it fails at the same change in every attempt.
+fn decoding_error(body: &[u8]) -> Error {
+    let error = server_error(body);
+    match body
+        .split(|byte| *byte == 0)
+        .any(|field| field == b"C42704")
+    {
+        true => Error::new(
+            Code::Expired,
+            "the publication was missing for a time, so changes are missing",
+        )
+        .with_source(error),
+        false => error,
+    }
+}
+
 fn ended() -> Error {
     Error::new(Code::Unavailable, "PostgreSQL ended the replication stream")
 }
@@ -266,7 +282,7 @@ impl Receiver {
                         self.report(Lsn::default(), false).await?;
                     }
                 }
-                Some((b'E', body)) => return Err(server_error(&body)),
+                Some((b'E', body)) => return Err(decoding_error(&body)),
                 Some((b'c' | b'C', _)) => return Err(ended()),
                 Some(_) => {}
                 None => break,

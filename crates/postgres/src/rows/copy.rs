@@ -61,12 +61,8 @@ impl Selection {
 
     /// The condition that compares the key with some values.
     fn compare(&self, operator: &str, key: Option<&Vec<String>>) -> Option<String> {
-        let values = Vec::from_iter(key?.iter().map(|value| literal(value)));
-        Some(format!(
-            "({}) {operator} ({})",
-            self.keys(),
-            values.join(", ")
-        ))
+        let row = self.shape.key_row(key?.iter().map(String::as_str));
+        Some(format!("{} {operator} {row}", self.shape.key_operand()))
     }
 
     /// The key of the row that is so many rows after a key; none if there are fewer. It reads only the index.

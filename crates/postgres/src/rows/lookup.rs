@@ -10,7 +10,7 @@ use tidegate_change::Result;
 use tidegate_change::source::SourceOperation;
 
 use crate::Table;
-use crate::wire::{Connection, literal};
+use crate::wire::Connection;
 
 const KEYS_PER_QUERY: usize = 100;
 
@@ -59,16 +59,13 @@ pub(super) async fn complete(
     let (shape, mut has_all) = (&table.shape, true);
     let positions = shape.key_positions();
     for moves in moves.chunks(KEYS_PER_QUERY) {
-        let tuple = |own: &Move| {
-            let values: Vec<_> = own.key(&positions).into_iter().map(literal).collect();
-            format!("({})", values.join(", "))
-        };
+        let tuple = |own: &Move| shape.key_row(own.key(&positions).into_iter());
         let sql = format!(
-            "{}; SELECT {} FROM {} WHERE ({}) IN ({})",
+            "{}; SELECT {} FROM {} WHERE {} IN ({})",
             table.search_path(),
             shape.list(0..shape.columns.len()),
             shape.relation(),
-            shape.list(positions.iter().copied()),
+            shape.key_operand(),
             moves.iter().map(tuple).collect::<Vec<_>>().join(", ")
         );
         let rows = connection.query(&sql).await?;

@@ -401,6 +401,7 @@ impl Database for Fake {
             column: "id".to_owned(),
             ranges: dropped.iter().map(range).collect(),
             adds_rows: false,
+            is_rewritten: false,
         };
         Ok(Followed {
             verdict,

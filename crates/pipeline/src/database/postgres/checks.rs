@@ -28,11 +28,9 @@ pub(super) async fn select(
     // A pattern means the application's tables, or those that an administrator has published.
     let is_shared = slot.shared_publication().is_some();
     let is_foreign = |table: &mut Table| {
-        let is_left_out = match is_shared {
-            true => table.is_of_extension || (table.is_logged() && !table.is_published()),
-            false => table.is_of_extension && !table.is_published(),
-        };
-        is_left_out && !spec.names_table(&table.shape.source())
+        let (source, is_published) = (table.shape.source(), table.is_published());
+        (table.is_of_extension && (is_shared || !is_published) && !spec.names_table(&source))
+            || (is_shared && table.is_logged() && !is_published && !spec.names_exactly(&source))
     };
     others.extend(
         tables

@@ -425,12 +425,18 @@ impl Database for Postgres {
                 Verdict::Alter { renames, fills }
             }
         };
+        let suspicion = match is_upgraded {
+            // A slot that was created again by hand looks like one that pg_upgrade kept.
+            true => Some("the server was upgraded"),
+            false => source
+                .may_have_been_unlogged(&known.shape)
+                .then_some("it has a new file, and may have been unlogged"),
+        };
         known.shape = source.shape.clone();
         Ok(Followed {
             verdict,
             unlogged,
-            // A slot that was created again by hand looks like one that pg_upgrade kept.
-            suspicion: is_upgraded.then_some("the server was upgraded"),
+            suspicion,
             has_lost_cascades: false,
         })
     }
