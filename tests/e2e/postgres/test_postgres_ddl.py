@@ -113,6 +113,20 @@ def test_the_choice_of_columns_holds_across_changes(db, cli):
         assert cli.rows("without") == cli.rows("only") == [{"id": 1, "v": 3 if "USING" in change else "a"}]
 
 
+def test_the_choice_of_columns_follows_a_rename_through_new_copies(db, cli):
+    db.sql("CREATE TABLE t (id int PRIMARY KEY, v text, secret text); INSERT INTO t VALUES (1, '3', 's')")
+    db.pipeline("[{name: without, except_column_list: [secret]}, {name: only, column_list: [id, v]}]")
+    db.sync()
+    for change, value in [
+        ("RENAME secret TO hidden; ALTER TABLE t RENAME v TO w", "3"),
+        ("ALTER w TYPE int USING 3", 3),
+        ('ALTER w TYPE text; ALTER TABLE t RENAME hidden TO "Hidden"', "3"),
+    ]:
+        db.sql(f"ALTER TABLE t {change}")
+        db.sync()
+        assert cli.rows("without") == cli.rows("only") == [{"id": 1, "w": value}]
+
+
 def test_a_key_that_was_missing_for_a_time(db):
     db.sql("CREATE TABLE t (id int PRIMARY KEY); ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t VALUES (1), (2)")
     db.sync()

@@ -1,5 +1,9 @@
 """Several source tables in one target."""
 
+import re
+
+import pytest
+
 
 def test_shards_are_independent(db):
     db.assert_shards_are_independent()
@@ -32,6 +36,7 @@ def test_a_tenant_with_another_key_fails_alone(db):
     db.sql(rekey.format(t="t_1") + "INSERT INTO t_2 VALUES (2, 2)")
     assert "public.t_1: expected the key (id) of the other source tables, found (id, v)" in db.sync(code=2)
     db.assert_merged("t", "public.t_2")
+    assert [own["status"] for own in db.cli.json("pipeline", "verify", "shop", "--source", "public.t_2")] == ["equal"]
     db.sql(rekey.format(t="t_2"))
     db.sync()
     db.assert_merged("t", "public.t_1", "public.t_2")
@@ -73,3 +78,101 @@ def test_text_beside_bytes_is_stored_as_bytes(db):
     db.pipeline("[{match: 't_*', name: shop.t}]")
     db.sync()
     assert sorted(db.read("t")["v"].to_pylist()) == ["é".encode(), b"\xff\x00"]
+
+
+def test_arrays_keep_their_elements(db):
+    db.sql("CREATE TABLE t_1 (id int PRIMARY KEY, v text, n bigint[]); INSERT INTO t_1 VALUES (1, 'a', '{1}')")
+    db.sql("CREATE TABLE t_2 (id int PRIMARY KEY, v text[], n int[])")
+    db.sql("""INSERT INTO t_2 VALUES (1, '{"a, b",NULL}', '{2,NULL}')""")
+    db.pipeline("[{match: 't_*', name: shop.t}]")
+    db.sync()
+    assert [(row["v"], row["n"]) for row in db.cli.rows("shop.t")] == [("a", [1]), ('["a, b",null]', [2, None])]
+
+
+def two_tenants(db, settings="", match="t_*"):
+    create = "CREATE TABLE {t} (id int PRIMARY KEY, v text); INSERT INTO {t} VALUES (1, 'a');"
+    db.sql(create.format(t="t_1") + create.format(t="t_2"))
+    db.pipeline(f"[{{match: '{match}', name: shop.t, {settings}}}]")
+    db.sync()
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize(
+    ("match", "before", "after", "expected"),
+    [
+        ("t_*", "mask: {v: 'null'}", "mask: {v: 'null', w: 'null'}", {"id": 1, "w": None, "n": 7}),
+        ("t_*", "except_column_list: [v]", "except_column_list: [w, v]", {"id": 1, "n": 7}),
+        ("t_1", "except_column_list: [v]", "except_column_list: [v, w]", {"id": 1, "n": 7}),
+    ],
+)
+def test_a_renamed_column_does_not_escape_its_setting(db, match, before, after, expected):
+    two_tenants(db, before, match)
+    rows = db.cli.rows("shop.t")
+    migration = "ALTER TABLE {t} RENAME v TO w; ALTER TABLE {t} ADD n int DEFAULT 7 + 0 * random()"
+    db.sql(migration.format(t="t_1"))
+    assert f"lacks a column in `{before.partition(':')[0]}`, and has the new column w" in db.sync(code=2)
+    assert db.cli.rows("shop.t") == rows
+    db.pipeline(f"[{{match: '{match}', name: shop.t, {after}}}]")
+    db.sync()
+    db.sql(migration.format(t="t_2"))
+    db.sync()
+    found = [{name: row[name] for name in row.keys() - {"_source_table"}} for row in db.cli.rows("shop.t")]
+    assert found == [expected] * len(rows)
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("match", ["t_*", "t_1"])
+def test_a_column_that_replaces_an_excluded_one_is_stored_once_it_is_declared(db, match):
+    two_tenants(db, "except_column_list: [v]", match)
+    db.sql("ALTER TABLE t_1 DROP v, ADD n int DEFAULT 7")
+    db.cli.run("sql", re.search("otherwise run: (.*`n` \\w+)", db.sync(code=2))[1])
+    db.sync()
+    db.sql("ALTER TABLE t_1 ADD later int DEFAULT 8 + 0 * random()")
+    db.sync()
+    assert db.cli.rows("shop.t")[0].items() >= {"n": 7, "later": 8}.items()
+
+
+def test_a_renamed_column_that_was_selected_is_reported(db):
+    two_tenants(db, "column_list: [id, v]")
+    db.sql("ALTER TABLE t_1 RENAME v TO w; ALTER TABLE t_2 RENAME v TO w")
+    db.sync()
+    assert "POSSIBLE_RENAME" in db.warnings("shop.t")
+    db.pipeline("[{match: 't_*', name: shop.t, column_list: [id, v, w]}]")
+    db.sync()
+    db.assert_merged("t", "public.t_1", "public.t_2")
+
+
+def test_a_new_name_may_be_excluded_before_the_migration(db):
+    two_tenants(db, "except_column_list: [v]")
+    rows = db.cli.rows("shop.t")
+    db.pipeline("[{match: 't_*', name: shop.t, except_column_list: [v, w]}]")
+    db.sync()
+    db.sql("ALTER TABLE t_1 RENAME v TO w")
+    db.sync()
+    assert db.cli.rows("shop.t") == rows
+
+
+def test_migrations_and_a_new_pipeline_keep_a_dropped_tenant(db):
+    two_tenants(db)
+    for step in ["ALTER TABLE t_2 ALTER id TYPE bigint", "DROP TABLE t_2", "ALTER TABLE t_1 DROP v"]:
+        db.sql(step)
+        db.sync()
+    expected = [{"_source_table": f"public.t_{n}", "id": 1, "v": v} for n, v in [(1, None), (2, "a")]]
+    assert db.cli.rows("shop.t") == expected
+    db.cli.run("pipeline", "drop", "shop")
+    db.sync()
+    assert db.cli.rows("shop.t") == expected
+
+
+def test_an_append_table_keeps_the_values_of_a_renamed_column(db):
+    two_tenants(db, "mode: append")
+    db.sql("ALTER TABLE t_1 RENAME v TO w; ALTER TABLE t_2 RENAME v TO w")
+    db.sync()
+    assert [row["v__dropped"] for row in db.cli.rows("shop.t")] == ["a", "a"]
+
+
+def test_all_tenants_change_the_case_of_a_column(db):
+    two_tenants(db)
+    db.sql('ALTER TABLE t_1 RENAME v TO "V"; ALTER TABLE t_2 RENAME v TO "V"')
+    db.sync()
+    assert db.read("t")["V"].to_pylist() == ["a", "a"]

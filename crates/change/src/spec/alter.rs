@@ -25,6 +25,7 @@ pub fn alter(stored: &ResolvedSpec, mut new: TableSpec) -> Result<ResolvedSpec> 
     new.validate()?;
     new.take_column_changes();
     check_fixed(&stored.spec, &new)?;
+    check_exclusions(stored, &new)?;
     check_buckets(&stored.spec, &new)?;
     check_column_lists(&stored.spec, &new)?;
     let (columns, changed) = merge_columns(stored, &new)?;
@@ -67,10 +68,6 @@ fn check_fixed(old: &TableSpec, new: &TableSpec) -> Result<()> {
         (
             "apply_as_truncates",
             old.apply_as_truncates != new.apply_as_truncates,
-        ),
-        (
-            "except_column_list",
-            old.except_column_list != new.except_column_list,
         ),
         (
             "stored_as_scd_type",
@@ -148,6 +145,23 @@ fn check_buckets(old: &TableSpec, new: &TableSpec) -> Result<()> {
         return Ok(());
     }
     Err(refused(old, "buckets can only be doubled"))
+}
+
+/// The list can gain only names that no column has yet.
+fn check_exclusions(stored: &ResolvedSpec, new: &TableSpec) -> Result<()> {
+    let is_added = |name: &String| stored.find_column(name).is_none();
+    match (&stored.spec.except_column_list, &new.except_column_list) {
+        (None, None) => Ok(()),
+        (Some(before), Some(after))
+            if before.iter().all(|name| after.contains(name))
+                && after
+                    .iter()
+                    .all(|name| before.contains(name) || is_added(name)) =>
+        {
+            Ok(())
+        }
+        _ => Err(refused(&stored.spec, "except_column_list cannot change")),
+    }
 }
 
 fn check_column_lists(old: &TableSpec, new: &TableSpec) -> Result<()> {

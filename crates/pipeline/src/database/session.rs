@@ -344,6 +344,7 @@ impl mirror::Target for Session {
             return Ok(std::future::ready(altered).boxed());
         }
         self.ensure_table(name, &alteration.layout.keys()).await?;
+        target::listed::note_alter(self, name, &alteration).await?;
         let (sink, table) = (self.host.sink.clone(), name.to_owned());
         Ok(async move { target::alter(&sink, &table, &alteration).await }.boxed())
     }

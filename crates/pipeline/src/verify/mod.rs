@@ -163,15 +163,22 @@ impl Verifier<'_> {
         Ok(results)
     }
 
-    /// How far a table has followed its source; none during a copy.
-    async fn position(&self, table: &str) -> Result<Option<i64>> {
+    /// A table's status, with the pipeline's error if it has none of its own.
+    async fn status(&self, table: &str) -> Result<v1::PipelineTable> {
         let status = self.mirrored.status().await?;
-        let own = status
+        let mut own = status
             .tables
             .into_iter()
             .find(|own| own.table == table)
             .unwrap_or_default();
-        match own.error.or(status.error) {
+        own.error = own.error.or(status.error);
+        Ok(own)
+    }
+
+    /// How far a table has followed its source; none during a copy.
+    async fn position(&self, table: &str) -> Result<Option<i64>> {
+        let own = self.status(table).await?;
+        match own.error {
             Some(error) => Err((&Failure::from(error)).into()),
             None => Ok(own.source_position),
         }
@@ -211,7 +218,9 @@ impl Verifier<'_> {
         let Some((target, _)) = relations.values().next() else {
             return skipped("its source no longer exists");
         };
-        if self.position(table).await?.is_none() {
+        // One source may be the cause. Each source that differs reports the error when it waits for the mirror.
+        let has_failed_source = is_merged && self.status(table).await?.error.is_some();
+        if !has_failed_source && self.position(table).await?.is_none() {
             return skipped("it is being copied");
         }
         if let Some(setting) = filter_of(&stored?.1.spec, target) {
@@ -380,7 +389,7 @@ impl Verifier<'_> {
         };
         let scan = Reader::open(address).await?.scan(relation, plan).await?;
         let (mut reader, files) = scan.export().await?;
-        let reached = self.position(&target.name).await?;
+        let reached = self.status(&target.name).await?.source_position;
         let goal = reader.position(target.poll.is_some(), reached).await?;
         reader.close().await;
         Ok((files, goal))

@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, RecordBatch, StringArray};
+use arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch, StringArray};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use tidegate_capture::{Layout, Staged, StagedWriter};
 use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
-use tidegate_change::{Code, Error, Result, capture};
+use tidegate_change::{Code, Error, Result, capture, types};
 
 use super::union::with_source;
 use crate::database::events;
@@ -103,13 +103,28 @@ impl MemberEvents {
     }
 }
 
+/// Arrow's own text of a list does not quote its strings, so different lists could look the same.
+fn json_arrays(lists: &ListArray) -> ArrayRef {
+    let text = |list: ArrayRef| serde_json::Value::from_iter(list.as_string::<i32>()).to_string();
+    Arc::new(StringArray::from_iter(
+        lists.iter().map(|list| list.map(text)),
+    ))
+}
+
 fn cast(column: &ArrayRef, field: &Field) -> Result<ArrayRef> {
     let options = CastOptions {
         safe: false,
         ..CastOptions::default()
     };
+    let converted = match (column.data_type(), field.data_type()) {
+        (DataType::List(_), DataType::Utf8) => {
+            cast_with_options(column, &types::list_of(DataType::Utf8), &options)
+                .map(|own| json_arrays(own.as_list()))
+        }
+        (_, to) => cast_with_options(column, to, &options),
+    };
     // The cause is left out, because it quotes the value.
-    cast_with_options(column, field.data_type(), &options).map_err(|_| {
+    converted.map_err(|_| {
         let (name, from, to) = (field.name(), column.data_type(), field.data_type());
         let message = format!("column {name}: failed to convert a value of type {from} to {to}");
         Error::new(Code::InvalidValue, message)

@@ -27,7 +27,7 @@ use tidegate_cluster::metadata::limits::OFFSETS_MAX;
 pub(crate) use member_events::MemberEvents;
 
 use super::corrections::Stored;
-use super::target;
+use super::target::{self, listed::Listed};
 use crate::report::Failure;
 use crate::session::Session;
 use crate::spec::invalid;
@@ -101,12 +101,16 @@ impl Session {
         let (Some(target), stored) = (self.target(table), self.stored(table)) else {
             return false;
         };
-        let known = self.checkpoint.tables.get(table).and_then(|own| own.merged);
+        let progress = self.checkpoint.tables.get(table);
+        let known = progress.and_then(|own| own.merged);
+        // A table outlives its pipeline.
+        let is_inherited = progress.is_none_or(|own| own.settings.is_none())
+            && self.stored_sources(table).next().is_some();
         let is_meant =
             stored.is_none() || target.merge.is_some() || (target.expects_several && sources > 1);
-        let merges = match known {
-            Some(_) => target.poll.is_none() && target.merge != Some(false),
-            None => is_meant && self.would_merge(target, sources),
+        let merges = match known.is_some() || is_inherited {
+            true => target.poll.is_none() && target.merge != Some(false),
+            false => is_meant && self.would_merge(target, sources),
         };
         let version = stored.map_or(0, |own| own.next_version().0.cast_signed());
         if merges != known.is_some() {
@@ -235,12 +239,17 @@ impl Session {
         known.lags.retain(|name, _| layouts.contains_key(name));
         self.progress(table).lag = total_lag(known.lags.values());
         let mut earlier = std::mem::take(&mut known.layouts);
+        let listed = Listed::of(self, table, stored.as_ref())?;
         for (name, layout) in layouts {
             let received = match earlier.remove(&name).filter(|(own, _)| *own == layout) {
                 Some((_, received)) => Ok(received),
                 None => self.received(table, &layout).await,
             };
-            match received {
+            let admitted = match received {
+                Ok(own) => listed.admit(self, table, &own).await.map(|()| own),
+                failed => failed,
+            };
+            match admitted {
                 Ok(received) => drop(known.layouts.insert(name, (layout, received))),
                 Err(error) => merged.rejected.push((name, error)),
             }
@@ -255,9 +264,13 @@ impl Session {
             fits
         });
         known.union = union::union(known.layouts.values().map(|(_, own)| own));
-        if let Some((stored, union)) = stored.zip(known.union.as_ref()) {
-            merged.has_unused_columns = !self.has_absent_member(table, &known)
-                && !target::unused_columns(&stored, union).is_empty();
+        let has_absent = self.has_absent_member(table, &known);
+        match stored.zip(known.union.as_mut()) {
+            Some((stored, union)) if has_absent => union::keep_wider_types(union, &stored)?,
+            Some((stored, union)) => {
+                merged.has_unused_columns = !target::unused_columns(&stored, union).is_empty();
+            }
+            None => {}
         }
         self.merged.insert(table.to_owned(), known);
         Ok(merged)
@@ -265,17 +278,19 @@ impl Session {
 
     /// Whether a source was dropped or rejected. Its rows may need columns that no other source has.
     fn has_absent_member(&self, table: &str, members: &Members) -> bool {
-        let is_absent = |position: &str| {
+        self.stored_sources(table)
+            .any(|source| !members.layouts.contains_key(&member_name(table, source)))
+    }
+
+    /// The sources that have positions in a table, which outlast their mirrors. A name may repeat.
+    fn stored_sources(&self, table: &str) -> impl Iterator<Item = &str> {
+        let positions = self
+            .stored(table)
+            .into_iter()
+            .flat_map(|own| own.offsets.keys());
+        positions.filter_map(|position| {
             let (_, rest) = position.split_once("database/")?.1.split_once('/')?;
-            let member = member_name(table, rest.rsplit_once('/')?.0);
-            Some(!members.layouts.contains_key(&member))
-        };
-        // A source keeps its positions after its mirror is gone.
-        self.stored(table).is_some_and(|stored| {
-            stored
-                .offsets
-                .keys()
-                .any(|name| is_absent(name) == Some(true))
+            Some(rest.rsplit_once('/')?.0)
         })
     }
 
@@ -381,13 +396,14 @@ impl Session {
         }
         let now = |name: &String| change.layout.fields.iter().find(|own| own.name() == name);
         let is_shared = |name: &String| union.fields.iter().any(|own| own.name() == name);
+        let has_absent = self.has_absent_member(table, self.members(table)?.0);
         let has_other_values = change
             .before
             .fields
             .iter()
             .any(|field| match now(field.name()) {
                 Some(now) => !types::widens_to(field.data_type(), now.data_type()),
-                None => is_shared(field.name()),
+                None => has_absent || is_shared(field.name()),
             });
         let filled = change
             .fills
@@ -402,7 +418,7 @@ impl Session {
             altered.warnings.extend(filled.into_iter().map(warning));
         } else if has_other_values || !filled.is_empty() {
             altered.recopy = Some("its stored rows have other values now");
-        } else if !self.has_absent_member(table, self.members(table)?.0) {
+        } else if !has_absent {
             let mut unused = target::unused_columns(&stored, &union);
             let had = |name: &String| {
                 let mut fields = change.before.fields.iter();

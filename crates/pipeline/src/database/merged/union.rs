@@ -2,13 +2,18 @@
 
 use arrow::datatypes::{DataType, Field};
 use tidegate_capture::Layout;
-use tidegate_change::spec::SOURCE_TABLE;
-use tidegate_change::types;
+use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
+use tidegate_change::{Result, types};
+
+use crate::database::target::renamed;
 
 /// The narrowest type that holds the values of both, or else a string.
 fn common_type(one: &DataType, other: &DataType) -> DataType {
     if [one, other].contains(&&DataType::Binary) && [one, other].contains(&&DataType::Utf8) {
         return DataType::Binary;
+    }
+    if let (DataType::List(one), DataType::List(other)) = (one, other) {
+        return types::list_of(common_type(one.data_type(), other.data_type()));
     }
     let as_decimal = |own: &DataType| match own {
         DataType::Int8 | DataType::Int16 | DataType::Int32 => DataType::Decimal128(10, 0),
@@ -49,6 +54,19 @@ pub(super) fn union<'a>(mut layouts: impl Iterator<Item = &'a Layout>) -> Option
         }
     }
     Some(with_source(all))
+}
+
+/// Keeps each stored type that holds the sources' values, because the rows of an absent source may need it.
+pub(super) fn keep_wider_types(union: &mut Layout, stored: &ResolvedSpec) -> Result<()> {
+    for field in &mut union.fields {
+        if let Some(known) = stored.column(renamed(&stored.spec, field.name())) {
+            let known = known.column.data_type()?;
+            if common_type(&known, field.data_type()) == known {
+                field.set_data_type(known);
+            }
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,0 +1,284 @@
+//! Adds, renames, widens and removes the columns of a target table.
+
+use std::collections::BTreeSet;
+
+use arrow::datatypes::DataType;
+use tidegate_capture::mirror::{Alteration, Altered};
+use tidegate_capture::{Layout, json_value};
+use tidegate_change::spec::{ColumnSpec, RETIRED, ResolvedSpec, SchemaEvolution, TableMode};
+use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, types};
+use tidegate_decode::is_added_by_batch;
+use tidegate_server::Sink;
+
+use super::{
+    NewColumns, check_writer, columns_of, fixed_change, is_excluded, is_plain, is_widened, renamed,
+};
+use crate::session::Session;
+use crate::spec::{invalid, is_merged};
+
+/// Follows a change without a copy.
+pub(crate) async fn alter(sink: &Sink, table: &str, alteration: &Alteration) -> Result<Altered> {
+    let Alteration {
+        layout,
+        renames,
+        fills,
+        ..
+    } = alteration;
+    let before = sink.resolved(table).await?;
+    let spec = before.spec.clone();
+    let mut columns = columns_of(layout, &spec)?;
+    for (column, field) in columns.iter_mut().zip(&layout.fields) {
+        let earlier = renames.iter().find(|(_, to)| to == field.name());
+        let known = before.column(renamed(
+            &spec,
+            earlier.map_or(field.name(), |(from, _)| from),
+        ));
+        let known = known.map(|own| own.column.data_type()).transpose()?;
+        if !is_widened(&spec) && known.is_some_and(|known| known != *field.data_type()) {
+            let recopy = Some("a column has a wider type");
+            return Ok(Altered {
+                recopy,
+                ..Altered::default()
+            });
+        }
+        if let Some(text) = fills.get(field.name()) {
+            column.default = json_value(field.data_type(), text);
+            if column.default.is_none() {
+                let recopy = Some("Delta cannot represent the default of a new column");
+                return Ok(Altered {
+                    recopy,
+                    ..Altered::default()
+                });
+            }
+        }
+    }
+    for (from, to) in renames {
+        rename(sink, table, renamed(&spec, from), renamed(&spec, to)).await?;
+    }
+    let warnings = reconcile(sink, table, columns, NewColumns::Now).await?;
+    Ok(Altered {
+        recopy: None,
+        warnings,
+    })
+}
+
+async fn rename(sink: &Sink, table: &str, from: &str, to: &str) -> Result<()> {
+    if from != to {
+        let stored = sink.resolved(table).await?;
+        check_evolution(&stored)?;
+        let mut next = stored.changing(from, Some(to))?;
+        // The source's field of that name, if it returns, is another column.
+        next.source.columns.clone_from(&stored.spec.source.columns);
+        Box::pin(sink.tables().alter_table(table, next)).await?;
+    }
+    Ok(())
+}
+
+pub(super) fn check_evolution(stored: &ResolvedSpec) -> Result<()> {
+    if stored.spec.schema_evolution != SchemaEvolution::None || stored.columns.is_empty() {
+        return Ok(());
+    }
+    let message = "the source's columns changed, and schema_evolution is none";
+    Err(Error::new(Code::InvalidAlter, message)
+        .with_hint("remove `schema_evolution: none` from the pipeline file to follow the change"))
+}
+
+/// Removes the columns that the source lacks or has with an incompatible type, then adds and widens the others.
+pub(super) async fn reconcile(
+    sink: &Sink,
+    table: &str,
+    mut columns: Vec<ColumnSpec>,
+    new_columns: NewColumns,
+) -> Result<Vec<Warning>> {
+    check_names(&columns)?;
+    let selected = sink.resolved(table).await?.spec.column_list;
+    remove_columns(sink, table, &columns).await?;
+    if new_columns == NewColumns::WithRows {
+        release_names(sink, table, &columns).await?;
+        let stored = sink.resolved(table).await?;
+        columns.retain(|own| !is_added_by_batch(&stored, &own.name));
+    }
+    let widened = declare_columns(sink, table, columns, selected).await?;
+    Ok(widened
+        .into_iter()
+        .map(|own| widened_warning(table, own))
+        .collect())
+}
+
+fn widened_warning(table: &str, column: String) -> Warning {
+    let message = format!(
+        "it was widened, which enables the Delta reader feature typeWidening; delta-rs and Polars reject that. \
+         To copy the table again without it and without its history, run `tidegate table drop {table}`"
+    );
+    Warning::new(WarningCode::ReaderFeature, message).in_column(column)
+}
+
+/// Adds and widens columns, and removes none. Returns false, and changes only the case of names, if that does not give
+/// the table all columns of a layout.
+pub(crate) async fn grow(
+    session: &mut Session,
+    table: &str,
+    layout: &Layout,
+    warnings: &mut Vec<Warning>,
+) -> Result<bool> {
+    let sink = session.host.sink.clone();
+    let stored = sink.resolved(table).await?;
+    check_writer(session, &stored.spec)?;
+    let columns = columns_of(layout, &stored.spec)?;
+    check_names(&columns)?;
+    for column in &columns {
+        if let Some(known) = stored.find_column(&column.name) {
+            rename(&sink, table, &known.column.name, &column.name).await?;
+        }
+    }
+    let stored = sink.resolved(table).await?;
+    let mut fits = fixed_change(&stored, layout)?.is_none();
+    for column in &columns {
+        if let Some(known) = stored.column(&column.name) {
+            fits &= can_become(
+                &stored.spec,
+                &known.column.data_type()?,
+                &column.data_type()?,
+            );
+        }
+    }
+    if fits {
+        session.ensure_table(table, &layout.keys()).await?;
+        let widened = declare_columns(&sink, table, columns, stored.spec.column_list).await?;
+        warnings.extend(widened.into_iter().map(|own| widened_warning(table, own)));
+    }
+    Ok(fits)
+}
+
+/// Whether a column can have a type without a new copy.
+pub(super) fn can_become(spec: &TableSpec, known: &DataType, wanted: &DataType) -> bool {
+    known == wanted || (is_widened(spec) && types::widens_to(known, wanted))
+}
+
+/// Maps each field that has a renamed column's former name to itself, so that the next batch adds it as a new column.
+async fn release_names(sink: &Sink, table: &str, columns: &[ColumnSpec]) -> Result<()> {
+    let stored = sink.resolved(table).await?;
+    let mut spec = stored.spec.clone();
+    for ColumnSpec { name, .. } in columns {
+        if stored.find_column(name).is_none() && !is_added_by_batch(&stored, name) {
+            spec.source.columns.insert(name.clone(), name.clone());
+        }
+    }
+    if spec != stored.spec {
+        Box::pin(sink.tables().alter_table(table, spec)).await?;
+    }
+    Ok(())
+}
+
+pub(super) fn check_names(columns: &[ColumnSpec]) -> Result<()> {
+    let mut seen = BTreeSet::new();
+    match columns
+        .iter()
+        .find(|own| !seen.insert(own.name.to_lowercase()))
+    {
+        None => Ok(()),
+        Some(ColumnSpec { name, .. }) => Err(invalid(format!(
+            "column {name} differs from another only in case"
+        ))
+        .with_hint("rename it under source.columns in the pipeline file")),
+    }
+}
+
+/// Whether a column stays although the source lacks it.
+fn outlives_source(spec: &TableSpec, name: &String) -> bool {
+    let mut metadata = spec.source.metadata_columns.values();
+    name.contains(RETIRED) || is_excluded(spec, name) || metadata.any(|own| own == name)
+}
+
+/// The columns of a table that came from its source, and that a layout lacks.
+pub(crate) fn unused_columns(stored: &ResolvedSpec, layout: &Layout) -> Vec<String> {
+    let spec = &stored.spec;
+    let used = BTreeSet::from_iter(layout.fields.iter().map(|own| renamed(spec, own.name())));
+    let names = stored.columns.iter().map(|own| &own.column.name);
+    let unused = names.filter(|name| !used.contains(name.as_str()) && !outlives_source(spec, name));
+    unused.cloned().collect()
+}
+
+async fn remove_columns(sink: &Sink, table: &str, columns: &[ColumnSpec]) -> Result<()> {
+    let (stored, mut removed) = (sink.resolved(table).await?, Vec::new());
+    for known in stored.columns.iter().map(|own| &own.column) {
+        let is_kept = match columns.iter().find(|own| own.name == known.name) {
+            Some(own) => types::widens_to(&known.data_type()?, &own.data_type()?),
+            None => outlives_source(&stored.spec, &known.name),
+        };
+        removed.extend((!is_kept).then(|| known.name.clone()));
+    }
+    drop_columns(sink, &stored, &removed).await
+}
+
+pub(crate) async fn drop_columns(
+    sink: &Sink,
+    stored: &ResolvedSpec,
+    names: &[String],
+) -> Result<()> {
+    let (table, mut spec) = (&stored.spec.name, stored.spec.clone());
+    // No copy moves the values of a renamed column there.
+    let is_merged_log = spec.mode == TableMode::Append && is_merged(&spec);
+    for name in names {
+        if is_plain(&spec) && !is_merged_log {
+            spec.drop_column(name);
+        } else {
+            // History keeps the values, under a name that a new column cannot take.
+            let count = stored.column_changes.len();
+            let unique = if count > 0 {
+                format!("_{count}")
+            } else {
+                String::new()
+            };
+            spec.rename_column(name, &format!("{name}{RETIRED}{unique}"));
+            // The source's field must not follow them.
+            spec.source.columns.clone_from(&stored.spec.source.columns);
+        }
+    }
+    if spec != stored.spec {
+        check_evolution(stored)?;
+        Box::pin(sink.tables().alter_table(table, spec)).await?;
+    }
+    Ok(())
+}
+
+/// Returns the widened columns. One that comes back with another type returns to `column_list` if it was `selected`.
+async fn declare_columns(
+    sink: &Sink,
+    table: &str,
+    columns: Vec<ColumnSpec>,
+    selected: Option<Vec<String>>,
+) -> Result<Vec<String>> {
+    let mut widened = Vec::new();
+    let stored = sink.resolved(table).await?;
+    let mut declared: Vec<_> = stored
+        .columns
+        .iter()
+        .map(|own| own.column.clone())
+        .collect();
+    declared.iter_mut().for_each(|own| own.default = None);
+    let (before, mut spec) = (declared.clone(), stored.spec.clone());
+    for column in columns {
+        if let Some((list, selected)) = spec.column_list.as_mut().zip(selected.as_ref())
+            && selected.contains(&column.name)
+            && !list.contains(&column.name)
+        {
+            list.push(column.name.clone());
+        }
+        match declared.iter_mut().find(|own| own.name == column.name) {
+            Some(own) => {
+                widened.extend((own.type_name != column.type_name).then(|| own.name.clone()));
+                *own = column;
+            }
+            None => declared.push(column),
+        }
+    }
+    if declared != before {
+        check_evolution(&stored)?;
+    }
+    spec.schema = Some(declared);
+    if spec != stored.spec {
+        Box::pin(sink.tables().alter_table(table, spec)).await?;
+    }
+    Ok(widened)
+}
