@@ -59,6 +59,8 @@ class Server:
         if self.is_mariadb:
             self.settings = MARIADB | {name: value for name, value in settings.items() if name not in DEFAULTS}
         self.settings |= {"bind_address": "127.0.0.1", "port": self.port, "socket": "mysql.sock", "datadir": self.data}
+        # At startup, MariaDB deletes the temporary tables that it finds, including those of other servers.
+        self.env["TMPDIR"] = str(directory)
         setup = directory / "setup.sql"
         setup.write_text("CREATE USER root@'%';\nGRANT ALL ON *.* TO root@'%' WITH GRANT OPTION;\n")
         initialize = [*self.command(), "--initialize-insecure", f"--init-file={setup}"]
