@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{Digest, Error, LastingWarnings, Result, SharedMap};
 use tidegate_cluster::metadata::TableId;
 
+use crate::database::target::listed::Seen;
 use crate::database::{mysql, postgres};
 use crate::polling::Polled;
 use crate::report::Failure;
@@ -73,9 +74,9 @@ pub(crate) struct TableProgress {
     /// Whether it has several sources, and was checked for a key that tells them apart.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_checked_sources: bool,
-    /// Mirrors, by source: how many of its columns `except_column_list`, `mask` and `column_list` named last.
+    /// Mirrors, by source: the columns that `except_column_list`, `mask` and `column_list` named last.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) listed: BTreeMap<String, [usize; 3]>,
+    pub(crate) listed: BTreeMap<String, Seen>,
     /// The settings that were last applied to the table's spec.
     pub(crate) settings: Option<Digest>,
     /// Logs: where the table must catch up from, by `topic/partition`.

@@ -132,6 +132,27 @@ def test_a_column_that_replaces_an_excluded_one_is_stored_once_it_is_declared(db
     assert db.cli.rows("shop.t")[0].items() >= {"n": 7, "later": 8}.items()
 
 
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("match", ["t_*", "t_1"])
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("mask: {v: 'null'}", "mask: {v: 'null', old: 'null'}"),
+        ("except_column_list: [v]", "except_column_list: [v, old]"),
+    ],
+)
+def test_a_column_whose_name_is_reused_does_not_escape_its_setting(db, match, before, after):
+    two_tenants(db, before, match)
+    rows = db.cli.rows("shop.t")
+    db.sql("ALTER TABLE t_1 RENAME v TO old; ALTER TABLE t_1 ADD v text, ADD n int DEFAULT 7 + 0 * random()")
+    assert f"moved a column in `{before.partition(':')[0]}`, and has the new column old" in db.sync(code=2)
+    assert db.cli.rows("shop.t") == rows
+    db.pipeline(f"[{{match: '{match}', name: shop.t, {after}}}]")
+    db.sync()
+    row = db.cli.rows("shop.t")[0]
+    assert (row["n"], row.get("old")) == (7, None)
+
+
 def test_a_renamed_column_that_was_selected_is_reported(db):
     two_tenants(db, "column_list: [id, v]")
     db.sql("ALTER TABLE t_1 RENAME v TO w; ALTER TABLE t_2 RENAME v TO w")

@@ -1,10 +1,11 @@
 //! Keeps a renamed column from escaping a setting that lists it.
 //!
-//! An alter renames the column in the settings too. A new copy or a merged table sees only that one column is gone and
-//! another is new, so the user must say what the new one is.
+//! An alter renames the column in the settings too. A new copy or a merged table sees only that one column is gone or
+//! has moved, and that another is new, so the user must say what the new one is.
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
 use tidegate_capture::Layout;
 use tidegate_capture::mirror::Alteration;
 use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SOURCE_TABLE};
@@ -19,11 +20,18 @@ const EXCLUDED: usize = 0;
 const MASKED: usize = 1;
 const SELECTED: usize = 2;
 
+/// How many of a source's columns each of [`SETTINGS`] names, and the positions of the excluded or masked ones.
+///
+/// A tuple, because the checkpoint has one for every tenant.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Seen(usize, usize, usize, #[serde(default)] Vec<usize>);
+
 /// The lowercase names in each of [`SETTINGS`], in the pipeline file or in the table.
 pub(crate) struct Listed<'a> {
     names: [BTreeSet<String>; 3],
     settings: TableSpec,
     stored: Option<&'a ResolvedSpec>,
+    is_merged: bool,
 }
 
 impl<'a> Listed<'a> {
@@ -41,20 +49,18 @@ impl<'a> Listed<'a> {
         for spec in stored.map(|own| &own.spec).into_iter().chain([&settings]) {
             names[EXCLUDED].extend(spec.except_column_list.iter().flatten().map(lowercase));
             names[SELECTED].extend(spec.column_list.iter().flatten().map(lowercase));
-            // The batches of another table check its masks.
-            if session.is_merged(table) {
-                names[MASKED].extend(
-                    spec.mask
-                        .keys()
-                        .map(|own| renamed(spec, own).to_lowercase()),
-                );
-            }
+            names[MASKED].extend(
+                spec.mask
+                    .keys()
+                    .map(|own| renamed(spec, own).to_lowercase()),
+            );
         }
         names[SELECTED].remove(SOURCE_TABLE);
         Ok(Self {
             names,
             settings,
             stored,
+            is_merged: session.is_merged(table),
         })
     }
 
@@ -62,19 +68,71 @@ impl<'a> Listed<'a> {
         self.names.iter().all(BTreeSet::is_empty)
     }
 
-    fn counts<'c>(&self, columns: impl Iterator<Item = &'c ColumnSpec>) -> [usize; 3] {
-        let columns = BTreeSet::from_iter(columns.map(|own| own.name.to_lowercase()));
-        self.names
-            .each_ref()
-            .map(|own| own.intersection(&columns).count())
+    fn lists(&self, setting: usize, column: &ColumnSpec) -> bool {
+        self.names[setting].contains(&column.name.to_lowercase())
     }
 
-    /// The first column that the table lacks, and that a setting does not list.
-    fn unlisted<'c>(&self, setting: usize, columns: &'c [ColumnSpec]) -> Option<&'c ColumnSpec> {
-        let stored = self.stored?;
-        columns.iter().find(|own| {
-            stored.find_column(&own.name).is_none()
-                && !self.names[setting].contains(&own.name.to_lowercase())
+    /// The setting that excludes or masks a column.
+    fn hiding(&self, column: &ColumnSpec) -> Option<usize> {
+        [EXCLUDED, MASKED]
+            .into_iter()
+            .find(|setting| self.lists(*setting, column))
+    }
+
+    fn is_new(&self, column: &ColumnSpec) -> bool {
+        self.stored
+            .is_some_and(|own| own.find_column(&column.name).is_none())
+    }
+
+    fn seen(&self, columns: &[ColumnSpec]) -> Seen {
+        let count = |setting| {
+            columns
+                .iter()
+                .filter(|own| self.lists(setting, own))
+                .count()
+        };
+        let hidden = (0..columns.len()).filter(|at| self.hiding(&columns[*at]).is_some());
+        Seen(
+            count(EXCLUDED),
+            count(MASKED),
+            count(SELECTED),
+            hidden.collect(),
+        )
+    }
+
+    /// A new column that a setting does not list, if the setting names fewer columns than before.
+    fn replacing<'c>(
+        &self,
+        before: &Seen,
+        columns: &'c [ColumnSpec],
+    ) -> Option<(usize, &'c ColumnSpec)> {
+        let now = self.seen(columns);
+        // The batches of a table with one source check that its masked columns exist.
+        let has_fewer = [
+            now.0 < before.0,
+            now.1 < before.1 && self.is_merged,
+            now.2 < before.2,
+        ];
+        (0..SETTINGS.len())
+            .filter(|at| has_fewer[*at])
+            .find_map(|at| {
+                let new = columns
+                    .iter()
+                    .find(|own| self.is_new(own) && !self.lists(at, own))?;
+                Some((at, new))
+            })
+    }
+
+    /// A new column in the place of a hidden one that now follows it, as after `RENAME ssn TO old` and `ADD ssn`.
+    fn displacing<'c>(
+        &self,
+        before: &Seen,
+        columns: &'c [ColumnSpec],
+    ) -> Option<(usize, &'c ColumnSpec)> {
+        before.3.iter().find_map(|at| {
+            let (new, later) = columns.get(*at..)?.split_first()?;
+            let setting = later.iter().rev().find_map(|own| self.hiding(own))?;
+            (self.is_new(new) && self.hiding(new).is_none()).then_some((setting, new))
         })
     }
 
@@ -89,25 +147,21 @@ impl<'a> Listed<'a> {
             return Ok(());
         }
         let (source, columns) = (&layout.source, columns_of(layout, &self.settings)?);
-        let counts = &session.progress(table).listed;
+        let sources = &session.progress(table).listed;
         // A new source is compared with the others, or else with the table.
-        let before = counts
-            .get(source)
-            .or_else(|| counts.values().max())
-            .copied();
-        let known = self.stored.iter().flat_map(|own| &own.columns);
-        let before = before.unwrap_or_else(|| self.counts(known.map(|own| &own.column)));
-        let now = self.counts(columns.iter());
-        for (at, setting) in SETTINGS.into_iter().enumerate() {
-            let Some(new) = (now[at] < before[at])
-                .then(|| self.unlisted(at, &columns))
-                .flatten()
-            else {
-                continue;
-            };
-            let (name, type_name) = (&new.name, &new.type_name);
+        let before = sources.get(source).or_else(|| sources.values().max());
+        let before = before.cloned().unwrap_or_else(|| {
+            let known = self.stored.iter().flat_map(|own| &own.columns);
+            self.seen(&Vec::from_iter(known.map(|own| own.column.clone())))
+        });
+        let suspects = [
+            self.replacing(&before, &columns).map(|own| ("lacks", own)),
+            self.displacing(&before, &columns).map(|own| ("moved", own)),
+        ];
+        for (change, (at, new)) in suspects.into_iter().flatten() {
+            let (setting, name, type_name) = (SETTINGS[at], &new.name, &new.type_name);
             let message =
-                format!("{source} lacks a column in `{setting}`, and has the new column {name}");
+                format!("{source} {change} a column in `{setting}`, and has the new column {name}");
             let advice = format!(
                 "if the source renamed it, add the new name to `{setting}` and keep the old one"
             );
@@ -119,6 +173,7 @@ impl<'a> Listed<'a> {
             let warning = Warning::new(WarningCode::PossibleRename, format!("{message}; {advice}"));
             session.warn(Some(table), warning).await?;
         }
+        let now = self.seen(&columns);
         session.progress(table).listed.insert(source.clone(), now);
         Ok(())
     }
@@ -175,8 +230,8 @@ pub(crate) async fn note_alter(
         }
     }
     if !listed.is_empty() {
-        let counts = listed.counts(columns_of(&layout, &listed.settings)?.iter());
-        session.progress(table).listed.insert(layout.source, counts);
+        let now = listed.seen(&columns_of(&layout, &listed.settings)?);
+        session.progress(table).listed.insert(layout.source, now);
     }
     Ok(())
 }

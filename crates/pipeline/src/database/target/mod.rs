@@ -3,7 +3,7 @@
 //! This file prepares a table for a copy. `columns` alters it, and `listed` guards the settings that name columns.
 
 mod columns;
-pub(super) mod listed;
+pub(crate) mod listed;
 
 use std::collections::BTreeMap;
 
