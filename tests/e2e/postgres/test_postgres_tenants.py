@@ -101,6 +101,7 @@ def two_tenants(db, settings="", match="t_*"):
     ("match", "before", "after", "expected"),
     [
         ("t_*", "mask: {v: 'null'}", "mask: {v: 'null', w: 'null'}", {"id": 1, "w": None, "n": 7}),
+        ("t_1", "mask: {v: 'null'}", "mask: {v: 'null', w: 'null'}", {"id": 1, "w": None, "n": 7}),
         ("t_*", "except_column_list: [v]", "except_column_list: [w, v]", {"id": 1, "n": 7}),
         ("t_1", "except_column_list: [v]", "except_column_list: [v, w]", {"id": 1, "n": 7}),
     ],
@@ -151,6 +152,45 @@ def test_a_column_whose_name_is_reused_does_not_escape_its_setting(db, match, be
     db.sync()
     row = db.cli.rows("shop.t")[0]
     assert (row["n"], row.get("old")) == (7, None)
+
+
+RENAME, DROP = "ALTER TABLE t_1 RENAME v TO old", "ALTER TABLE t_1 DROP v"
+ADD = "ALTER TABLE t_1 ADD v text; INSERT INTO t_1 (id, v) VALUES (2, 'a')"
+COPY = "ALTER TABLE t_1 ADD n int DEFAULT 7 + 0 * random()"
+MIGRATIONS = {
+    "rename-add-copy": [RENAME, ADD, COPY],
+    "rename-copy-add": [RENAME, COPY, ADD],
+    "add-with-copy": [RENAME, f"{ADD}; {COPY}"],
+    "drop-add-copy": [DROP, ADD, COPY],
+    "drop-copy-add": [DROP, COPY, ADD],
+}
+
+
+@pytest.mark.sampled(10)
+@pytest.mark.parametrize("migration", MIGRATIONS)
+@pytest.mark.parametrize("kind", ["stored_as_scd_type: 1", "stored_as_scd_type: 2", "mode: append"])
+@pytest.mark.parametrize("setting", ["mask: {v: 'null'}", "except_column_list: [v]"])
+def test_a_hidden_column_and_its_name_stay_hidden(db, setting, kind, migration):
+    two_tenants(db, f"{setting}, {kind}", "t_1")
+    for step in MIGRATIONS[migration]:
+        db.sql(step)
+        db.sync()
+        rows = db.cli.rows("shop.t")
+        assert not any("a" in row.values() for row in rows), step
+    assert 7 in [row["n"] for row in rows]
+
+
+def test_a_changed_file_must_name_what_the_table_hides(db):
+    two_tenants(db, "mask: {v: 'null'}", "t_1")
+    for step in [RENAME, COPY]:
+        db.sql(step)
+        db.sync()
+    db.pipeline("[{match: t_1, name: shop.t, mask: {v: 'null', later: 'null'}}]")
+    db.sql("UPDATE t_1 SET n = 8")
+    assert "the table also hides old" in db.sync(code=2)
+    db.pipeline("[{match: t_1, name: shop.t, mask: {old: 'null', later: 'null'}}]")
+    db.sync()
+    assert db.cli.rows("shop.t") == [{"id": 1, "old": None, "n": 8}]
 
 
 def test_a_renamed_column_that_was_selected_is_reported(db):

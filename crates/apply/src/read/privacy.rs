@@ -1,6 +1,6 @@
 //! What a batch commits about erased keys and masks, and when a mask has lost its column. Pure.
 
-use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::spec::{RETIRED, ResolvedSpec, SourceFormat};
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_decode::Findings;
 use tidegate_delta::actions::DomainMetadata;
@@ -40,6 +40,10 @@ pub(super) fn domains(
                 "mask the whole column {outer}, or extract the field with a transform"
             )));
         } else if spec.first && stored.used.contains(&name.to_lowercase()) {
+            // A mirror checks its source's columns before a copy, and keeps the mask in case the name returns.
+            if resolved.spec.source.format == SourceFormat::Postgres {
+                continue;
+            }
             return Err(lost(resolved, &format!("the masked column {name} is missing"))
                 .with_hint("if the source renamed it, put the new name in `mask`; otherwise remove its mask"));
         } else if spec.first {
@@ -80,7 +84,12 @@ fn check_renames(before: &ResolvedSpec, after: &ResolvedSpec, findings: &Finding
             .map(|own| &own.column.name)
             .filter(is_new),
     );
-    match (findings.lacking.iter().find(is_masked), new.first()) {
+    // A mirror retires a column that its source dropped, so no event has it.
+    let mut lacking = findings
+        .lacking
+        .iter()
+        .filter(|name| !name.contains(RETIRED));
+    match (lacking.find(is_masked), new.first()) {
         (Some(old), Some(plain)) if !new.iter().any(is_masked) => {
             let what = format!(
                 "the masked column {old} is missing from events, and the column {plain} is new"

@@ -346,7 +346,8 @@ impl mirror::Target for Session {
         self.ensure_table(name, &alteration.layout.keys()).await?;
         target::listed::note_alter(self, name, &alteration).await?;
         let (sink, table) = (self.host.sink.clone(), name.to_owned());
-        Ok(async move { target::alter(&sink, &table, &alteration).await }.boxed())
+        let excluded = target::listed::exclusions(self, name)?;
+        Ok(async move { target::alter(&sink, &table, &alteration, &excluded).await }.boxed())
     }
 
     async fn describe_members(&mut self, table: &str, layouts: BTreeMap<String, Layout>) -> Merged {

@@ -8,6 +8,7 @@ use tidegate_change::{Error, Result, TableSpec, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
 
 use super::{Session, producer};
+use crate::database::target::listed;
 use crate::routing::{altered_table, names_its_table};
 use crate::run::Event;
 use crate::spec::{Source, Target};
@@ -184,7 +185,9 @@ impl Session {
             let existing = sink.resolved(table).await?;
             let spec = target.altering(&existing, source_keys)?;
             if spec != existing.spec {
-                Box::pin(sink.tables().alter_table(table, spec)).await?;
+                Box::pin(sink.tables().alter_table(table, spec.clone()))
+                    .await
+                    .map_err(|error| listed::explain(error, &existing, &spec))?;
             }
         }
         let id = self.stored.get(table).map(|(id, _)| id.clone());

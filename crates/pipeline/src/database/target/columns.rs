@@ -16,8 +16,13 @@ use super::{
 use crate::session::Session;
 use crate::spec::{invalid, is_merged};
 
-/// Follows a change without a copy.
-pub(crate) async fn alter(sink: &Sink, table: &str, alteration: &Alteration) -> Result<Altered> {
+/// Follows a change without a copy. `excluded` is the pipeline file's `except_column_list`.
+pub(crate) async fn alter(
+    sink: &Sink,
+    table: &str,
+    alteration: &Alteration,
+    excluded: &[String],
+) -> Result<Altered> {
     let Alteration {
         layout,
         renames,
@@ -55,7 +60,7 @@ pub(crate) async fn alter(sink: &Sink, table: &str, alteration: &Alteration) -> 
     for (from, to) in renames {
         rename(sink, table, renamed(&spec, from), renamed(&spec, to)).await?;
     }
-    let warnings = reconcile(sink, table, columns, NewColumns::Now).await?;
+    let warnings = reconcile(sink, table, columns, NewColumns::Now, excluded).await?;
     Ok(Altered {
         recopy: None,
         warnings,
@@ -89,10 +94,12 @@ pub(super) async fn reconcile(
     table: &str,
     mut columns: Vec<ColumnSpec>,
     new_columns: NewColumns,
+    excluded: &[String],
 ) -> Result<Vec<Warning>> {
     check_names(&columns)?;
     let selected = sink.resolved(table).await?.spec.column_list;
     remove_columns(sink, table, &columns).await?;
+    exclude_new_columns(sink, table, &columns, excluded).await?;
     if new_columns == NewColumns::WithRows {
         release_names(sink, table, &columns).await?;
         let stored = sink.resolved(table).await?;
@@ -103,6 +110,32 @@ pub(super) async fn reconcile(
         .into_iter()
         .map(|own| widened_warning(table, own))
         .collect())
+}
+
+/// A rename takes a name out of the table's list, but the pipeline file also excludes a later column of that name.
+async fn exclude_new_columns(
+    sink: &Sink,
+    table: &str,
+    columns: &[ColumnSpec],
+    excluded: &[String],
+) -> Result<()> {
+    if excluded.is_empty() {
+        return Ok(());
+    }
+    let stored = sink.resolved(table).await?;
+    let mut spec = stored.spec.clone();
+    for ColumnSpec { name, .. } in columns {
+        let is_named = excluded.iter().any(|own| own.eq_ignore_ascii_case(name));
+        if is_named && stored.find_column(name).is_none() && !is_excluded(&spec, name) {
+            spec.except_column_list
+                .get_or_insert_default()
+                .push(name.clone());
+        }
+    }
+    if spec != stored.spec {
+        Box::pin(sink.tables().alter_table(table, spec)).await?;
+    }
+    Ok(())
 }
 
 fn widened_warning(table: &str, column: String) -> Warning {

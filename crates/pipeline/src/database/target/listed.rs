@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use tidegate_capture::Layout;
 use tidegate_capture::mirror::Alteration;
-use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SOURCE_TABLE};
-use tidegate_change::{Error, Result, TableSpec, Warning, WarningCode};
+use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SOURCE_TABLE, SourceFormat};
+use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode};
 
 use super::{columns_of, renamed};
 use crate::session::Session;
@@ -31,7 +31,6 @@ pub(crate) struct Listed<'a> {
     names: [BTreeSet<String>; 3],
     settings: TableSpec,
     stored: Option<&'a ResolvedSpec>,
-    is_merged: bool,
 }
 
 impl<'a> Listed<'a> {
@@ -55,12 +54,12 @@ impl<'a> Listed<'a> {
                     .map(|own| renamed(spec, own).to_lowercase()),
             );
         }
+        names[MASKED].extend(stored.iter().flat_map(|own| own.masks().into_keys()));
         names[SELECTED].remove(SOURCE_TABLE);
         Ok(Self {
             names,
             settings,
             stored,
-            is_merged: session.is_merged(table),
         })
     }
 
@@ -79,9 +78,17 @@ impl<'a> Listed<'a> {
             .find(|setting| self.lists(*setting, column))
     }
 
-    fn is_new(&self, column: &ColumnSpec) -> bool {
-        self.stored
-            .is_some_and(|own| own.find_column(&column.name).is_none())
+    /// Whether the table lacks a column, and would treat it differently if a setting listed it.
+    fn escapes(&self, setting: usize, column: &ColumnSpec) -> bool {
+        let is_selected = self.names[SELECTED].is_empty() || self.lists(SELECTED, column);
+        let is_new = self
+            .stored
+            .is_some_and(|own| own.find_column(&column.name).is_none());
+        is_new
+            && match setting {
+                SELECTED => !is_selected,
+                _ => is_selected && self.hiding(column).is_none(),
+            }
     }
 
     fn seen(&self, columns: &[ColumnSpec]) -> Seen {
@@ -107,18 +114,11 @@ impl<'a> Listed<'a> {
         columns: &'c [ColumnSpec],
     ) -> Option<(usize, &'c ColumnSpec)> {
         let now = self.seen(columns);
-        // The batches of a table with one source check that its masked columns exist.
-        let has_fewer = [
-            now.0 < before.0,
-            now.1 < before.1 && self.is_merged,
-            now.2 < before.2,
-        ];
+        let has_fewer = [now.0 < before.0, now.1 < before.1, now.2 < before.2];
         (0..SETTINGS.len())
             .filter(|at| has_fewer[*at])
             .find_map(|at| {
-                let new = columns
-                    .iter()
-                    .find(|own| self.is_new(own) && !self.lists(at, own))?;
+                let new = columns.iter().find(|own| self.escapes(at, own))?;
                 Some((at, new))
             })
     }
@@ -131,8 +131,9 @@ impl<'a> Listed<'a> {
     ) -> Option<(usize, &'c ColumnSpec)> {
         before.3.iter().find_map(|at| {
             let (new, later) = columns.get(*at..)?.split_first()?;
-            let setting = later.iter().rev().find_map(|own| self.hiding(own))?;
-            (self.is_new(new) && self.hiding(new).is_none()).then_some((setting, new))
+            // If it may be either, the stricter setting is named.
+            let setting = later.iter().filter_map(|own| self.hiding(own)).min()?;
+            self.escapes(setting, new).then_some((setting, new))
         })
     }
 
@@ -179,8 +180,15 @@ impl<'a> Listed<'a> {
     }
 }
 
-/// Gives a replacing spec the names that a table's lists have followed, because the pipeline file has the first ones.
-pub(super) fn carry_over(stored: &TableSpec, spec: &mut TableSpec, is_same_file: bool) {
+/// Gives a replacing spec the names that a table's settings have followed, because the pipeline file has the first ones.
+pub(super) fn carry_over(stored: &ResolvedSpec, spec: &mut TableSpec, is_same_file: bool) {
+    let masks = stored.masks();
+    for name in stored.columns.iter().map(|own| &own.column.name) {
+        let is_listed = spec.mask.keys().any(|own| own.eq_ignore_ascii_case(name));
+        let mask = masks.get(&name.to_lowercase()).filter(|_| !is_listed);
+        spec.mask.extend(mask.map(|mask| (name.clone(), *mask)));
+    }
+    let stored = &stored.spec;
     let add = |list: &mut Option<Vec<String>>, name: &String| {
         list.iter_mut()
             .filter(|own| !own.contains(name))
@@ -196,6 +204,34 @@ pub(super) fn carry_over(stored: &TableSpec, spec: &mut TableSpec, is_same_file:
     for name in stored.column_list.iter().flatten().filter(|_| is_same_file) {
         add(&mut spec.column_list, name);
     }
+}
+
+/// The names that the pipeline file excludes.
+pub(crate) fn exclusions(session: &Session, table: &str) -> Result<Vec<String>> {
+    let settings = Listed::of(session, table, None)?.settings;
+    Ok(settings.except_column_list.unwrap_or_default())
+}
+
+/// Explains a rejected alter of a mirror's table, if the table hides columns that the pipeline file does not name.
+pub(crate) fn explain(error: Error, stored: &ResolvedSpec, spec: &TableSpec) -> Error {
+    let hidden = |spec: &TableSpec| {
+        let names = spec
+            .except_column_list
+            .iter()
+            .flatten()
+            .chain(spec.mask.keys());
+        BTreeSet::from_iter(names.cloned())
+    };
+    let missing = Vec::from_iter(&hidden(&stored.spec) - &hidden(spec)).join(", ");
+    if missing.is_empty()
+        || spec.source.format != SourceFormat::Postgres
+        || error.code() != Code::InvalidAlter
+    {
+        return error;
+    }
+    error.with_hint(format!(
+        "the table also hides {missing}, perhaps since a rename; add that to `except_column_list` or `mask`, or use a new table"
+    ))
 }
 
 /// As [`Listed::admit`], unless the table is merged.

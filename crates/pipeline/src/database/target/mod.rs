@@ -238,7 +238,7 @@ fn replacing_spec(session: &Session, stored: &ResolvedSpec, layout: &Layout) -> 
     let mut spec = with_columns(target.spec(Some(&settings), &layout.keys())?, layout)?;
     let progress = session.checkpoint.tables.get(&spec.name);
     let is_same_file = progress.is_some_and(|own| own.settings == Some(target.digest()));
-    listed::carry_over(&stored.spec, &mut spec, is_same_file);
+    listed::carry_over(stored, &mut spec, is_same_file);
     let columns = spec.schema.get_or_insert_default();
     // Dropping an excluded column would end its exclusion.
     for known in stored
@@ -298,9 +298,12 @@ async fn prepare_with(
     new_columns: NewColumns,
 ) -> Result<(TableSpec, bool)> {
     let (sink, mut replaced) = (session.host.sink.clone(), None);
-    if session.stored(table).is_some()
-        && let Change::Definition(change) =
-            change_of(session, &sink.resolved(table).await?, layout)?
+    let stored = match session.stored(table) {
+        Some(_) => Some(sink.resolved(table).await?),
+        None => None,
+    };
+    if let Some(stored) = &stored
+        && let Change::Definition(change) = change_of(session, stored, layout)?
     {
         Box::pin(sink.tables().drop_table(table, false)).await?;
         session.forget_table(table);
@@ -308,10 +311,20 @@ async fn prepare_with(
     }
     let existed = session.stored(table).is_some();
     session
-        .ensure_table_with(table, &layout.keys(), |spec| with_columns(spec, layout))
+        .ensure_table_with(table, &layout.keys(), |spec| {
+            let mut spec = with_columns(spec, layout)?;
+            if let Some(stored) = &stored {
+                listed::carry_over(stored, &mut spec, false);
+            }
+            Ok(spec)
+        })
         .await?;
     let spec = with_columns(sink.resolved(table).await?.spec, layout)?;
-    let mut warnings = reconcile(&sink, table, columns_of(layout, &spec)?, new_columns).await?;
+    let (columns, excluded) = (
+        columns_of(layout, &spec)?,
+        listed::exclusions(session, table)?,
+    );
+    let mut warnings = reconcile(&sink, table, columns, new_columns, &excluded).await?;
     warnings.extend(replaced);
     if existed && spec.stored_as_scd_type == ScdType::Two {
         warnings.push(history_gap());
