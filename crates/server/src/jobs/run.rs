@@ -111,6 +111,10 @@ async fn retry(serving: &Serving, run: &Run, mut listed: Option<Listed>) {
 
 /// Waits for earlier jobs of the same queue, including cancelled ones that are still stopping here.
 async fn turn(serving: &Serving, run: &Run) {
+    // A restarted node takes over jobs before it may open tables, which must not fail them.
+    while !serving.embedded.lake().is_confirmed() {
+        pause(PAUSE_MIN).await;
+    }
     let member = serving.embedded.member();
     member
         .when(|state| (!state.jobs.is_queued(&run.job)).then_some(()))
