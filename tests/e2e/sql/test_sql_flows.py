@@ -120,6 +120,7 @@ def test_scenario(cli, case):
     columns = ", ".join(f"`{name}` {spec['types'][name]}" for name in spec["source_columns"])
     clauses = " ".join(write(spec[field]) for field, write in CLAUSES.items() if field in spec)
     script = f"""CREATE TABLE events ({columns}); CREATE OR REFRESH STREAMING TABLE t TBLPROPERTIES (
+        tidegate.ties = greatest_value,
         tidegate.delete_mode = {"soft" if spec.get("soft_delete") else "hard"},
         tidegate.on_invalid = {spec.get("on_invalid", "fail")});"""
     for number, batch in enumerate(case["batches"]):
