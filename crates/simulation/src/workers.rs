@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use async_trait::async_trait;
 use futures::{StreamExt, stream};
 use tidegate_apply::job::{
-    CallError, Called, Capacity, Fetched, Order, Peer, Pool, Reply, Rows, Runner, Task, Watcher,
+    CallError, Called, Capacity, Fetched, Order, Peer, Pool, Reply, Rows, Runner, Watcher,
 };
 use tidegate_apply::{Limits, SourceFile};
 use tidegate_change::clock::SystemClock;
@@ -213,7 +213,7 @@ impl WorkerLink for Link {
         let reply = self.worker.run(token, order, is_background, watcher).await;
         drop(executing);
         // No time passes while the coordinator waits for this task, which only one worker can run.
-        if !matches!(order.task, Task::WriteFeed(_)) {
+        if !order.task.is_pinned() {
             self.cluster.withhold().await;
         }
         self.reach(token.secret).and(reply)

@@ -111,7 +111,7 @@ impl TableAt {
     }
 }
 
-/// A unit of work. Each has the [`Outcome`] of the same name.
+/// A unit of work. Each has the `Outcome` of the same name.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Task {
@@ -180,6 +180,15 @@ pub struct Reply {
 }
 
 impl Task {
+    /// Whether only the worker that holds its input can run it.
+    #[must_use]
+    pub fn is_pinned(&self) -> bool {
+        match self {
+            Self::Merge(task) => matches!(task.input, MergeInput::Own(_)),
+            other => matches!(other, Self::WriteFeed(_)),
+        }
+    }
+
     /// The name of its phase.
     #[must_use]
     pub fn name(&self) -> &'static str {
