@@ -1,6 +1,6 @@
 //! The heads file: the newest versions that were acknowledged, which a reader must not miss.
 //!
-//! It is a [journal](crate::journal) that is updated after each commit and not synced, since it only adds a check to reading: after a crash of
+//! It is a [journal] that is updated after each commit and not synced, since it only adds a check to reading: after a crash of
 //! the machine it may be old or unreadable, and then asks for less. A version never leaves a table's log, so
 //! an old head holds for ever.
 

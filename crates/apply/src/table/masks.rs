@@ -15,7 +15,7 @@ use tidegate_change::source::RawRecords;
 use tidegate_change::spec::{Mask, ResolvedSpec};
 use tidegate_change::{Code, Error, Result, SourceBatch};
 
-/// The domain of [`StoredMasks`].
+/// The domain of `StoredMasks`.
 pub const DOMAIN: &str = "tidegate.mask";
 /// Marks a value that is a hash already, so that a replayed reject or a mirror's correction is not hashed twice.
 pub(crate) const MASKED: &str = "tidegate-masked:";
