@@ -5,6 +5,7 @@ import json
 import random
 import subprocess
 import threading
+import time
 from pathlib import Path
 
 import iceberg_readers
@@ -269,6 +270,9 @@ def test_a_cluster_completes_an_erasure_whose_coordinator_is_killed(aws, start_c
         if request.method not in ("GET", "HEAD") and next(writes) == last:
             is_started.wait()
             victim.process.kill()
+        elif request.method == "PUT" and "probe" in request.path:
+            # The restarted node takes over the job before it has confirmed the lake.
+            time.sleep(3)
         return response
 
     aws.intercept = intercept
