@@ -22,7 +22,7 @@ const SELECTED: usize = 2;
 
 /// How many of a source's columns each of [`SETTINGS`] names, and the positions of the excluded or masked ones.
 ///
-/// A tuple, because the checkpoint has one for every tenant.
+/// It is serialized as a tuple to keep the checkpoint small, since there is one entry per tenant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Seen(usize, usize, usize, #[serde(default)] Vec<usize>);
 
