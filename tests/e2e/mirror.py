@@ -14,6 +14,7 @@ import time
 
 import deltalake
 import pyarrow.parquet
+from live_files import files_in
 
 SEED = int(os.environ.get("TIDEGATE_TEST_SEED", "1"))
 
@@ -135,7 +136,7 @@ class Mirror:
         workers[0].process.kill()
         self.cli.run("pipeline", "recopy", "shop", "--table", "shop.t")
         eventually(is_equal)
-        eventually(lambda: not [own for own in self.cli.cwd.glob("lake/.uploads/*/*") if own.is_file()])
+        eventually(lambda: not files_in(self.cli.cwd / "lake/.uploads"))
 
     def recopies(self):
         """The tables that were copied again, each with the reason."""

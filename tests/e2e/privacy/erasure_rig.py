@@ -6,11 +6,11 @@ import json
 import os
 import random
 import re
-from pathlib import Path
 
 import fastavro
 import pyarrow.parquet
 import zstandard
+from live_files import paths_below
 
 SEED = os.environ.get("TIDEGATE_TEST_SEED", "0")
 ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
@@ -46,7 +46,7 @@ def decompressed(name, data):
 
 
 def files_below(*directories):
-    for path in (path for directory in directories for path in Path(directory).rglob("*")):
+    for path in (path for directory in directories for path in paths_below(directory)):
         # A running node replaces files.
         with contextlib.suppress(FileNotFoundError):
             yield str(path), path.read_bytes() if path.is_file() else b""

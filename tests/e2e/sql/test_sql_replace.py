@@ -2,6 +2,8 @@
 
 import subprocess
 
+from live_files import files_in
+
 
 def rows(cli, query):
     return [tuple(row.values()) for row in cli.json("sql", query)]
@@ -30,7 +32,7 @@ def test_a_killed_statement_leaves_the_name_free(cli, eventually):
     endless = "CREATE TABLE t AS SELECT id FROM range(1000000000000)"
     process = subprocess.Popen([cli.binary, "sql", "--memory", "64MiB", endless], cwd=cli.cwd, env=cli.env)
     try:
-        eventually(lambda: any(path.is_file() for path in cli.cwd.glob("*/spill/**/*")))
+        eventually(lambda: files_in(cli.cwd / "data/spill"))
     finally:
         process.kill()
         process.wait()

@@ -6,6 +6,7 @@ import duckdb
 import pyarrow.parquet as pq
 import pytest
 import tidegate
+from live_files import files_in, paths_below
 from werkzeug import Response
 
 ROWS = 30_000
@@ -30,7 +31,7 @@ def test_uploads_beyond_the_spool_are_applied_and_then_deleted(request, cli, ser
     lake = "s3://landing/lake" if bucket else cli.cwd / "lake"
 
     def staged():
-        return list(bucket.objects.filter(Prefix="lake/.uploads/") if bucket else lake.glob(".uploads/*/*"))
+        return list(bucket.objects.filter(Prefix="lake/.uploads/") if bucket else files_in(lake / ".uploads"))
 
     port = free_port()
     config = cli.write("node.yaml", "limits: {spool_bytes: 256KiB}\ncluster: {bytes_per_worker: 1KiB}\n")
@@ -89,12 +90,12 @@ def test_a_restart_deletes_the_upload_that_a_kill_interrupted(binary, cli, serve
     with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.DEVNULL, env=node.env) as client:
         client.stdin.write(large_text(32))
         client.stdin.flush()
-        eventually(lambda: list(lake.glob(".uploads/*/*")))
+        eventually(lambda: files_in(lake / ".uploads"))
         node.process.kill()
         node.process.wait()
         client.kill()
     start_alone(cli, serve, port, lake)
-    eventually(lambda: not list(lake.glob(".uploads/*")))
+    eventually(lambda: not paths_below(lake / ".uploads"))
 
 
 def test_a_failed_last_part_aborts_the_multipart_upload(aws, s3, cli, serve, free_port, eventually):
