@@ -18,16 +18,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 # These need root. `tests/run --full partitions` selects them by name.
-PRIVILEGED = "tests/cluster partitions::"
+PRIVILEGED = "tests/main cluster::partitions::"
 # The slowest tests start first, so that no core is idle at the end. The report of a run lists them.
 SLOWEST = [
-    "tests/cluster cases::",
-    "simulation/histories every_point::",
-    "simulation/faults crashes::",
-    "tests/product cases::",
-    "tests/product interop::",
-    "tests/product object_stores::a_lake",
-    "tests/cluster ",
+    "tests/main cluster::cases::",
+    "simulation/main histories::every_point::",
+    "simulation/main faults::crashes::",
+    "tests/main product::cases::",
+    "tests/main product::interop::",
+    "tests/main product::object_stores::a_lake",
+    "tests/main cluster::",
 ]
 # The process groups of the running tests.
 RUNNING: set[int] = set()

@@ -1,6 +1,6 @@
 //! How much of the randomized and exhaustive suites runs: a fixed share, or all under `tests/run --full`.
 
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 /// Picks the value for the current tier.
 pub fn by_tier<T>(default: T, full: T) -> T {
@@ -35,15 +35,48 @@ pub fn reran_with_mount_permission(test: &str) -> std::io::Result<bool> {
     if Command::new("id").arg("-u").output()?.stdout.trim_ascii() == b"0" {
         return Ok(false);
     }
-    let status = Command::new("unshare")
+    let mut command = Command::new("unshare");
+    command
         .args(["--map-root-user", "--mount"])
-        .arg(std::env::current_exe()?)
-        .args(["--exact", test])
-        .status()?;
-    if !status.success() {
-        return Err(std::io::Error::other(format!(
-            "{test} failed in a user namespace"
-        )));
-    }
+        .arg(std::env::current_exe()?);
+    run_test(command, test)?;
     Ok(true)
+}
+
+/// Reruns the current test in a child process, where it may change state that the program's other tests share.
+/// Returns false in that child, which should run the test itself.
+///
+/// # Errors
+/// If the test fails.
+pub fn reran_in_own_process(test: &str) -> std::io::Result<bool> {
+    const IS_CHILD: &str = "TIDEGATE_TEST_OWN_PROCESS";
+    if std::env::var_os(IS_CHILD).is_some() {
+        return Ok(false);
+    }
+    let mut command = Command::new(std::env::current_exe()?);
+    command.env(IS_CHILD, "1");
+    run_test(command, test)?;
+    Ok(true)
+}
+
+/// Whether a test program's output shows one test that passed. The program also succeeds if its filter matches nothing.
+#[must_use]
+pub fn ran_one_test(stdout: &[u8]) -> bool {
+    String::from_utf8_lossy(stdout).contains(" 1 passed;")
+}
+
+/// Runs one test of the test program that `command` starts.
+fn run_test(mut command: Command, test: &str) -> std::io::Result<()> {
+    let output = command
+        .args(["--exact", test, "--include-ignored", "--nocapture"])
+        .stderr(Stdio::inherit())
+        .output()?;
+    print!("{}", String::from_utf8_lossy(&output.stdout));
+    if output.status.success() && ran_one_test(&output.stdout) {
+        Ok(())
+    } else {
+        Err(std::io::Error::other(format!(
+            "{test} failed in a child process, or no test has that name"
+        )))
+    }
 }

@@ -2,7 +2,7 @@
 //! two and four workers, with one to 64 buckets, against three metadata nodes that are called in turn.
 //!
 //! The gate takes a sample in which every two of transport, workers and buckets meet;
-//! `TIDEGATE_WORKERS=all cargo test --release --test cluster cases -- --nocapture` runs everything, and
+//! `TIDEGATE_WORKERS=all cargo test --release --test main cluster::cases -- --nocapture` runs everything, and
 //! `TIDEGATE_TEST_CASES=cases`, or `captures`, or a name, a part of that.
 
 use std::sync::atomic::{AtomicUsize, Ordering};

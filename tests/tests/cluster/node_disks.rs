@@ -135,7 +135,9 @@ fn tear_log(cluster: &mut Cluster, signals: &Signals) -> Result<()> {
 
 #[test]
 fn faults_31_and_32_full_disks_and_a_torn_log() -> Result<()> {
-    if reran_with_mount_permission("node_disks::faults_31_and_32_full_disks_and_a_torn_log")? {
+    if reran_with_mount_permission(
+        "cluster::node_disks::faults_31_and_32_full_disks_and_a_torn_log",
+    )? {
         return Ok(());
     }
     // The processes end before their disks.

@@ -58,7 +58,7 @@ fn require_few_terms(
 
 #[test]
 fn fault_14_a_leader_in_the_minority() -> Result<()> {
-    let test = "partitions::fault_14_a_leader_in_the_minority";
+    let test = "cluster::partitions::fault_14_a_leader_in_the_minority";
     ledger_through(test, PLAIN, |stage, signals| {
         let old = stage.cluster.leader()?;
         let cut = stage
@@ -73,7 +73,7 @@ fn fault_14_a_leader_in_the_minority() -> Result<()> {
 
 #[test]
 fn fault_15_a_node_cut_off_from_the_majority_of_the_leader() -> Result<()> {
-    let test = "partitions::fault_15_a_node_cut_off_from_the_majority_of_the_leader";
+    let test = "cluster::partitions::fault_15_a_node_cut_off_from_the_majority_of_the_leader";
     ledger_through(test, PLAIN, |stage, signals| {
         // A pre-vote that nobody grants changes no term.
         require_few_terms(stage, 3, || {
@@ -97,7 +97,7 @@ fn fault_15_a_node_cut_off_from_the_majority_of_the_leader() -> Result<()> {
 
 #[test]
 fn fault_16_packets_that_go_one_way_only() -> Result<()> {
-    let test = "partitions::fault_16_packets_that_go_one_way_only";
+    let test = "cluster::partitions::fault_16_packets_that_go_one_way_only";
     ledger_through(test, PLAIN, |stage, signals| {
         for (name, chain) in [("deaf", Chain::Input), ("mute", Chain::Output)] {
             let leader = stage.cluster.leader()?;
@@ -120,7 +120,7 @@ fn fault_16_packets_that_go_one_way_only() -> Result<()> {
 #[test]
 fn fault_18_links_that_flap_every_200_ms() -> Result<()> {
     const HALF: Duration = Duration::from_millis(200);
-    let test = "partitions::fault_18_links_that_flap_every_200_ms";
+    let test = "cluster::partitions::fault_18_links_that_flap_every_200_ms";
     ledger_through(test, PLAIN, |stage, signals| {
         let lasts = 2 * fault_lasts()?;
         let flap = |leads: bool| {
@@ -148,7 +148,7 @@ fn fault_18_links_that_flap_every_200_ms() -> Result<()> {
 
 #[test]
 fn fault_19_packets_that_are_lost_at_random() -> Result<()> {
-    let test = "partitions::fault_19_packets_that_are_lost_at_random";
+    let test = "cluster::partitions::fault_19_packets_that_are_lost_at_random";
     ledger_through(test, PLAIN, |stage, signals| {
         let hosts: Vec<&str> = (0..NODES).map(|number| stage.host(number)).collect();
         for percent in [1, 10, 30] {
@@ -210,7 +210,8 @@ fn while_reset<T: Send>(
 
 #[test]
 fn fault_22_streams_between_workers_that_are_reset_in_their_middle() -> Result<()> {
-    let test = "partitions::fault_22_streams_between_workers_that_are_reset_in_their_middle";
+    let test =
+        "cluster::partitions::fault_22_streams_between_workers_that_are_reset_in_their_middle";
     let options = StageOptions {
         workers_count: WORKERS,
         has_store: false,
@@ -251,7 +252,7 @@ fn fault_22_streams_between_workers_that_are_reset_in_their_middle() -> Result<(
 
 #[test]
 fn fault_22_streams_of_clients_that_are_reset_in_their_middle() -> Result<()> {
-    let test = "partitions::fault_22_streams_of_clients_that_are_reset_in_their_middle";
+    let test = "cluster::partitions::fault_22_streams_of_clients_that_are_reset_in_their_middle";
     ledger_through(test, PLAIN, |stage, signals| {
         stage.cluster.client(0)?.create(SPEC)?;
         let mut stream = KeyedStream::new();
@@ -292,7 +293,7 @@ fn fault_22_streams_of_clients_that_are_reset_in_their_middle() -> Result<()> {
 
 #[test]
 fn fault_26_a_coordinator_that_reaches_the_log_or_the_store_but_not_both() -> Result<()> {
-    let test = "partitions::fault_26_a_coordinator_that_reaches_the_log_or_the_store_but_not_both";
+    let test = "cluster::partitions::fault_26_a_coordinator_that_reaches_the_log_or_the_store_but_not_both";
     let options = StageOptions {
         workers_count: 0,
         has_store: true,

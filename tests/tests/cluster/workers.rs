@@ -1,7 +1,7 @@
 //! Workers as real processes beside three metadata nodes: batches go through them whatever becomes of some.
 //!
-//! `TIDEGATE_TEST_KILLS=100 cargo test --test cluster random_kills -- --nocapture` kills that many nodes of both
-//! kinds under load. `TIDEGATE_TEST_EVENTS=2000000 cargo test --release --test cluster workers::large` applies that
+//! `TIDEGATE_TEST_KILLS=100 cargo test --test main random_kills -- --nocapture` kills that many nodes of both
+//! kinds under load. `TIDEGATE_TEST_EVENTS=2000000 cargo test --release --test main workers::large` applies that
 //! many events in little memory and prints what each process took.
 
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -2,7 +2,7 @@
 //! ports of this machine, and one to 64 buckets.
 //!
 //! The gate takes a sample in which every number of workers meets some numbers of buckets;
-//! `TIDEGATE_WORKERS=all cargo test --test product workers -- --nocapture` runs all of them.
+//! `TIDEGATE_WORKERS=all cargo test --test main product::workers -- --nocapture` runs all of them.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -8,8 +8,8 @@ use tidegate_simulation::drivers::embedded::scratch;
 use tidegate_simulation::faults::{Fault, FaultHook, Side};
 use tidegate_simulation::tier::by_tier;
 
-use crate::crashes::{fault_of_this_child, killed};
-use crate::table::{copy, left_behind, optimize_faulted, prepare, rerun_and_check};
+use crate::faults::crashes::{fault_of_this_child, killed};
+use crate::faults::table::{copy, left_behind, optimize_faulted, prepare, rerun_and_check};
 
 /// Runs in a child process of its own; does nothing without its variables.
 #[test]
@@ -41,7 +41,7 @@ fn a_kill_at_any_step_loses_nothing_and_leaves_nothing() {
             let what = format!("compaction killed {side:?} step {step} ({seen:?})");
             let directory = scratch.path().join("crash");
             copy(&base, &directory);
-            let is_killed = killed("compaction::child", &directory, (step, side), false);
+            let is_killed = killed("faults::compaction::child", &directory, (step, side), false);
             assert!(is_killed, "{what}: the child outlived it");
             left += left_behind(&directory).len();
             rerun_and_check(&directory, &what);

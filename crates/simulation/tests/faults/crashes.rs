@@ -9,9 +9,11 @@ use std::sync::Arc;
 
 use tidegate_simulation::drivers::embedded::scratch;
 use tidegate_simulation::faults::{Fault, FaultHook, Side};
-use tidegate_simulation::tier::by_tier;
+use tidegate_simulation::tier::{by_tier, ran_one_test};
 
-use crate::table::{apply_faulted, copy, left_behind, prepare, rerun_and_check, temporary_files};
+use crate::faults::table::{
+    apply_faulted, copy, left_behind, prepare, rerun_and_check, temporary_files,
+};
 
 const DIRECTORY: &str = "TIDEGATE_CRASH_DIRECTORY";
 const STEP: &str = "TIDEGATE_CRASH_STEP";
@@ -46,7 +48,7 @@ pub(crate) fn fault_of_this_child() -> Option<(String, usize, Side, bool)> {
 }
 
 fn crash(directory: &Path, step: usize, side: Side, spills: bool) -> bool {
-    killed("crashes::child", directory, (step, side), spills)
+    killed("faults::crashes::child", directory, (step, side), spills)
 }
 
 /// Whether a child that runs that test was killed; it outlives a step that it never comes to.
@@ -79,7 +81,10 @@ pub(crate) fn killed(
         .unwrap();
     match status.status.signal() {
         Some(9) => true,
-        None if status.status.success() => false,
+        None if status.status.success() => {
+            assert!(ran_one_test(&status.stdout), "no test is named {test}");
+            false
+        }
         other => panic!(
             "the child ended by {other:?}: {}",
             String::from_utf8_lossy(&status.stdout)

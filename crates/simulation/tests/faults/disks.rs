@@ -12,7 +12,7 @@ use tidegate_simulation::drivers::embedded::scratch;
 use tidegate_simulation::faults::{Fault, FaultHook};
 use tidegate_simulation::tier::{by_tier, reran_with_mount_permission};
 
-use crate::table::{
+use crate::faults::table::{
     FAULTED, apply, apply_faulted, copy, newest, open, open_spilling, prepare, rerun_and_check,
     temporary_files,
 };
@@ -124,7 +124,7 @@ impl Drop for Mount<'_> {
 
 #[test]
 fn a_file_system_that_is_full_or_read_only_is_told_and_loses_nothing() {
-    let name = "disks::a_file_system_that_is_full_or_read_only_is_told_and_loses_nothing";
+    let name = "faults::disks::a_file_system_that_is_full_or_read_only_is_told_and_loses_nothing";
     if reran_with_mount_permission(name).unwrap() {
         return;
     }
@@ -149,8 +149,10 @@ fn a_file_system_that_is_full_or_read_only_is_told_and_loses_nothing() {
 
 #[test]
 fn no_room_for_temporary_files_is_told_and_loses_nothing() {
-    if reran_with_mount_permission("disks::no_room_for_temporary_files_is_told_and_loses_nothing")
-        .unwrap()
+    if reran_with_mount_permission(
+        "faults::disks::no_room_for_temporary_files_is_told_and_loses_nothing",
+    )
+    .unwrap()
     {
         return;
     }

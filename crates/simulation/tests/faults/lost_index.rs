@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use tidegate_server::{BatchObserver, BatchProgress};
 use tidegate_simulation::drivers::embedded::{runtime, scratch};
 
-use crate::table::{
+use crate::faults::table::{
     FAULTED, TABLE, apply_observed, copy, open, open_spilling, prepare, rerun_and_check,
 };
 

@@ -9,8 +9,8 @@ use tidegate_server::VacuumReport;
 use tidegate_simulation::drivers::embedded::{runtime, scratch};
 use tidegate_simulation::faults::{Fault, FaultHook, Side};
 
-use crate::crashes::{fault_of_this_child, killed};
-use crate::table::{FAULTED, TABLE, apply, copy, open, open_later, prepare, table_files};
+use crate::faults::crashes::{fault_of_this_child, killed};
+use crate::faults::table::{FAULTED, TABLE, apply, copy, open, open_later, prepare, table_files};
 
 /// Runs in a child process of its own; does nothing without its variables.
 #[test]
@@ -72,7 +72,7 @@ fn a_kill_at_any_step_of_a_vacuum_loses_nothing_and_the_next_one_ends_it() {
             let directory = scratch.path().join("crash");
             copy(&base, &directory);
             assert!(
-                killed("vacuum::child", &directory, (step, side), false),
+                killed("faults::vacuum::child", &directory, (step, side), false),
                 "{what}: the child outlived it"
             );
             kills += 1;

@@ -16,8 +16,8 @@ use tidegate_simulation::toxic::{Points, ToxicStore};
 
 use super::reader::{check, check_current};
 use super::table::Table;
-use crate::crashes::{fault_of_this_child, killed};
-use crate::table::copy;
+use crate::faults::crashes::{fault_of_this_child, killed};
+use crate::faults::table::copy;
 
 /// What is unpublished when the publisher stalls.
 #[derive(Clone, Copy, Debug)]
@@ -107,7 +107,7 @@ fn a_kill_at_any_step_leaves_only_whole_versions() {
         Change::Batch,
         (0..).step_by(by_tier(3, 1)),
         |directory, step| {
-            let child = "iceberg::interruptions::child";
+            let child = "faults::iceberg::interruptions::child";
             if !killed(child, directory, (step, Side::Before), false) {
                 return false;
             }

@@ -18,7 +18,7 @@ use tidegate_simulation::faults::FaultHook;
 use tidegate_simulation::tier::by_tier;
 
 use super::reader::delta_rows;
-use crate::table::{TABLE, table_files};
+use crate::faults::table::{TABLE, table_files};
 
 /// Longer than every retention.
 const LONG_MS: i64 = 60 * 86_400_000;

@@ -1,9 +1,9 @@
-//! Random histories and chosen faults, against models: in one binary, since linking takes longer than most of these
-//! tests.
+//! Random histories and chosen faults, against models.
 
 mod commits_survive;
 mod every_point;
 mod histories_are_dense;
+mod mutants_are_found;
 mod oracle_agrees_with_the_cases;
 mod product_agrees_with_the_model;
 mod scheduler;

@@ -1,5 +1,4 @@
-//! The whole product, in this process or by its command line, and the shape of its sources. In one binary, since
-//! linking each file by itself takes longer than most of these tests.
+//! The whole product, in this process or by its command line, and the shape of its sources.
 
 mod append;
 mod captures;
