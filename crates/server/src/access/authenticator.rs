@@ -6,22 +6,21 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderValue};
 use tidegate_change::{Clock, Code, Error, Result};
+use tidegate_engine::access::{LOCAL, Principal};
 use tidegate_rpc::peers::Origin;
 use tonic::transport::server::UdsConnectInfo;
 
-use super::caller::{LOCAL, Principal};
 use super::jwt::rejected;
 use super::oidc::Provider;
 use super::tokens::TokenFile;
-use super::watched::Watched;
 use crate::config::{Auth, Config};
-use crate::node::Tasks;
-use crate::tls::NodeTls;
+use crate::transport::tls::NodeTls;
+use crate::transport::{Tasks, Watched};
 
 /// The principal of other nodes of the cluster.
 pub(super) const NODE: &str = "node";
 /// The principal of requests without valid credentials.
-pub(super) const ANONYMOUS: &str = "anonymous";
+pub(crate) const ANONYMOUS: &str = "anonymous";
 
 #[derive(Debug)]
 pub(super) struct Authenticator {

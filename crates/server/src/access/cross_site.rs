@@ -8,11 +8,10 @@ use std::net::IpAddr;
 use axum::http::header::{CONTENT_TYPE, HOST, ORIGIN};
 use axum::http::{HeaderMap, Uri};
 use tidegate_change::{Code, Error, Result};
-
-use crate::config::is_loopback_host;
+use tidegate_engine::config::is_loopback_host;
 
 /// Checks the headers of a request that changes something. Clients other than browsers need only the content type.
-pub(super) fn check(headers: &HeaderMap, is_anonymous: bool) -> Result<()> {
+pub(crate) fn check(headers: &HeaderMap, is_anonymous: bool) -> Result<()> {
     let header = |name: &str| Some(headers.get(name)?.to_str().unwrap_or_default());
     let denied = |message: &str| Error::new(Code::PermissionDenied, message);
     // A browser sends this type to another origin only after a preflight request, which no route grants.

@@ -5,16 +5,15 @@ use std::sync::Arc;
 
 use axum::http::request::Parts;
 use tidegate_change::{Code, Error, Random, Result};
+use tidegate_engine::OpenOptions;
+use tidegate_engine::access::{AuditLog, AuditedRequest, Caller, Principal, Trail};
 use tidegate_rpc::peers::{Origin, Peers};
 
-use super::audit::{AuditLog, AuditedRequest, Trail};
 use super::authenticator::{ANONYMOUS, Authenticator, NODE};
-use super::caller::{Caller, Principal};
 use super::quota::{Quotas, Slot};
 use crate::config::{Bytes, Config};
-use crate::embedded::OpenOptions;
-use crate::node::Tasks;
-use crate::tls::NodeTls;
+use crate::transport::Tasks;
+use crate::transport::tls::NodeTls;
 
 /// Decides which requests reach a node's handlers.
 #[derive(Debug)]
@@ -49,7 +48,7 @@ impl Gate {
     }
 
     /// Identifies the caller, and attaches it to the request for the handler.
-    pub(super) async fn authenticate(&self, request: &mut Parts) -> Result<Caller> {
+    pub(crate) async fn authenticate(&self, request: &mut Parts) -> Result<Caller> {
         let principal = self.authenticator.authenticate(request).await;
         let caller = self.caller(
             principal.map_err(|error| self.deny_unknown(request, error))?,
@@ -66,7 +65,7 @@ impl Gate {
     }
 
     /// Decides a request that has no rule.
-    pub(super) fn deny_by_default(&self, caller: &Caller) -> Result<()> {
+    pub(crate) fn deny_by_default(&self, caller: &Caller) -> Result<()> {
         if !self.authenticator.is_enabled() {
             return Ok(());
         }
@@ -80,7 +79,7 @@ impl Gate {
     }
 
     /// Counts a call against its client's limit. Nodes are not limited, nor is anyone without authentication.
-    pub(super) fn begin_call(&self, caller: &Caller, request: &Parts) -> Result<Option<Slot>> {
+    pub(crate) fn begin_call(&self, caller: &Caller, request: &Parts) -> Result<Option<Slot>> {
         if !self.authenticator.is_enabled() || caller.name() == NODE {
             return Ok(None);
         }

@@ -11,15 +11,15 @@ use axum::middleware::Next;
 use axum::response::Response;
 use http_body_util::{BodyExt, LengthLimitError};
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::access::Caller;
+use tidegate_engine::monitoring::metrics;
 use tidegate_rpc::status::{status_of, status_with_code};
 use tonic::Status;
 
-use super::caller::Caller;
 use super::gate::Gate;
 use super::quota::Slot;
 use super::rules::{Rule, first_field, grpc_rule};
 use crate::config::Bytes;
-use crate::monitoring::metrics;
 
 /// The compression flag and the length that precede a message.
 const PREFIX_BYTES: usize = 5;

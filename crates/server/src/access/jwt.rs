@@ -8,9 +8,8 @@ use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
 use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 use serde_json::Value;
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::access::{Principal, Role};
 
-use super::caller::Principal;
-use super::role::Role;
 use crate::config::Oidc;
 
 /// Tolerated clock skew between the provider and the node.

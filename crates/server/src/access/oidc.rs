@@ -8,13 +8,13 @@ use jsonwebtoken::jwk::Jwk;
 use serde::Deserialize;
 use serde_json::Value;
 use tidegate_change::{Clock, Code, Error, Result};
+use tidegate_engine::access::Principal;
+use tidegate_engine::monitoring::metrics;
+use tidegate_engine::runtime::pause;
 use tidegate_rpc::status::causes_of;
 
-use super::caller::Principal;
 use super::jwt::{self, rejected};
 use crate::config::{Oidc, provider_url};
-use crate::group::pause;
-use crate::monitoring::metrics;
 
 /// Bounds how long a withdrawn key stays valid.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);

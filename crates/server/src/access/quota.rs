@@ -23,7 +23,7 @@ struct Usage {
 
 /// Counts as one call until it is dropped.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(crate) struct Slot {
     usage: Arc<Usage>,
     upload: Option<OwnedSemaphorePermit>,
 }

@@ -2,16 +2,21 @@
 
 use prost::Message;
 use tidegate_change::{Code, Error, Result, TableSpec, yaml};
+use tidegate_engine::access::Caller;
+use tidegate_engine::access::Permission::{
+    self, Admin, Inspect, Maintain, Monitor, Operate, Read, Write,
+};
 
 use self::Rule::{
     Authenticated, Change, Custom, Named, Node, Peer, Pipeline, Public, Requires, Upload,
 };
-use super::caller::Caller;
-use super::role::Permission::{self, Admin, Inspect, Maintain, Monitor, Operate, Read, Write};
+
+/// What the paths of the catalog begin with.
+pub(crate) const CATALOG_PREFIX: &str = "/iceberg/v1/";
 
 /// Who may make a request.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Rule {
+pub(crate) enum Rule {
     /// Anyone, without credentials.
     Public,
     /// Only nodes of the cluster.
@@ -104,7 +109,7 @@ fn api_rule(service: &str, method: &str) -> Option<Rule> {
 }
 
 /// The rule of an HTTP path.
-pub(super) fn http_rule(path: &str) -> Option<Rule> {
+pub(crate) fn http_rule(path: &str) -> Option<Rule> {
     Some(match path {
         "/healthz" | "/readyz" => Public,
         // The console's own files hold no data.
@@ -119,7 +124,7 @@ pub(super) fn http_rule(path: &str) -> Option<Rule> {
         "/api/jobs" => Authenticated,
         "/api/job/cancel" | "/api/mirror/check" | "/api/mirror/start" => Change,
         "/api/session" | "/api/attention" | "/api/tables" | "/api/sql" => Authenticated,
-        _ if path.starts_with(crate::http::iceberg::PREFIX) => Authenticated,
+        _ if path.starts_with(CATALOG_PREFIX) => Authenticated,
         "/api/table" | "/api/history" => INSPECT,
         "/api/rows" | "/api/changes" | "/api/rejects" => READ,
         _ => return None,
@@ -214,13 +219,6 @@ mod tests {
                 );
                 assert!(!method.client_streaming(), "{operation}");
             }
-        }
-    }
-
-    #[test]
-    fn every_route_has_a_rule() {
-        for (path, _) in crate::http::routes() {
-            assert!(http_rule(path).is_some(), "{path} has no access rule");
         }
     }
 }

@@ -11,8 +11,7 @@ use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result, yaml};
-
-use super::role::Role;
+use tidegate_engine::access::Role;
 
 /// Lets secret scanners recognize a token.
 const PREFIX: &str = "tdg_";

@@ -5,16 +5,16 @@
 
 use std::time::Duration;
 
-use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
-use tidegate_cluster::metadata::{Attempt, NodeId, TableState};
+use tidegate_change::{BatchResult, Result};
+use tidegate_engine::Embedded;
+use tidegate_engine::batches::Runner;
+use tidegate_engine::embedded::IdentifiedBatch;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::batch_service_client::BatchServiceClient;
 use tonic::metadata::MetadataMap;
 
-use crate::embedded::Embedded;
-use crate::embedded::apply::IdentifiedBatch;
 use crate::group::Elsewhere;
-use crate::services::deadline;
+use crate::transport::deadline;
 
 /// Time between two looks at a batch of another node.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -23,57 +23,6 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 const LOOKS_MAX: u32 = 3_000;
 /// How long that node may take to say how the batch stands.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-
-/// Who has an attempt of a batch, by the replicated state.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Runner {
-    /// The node.
-    pub(crate) node: NodeId,
-    /// Whether the attempt is prepared: it goes on without the node.
-    pub(crate) is_prepared: bool,
-    /// Whether the attempt belongs to a job.
-    pub(crate) is_job: bool,
-    /// The batch's content.
-    input_digest: Digest,
-}
-
-impl Runner {
-    /// The node that has an open or prepared attempt of a batch. What is open at this node without a record is
-    /// left of an earlier process, and nobody runs it.
-    pub(crate) fn of(table: &TableState, batch: &BatchId, own: NodeId) -> Option<Self> {
-        let of = |attempt: &Attempt, is_prepared| {
-            let key = attempt.batches.iter().find(|key| key.id == *batch)?;
-            Some(Self {
-                node: attempt.epoch.node,
-                is_prepared,
-                is_job: attempt.job.is_some(),
-                input_digest: key.input_digest,
-            })
-        };
-        let prepared = table.pending.as_ref();
-        let prepared = prepared.and_then(|pending| of(&pending.opened.attempt, true));
-        let mut open = table.attempts.values();
-        prepared.or_else(|| {
-            open.find_map(|attempt| of(attempt, false).filter(|runner| runner.node != own))
-        })
-    }
-
-    /// Whether the content is that of the batch that runs.
-    ///
-    /// # Errors
-    /// `BATCH_CONTENT_MISMATCH`.
-    pub(super) fn check_content(&self, batch: &IdentifiedBatch) -> Result<()> {
-        let (table, key) = (&batch.request.table, &batch.request.key);
-        if self.input_digest == key.input_digest {
-            return Ok(());
-        }
-        let message = format!(
-            "table {table}: batch {} is running with different content (digest {})",
-            key.id, self.input_digest
-        );
-        Err(Error::new(Code::BatchContentMismatch, message))
-    }
-}
 
 /// Whether a node says that it runs a batch. One that is gone, or that started anew, does not.
 pub(super) async fn runs(elsewhere: &Elsewhere, runner: &Runner, batch: &IdentifiedBatch) -> bool {

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use tidegate_change::Result;
+use tidegate_engine::runtime::within;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::batch_service_client::BatchServiceClient;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 
-use crate::group::{Elsewhere, is_forwarded, within};
+use crate::group::{Elsewhere, is_forwarded};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -5,16 +5,14 @@ use std::sync::Arc;
 use tidegate_apply::BatchObserver;
 use tidegate_change::{BatchId, BatchResult, Code, Error, Kind, Result};
 use tidegate_cluster::metadata::{BatchKey, Standing, TableId, TableState};
+use tidegate_engine::Embedded;
+use tidegate_engine::batches::{BatchRecord, BatchStatus, Runner, Taken, require_room, unknown};
+use tidegate_engine::embedded::{BackgroundUpkeep, IdentifiedBatch, Submission};
+use tidegate_engine::runtime::WorkThreads;
 
-use super::joined::{self, Runner};
-use super::record::{BatchRecord, BatchStatus};
-use super::records::Taken;
+use super::joined;
 use crate::config::Limits;
-use crate::embedded::Embedded;
-use crate::embedded::apply::{IdentifiedBatch, Submission};
 use crate::group::Elsewhere;
-use crate::threads::WorkThreads;
-use crate::upkeep::optimize::BackgroundUpkeep;
 
 /// The batches of a node. Clones are one and the same.
 #[derive(Clone, Debug)]
@@ -86,7 +84,7 @@ impl Batches {
     /// # Errors
     /// `RESOURCE_EXHAUSTED`.
     pub(crate) fn require_room(&self, queued: usize) -> Result<()> {
-        super::records::require_room(queued, self.0.queued_max)
+        require_room(queued, self.0.queued_max)
     }
 
     /// Executes and counts a batch, and commits nothing.
@@ -185,7 +183,7 @@ impl Inner {
         let runner = Runner::of(table, id, own).filter(|runner| runner.node != own);
         match runner {
             Some(runner) if joined::runs(&self.elsewhere, &runner, batch).await => {
-                runner.check_content(batch).map(|()| true)
+                runner.check_content(&batch.request).map(|()| true)
             }
             _ => Ok(false),
         }
@@ -236,14 +234,4 @@ fn is_before_commit(error: &Error) -> bool {
         Code::PermissionDenied | Code::NotFound => false,
         code => code.kind() == Kind::Invalid,
     }
-}
-
-/// The error of a batch that is in the table, or may be soon: nobody may take it for one that left nothing.
-pub(crate) fn unknown(error: Error) -> Error {
-    if error.code() == Code::OutcomeUnknown && error.hint().is_some() {
-        return error;
-    }
-    Error::new(Code::OutcomeUnknown, error.to_string())
-        .with_hint("the batch may have committed or may still commit; retry it to get its result")
-        .with_source(error)
 }

@@ -1,15 +1,16 @@
 //! The `auth` and `http` sections.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use reqwest::Url;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_change::Result;
+use tidegate_engine::access::Role;
+use tidegate_engine::config::is_loopback_host;
 
 use super::{Config, invalid};
-use crate::access::Role;
 
 /// Authentication. It is off, and every client is an admin, until one method is configured.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -150,10 +151,4 @@ pub(crate) fn provider_url(text: &str) -> Result<Url> {
             "expected an https:// URL without credentials (http:// only on loopback)",
         )
     })
-}
-
-/// Whether the host of a URL names this machine.
-pub(crate) fn is_loopback_host(host: &str) -> bool {
-    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }

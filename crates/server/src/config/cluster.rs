@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::remote::BYTES_PER_WORKER_DEFAULT;
 
-use super::{Bytes, Config, NodeRole, Span, invalid};
+use super::{Config, NodeRole, invalid};
+use crate::config::{Bytes, Span};
 
 /// Heartbeats that fit into the silence before an election: fewer, and one that is late is taken for a death.
 const HEARTBEATS_MIN: u64 = 6;

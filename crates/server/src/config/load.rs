@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use tidegate_change::{Code, Error, Result, yaml};
 
-use super::{Bytes, Config, NodeRole, aliases};
+use super::{Config, NodeRole, aliases};
+use crate::config::Bytes;
 
 /// Begins the names of all variables: `limits.put_bytes` is `TIDEGATE_LIMITS_PUT_BYTES`.
 pub const VARIABLE_PREFIX: &str = "TIDEGATE";

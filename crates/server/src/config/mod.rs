@@ -4,11 +4,8 @@
 
 mod aliases;
 mod auth;
-mod catalogs;
 mod cluster;
 mod load;
-mod quantity;
-mod stores;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -16,17 +13,19 @@ use std::path::PathBuf;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::memory::{
+    CONCURRENT_BATCHES_DEFAULT, MemorySettings, ProcessKind, QUERY_BYTES_DEFAULT,
+};
+use tidegate_engine::stores::Address;
 
-use crate::memory::{CONCURRENT_BATCHES_DEFAULT, MemorySettings, ProcessKind, QUERY_BYTES_DEFAULT};
-use crate::stores::Address;
 pub use aliases::ALIASES;
+pub(crate) use auth::provider_url;
 pub use auth::{Auth, Http, Oidc, RoleBinding};
-pub(crate) use auth::{is_loopback_host, provider_url};
-pub use catalogs::{CatalogServer, Catalogs};
 pub use cluster::Cluster;
 pub use load::{Overrides, VARIABLE_PREFIX};
-pub use quantity::{Bytes, Span};
-pub use stores::{Azure, Gcs, ObjectCache, S3, SecretPlace, Stores};
+pub use tidegate_engine::config::{
+    Azure, Bytes, CatalogServer, Catalogs, Gcs, ObjectCache, S3, SecretPlace, Sources, Span, Stores,
+};
 
 /// Longest drain; a supervisor that stops a node waits no longer than ten seconds.
 const DRAIN_MS_MAX: u64 = 9_000;
@@ -211,16 +210,6 @@ impl Default for KeepAlive {
             timeout: Span::from_ms(20_000),
         }
     }
-}
-
-/// Places whose files batches may name.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-pub struct Sources {
-    /// Local directories.
-    pub directories: Vec<PathBuf>,
-    /// Object store prefixes, such as `s3://bucket/landing`.
-    pub prefixes: Vec<String>,
 }
 
 /// Encryption; off where no certificate is given.

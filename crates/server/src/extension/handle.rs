@@ -6,11 +6,11 @@ use tidegate_change::Result;
 use tidegate_cluster::Consensus;
 use tidegate_cluster::metadata::replicated::GroupStatus;
 use tidegate_cluster::metadata::{Entry, Outcome, Presence, SetPresence};
+use tidegate_engine::spool::{Spool, Staging};
+use tidegate_engine::{Embedded, HostNode, Reader};
 
-use crate::config::Config;
-use crate::embedded::Embedded;
-use crate::node::Serving;
-use crate::reader::Reader;
+use crate::config::{Config, Sources};
+use crate::serving::Serving;
 
 /// A handle to a running metadata node.
 #[derive(Clone, Debug)]
@@ -93,5 +93,27 @@ impl NodeHandle {
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
         self.serving.threads.run(work).await
+    }
+}
+
+impl HostNode for NodeHandle {
+    fn embedded(&self) -> &Arc<Embedded> {
+        &self.serving.embedded
+    }
+
+    fn is_hosted(&self) -> bool {
+        self.serving.is_hosted
+    }
+
+    fn sources(&self) -> &Sources {
+        &self.serving.config.sources
+    }
+
+    fn spool(&self) -> &Spool {
+        &self.serving.spool
+    }
+
+    fn staging(&self) -> Option<&Arc<Staging>> {
+        self.serving.staging.as_ref()
     }
 }

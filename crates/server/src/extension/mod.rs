@@ -1,6 +1,7 @@
 //! The hook through which higher layers (pipelines, SQL) add services and tasks to a node.
 
 mod handle;
+pub(crate) mod sql;
 mod views;
 
 use std::fmt;
@@ -10,11 +11,12 @@ use futures::future::BoxFuture;
 use tidegate_change::Result;
 use tonic::service::RoutesBuilder;
 
-pub use crate::flight::sql::{FlightMessages, FlightSql, SqlCall, is_sql_command};
 pub use handle::NodeHandle;
+pub use sql::{FlightMessages, FlightSql, SqlCall, is_sql_command};
+pub use tidegate_engine::monitoring::PartitionLagView;
 pub use views::{
-    LagSample, MirrorCheck, MirrorObstacle, MirrorRequest, MirrorTable, PartitionLagView,
-    PipelineEventView, PipelineMonitor, PipelineTableView, PipelineView, ReadOnlySql,
+    LagSample, MirrorCheck, MirrorObstacle, MirrorRequest, MirrorTable, PipelineEventView,
+    PipelineMonitor, PipelineTableView, PipelineView, ReadOnlySql,
 };
 
 /// Installs an extension. Runs once on each metadata node, before it serves and before a leader is known.

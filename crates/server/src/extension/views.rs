@@ -6,8 +6,8 @@ use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{LastingWarning, Result};
-
-use crate::access::Caller;
+use tidegate_engine::access::Caller;
+use tidegate_engine::monitoring::PartitionLagView;
 
 /// Reports on pipelines, and controls them. Reads use this node's state, so they need no quorum.
 #[async_trait]
@@ -152,21 +152,6 @@ pub struct PipelineTableView {
     pub verified_ms: Option<i64>,
     /// Its lag in each Kafka partition, if known.
     pub partitions: Vec<PartitionLagView>,
-}
-
-/// A table's lag in one partition.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct PartitionLagView {
-    /// The topic.
-    pub topic: String,
-    /// The partition's number.
-    pub partition: i32,
-    /// The first offset that is not committed.
-    pub next_offset: i64,
-    /// The end of the partition.
-    pub end_offset: i64,
-    /// The offsets between them.
-    pub lag: u64,
 }
 
 /// Something that happened to a pipeline.

@@ -11,6 +11,10 @@ use arrow_flight::{
 };
 use futures::{StreamExt, TryStreamExt};
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::Opened;
+use tidegate_engine::access::{Caller, Permission};
+use tidegate_engine::export::rows_of_task;
+use tidegate_engine::reader::tickets;
 use tidegate_rpc::batch::version_message;
 use tidegate_rpc::flight::{
     ExportRequest, ExportTicket, ReadTicket, StreamEnd, Ticket as Wanted, from_json, to_json,
@@ -21,11 +25,9 @@ use tokio::task::JoinSet;
 use tonic::{Extensions, Request, Status};
 
 use super::table_of;
-use crate::access::{Caller, Permission};
-use crate::export::rows_of_task;
-use crate::node::Serving;
-use crate::reads::{self, Opened};
-use crate::services::{Answers, deadline};
+use crate::services::Answers;
+use crate::serving::Serving;
+use crate::transport::deadline;
 
 /// A client that stops reading an export for so long loses its turn.
 const EXPORT_IDLE_MAX: Duration = Duration::from_secs(300);
@@ -46,7 +48,7 @@ pub(super) async fn rows(
             authorize(request.extensions(), &wanted)?;
             let work = async {
                 let reader = serving.embedded.current_reader().await?;
-                reads::open(&reader, wanted).await
+                tickets::open(&reader, wanted).await
             };
             deadline::bounded(request.metadata(), work).await?
         }
@@ -104,10 +106,10 @@ pub(super) async fn flight_info(
 async fn info(serving: &Serving, descriptor: &FlightDescriptor) -> Result<FlightInfo> {
     let reader = serving.embedded.current_reader().await?;
     let wanted = match wanted(descriptor)? {
-        Wanted::Read(ticket) => Wanted::Read(reads::pinned(&reader, ticket).await?),
+        Wanted::Read(ticket) => Wanted::Read(tickets::pinned(&reader, ticket).await?),
         other => other,
     };
-    let opened = reads::open(&reader, wanted.clone()).await?;
+    let opened = tickets::open(&reader, wanted.clone()).await?;
     let ticket = Ticket::new(to_json("a ticket", &wanted)?);
     FlightInfo::new()
         .try_with_schema(opened.rows.schema())
@@ -126,7 +128,7 @@ pub(super) async fn schema(
     let work = async {
         let wanted = wanted(request.get_ref())?;
         Caller::of(request.extensions())?.require(Permission::Inspect(table_in(&wanted)))?;
-        reads::open(&serving.embedded.current_reader().await?, wanted).await
+        tickets::open(&serving.embedded.current_reader().await?, wanted).await
     };
     let opened = deadline::bounded(request.metadata(), work).await?;
     let options = IpcWriteOptions::default();

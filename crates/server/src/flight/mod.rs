@@ -2,15 +2,11 @@
 //!
 //! - `get`: `DoGet`, `GetFlightInfo`, `GetSchema`.
 //! - `put`: `DoPut`, from the first message to the result.
-//! - `sql`: calls that carry SQL, which an extension handles.
 //! - `intake`: what a put holds, on its way to disk.
 
 mod get;
 mod intake;
 mod put;
-pub(crate) mod sql;
-#[cfg(test)]
-mod tests;
 
 use std::sync::Arc;
 
@@ -26,9 +22,9 @@ use tidegate_cluster::worker::grpc::fetched;
 use tidegate_rpc::status::status_of;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::node::Serving;
+use crate::extension::sql::{FlightMessages, FlightSql, SqlCall, is_sql_command, is_sql_ticket};
 use crate::services::Answers;
-use sql::{FlightMessages, FlightSql, SqlCall, is_sql_command, is_sql_ticket};
+use crate::serving::Serving;
 
 /// Flight over the tables of a node.
 #[derive(Clone, Debug)]

@@ -14,6 +14,12 @@ use tidegate_change::spec::TableMode;
 use tidegate_change::{BatchResult, Code, Error, Result};
 use tidegate_cluster::metadata::{OffsetRange, ProducerSequence};
 use tidegate_decode::FileFormat;
+use tidegate_engine::ApplyOptions;
+use tidegate_engine::access::{Caller, Permission};
+use tidegate_engine::batches::{BatchRecord, BatchStatus};
+use tidegate_engine::embedded::Submission;
+use tidegate_engine::monitoring::phase_word;
+use tidegate_engine::reader::resolved_spec;
 use tidegate_rpc::batch::result_to_json;
 use tidegate_rpc::flight::{PutAnswer, PutRequest, from_json, to_json};
 use tidegate_rpc::status::{error_of, status_of};
@@ -23,12 +29,10 @@ use tonic::{Request, Status};
 
 use super::intake::{Intake, IntakeLimits, Received};
 use super::table_of;
-use crate::access::{Caller, Permission};
-use crate::batches::{BatchRecord, BatchStatus};
-use crate::embedded::apply::{ApplyOptions, Submission};
-use crate::embedded::description::resolved_spec;
-use crate::node::Serving;
-use crate::services::{Answers, deadline, phase_word};
+use crate::jobs::audit::conclude_with_batch;
+use crate::services::Answers;
+use crate::serving::Serving;
+use crate::transport::deadline;
 
 /// Messages that wait for the disk.
 const MESSAGES_WAITING: usize = 4;
@@ -98,7 +102,7 @@ impl Put {
             return Ok(());
         }
         let record = self.serving.batches.submit(submission).await?;
-        caller.conclude_with_batch(&record);
+        conclude_with_batch(&caller, &record);
         let batch_id = record.batch_id.0.clone();
         self.tell(PutAnswer::Taken { batch_id }).await;
         let result = self.follow(&record).await?;

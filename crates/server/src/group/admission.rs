@@ -6,8 +6,7 @@ use std::time::Duration;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::replicated::{Member, Peer};
 use tidegate_cluster::metadata::{ClusterId, NodeId};
-
-use super::pause::pause;
+use tidegate_engine::runtime::pause;
 
 /// How long a removal waits for the remaining voters to respond, and how often it checks.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -65,7 +65,7 @@ impl Elsewhere {
     /// A call as it is passed on, with what the caller still waits.
     pub(crate) fn passed_on<T>(metadata: &MetadataMap, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        if let Some(limit) = crate::services::deadline::remaining(metadata) {
+        if let Some(limit) = crate::transport::deadline::remaining(metadata) {
             request.set_timeout(limit);
         }
         let mark = tonic::metadata::MetadataValue::from_static("1");

@@ -13,12 +13,12 @@ use tidegate_change::{Code, Error, Random, Result};
 use tidegate_cluster::format::{Protocols, check_active};
 use tidegate_cluster::metadata::NodeId;
 use tidegate_cluster::metadata::replicated::GroupStatus;
+use tidegate_engine::Lake;
+use tidegate_engine::runtime::{pause, within};
 use tidegate_rpc::internal::group_service_client::GroupServiceClient;
 use tidegate_rpc::internal::{IdentifyRequest, IdentifyResponse};
 
 use super::channels::Channels;
-use super::pause::{pause, within};
-use crate::lake::Lake;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

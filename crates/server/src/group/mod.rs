@@ -7,6 +7,7 @@
 //! - `channels`: connections to other nodes; `elsewhere`: calls that another node answers.
 //! - `lake_check`: whether a node has the same lake and protocol as its peers.
 //! - `outside`: what a node without the log says to callers.
+//! - `work`: the node's worker, and its heartbeats.
 //!
 //! A cluster is founded once: by the peer whose address comes first, when all peers have answered that they
 //! belong to none. So a node that lost its directory joins again as a new one and never founds a second
@@ -17,18 +18,16 @@ mod channels;
 mod elsewhere;
 mod lake_check;
 mod outside;
-mod pause;
 mod reach;
 mod service;
 mod step;
 mod steward;
-pub(crate) mod upgrade;
+pub(crate) mod work;
 
 pub(crate) use self::admission::Admission;
 pub(crate) use self::channels::Channels;
 pub(crate) use self::elsewhere::{Elsewhere, is_forwarded};
 pub(crate) use self::lake_check::LakeCheck;
 pub(crate) use self::outside::Outside;
-pub(crate) use self::pause::{pause, within};
-pub(crate) use self::service::group_service;
+pub(crate) use self::service::{group_service, release_at};
 pub(crate) use self::steward::{Steward, StewardParts};

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_cluster::worker::grpc::Redirect;
+use tidegate_engine::runtime::within;
 use tidegate_rpc::status::not_leader;
 use tonic::Status;
 use tonic::codegen::http;
 use tonic::service::{AxumBody, AxumRouter, Routes};
 
 use super::channels::Channels;
-use super::pause::within;
 use super::service::identify;
 
 /// How long a peer may take to answer before the next is asked.

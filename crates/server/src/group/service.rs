@@ -3,6 +3,7 @@
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::format::{Protocols, Release};
 use tidegate_cluster::metadata::{ClusterId, NodeId};
+use tidegate_engine::Lake;
 use tidegate_rpc::internal::group_service_client::GroupServiceClient;
 use tidegate_rpc::internal::group_service_server::{GroupService, GroupServiceServer};
 use tidegate_rpc::internal::{IdentifyRequest, IdentifyResponse, JoinRequest, JoinResponse};
@@ -14,7 +15,6 @@ use tonic::{Request, Response, Status};
 use super::admission::{Admission, Candidate};
 use super::lake_check::sees_probe;
 use super::step::Answer;
-use crate::lake::Lake;
 
 /// Answers for this node.
 #[derive(Debug)]

@@ -7,15 +7,15 @@ use tidegate_change::{Code, Error, Random, Result};
 use tidegate_cluster::coordinator::Watch;
 use tidegate_cluster::metadata::NodeId;
 use tidegate_cluster::metadata::replicated::{GroupStatus, Member, Peer as MemberPeer};
+use tidegate_engine::Embedded;
+use tidegate_engine::runtime::{pause, within};
 
 use super::admission::Candidate;
 use super::channels::Channels;
 use super::lake_check::LakeCheck;
-use super::pause::{pause, within};
 use super::reach::Reach;
 use super::service::{Joined, identify, join};
 use super::step::{Own, Peer, Step, next};
-use crate::embedded::Embedded;
 
 /// Time between two looks at the peers of a node that does not belong to its cluster yet.
 const SETTLE_PAUSE: Duration = Duration::from_millis(100);

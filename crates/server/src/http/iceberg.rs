@@ -12,15 +12,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
 use serde_json::Value;
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::access::{Caller, Permission};
+use tidegate_engine::reader::resolved_spec;
 use tidegate_iceberg::Published;
 use tidegate_iceberg::rest::{self, Namespace};
 
 use super::{Failure, Site};
-use crate::access::{Caller, Permission};
-use crate::embedded::description::resolved_spec;
 
-/// What the paths of the catalog begin with.
-pub(crate) const PREFIX: &str = "/iceberg/v1/";
 const CONCURRENT_TABLES: usize = 8;
 
 pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<Site>>); 6] {

@@ -7,14 +7,14 @@ use axum::{Extension, Json};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tidegate_cluster::metadata::Job;
+use tidegate_engine::access::{Caller, Permission};
 use tidegate_rpc::v1;
 use tonic::metadata::MetadataMap;
 
 use super::Site;
 use super::failure::Reply;
-use crate::access::{Caller, Permission};
 use crate::jobs::status;
-use crate::node::Serving;
+use crate::serving::Serving;
 
 /// The jobs that a page lists.
 const JOBS_MAX: usize = 200;

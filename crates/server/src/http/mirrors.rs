@@ -7,10 +7,10 @@ use axum::extract::rejection::JsonRejection;
 use axum::{Extension, Json};
 use serde_json::json;
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::access::{Caller, Permission};
 
 use super::Site;
 use super::failure::Reply;
-use crate::access::{Caller, Permission};
 use crate::extension::MirrorRequest;
 
 type Body = Result<Json<MirrorRequest>, JsonRejection>;

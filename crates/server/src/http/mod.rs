@@ -3,12 +3,14 @@
 mod activity;
 mod assets;
 mod failure;
-pub(crate) mod iceberg;
+mod guard;
+mod iceberg;
 mod jobs;
 mod mirrors;
 mod pipelines;
 mod problems;
 mod rows;
+mod scrape;
 mod server;
 mod status;
 mod survey;
@@ -23,11 +25,12 @@ use serde::Deserialize;
 use tidegate_change::{Code, Error, Result};
 
 use self::activity::Activity;
+use crate::extension::{Extensions, PipelineMonitor, ReadOnlySql};
+use crate::health::Health;
+use crate::serving::Serving;
+
 pub(crate) use self::failure::Failure;
 pub(crate) use self::server::start;
-use crate::extension::{Extensions, PipelineMonitor, ReadOnlySql};
-use crate::monitoring::Health;
-use crate::node::Serving;
 
 /// Every route. Each needs an entry in the access rules.
 pub(crate) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Site>>)> {
@@ -138,5 +141,18 @@ impl PipelineQuery {
         let invalid =
             |e| Error::new(Code::InvalidArgument, "expected ?pipeline=NAME").with_source(e);
         Ok(Query::try_from_uri(uri).map_err(invalid)?.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::routes;
+    use crate::access::http_rule;
+
+    #[test]
+    fn every_route_has_a_rule() {
+        for (path, _) in routes() {
+            assert!(http_rule(path).is_some(), "{path} has no access rule");
+        }
     }
 }

@@ -7,12 +7,12 @@ use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use tidegate_change::{Code, Error};
+use tidegate_engine::access::Caller;
 
 use super::failure::Reply;
 use super::problems::{self, Problem};
 use super::survey::Survey;
 use super::{Acknowledgement, PipelineQuery, Site};
-use crate::access::Caller;
 use crate::extension::{LagSample, PipelineTableView, PipelineView};
 
 /// The partitions that a page lists.

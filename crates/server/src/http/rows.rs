@@ -10,12 +10,12 @@ use axum::extract::State;
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use tidegate_change::{Code, Error, Result, TableVersion};
+use tidegate_engine::access::Caller;
+use tidegate_engine::reader::tickets;
 use tidegate_rpc::batch::version_message;
 use tidegate_rpc::flight::{ChangesTicket, ReadTicket, RejectsTicket, Ticket};
 
 use super::{Failure, Site, TableQuery};
-use crate::access::Caller;
-use crate::reads;
 
 const ROWS_MAX: usize = 500;
 const SAMPLE_ROWS: u64 = 100;
@@ -92,7 +92,7 @@ pub(super) async fn sql(
 
 async fn read(site: &Site, ticket: Ticket) -> Result<Grid> {
     let reader = site.serving()?.embedded.reader();
-    let mut rows = reads::open(&reader, ticket).await?.rows;
+    let mut rows = tickets::open(&reader, ticket).await?.rows;
     let mut grid = Grid::new(rows.schema());
     while !grid.is_truncated
         && let Some(batch) = rows.next_batch().await?

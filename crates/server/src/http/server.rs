@@ -16,16 +16,18 @@ use axum::serve::{IncomingStream, Listener};
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::config::is_loopback_host;
+use tidegate_engine::runtime::within;
 use tidegate_rpc::peers::Origin;
 use tokio::sync::oneshot;
 
 use super::{Failure, Site, routes};
-use crate::access::{Gate, guard_http};
-use crate::config::{Config, is_loopback_host};
-use crate::group::within;
-use crate::node::Tasks;
-use crate::node::listener::{Connection, ConnectionLimits, bind, connections};
-use crate::tls::{NodeTls, Protocol};
+use crate::access::Gate;
+use crate::config::Config;
+use crate::http::guard::guard_http;
+use crate::transport::Tasks;
+use crate::transport::listener::{Connection, ConnectionLimits, bind, connections};
+use crate::transport::tls::{NodeTls, Protocol};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);

@@ -8,12 +8,12 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde_json::json;
+use tidegate_engine::access::{Caller, Permission};
 use tonic::metadata::MetadataMap;
 
 use super::Site;
 use super::failure::{Failure, Reply};
-use crate::access::{Caller, Permission};
-use crate::monitoring::scrape;
+use super::scrape::scrape;
 use crate::services::ClusterApi;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -11,15 +11,15 @@ use futures::StreamExt;
 use serde_json::json;
 use tidegate_change::{Code, Error, LastingWarning, LastingWarnings, Result};
 use tidegate_cluster::metadata::{Refusal, TableId, TableState, TableStatus};
+use tidegate_engine::access::{Caller, Permission};
+use tidegate_engine::batches::BatchStatus;
+use tidegate_engine::runtime::pause;
 
 use super::Site;
 use super::failure::Reply;
 use super::problems::{self, Condition, Problem};
-use crate::access::{Caller, Permission};
-use crate::batches::BatchStatus;
 use crate::extension::{PipelineTableView, PipelineView};
-use crate::group::pause;
-use crate::node::Serving;
+use crate::serving::Serving;
 
 const CONCURRENT_TABLES: usize = 8;
 /// Errors of pipelines must show also when the lake does not respond.

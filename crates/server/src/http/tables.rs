@@ -7,6 +7,9 @@ use axum::{Extension, Json};
 use futures::StreamExt;
 use serde_json::{Value, json};
 use tidegate_change::{Error, Result, TableVersion};
+use tidegate_engine::access::{Caller, Permission};
+use tidegate_engine::reader::resolved_spec;
+use tidegate_engine::{HistoryLine, Reader, TableDescription};
 
 use super::activity::{Commit, ExpectationTotals};
 use super::failure::Reply;
@@ -14,9 +17,6 @@ use super::pipelines::partitions;
 use super::problems::{Condition, Problem, worst};
 use super::survey::{Survey, of_warnings};
 use super::{Acknowledgement, Site, TableQuery};
-use crate::access::{Caller, Permission};
-use crate::embedded::description::{HistoryLine, TableDescription, resolved_spec};
-use crate::embedded::reader::Reader;
 
 const CONCURRENT_TABLES: usize = 8;
 const HISTORY_PAGE: usize = 50;

@@ -13,27 +13,21 @@ use tidegate_cluster::metadata::{
     WORK_BYTES_MAX,
 };
 use tidegate_decode::FileFormat;
+use tidegate_engine::ApplyOptions;
+use tidegate_engine::batches::{BatchRecord, BatchStatus, Runner};
+use tidegate_engine::embedded::{Submission, check_options};
+use tidegate_engine::input::{Places, SourceSet};
 use tidegate_rpc::time::timestamp_ms;
 use tidegate_rpc::v1;
 
-use super::{Run, locked, stored};
-use crate::addresses::Places;
-use crate::batches::{BatchRecord, BatchStatus, Runner};
-use crate::embedded::apply::{ApplyOptions, Submission, check_options};
-use crate::embedded::source::SourceSet;
-use crate::node::Serving;
+use super::stored;
+use crate::serving::Serving;
+use crate::serving::runs::{Listed, Run, locked};
 
 /// The size up to which sources are hashed before the response, if their id is derived or already committed.
 const HASHED_AT_ONCE_BYTES_MAX: u64 = 64 << 20;
 /// How long a retry gets the result of an earlier comparison that found other content.
 const MISMATCH_REUSE_MS: i64 = 3_600_000;
-
-/// The sources of a request, with their digest once it is known.
-#[derive(Debug)]
-pub(super) struct Listed {
-    sources: SourceSet,
-    digest: Option<Digest>,
-}
 
 /// What became of a submission.
 pub(crate) enum Accepted {

@@ -8,6 +8,9 @@ use tidegate_change::{Code, Digest, Error, Result, TableSpec};
 use tidegate_cluster::JobRun;
 use tidegate_cluster::metadata::limits::NAME_BYTES_MAX;
 use tidegate_cluster::metadata::{Job, JobOutcome, JobRequest, JobType, WORK_BYTES_MAX};
+use tidegate_engine::memory::Demand;
+use tidegate_engine::reader::tickets::version_from;
+use tidegate_engine::{VerifyOptions, export};
 use tidegate_query::Rows;
 use tidegate_rpc::batch::version_message;
 use tidegate_rpc::flight::ExportRequest;
@@ -16,12 +19,8 @@ use tidegate_rpc::v1::job::Result as Done;
 use tidegate_rpc::v1::start_job_request::Work;
 
 use super::{Run, status, stored};
-use crate::export::export;
-use crate::memory::Demand;
-use crate::node::Serving;
-use crate::reads::version_from;
-use crate::services::{check_message, optimized_message, vacuum_message};
-use crate::upkeep::VerifyOptions;
+use crate::jobs::messages::{check_message, optimized_message, vacuum_message};
+use crate::serving::Serving;
 
 /// Separates a stored request from the digest of the spec that it was submitted against, or from an erasure's order.
 const BASIS_SEPARATOR: char = ' ';
@@ -142,7 +141,7 @@ pub(crate) async fn complete(
 
 async fn stored_spec(serving: &Serving, table: &str) -> Result<ResolvedSpec> {
     let snapshot = serving.embedded.coordinator.snapshot(table).await?;
-    crate::embedded::description::resolved_spec(table, &snapshot)
+    tidegate_engine::reader::resolved_spec(table, &snapshot)
 }
 
 async fn spec_digest(serving: &Serving, table: &str) -> Result<String> {
@@ -208,9 +207,10 @@ async fn execute(serving: &Serving, table: &str, work: Work) -> Result<Done> {
         Work::Export(job) => Done::Export(Box::pin(export_to(serving, table, job)).await?),
         Work::Alter(job) => {
             let spec = match &job.column {
-                Some(column) => {
-                    crate::with_column_change(&stored_spec(serving, table).await?, column)?
-                }
+                Some(column) => tidegate_engine::with_column_change(
+                    &stored_spec(serving, table).await?,
+                    column,
+                )?,
                 None => TableSpec::from_yaml(&job.spec)?,
             };
             let version = Box::pin(embedded.alter_table(table, spec)).await?;

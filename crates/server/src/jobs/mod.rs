@@ -4,78 +4,33 @@
 //! - `batch`, `maintenance`: what is checked at submission, and what a run does.
 //! - `run`: one job from its turn to its outcome.
 //! - `status`: report, wait and cancel, on any node.
+//! - `audit` records the results in the audit log, and `messages` converts them for clients.
 
+pub(crate) mod audit;
 pub(crate) mod batch;
 pub(crate) mod maintenance;
+pub(crate) mod messages;
 mod run;
 pub(crate) mod status;
 mod stored;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use tidegate_change::{Error, Result};
+use tidegate_change::Result;
 use tidegate_cluster::JobRun;
 use tidegate_cluster::format::Feature;
-use tidegate_cluster::metadata::{Job, JobNumber, JobOutcome, JobRequest, JobType, NodeId, State};
+use tidegate_cluster::metadata::{Job, JobOutcome, JobRequest, JobType, NodeId, State};
+use tidegate_engine::runtime::pause;
 use tidegate_rpc::job::RETRY_HEADER;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
 
-use crate::batches::BatchRecord;
-use crate::group::pause;
-use crate::node::Serving;
+use crate::serving::Serving;
+use crate::serving::runs::{Listed, Run, locked};
 
 /// The pause after a failed claim.
 const CLAIM_PAUSE: Duration = Duration::from_millis(250);
-
-/// The jobs that this node is running or has queued.
-#[derive(Debug, Default)]
-pub(crate) struct Runs {
-    by_number: Mutex<BTreeMap<JobNumber, Arc<Run>>>,
-    /// Sources that a submission has listed, by job id, so that its first run need not list them again.
-    listed: Mutex<BTreeMap<String, batch::Listed>>,
-    ended: Notify,
-}
-
-/// This node's part in a job.
-#[derive(Debug)]
-struct Run {
-    job: Arc<Job>,
-    claim: JobRun,
-    /// The size of a batch's sources.
-    source_bytes: OnceLock<u64>,
-    /// The batch, once its sources are hashed.
-    record: Mutex<Option<Arc<BatchRecord>>>,
-    /// The latest error after which the job had to continue, because its commit may be prepared.
-    stalled: watch::Sender<Option<Arc<Error>>>,
-    is_done: watch::Sender<bool>,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl Run {
-    async fn done(&self) {
-        // The sender lives as long as this value, so the wait cannot fail.
-        let _ = self.is_done.subscribe().wait_for(|is_done| *is_done).await;
-    }
-}
-
-impl Runs {
-    fn get(&self, number: JobNumber) -> Option<Arc<Run>> {
-        locked(&self.by_number).get(&number).cloned()
-    }
-
-    /// Stops all runs. Their jobs stay unfinished.
-    pub(crate) fn interrupt(&self) {
-        locked(&self.by_number)
-            .values()
-            .for_each(|run| run.claim.cancellation.cancel());
-    }
-}
 
 /// Whether the cluster's protocol has jobs.
 pub(crate) fn are_enabled(serving: &Serving) -> bool {
@@ -105,7 +60,7 @@ pub(crate) fn retried_since(serving: &Serving, metadata: &MetadataMap) -> Option
 async fn submit(
     serving: &Serving,
     request: JobRequest,
-    listed: Option<batch::Listed>,
+    listed: Option<Listed>,
     retried_since: Option<i64>,
 ) -> Result<Arc<Job>> {
     serving.embedded.entrance.require_open()?;

@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures::FutureExt;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{JobFailure, JobOutcome, JobType, State};
+use tidegate_engine::runtime::pause;
 
-use super::batch::Listed;
-use super::{Run, batch, locked, maintenance};
-use crate::group::pause;
-use crate::node::Serving;
+use super::{batch, maintenance};
+use crate::serving::Serving;
+use crate::serving::runs::{Listed, Run, locked};
 
 /// A job that has lost more coordinators fails, because it may be what kills them.
 const TAKEOVERS_MAX: u32 = 5;

@@ -8,6 +8,8 @@ use tidegate_apply::BatchProgress;
 use tidegate_change::{BatchResult, Code, Error, Result};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{Job, JobFailure, JobOutcome, JobType, State};
+use tidegate_engine::batches::BatchStatus;
+use tidegate_engine::runtime::{pause, within};
 use tidegate_rpc::batch::{result_message, version_message};
 use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
@@ -15,11 +17,11 @@ use tidegate_rpc::v1::job::Result as Done;
 use tidegate_rpc::v1::job_service_client::JobServiceClient;
 use tonic::metadata::MetadataMap;
 
-use super::{locked, stored};
-use crate::batches::BatchStatus;
-use crate::group::{Elsewhere, is_forwarded, pause, within};
-use crate::node::Serving;
-use crate::services::progress_message;
+use super::stored;
+use crate::group::{Elsewhere, is_forwarded};
+use crate::jobs::messages::progress_message;
+use crate::serving::Serving;
+use crate::serving::runs::locked;
 
 /// How long the owner may take to report progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(500);

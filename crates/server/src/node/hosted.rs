@@ -6,17 +6,18 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::Embedded;
+use tidegate_engine::access::Role;
 
 use super::lifecycle::{Node, NodeEnd};
-use super::serving::Serving;
 use super::socket::PrivateDirectory;
 use super::startup::Startup;
-use super::tasks::Tasks;
-use crate::access::{Gate, Role, TokenFile};
+use crate::access::{Gate, TokenFile};
 use crate::config::{Config, Sources, Span};
-use crate::embedded::Embedded;
 use crate::extension::{Extensions, NodeHandle};
-use crate::tls::NodeTls;
+use crate::serving::Serving;
+use crate::transport::Tasks;
+use crate::transport::tls::NodeTls;
 
 /// Commands have no timeouts in embedded mode.
 const TIMEOUT_MS: u64 = 7 * 86_400_000;

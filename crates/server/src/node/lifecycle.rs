@@ -9,26 +9,27 @@ use futures::stream::BoxStream;
 use tidegate_change::{Error, Result};
 use tidegate_cluster::metadata::replicated::DirectoryLock;
 use tidegate_cluster::placement::PlacementKeeper;
+use tidegate_engine::OpenOptions;
+use tidegate_engine::runtime::within;
+use tidegate_engine::stores::RemoteStores;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tonic::transport::server::{Connected, Router};
 
-use super::listener::{ConnectionLimits, bind, connections};
 use super::router::router;
-use super::serving::Serving;
 use super::startup::{Assembly, Startup};
-use super::tasks::Tasks;
 use crate::access::Gate;
 use crate::config::{Config, NodeRole};
-use crate::embedded::OpenOptions;
 use crate::extension::{Extensions, Install, NodeHandle};
-use crate::group::{Steward, StewardParts, within};
+use crate::group::work::{NodeWork, start_keeping};
+use crate::group::{Steward, StewardParts};
+use crate::health::Health;
 use crate::http::{self, Site};
-use crate::monitoring::Health;
-use crate::stores::RemoteStores;
-use crate::tls::{NodeTls, Protocol};
-use crate::work::{NodeWork, start_keeping};
+use crate::serving::Serving;
+use crate::transport::Tasks;
+use crate::transport::listener::{ConnectionLimits, bind, connections};
+use crate::transport::tls::{NodeTls, Protocol};
 
 /// What batches that were asked to stop may still take, and calls to be answered.
 const LAST_CALL: Duration = Duration::from_millis(700);

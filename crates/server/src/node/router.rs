@@ -19,15 +19,15 @@ use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
 
 use super::reflection::with_reflection;
-use super::serving::Serving;
 use crate::access::{Gate, guard_grpc};
 use crate::config::Config;
 use crate::extension::Extensions;
 use crate::flight::FlightEndpoint;
+use crate::group::work::NodeWork;
 use crate::group::{Outside, group_service};
-use crate::monitoring::Health;
+use crate::health::Health;
 use crate::services::{BatchApi, ClusterApi, JobApi, MaintenanceApi, TableApi};
-use crate::work::NodeWork;
+use crate::serving::Serving;
 
 /// Bytes of a stream that a caller may send ahead.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;

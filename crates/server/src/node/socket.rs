@@ -13,10 +13,10 @@ use futures::stream::BoxStream;
 use rustix::process::geteuid;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::replicated::DirectoryLock;
+use tidegate_engine::config::RAFT_DIRECTORY;
 use tokio::net::{UnixListener, UnixStream};
 
-use super::listener::{PAUSE, pause};
-use crate::embedded::RAFT_DIRECTORY;
+use crate::transport::listener::{PAUSE, pause};
 
 /// Below the Raft directory. The Python package has the same names.
 const PRIVATE_DIRECTORY: &str = "served";

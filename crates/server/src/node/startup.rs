@@ -5,21 +5,23 @@ use std::sync::Arc;
 
 use tidegate_change::{Error, Result};
 use tidegate_cluster::metadata::replicated::DirectoryLock;
+use tidegate_engine::OpenOptions;
+use tidegate_engine::config::RAFT_DIRECTORY;
+use tidegate_engine::embedded::lake_of;
+use tidegate_engine::runtime::WorkThreads;
 use tidegate_rpc::peers::Peers;
 use tonic::service::Routes;
 
 use super::reflection::public_services;
 use super::router::{metadata_routes, worker_routes};
-use super::serving::Serving;
-use super::tasks::Tasks;
 use crate::config::{Config, NodeRole};
-use crate::embedded::{OpenOptions, RAFT_DIRECTORY, lake_of};
 use crate::extension::{Extensions, NodeHandle};
+use crate::group::work::{NodeWork, node_without_log};
 use crate::group::{Channels, Outside};
-use crate::monitoring::{Health, Readiness, probes};
-use crate::threads::WorkThreads;
-use crate::tls::NodeTls;
-use crate::work::{NodeWork, node_without_log};
+use crate::health::{Health, Readiness, probes};
+use crate::serving::Serving;
+use crate::transport::Tasks;
+use crate::transport::tls::NodeTls;
 
 /// What both kinds of node are built from.
 pub(super) struct Startup {
@@ -84,7 +86,7 @@ impl Startup {
         install(&node, &mut extensions)?;
         tasks.spawn(crate::jobs::supervise(serving.clone()));
         let embedded = &serving.embedded;
-        tasks.spawn(crate::erasure::scrub::follow(Arc::clone(embedded)));
+        tasks.spawn(tidegate_engine::embedded::follow(Arc::clone(embedded)));
         if self.config.is_clustered() {
             tasks.spawn(probes::watch_quorum(
                 Arc::clone(&self.health),

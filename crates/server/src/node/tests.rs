@@ -1,6 +1,8 @@
 //! A node in this process: its health, its reflection, its limits and its stop.
 
+mod flight;
 mod peers;
+mod services;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,8 +11,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tidegate_apply::{Manifest, Work};
 use tidegate_change::clock::{Clock, SystemClock};
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::{Code, Counters, Error, Result};
 use tidegate_cluster::Workers;
+use tidegate_delta::actions::{Action, AddFile};
+use tidegate_delta::names::{self, FileLevel};
+use tidegate_engine::OpenOptions;
 use tidegate_rpc::status::error_of;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::batch_service_client::BatchServiceClient;
@@ -19,14 +24,36 @@ use tidegate_rpc::v1::table_service_client::TableServiceClient;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
-use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus};
 
 use crate::config::{Config, NodeRole, Span};
-use crate::embedded::OpenOptions;
-use crate::embedded::tests::one_file;
 use crate::node::{Node, NodeEnd};
-use crate::services::deadline;
+use crate::transport::deadline;
+
+/// Writes a file that stands for one row.
+async fn one_file(work: &Work) -> Result<Manifest> {
+    let path = names::data_file(FileLevel::Fresh, work.attempt, 0);
+    work.root.write(&path, b"rows".to_vec()).await?;
+    let add = AddFile {
+        path,
+        size: 4,
+        data_change: true,
+        stats: Some(r#"{"numRecords":1}"#.to_owned()),
+        ..AddFile::default()
+    };
+    Ok(Manifest {
+        actions: vec![Action::Add(add)],
+        counters: Counters {
+            events: 1,
+            inserted: 1,
+            ..Counters::default()
+        },
+        watermark: serde_json::json!(7),
+        ..Manifest::default()
+    })
+}
 
 /// Workers that write one file a batch, and wait for a permit before they do.
 #[derive(Debug)]
@@ -64,7 +91,7 @@ impl Workers for GatedWorkers {
                 "file refused.jsonl line 1: a key is NULL",
             ));
         }
-        one_file(&work, 1).await
+        one_file(&work).await
     }
 }
 

@@ -7,6 +7,9 @@ use futures::StreamExt;
 use tidegate_apply::{BatchPhase, BatchProgress};
 use tidegate_change::{BatchId, BatchResult, Code, Error, Result};
 use tidegate_cluster::metadata::{Job, JobOutcome};
+use tidegate_engine::access::Caller;
+use tidegate_engine::batches::{BatchRecord, BatchStatus, Runner, unknown};
+use tidegate_engine::monitoring::phase_word;
 use tidegate_rpc::batch::{error_message, result_message};
 use tidegate_rpc::status::{status_of, status_of_field};
 use tidegate_rpc::v1;
@@ -17,13 +20,15 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::batch_list::list_batches;
-use super::{Answers, batch_jobs, deadline};
-use crate::access::Caller;
-use crate::batches::{self, BatchRecord, BatchStatus, Runner, cancel_on_peers, status_on_peers};
+use super::{Answers, batch_jobs};
+use crate::batches::{cancel_on_peers, status_on_peers};
 use crate::group::{Elsewhere, is_forwarded};
+use crate::jobs::audit::{conclude_with_batch, conclude_with_job};
 use crate::jobs::batch::Accepted;
+use crate::jobs::messages::progress_message;
 use crate::jobs::{self, status};
-use crate::node::Serving;
+use crate::serving::Serving;
+use crate::transport::deadline;
 
 /// Time between two messages of a watch, at least; the end comes at once.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -170,7 +175,7 @@ impl BatchApi {
         let job = match accepted.await? {
             Accepted::Done(result) => return Ok(committed_message(&result)),
             Accepted::Direct(record) => {
-                caller.inspect(|caller| caller.conclude_with_batch(&record));
+                caller.inspect(|caller| conclude_with_batch(caller, &record));
                 if waits {
                     tokio::select! {
                         _ = record.ended() => {}
@@ -197,7 +202,7 @@ impl BatchApi {
             }
             Accepted::Job(job) => job,
         };
-        caller.inspect(|caller| caller.conclude_with_job(serving, &job));
+        caller.inspect(|caller| conclude_with_job(caller, serving, &job));
         let waited = tokio::select! {
             waited = status::wait(serving, &job), if waits => waited,
             () = serving.stopped(), if waits => Ok(Arc::clone(&job)),
@@ -213,7 +218,7 @@ impl BatchApi {
             Ok(_) => batch,
             Err(error) => v1::Batch {
                 state: v1::BatchState::Failed.into(),
-                error: Some(error_message(&Arc::new(batches::unknown(error)))),
+                error: Some(error_message(&Arc::new(unknown(error)))),
                 progress: None,
                 ..batch
             },
@@ -478,26 +483,6 @@ pub(crate) fn batch_message(record: &BatchRecord, status: &BatchStatus) -> v1::B
         BatchStatus::Cancelled(_) => batch.set_state(v1::BatchState::Cancelled),
     }
     batch
-}
-
-pub(crate) fn progress_message(progress: &BatchProgress) -> v1::BatchProgress {
-    v1::BatchProgress {
-        phase: phase_word(progress.phase).to_owned(),
-        events_read_count: progress.events_read,
-        source_bytes_read: progress.bytes_read,
-        source_bytes_total: progress.bytes_total.unwrap_or_default(),
-        buckets_merged_count: progress.buckets_merged,
-        buckets_total: progress.buckets_total,
-    }
-}
-
-/// A phase as messages name it.
-pub(crate) fn phase_word(phase: BatchPhase) -> &'static str {
-    match phase {
-        BatchPhase::Reading => "decode",
-        BatchPhase::Merging => "merge",
-        BatchPhase::Committing => "commit",
-    }
 }
 
 /// The batch at once and whenever it changes, until it ends or the node stops.

@@ -6,14 +6,14 @@ use std::time::Duration;
 use futures::StreamExt;
 use tidegate_change::Result;
 use tidegate_cluster::metadata::Job;
+use tidegate_engine::runtime::within;
 use tidegate_rpc::status::status_of;
 use tidegate_rpc::v1;
 use tonic::metadata::MetadataMap;
 
 use super::Answers;
-use crate::group::within;
 use crate::jobs::status;
-use crate::node::Serving;
+use crate::serving::Serving;
 
 /// Time between two reports of progress.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);

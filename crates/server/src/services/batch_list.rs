@@ -4,16 +4,16 @@ use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use tidegate_change::{BatchId, BatchResult, Result, TableVersion};
 use tidegate_cluster::metadata::{BatchMark, JobOutcome, State, TableId};
+use tidegate_engine::Reader;
+use tidegate_engine::access::{Caller, Permission};
+use tidegate_engine::batches::BatchStatus;
 use tidegate_rpc::batch::result_message;
 use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
 
 use super::batch::batch_message;
 use super::page;
-use crate::access::{Caller, Permission};
-use crate::batches::BatchStatus;
-use crate::embedded::reader::Reader;
-use crate::node::Serving;
+use crate::serving::Serving;
 
 /// Commits that are read at one time.
 const READS: usize = 8;

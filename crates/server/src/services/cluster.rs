@@ -14,11 +14,11 @@ use tidegate_rpc::v1::cluster_service_server::ClusterService;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use super::deadline;
-use crate::group::upgrade;
 use crate::group::{Elsewhere, is_forwarded};
-use crate::monitoring::probes::has_quorum;
-use crate::node::Serving;
+use crate::health::probes::has_quorum;
+use crate::services::upgrade;
+use crate::serving::Serving;
+use crate::transport::deadline;
 
 /// How long the leader may take to say which nodes live.
 const ASK_LEADER: Duration = Duration::from_secs(1);

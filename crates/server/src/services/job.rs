@@ -2,16 +2,18 @@
 
 use tidegate_change::Result;
 use tidegate_cluster::metadata::Job;
+use tidegate_engine::access::{Caller, Permission};
 use tidegate_rpc::status::status_of;
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::job_service_server::JobService;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use super::{deadline, page};
-use crate::access::{Caller, Permission};
+use super::page;
+use crate::jobs::audit::conclude_with_job;
 use crate::jobs::{maintenance, status};
-use crate::node::Serving;
+use crate::serving::Serving;
+use crate::transport::deadline;
 
 /// Jobs over gRPC.
 #[derive(Clone, Debug)]
@@ -104,7 +106,7 @@ impl JobService for JobApi {
                     maintenance::start(&serving, asked, None).await
                 }))
                 .await?;
-            caller.conclude_with_job(&self.serving, &job);
+            conclude_with_job(&caller, &self.serving, &job);
             Ok(v1::StartJobResponse {
                 job: self.describe(&job, &caller, &metadata).await?,
             })

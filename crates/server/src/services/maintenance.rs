@@ -1,8 +1,6 @@
 //! `MaintenanceService`.
 
-use tidegate_apply::TableCheck;
 use tidegate_change::{Code, Error, TableVersion};
-use tidegate_cluster::VacuumReport;
 use tidegate_rpc::batch::{result_message, version_message};
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::job::Result as Done;
@@ -11,8 +9,8 @@ use tidegate_rpc::v1::start_job_request::Work;
 use tonic::{Request, Response, Status};
 
 use super::{change, complete, other_result};
-use crate::node::Serving;
-use crate::upkeep::optimize::Optimized;
+use crate::jobs::messages::vacuum_message;
+use crate::serving::Serving;
 
 /// Upkeep over gRPC.
 #[derive(Clone, Debug)]
@@ -152,7 +150,7 @@ impl MaintenanceService for MaintenanceApi {
                 dry_run,
             },
         ) = request.into_parts();
-        let caller = crate::access::Caller::of(&extensions)
+        let caller = tidegate_engine::access::Caller::of(&extensions)
             .map_err(|e| tidegate_rpc::status::status_of(&e))?;
         let mut erasure = erasure.unwrap_or_default();
         erasure.requested_by = caller.signature(&erasure.requested_by);
@@ -197,42 +195,5 @@ impl MaintenanceService for MaintenanceApi {
             Done::Verify(check) => Ok(Response::new(check)),
             _ => Err(other_result()),
         }
-    }
-}
-
-pub(crate) fn optimized_message(done: &Optimized) -> v1::OptimizeResponse {
-    v1::OptimizeResponse {
-        version: done.version.map(version_message),
-        files_removed_count: done.files_removed,
-        files_added_count: done.files_added,
-        bytes_removed: done.bytes_removed,
-        bytes_added: done.bytes_added,
-        rows_count: done.rows,
-        dead_rows_dropped_count: done.dead_rows_dropped,
-    }
-}
-
-pub(crate) fn vacuum_message(report: VacuumReport) -> v1::VacuumResponse {
-    v1::VacuumResponse {
-        oldest_version: version_message(report.oldest_version),
-        files_count: report.files,
-        bytes: report.bytes,
-        log_files_count: report.log_files,
-        has_more: report.has_more,
-        paths: report.paths,
-    }
-}
-
-pub(crate) fn check_message(check: TableCheck) -> v1::VerifyResponse {
-    v1::VerifyResponse {
-        version: version_message(check.version),
-        files_count: check.files,
-        bytes: check.bytes,
-        deleted_rows_count: check.deleted_rows,
-        hidden_files_count: check.hidden_files,
-        rows_count: check.rows,
-        tombstones_count: check.tombstones,
-        differences_count: check.differences_count,
-        differences: check.differences,
     }
 }

@@ -1,36 +1,35 @@
 //! The gRPC services: each call is checked, done by the parts below, and answered or refused with details.
 //!
 //! - `batch`, `table`, `maintenance`, `job`, `cluster`: one file a service.
-//! - `page`: page tokens; `deadline`: what a caller still waits for; `rows`: rows as streams of JSON.
+//! - `page`: page tokens; `rows`: rows as streams of JSON; `upgrade`: the releases that the nodes run.
 
 mod batch;
 mod batch_jobs;
 mod batch_list;
 mod cluster;
-pub(crate) mod deadline;
 mod job;
 mod maintenance;
 mod page;
 mod rows;
 mod table;
-#[cfg(test)]
-mod tests;
+mod upgrade;
 
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
 use tidegate_change::Result;
+use tidegate_engine::Embedded;
 use tidegate_rpc::status::status_of;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::embedded::Embedded;
-use crate::node::Serving;
+use crate::serving::Serving;
+use crate::transport::deadline;
 
-pub(crate) use batch::{BatchApi, phase_word, progress_message};
+pub(crate) use batch::BatchApi;
 pub(crate) use cluster::ClusterApi;
 pub(crate) use job::JobApi;
-pub(crate) use maintenance::{MaintenanceApi, check_message, optimized_message, vacuum_message};
+pub(crate) use maintenance::MaintenanceApi;
 pub(crate) use table::TableApi;
 
 /// A stream of answers.

@@ -5,6 +5,9 @@ use std::sync::Arc;
 use futures::StreamExt;
 use tidegate_change::{Error, Result, TableSpec, TableVersion};
 use tidegate_cluster::metadata::TableStatus;
+use tidegate_engine::access::{Caller, Permission};
+use tidegate_engine::reader::tickets;
+use tidegate_engine::{Embedded, HistoryLine, TableDescription};
 use tidegate_rpc::batch::version_message;
 use tidegate_rpc::flight::{ChangesTicket, ReadTicket, RejectsTicket, Ticket};
 use tidegate_rpc::status::{status_of, status_of_field};
@@ -15,12 +18,9 @@ use tidegate_rpc::warning::convert_warnings;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use super::{Answers, deadline, page, rows};
-use crate::access::{Caller, Permission};
-use crate::embedded::Embedded;
-use crate::embedded::description::{HistoryLine, TableDescription};
-use crate::node::Serving;
-use crate::reads;
+use super::{Answers, page, rows};
+use crate::serving::Serving;
+use crate::transport::deadline;
 
 /// Tables over gRPC.
 #[derive(Clone, Debug)]
@@ -53,7 +53,7 @@ impl TableApi {
     ) -> Result<tidegate_query::Rows, Status> {
         let work = async {
             let reader = self.serving.embedded.current_reader().await?;
-            reads::open(&reader, ticket).await
+            tickets::open(&reader, ticket).await
         };
         let opened = deadline::bounded(metadata, work).await;
         Ok(opened.map_err(|e| status_of(&e))?.rows)

@@ -15,8 +15,7 @@ use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 use tidegate_change::types;
 use tidegate_decode::FileFormat;
-
-use crate::spool::upload::Upload;
+use tidegate_engine::spool::Upload;
 
 /// Rows of a Parquet row group.
 const ROW_GROUP_ROWS: usize = 128 << 10;

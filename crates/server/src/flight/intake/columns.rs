@@ -5,11 +5,11 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use tidegate_change::{Code, Digest, Error, Result};
+use tidegate_engine::spool::Upload;
 
 use super::canonical::{append_values, type_tag};
 use super::column_file::ColumnFile;
 use super::{Content, Written, stream_name};
-use crate::spool::upload::Upload;
 
 /// Begins every digest of columns, so that a change of what is hashed changes all of them.
 const DIGEST_CONTEXT: &str = "tidegate column digest 1";

@@ -4,11 +4,11 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, Int64Type, Schema};
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::FileFormat;
+use tidegate_engine::input::InputDigest;
+use tidegate_engine::spool::Upload;
 use tidegate_rpc::flight::{CHUNK, FILE, FILE_NUMBER};
 
 use super::{Content, IntakeLimits, Written, column, invalid};
-use crate::embedded::source::InputDigest;
-use crate::spool::upload::Upload;
 
 /// Longest name of a file, bytes.
 const NAME_BYTES_MAX: usize = 4_096;

@@ -22,12 +22,9 @@ use futures::{Stream, StreamExt};
 use tidegate_apply::work::SourceFile;
 use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_decode::FileFormat;
+use tidegate_engine::input::SourceSet;
+use tidegate_engine::spool::{Spool, Staging, Upload};
 use tidegate_rpc::flight::{CHUNK, FILE, FILE_NUMBER, PutContent};
-
-use crate::embedded::source::SourceSet;
-use crate::spool::Spool;
-use crate::spool::staging::Staging;
-use crate::spool::upload::Upload;
 
 /// Columns of raw records.
 const RECORD_COLUMNS: [&str; 6] = ["value", "key", "topic", "partition", "offset", "headers"];

@@ -7,10 +7,10 @@ use arrow::datatypes::{DataType, Int64Type, Schema};
 use tidegate_change::json::{Encoder, write_string};
 use tidegate_change::{Digest, Result};
 use tidegate_decode::FileFormat;
+use tidegate_engine::spool::Upload;
 
 use super::canonical::append_values;
 use super::{Content, RECORD_COLUMNS, Written, column, invalid, stream_name};
-use crate::spool::upload::Upload;
 
 /// Begins every digest of records, so that a change of what is hashed changes all of them.
 const DIGEST_CONTEXT: &str = "tidegate record digest 1";

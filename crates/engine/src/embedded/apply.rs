@@ -1,0 +1,263 @@
+//! One call of `apply`: its sources are one batch.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tidegate_apply::BatchObserver;
+use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, TableVersion};
+use tidegate_cluster::coordinator::ViewCounts;
+use tidegate_cluster::metadata::limits::SOURCE_BYTES_MAX;
+use tidegate_cluster::metadata::{BatchKey, OffsetRange, ProducerSequence, TableId};
+use tidegate_cluster::{BatchRequest, Cancellation, Workers};
+use tidegate_decode::FileFormat;
+
+use crate::embedded::Embedded;
+use crate::embedded::entrance::Origin;
+use crate::input::source::{SourceArgument, SourceSet};
+
+/// How to apply a batch.
+#[derive(Clone, Debug, Default)]
+pub struct ApplyOptions {
+    /// The batch's id; without it derived from the sequence, or else from content and table.
+    pub batch_id: Option<String>,
+    /// Place of the batch in the sequence of its source.
+    pub sequence: Option<ProducerSequence>,
+    /// The submitter's own time of the batch, by which an id that may have been forgotten is refused,
+    /// milliseconds.
+    pub logical_time_ms: Option<i64>,
+    /// Format of all files; told by content and name without it.
+    pub format: Option<FileFormat>,
+    /// Set if the sources are a complete snapshot.
+    pub snapshot: Option<tidegate_change::Snapshot>,
+    /// Apply again what was applied before.
+    pub force: bool,
+    /// Execute and count, but commit nothing.
+    pub dry_run: bool,
+    /// What the expectations of views found in the sources.
+    pub view_counts: ViewCounts,
+    /// Who sees how far the batch is.
+    pub observer: Option<Arc<dyn BatchObserver>>,
+}
+
+impl ApplyOptions {
+    /// The digest of a batch whose files have this one.
+    pub fn with_snapshot(&self, files: Digest) -> Digest {
+        self.snapshot
+            .as_ref()
+            .map_or(files, |snapshot| snapshot.digest(files))
+    }
+
+    /// The batch id, unless it is derived from the content.
+    pub fn named_id(&self) -> Option<BatchId> {
+        let numbered = |sequence: &ProducerSequence| {
+            format!(
+                "{}:{}:{}",
+                sequence.source, sequence.producer_epoch, sequence.number
+            )
+        };
+        self.batch_id
+            .clone()
+            .or_else(|| self.sequence.as_ref().map(numbered))
+            .map(BatchId)
+    }
+}
+
+/// A batch whose files and content are known.
+#[derive(Debug)]
+pub struct Submission {
+    pub table: String,
+    pub sources: SourceSet,
+    /// Digest of what the submitter sent.
+    pub input_digest: Digest,
+    /// Offsets that the submitter sends; they are checked.
+    pub offsets: BTreeMap<String, OffsetRange>,
+    pub options: ApplyOptions,
+}
+
+impl Submission {
+    /// A batch of files.
+    pub(crate) async fn of_files(
+        table: &str,
+        mut sources: SourceSet,
+        options: ApplyOptions,
+        workers: &dyn Workers,
+    ) -> Result<Self> {
+        Ok(Self {
+            table: table.to_owned(),
+            input_digest: Box::pin(sources.digest_with(workers, table)).await?,
+            sources,
+            offsets: BTreeMap::new(),
+            options,
+        })
+    }
+}
+
+/// A batch with its id, ready to be run.
+#[derive(Debug)]
+pub struct IdentifiedBatch {
+    pub table_id: TableId,
+    pub request: BatchRequest,
+    /// Holds what was spooled until the batch is done.
+    _sources: SourceSet,
+}
+
+impl Embedded {
+    /// Applies the sources to a table as one batch, once.
+    ///
+    /// # Errors
+    /// What refuses the batch, or what keeps its outcome from being known; the same call again is safe.
+    pub async fn apply(
+        &self,
+        table: &str,
+        sources: &[SourceArgument],
+        options: &ApplyOptions,
+    ) -> Result<BatchResult> {
+        // A table that is not there is told before its sources are read.
+        self.coordinator.known_table_named(table).await?;
+        let stores = &self.options.stores;
+        let set = match SourceSet::collect(sources, options.format, &self.sources, stores).await {
+            Ok(set) => set,
+            Err(error) => {
+                return self
+                    .without_sources(table, options.batch_id.as_deref(), error)
+                    .await;
+            }
+        };
+        let submission =
+            Submission::of_files(table, set, options.clone(), &*self.options.workers).await?;
+        self.run(&self.identify(submission).await?).await
+    }
+
+    /// The newest version of a table.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`.
+    pub async fn newest_version(&self, table: &str) -> Result<Option<TableVersion>> {
+        let (_, state) = self.coordinator.table_named(table).await?;
+        Ok(state.head)
+    }
+
+    /// Gives a batch its id.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or what is wrong with the options.
+    pub async fn identify(&self, submission: Submission) -> Result<IdentifiedBatch> {
+        check_options(&submission.options, &submission.offsets)?;
+        // What anybody was told before this call counts for the batch: from here on this member knows it.
+        let (table_id, _) = self.coordinator.table_named(&submission.table).await?;
+        let input_digest = self.digest_of(&submission).await?;
+        let request = BatchRequest {
+            key: BatchKey {
+                id: self.batch_id(
+                    &table_id,
+                    submission.sources.with_partitions(input_digest),
+                    &submission.options,
+                )?,
+                input_digest,
+                sequence: submission.options.sequence,
+                logical_time_ms: submission.options.logical_time_ms,
+            },
+            table: submission.table,
+            table_id: Some(table_id.clone()),
+            sources: submission.sources.files.clone(),
+            snapshot: submission.options.snapshot,
+            offsets: submission.offsets,
+            dry_run: submission.options.dry_run,
+            view_counts: submission.options.view_counts,
+            observer: submission.options.observer,
+            cancellation: Cancellation::default(),
+            editor: None,
+            replacement: None,
+        };
+        Ok(IdentifiedBatch {
+            table_id,
+            request,
+            _sources: submission.sources,
+        })
+    }
+
+    /// Runs a batch, or returns the answer that the table holds.
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    pub async fn run(&self, batch: &IdentifiedBatch) -> Result<BatchResult> {
+        let requests = vec![batch.request.clone()];
+        let mut results = Box::pin(self.run_batch(requests, Origin::Caller)).await;
+        let missing = || Error::internal("a batch has no result");
+        results.pop().ok_or_else(missing)?
+    }
+
+    /// The given id, or one by which the same place in a sequence, or the same content on the same table, is
+    /// the same batch.
+    ///
+    /// # Errors
+    /// None at present.
+    pub fn batch_id(&self, id: &TableId, input: Digest, options: &ApplyOptions) -> Result<BatchId> {
+        match options.named_id() {
+            Some(given) => Ok(given),
+            None => {
+                let nonce = options.force.then(|| self.options.random.next_u64());
+                let text = format!("{id}/{input}/{nonce:?}");
+                let hex = Digest::of(text.as_bytes()).to_hex();
+                Ok(BatchId(format!(
+                    "content-{}",
+                    hex.get(..32).unwrap_or(&hex)
+                )))
+            }
+        }
+    }
+}
+
+/// Rejects what is wrong with a batch whatever its sources and its table are.
+///
+/// # Errors
+/// `INVALID_ARGUMENT`.
+pub fn check_options(
+    options: &ApplyOptions,
+    offsets: &BTreeMap<String, OffsetRange>,
+) -> Result<()> {
+    check_offsets(offsets)?;
+    check_sequence(options)?;
+    let message = match options.named_id() {
+        Some(_) if options.force => {
+            "force cannot be used with a batch id, because it generates a new one"
+        }
+        Some(given) if given.0.is_empty() => "the batch id is empty",
+        _ => return Ok(()),
+    };
+    Err(Error::new(Code::InvalidArgument, message))
+}
+
+/// Refuses a place in a sequence that names no source, or that is to be taken twice.
+fn check_sequence(options: &ApplyOptions) -> Result<()> {
+    let Some(sequence) = &options.sequence else {
+        return Ok(());
+    };
+    let why = match sequence.source.len() {
+        0 => "its source is empty".to_owned(),
+        length if length > SOURCE_BYTES_MAX => {
+            format!("its source is longer than {SOURCE_BYTES_MAX} bytes")
+        }
+        _ if options.force => "cannot be used with force".to_owned(),
+        _ => return Ok(()),
+    };
+    Err(Error::new(
+        Code::InvalidArgument,
+        format!("sequence: {why}"),
+    ))
+}
+
+/// Refuses offsets that end before they begin: the table would keep an older one and ask for it again.
+fn check_offsets(offsets: &BTreeMap<String, OffsetRange>) -> Result<()> {
+    let is_turned = |range: &OffsetRange| range.from.is_some_and(|from| from > range.to);
+    match offsets.iter().find(|(_, range)| is_turned(range)) {
+        None => Ok(()),
+        Some((partition, range)) => {
+            let message = format!(
+                "offsets of {partition}: the end, {}, is before the start",
+                range.to
+            );
+            Err(Error::new(Code::InvalidArgument, message))
+        }
+    }
+}

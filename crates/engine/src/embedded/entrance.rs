@@ -1,0 +1,165 @@
+//! The one way by which batches reach the coordinator.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tidegate_apply::SourceFile;
+use tidegate_change::{BatchResult, Code, Error, Result};
+use tidegate_cluster::metadata::TableId;
+use tidegate_cluster::{BatchRequest, Cancellation};
+use tokio::sync::OwnedMutexGuard;
+
+use super::Embedded;
+use crate::batches::Records;
+use crate::embedded::tracked::Tracked;
+use crate::memory::{Demand, Grant};
+use crate::monitoring::BatchTimer;
+
+/// The batches of a process.
+#[derive(Debug, Default)]
+pub struct Entrance {
+    pub records: Records,
+    /// Batches of one table run in the order of their arrival, and hold no memory while they wait.
+    queues: Mutex<BTreeMap<TableId, Arc<tokio::sync::Mutex<()>>>>,
+    closed: Cancellation,
+}
+
+/// Who submits a batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Origin<'a> {
+    /// A client, a command or a statement.
+    Caller,
+    /// A pipeline, which gives up its place in the queue when it is stopped.
+    Pipeline { stop: &'a Cancellation },
+}
+
+impl Entrance {
+    /// Fails the batches that are waiting, or would have to.
+    pub fn close(&self) {
+        self.closed.cancel();
+    }
+
+    /// # Errors
+    /// `UNAVAILABLE` once the entrance is closed.
+    pub fn require_open(&self) -> Result<()> {
+        self.closed.check().map_err(|_| shutting_down())
+    }
+
+    /// Completes when the entrance is closed.
+    pub(crate) async fn closed(&self) {
+        drop(self.closed.guard(pending::<Result<()>>()).await);
+    }
+
+    fn queue_of(&self, table: &TableId) -> Arc<tokio::sync::Mutex<()>> {
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        queues.retain(|_, queue| Arc::strong_count(queue) > 1);
+        Arc::clone(queues.entry(table.clone()).or_default())
+    }
+
+    /// Completes when a batch must stop waiting.
+    async fn interruption<T>(&self, origin: Origin<'_>) -> Result<T> {
+        match origin {
+            Origin::Pipeline { stop } => stop.guard(pending()).await,
+            Origin::Caller => {
+                let closed = self.closed.guard(pending()).await;
+                closed.map_err(|_| shutting_down())
+            }
+        }
+    }
+}
+
+impl Embedded {
+    /// Admits, runs and records a batch with one request per table, then runs or schedules the maintenance
+    /// that is due. The requests share one cancellation, and the results are in their order.
+    pub(crate) async fn run_batch(
+        &self,
+        mut requests: Vec<BatchRequest>,
+        origin: Origin<'_>,
+    ) -> Vec<Result<BatchResult>> {
+        let track = |request| Tracked::new(self, request);
+        let tracked: Vec<_> = requests.iter_mut().map(track).collect();
+        let admitted = self.admit(&requests, origin).await;
+        let time = |request| BatchTimer::attach(request, &self.options.clock);
+        let timers: Vec<_> = requests.iter_mut().map(time).collect();
+        let results = match admitted {
+            Ok((_tables, grant)) => {
+                tracked.iter().for_each(Tracked::start);
+                self.execute(&requests, grant.memory_bytes).await
+            }
+            Err(error) => {
+                let refused = |_| Err(Error::new(error.code(), error.to_string()));
+                requests.iter().map(refused).collect()
+            }
+        };
+        let mut committed = Vec::new();
+        let outcomes = requests.iter().zip(&results);
+        for ((request, result), (timer, tracked)) in outcomes.zip(timers.iter().zip(tracked)) {
+            timer.finish(request, result.as_ref().err());
+            tracked.finish(request, result);
+            if result.is_ok() && !request.dry_run {
+                committed.push(request.table.as_str());
+            }
+        }
+        if !committed.is_empty() {
+            self.note_heads();
+        }
+        for table in committed {
+            Box::pin(self.maintain_after_batch(table)).await;
+        }
+        results
+    }
+
+    /// Waits for the tables, then for a turn and a share of memory.
+    async fn admit(
+        &self,
+        requests: &[BatchRequest],
+        origin: Origin<'_>,
+    ) -> Result<(Vec<OwnedMutexGuard<()>>, Grant)> {
+        let admitted = async {
+            // ORDER: tables are taken by ascending id and before memory, so batches cannot deadlock.
+            let ids: BTreeSet<_> = requests.iter().flat_map(|r| &r.table_id).collect();
+            let mut tables = Vec::new();
+            for id in ids {
+                tables.push(self.entrance.queue_of(id).lock_owned().await);
+            }
+            Ok((tables, self.memory.admit(demand(requests, origin)).await?))
+        };
+        let waiting = async {
+            tokio::select! {
+                biased;
+                admitted = admitted => admitted,
+                interrupted = self.entrance.interruption(origin) => interrupted,
+            }
+        };
+        match requests.first() {
+            Some(first) => first.cancellation.guard(waiting).await,
+            None => waiting.await,
+        }
+    }
+
+    async fn execute(&self, requests: &[BatchRequest], memory: u64) -> Vec<Result<BatchResult>> {
+        match requests {
+            [one] => vec![Box::pin(self.coordinator.submit_within(one, memory)).await],
+            all => Box::pin(self.coordinator.submit_all_within(all, memory)).await,
+        }
+    }
+}
+
+fn demand(requests: &[BatchRequest], origin: Origin<'_>) -> Demand {
+    let sources = requests.iter().flat_map(|request| &request.sources);
+    let bytes = |source: &SourceFile| source.input.bytes().unwrap_or_default();
+    let scans = |request: &BatchRequest| request.editor.is_some() || request.snapshot.is_some();
+    Demand {
+        input_bytes: sources.map(bytes).sum(),
+        scans_table: requests.iter().any(scans),
+        is_from_pipeline: matches!(origin, Origin::Pipeline { .. }),
+    }
+}
+
+fn shutting_down() -> Error {
+    Error::new(
+        Code::Unavailable,
+        "the node is shutting down and accepts no more batches",
+    )
+}

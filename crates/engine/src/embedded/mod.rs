@@ -1,0 +1,466 @@
+//! The writer of a local directory.
+
+pub(crate) mod apply;
+pub(crate) mod columns;
+mod entrance;
+pub(crate) mod host_node;
+pub(crate) mod recovery;
+mod replay;
+mod retry;
+pub(crate) mod scrub;
+pub(crate) mod sink;
+pub mod statements;
+#[cfg(test)]
+mod tests;
+mod tracked;
+pub(crate) mod upkeep;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tidegate_apply::Limits;
+use tidegate_change::clock::{Clock, Random, SystemClock, SystemRandom};
+use tidegate_change::spec::TableSpec;
+use tidegate_change::{Error, LastingWarning, Result, TableVersion, Warning};
+use tidegate_cluster::catalog::CatalogWriter;
+use tidegate_cluster::heads::HeadsWriter;
+use tidegate_cluster::metadata::replicated::{Member, MemberOptions};
+use tidegate_cluster::{
+    ConflictCounts, Consensus, Coordinator, CoordinatorOptions, CoordinatorParts, LocalWorkers,
+    Workers,
+};
+use tidegate_delta::store::StepHook;
+use tidegate_expression::check_conditions;
+
+use crate::config::RAFT_DIRECTORY;
+use crate::embedded::upkeep::Upkeep;
+use crate::embedded::upkeep::optimize::Scheduling;
+use crate::lake::Lake;
+use crate::memory::{MemoryBudget, MemoryPlan, MemorySettings};
+use crate::monitoring::CommitLog;
+use crate::reader::Reader;
+use crate::reader::description::{HistoryLine, TableDescription, TableListing};
+use crate::spool::{RangeReader, Spool};
+use crate::stores::RemoteStores;
+
+pub use apply::{IdentifiedBatch, Submission, check_options};
+pub use entrance::Entrance;
+pub use scrub::{WorkerCache, follow};
+pub use upkeep::optimize::BackgroundUpkeep;
+
+/// Directory of input that came by stream.
+const SPOOL_DIRECTORY: &str = "spool";
+/// Directory of what the memory of batches does not hold.
+const SPILL_DIRECTORY: &str = "spill";
+
+/// How to open an [`Embedded`].
+#[derive(Clone, Debug)]
+pub struct OpenOptions {
+    /// Who executes batches.
+    pub workers: Arc<dyn Workers>,
+    /// The time.
+    pub clock: Arc<dyn Clock>,
+    /// Randomness.
+    pub random: Arc<dyn Random>,
+    /// Wait while another process holds the directory.
+    pub wait_lock: bool,
+    /// Called around every durable step.
+    pub step_hook: Option<Arc<dyn StepHook>>,
+    /// Bytes of memory that the data of a batch takes, about; what exceeds it goes to temporary files.
+    pub memory_bytes: u64,
+    /// All budgets of the process. Without it, they follow from `memory_bytes` and the machine.
+    pub memory_plan: Option<MemoryPlan>,
+    /// Root of the tables, a directory or an address of a store; `lake` below the directory where it is not
+    /// given. A directory remembers an address.
+    pub lake: Option<String>,
+    /// How object stores are reached.
+    pub stores: RemoteStores,
+    /// Make sure that the lake's store is safe also where it was found to be so before.
+    pub probe_lake: bool,
+    /// How a worker reads a range of a source database.
+    pub range_reader: Option<RangeReader>,
+}
+
+impl Default for OpenOptions {
+    fn default() -> Self {
+        Self::new(Arc::new(LocalWorkers))
+    }
+}
+
+impl OpenOptions {
+    /// The machine's clock and randomness.
+    #[must_use]
+    pub fn new(workers: Arc<dyn Workers>) -> Self {
+        Self {
+            workers,
+            clock: Arc::new(SystemClock),
+            random: Arc::new(SystemRandom),
+            wait_lock: false,
+            step_hook: None,
+            memory_bytes: MemorySettings::default().plan().batch,
+            memory_plan: None,
+            lake: None,
+            stores: RemoteStores::default(),
+            probe_lake: false,
+            range_reader: None,
+        }
+    }
+
+    /// Sets all memory budgets.
+    #[must_use]
+    pub fn with_memory(self, plan: MemoryPlan) -> Self {
+        Self {
+            memory_bytes: plan.batch,
+            memory_plan: Some(plan),
+            ..self
+        }
+    }
+
+    /// The memory budgets.
+    #[must_use]
+    pub fn memory(&self) -> MemoryPlan {
+        let settings = MemorySettings {
+            batch: Some(self.memory_bytes),
+            ..MemorySettings::default()
+        };
+        self.memory_plan.unwrap_or_else(|| settings.plan())
+    }
+}
+
+/// A directory of tables, held for writing.
+#[derive(Debug)]
+pub struct Embedded {
+    directory: PathBuf,
+    lake: Lake,
+    member: Arc<Member>,
+    /// Whether no other node writes: then readers find the tables by files beside the log.
+    is_alone: bool,
+    /// Held while one of those files is written, so that the latest state is written last.
+    publishing: Mutex<(HeadsWriter, CatalogWriter)>,
+    pub coordinator: Coordinator,
+    pub options: OpenOptions,
+    /// Input of batches that has to lie on this machine.
+    pub(crate) sources: Spool,
+    pub(crate) upkeep: Upkeep,
+    pub(crate) scheduling: Scheduling,
+    pub entrance: Entrance,
+    /// Held while the node cleans up after an erasure.
+    pub(crate) scrubbing: tokio::sync::Mutex<()>,
+    memory: MemoryBudget,
+}
+
+impl Embedded {
+    /// Takes a directory, makes it if need be, and ends what an earlier holder began.
+    ///
+    /// # Errors
+    /// `DIRECTORY_HELD` when another process has it, or what the disk says.
+    pub async fn open(directory: &Path, options: OpenOptions) -> Result<Self> {
+        let alone = MemberOptions {
+            wait_lock: options.wait_lock,
+            step_hook: options.step_hook.clone(),
+            ..MemberOptions::alone(Arc::clone(&options.random))
+        };
+        let lake = lake_of(directory, &options)?;
+        let embedded = Self::start(directory, options, lake, &alone).await?;
+        if embedded.options.probe_lake {
+            embedded.require_own_lake().await?;
+        }
+        // There is no other node to wait for.
+        embedded.member.upgrade().await?;
+        embedded.coordinator.recover().await?;
+        Box::pin(embedded.scrub_if_due()).await?;
+        embedded.write_catalog()?;
+        Ok(embedded)
+    }
+
+    /// Takes a directory as a member of a group, which need not have a leader yet.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub async fn open_member(
+        directory: &Path,
+        options: OpenOptions,
+        member: &MemberOptions,
+    ) -> Result<Self> {
+        let lake = lake_of(directory, &options)?.shared();
+        let embedded = Self::start(directory, options, lake, member).await?;
+        Ok(Self {
+            is_alone: false,
+            ..embedded
+        })
+    }
+
+    async fn start(
+        directory: &Path,
+        options: OpenOptions,
+        lake: Lake,
+        member: &MemberOptions,
+    ) -> Result<Self> {
+        let member = Member::open(&directory.join(RAFT_DIRECTORY), member).await?;
+        let member = Arc::new(member);
+        lake.take(directory, options.random.as_ref(), options.probe_lake)
+            .await?;
+        let parts = CoordinatorParts {
+            consensus: Arc::clone(&member) as Arc<dyn Consensus>,
+            workers: Arc::clone(&options.workers),
+            stores: Arc::new(lake.clone()),
+            clock: Arc::clone(&options.clock),
+            random: Arc::clone(&options.random),
+            node: member.node(),
+        };
+        let plan = options.memory();
+        let coordinator_options = CoordinatorOptions {
+            limits: Limits {
+                // For jobs that rewrite a table. Each batch brings its own share.
+                memory_bytes: plan.compaction,
+                spill_directory: Some(directory.join(SPILL_DIRECTORY)),
+                threads: None,
+            },
+            paces_vacuum: lake.is_local(),
+            observer: Some(Arc::new(CommitLog)),
+            ..CoordinatorOptions::default()
+        };
+        let embedded = Self {
+            sources: Spool::new(directory.join(SPOOL_DIRECTORY).join("sources"), u64::MAX),
+            directory: directory.to_owned(),
+            lake,
+            member,
+            is_alone: true,
+            publishing: Mutex::default(),
+            coordinator: Coordinator::new(parts, coordinator_options),
+            options,
+            upkeep: Upkeep::default(),
+            scheduling: Scheduling::default(),
+            entrance: Entrance::default(),
+            scrubbing: tokio::sync::Mutex::default(),
+            memory: MemoryBudget::new(plan),
+        };
+        embedded.clear(SPOOL_DIRECTORY);
+        embedded.clear(SPILL_DIRECTORY);
+        Ok(embedded)
+    }
+
+    /// The directory.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// The memory budgets and their use.
+    #[must_use]
+    pub fn memory(&self) -> &MemoryBudget {
+        &self.memory
+    }
+
+    /// Where the tables lie.
+    pub fn lake(&self) -> &Lake {
+        &self.lake
+    }
+
+    /// The member of the metadata group that this process is.
+    pub fn member(&self) -> &Arc<Member> {
+        &self.member
+    }
+
+    /// Creates a table, below the lake's root by its name unless the spec gives a location.
+    ///
+    /// # Errors
+    /// `TABLE_EXISTS`, `INVALID_LOCATION`, or what is wrong with the spec.
+    pub async fn create_table(&self, spec: TableSpec) -> Result<TableVersion> {
+        check_conditions(&spec)?;
+        tidegate_apply::check_supported(&spec)?;
+        let location = self
+            .lake
+            .confine(spec.location.as_deref().unwrap_or(&spec.name))?;
+        let name = spec.name.clone();
+        let version = self.coordinator.create(spec, &location).await?;
+        self.write_catalog()?;
+        self.publish(&name).await;
+        Ok(version)
+    }
+
+    /// Gives a table a new spec; its newest version where nothing changes.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `INVALID_ALTER`, or what is wrong with the spec.
+    pub async fn alter_table(&self, name: &str, spec: TableSpec) -> Result<TableVersion> {
+        check_conditions(&spec)?;
+        tidegate_apply::check_supported(&spec)?;
+        let version = self.coordinator.alter(name, spec).await?;
+        self.after_commit(name).await;
+        Ok(version)
+    }
+
+    /// Drops a table, with its files unless they are kept.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or what the store says.
+    pub async fn drop_table(&self, name: &str, keep_files: bool) -> Result<()> {
+        Box::pin(self.drop_published(name, keep_files)).await?;
+        self.write_catalog()
+    }
+
+    /// Lets a table in quarantine take writes again, once the reason is gone; its newest version.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`; the reason, when it is still there; what the store says.
+    pub async fn release_table(&self, name: &str) -> Result<TableVersion> {
+        let version = self.coordinator.release(name).await?;
+        self.after_commit(name).await;
+        Ok(version)
+    }
+
+    /// Keeps a warning with a table until it is acknowledged.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
+    pub async fn warn(&self, name: &str, warning: &Warning) -> Result<()> {
+        self.coordinator.warn(name, warning).await?;
+        self.after_commit(name).await;
+        Ok(())
+    }
+
+    /// Removes a table's warnings whose cause has ended.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
+    pub async fn withdraw(&self, name: &str, has_ended: impl Fn(&Warning) -> bool) -> Result<()> {
+        self.coordinator.withdraw(name, has_ended).await?;
+        self.after_commit(name).await;
+        Ok(())
+    }
+
+    /// Removes and returns a table's warnings with one of the codes, or all if no code is given.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
+    pub async fn acknowledge(&self, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
+        let acknowledged = self.coordinator.acknowledge(name, codes).await?;
+        self.after_commit(name).await;
+        Ok(acknowledged)
+    }
+
+    /// Takes a table that lies in the lake and that this directory does not know; returns its name.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `TABLE_EXISTS`, `INVALID_LOCATION`, or what the log says.
+    pub async fn adopt(&self, location: &str, name: Option<&str>) -> Result<String> {
+        let name = self
+            .coordinator
+            .adopt(&self.lake.confine(location)?, name)
+            .await?;
+        self.write_catalog()?;
+        self.publish(&name).await;
+        Ok(name)
+    }
+
+    /// The tables in name order.
+    ///
+    /// # Errors
+    /// What the store says.
+    pub async fn list(&self) -> Result<Vec<TableListing>> {
+        self.current_reader().await?.list().await
+    }
+
+    /// Everything about a table.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or what the log says.
+    pub async fn describe(&self, name: &str) -> Result<TableDescription> {
+        self.current_reader().await?.describe(name).await
+    }
+
+    /// The versions of a table, newest first.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or what the log says.
+    pub async fn history(&self, name: &str, limit: Option<usize>) -> Result<Vec<HistoryLine>> {
+        self.current_reader().await?.history(name, limit).await
+    }
+
+    /// How often commits of other engines met those of this process.
+    #[must_use]
+    pub fn conflicts(&self) -> ConflictCounts {
+        self.coordinator.conflicts()
+    }
+
+    /// A reader of the tables as they are now.
+    #[must_use]
+    pub fn reader(&self) -> Reader {
+        Reader::new(
+            self.lake.clone(),
+            self.member.state(),
+            self.memory.queries(),
+        )
+    }
+
+    /// A reader that sees everything that was acknowledged by any node before the call.
+    ///
+    /// # Errors
+    /// When the group cannot tell.
+    pub async fn current_reader(&self) -> Result<Reader> {
+        let state = self.coordinator.state().await?;
+        Ok(Reader::new(self.lake.clone(), state, self.memory.queries()))
+    }
+
+    /// Where temporary files go.
+    pub fn spill(&self) -> PathBuf {
+        self.directory.join(SPILL_DIRECTORY)
+    }
+
+    pub fn spool(&self) -> PathBuf {
+        self.directory.join(SPOOL_DIRECTORY)
+    }
+
+    /// Tells readers the newest versions; without it they only check less.
+    pub(crate) fn note_heads(&self) {
+        if !self.is_alone {
+            return;
+        }
+        let mut writers = self
+            .publishing
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let raft = self.directory.join(RAFT_DIRECTORY);
+        if let Err(error) = writers.0.write(&raft, &self.member.state()) {
+            tracing::warn!(%error, "failed to record the latest table versions");
+        }
+    }
+
+    /// Updates the catalog where it differs from the state.
+    fn write_catalog(&self) -> Result<()> {
+        if !self.is_alone {
+            return Ok(());
+        }
+        self.note_heads();
+        let mut writers = self
+            .publishing
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let raft = self.directory.join(RAFT_DIRECTORY);
+        let hook = self.options.step_hook.as_ref();
+        writers.1.write(&raft, &self.member.state(), hook)
+    }
+
+    /// Temporary files of a dead process are of no use to anybody.
+    fn clear(&self, name: &str) {
+        let directory = self.directory.join(name);
+        if let Err(e) = fs::remove_dir_all(&directory)
+            && e.kind() != std::io::ErrorKind::NotFound
+        {
+            let error = Error::io(directory.display(), e);
+            tracing::warn!(%error, "failed to delete temporary files");
+        }
+    }
+}
+
+/// Where the tables of a directory lie.
+///
+/// # Errors
+/// `INVALID_LOCATION`, or an I/O error.
+pub fn lake_of(directory: &Path, options: &OpenOptions) -> Result<Lake> {
+    let hook = options.step_hook.clone();
+    let lake = Lake::of(directory, options.lake.as_deref(), &options.stores, hook)?;
+    Ok(lake.cached(directory, options.stores.cache()))
+}

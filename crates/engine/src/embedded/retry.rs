@@ -1,0 +1,66 @@
+//! Retries of a committed batch whose files were archived or renamed since.
+
+use futures::FutureExt;
+use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
+
+use crate::embedded::Embedded;
+use crate::embedded::apply::Submission;
+use crate::input::source::SourceSet;
+
+impl Embedded {
+    /// The stored result of a batch whose sources no longer exist; `error` if its id is not committed.
+    ///
+    /// # Errors
+    /// `error`, or a storage error.
+    pub async fn without_sources(
+        &self,
+        table: &str,
+        id: Option<&str>,
+        error: Error,
+    ) -> Result<BatchResult> {
+        let Some(id) = id.filter(|id| !id.is_empty() && error.code() == Code::NotFound) else {
+            return Err(error);
+        };
+        self.coordinator
+            .result_of(table, &BatchId(id.to_owned()))
+            .boxed()
+            .await?
+            .ok_or(error)
+    }
+
+    /// The digest of a submission: that of the committed batch with its id, if only file names differ.
+    pub(crate) async fn digest_of(&self, submission: &Submission) -> Result<Digest> {
+        let complete = |files| submission.options.with_snapshot(files);
+        let (sent, files) = (complete(submission.input_digest), &submission.sources.files);
+        let Some(id) = submission.options.named_id() else {
+            return Ok(sent);
+        };
+        let committed = self
+            .coordinator
+            .committed_batch(&submission.table, &id)
+            .boxed()
+            .await?;
+        let Some(committed) =
+            committed.filter(|batch| batch.digest != sent && batch.sources.len() == files.len())
+        else {
+            return Ok(sent);
+        };
+        if files.iter().map(|file| &file.name).eq(&committed.sources) {
+            return Ok(sent);
+        }
+        let mut renamed = SourceSet::default();
+        renamed.files.clone_from(files);
+        for (file, name) in renamed.files.iter_mut().zip(committed.sources) {
+            file.name = name;
+        }
+        let renamed = renamed
+            .digest_with(&*self.options.workers, &submission.table)
+            .boxed()
+            .await?;
+        Ok(if complete(renamed) == committed.digest {
+            committed.digest
+        } else {
+            sent
+        })
+    }
+}

@@ -1,0 +1,212 @@
+//! Upkeep of tables: what batches leave to be done.
+//!
+//! - [`Embedded::keep_up`]: after a batch, whatever is due: `checkpoint` by the size of the log, vacuum by
+//!   `schedule`.
+//! - [`Embedded::publish`]: Iceberg metadata and `catalogs`, after every commit; `publishing` coalesces it on a node.
+//! - [`Embedded::vacuum`], [`Reader::verify`]: by hand.
+//!
+//! Nothing here changes rows, and a batch never fails because of it.
+
+mod catalogs;
+mod checkpoint;
+mod iceberg;
+pub(crate) mod optimize;
+mod publishing;
+mod schedule;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tidegate_apply::{Limits, TableCheck, VerifyWork, verify};
+use tidegate_change::spec::{MaintenanceMode, TableSpec};
+use tidegate_change::{Code, Result};
+use tidegate_cluster::{Stores, VacuumReport};
+use tidegate_delta::{DeltaLog, TableSnapshot};
+use tokio::sync::Semaphore;
+
+use crate::embedded::Embedded;
+use crate::reader::Reader;
+use crate::reader::description::resolved_spec;
+use checkpoint::Backlogs;
+use iceberg::Publications;
+
+/// Looks at a table that is written meanwhile before what is found is believed.
+const LOOKS_MAX: u32 = 3;
+/// Checkpoints, and vacuums, that run at a time.
+const CONCURRENT_JOBS: usize = 2;
+
+/// What upkeep remembers of the tables of a process.
+#[derive(Debug, Default)]
+pub(crate) struct Upkeep {
+    backlogs: Backlogs,
+    /// Separate, because a vacuum of an old table takes minutes and checkpoints must not wait for it.
+    checkpoints: Jobs,
+    vacuums: Jobs,
+    publications: Publications,
+}
+
+/// The jobs of one kind: one for each table, and few at a time.
+#[derive(Debug)]
+struct Jobs {
+    /// Tables whose job is running or waiting.
+    busy: Mutex<BTreeSet<String>>,
+    running: Semaphore,
+}
+
+impl Default for Jobs {
+    fn default() -> Self {
+        Self {
+            busy: Mutex::default(),
+            running: Semaphore::new(CONCURRENT_JOBS),
+        }
+    }
+}
+
+/// How to verify a table.
+#[derive(Clone, Debug)]
+pub struct VerifyOptions {
+    /// Whether to compare the key index with all rows, which reads the keys of the whole table.
+    pub with_index: bool,
+    /// Bytes of memory to sort keys in; what exceeds them goes to temporary files.
+    pub memory_bytes: u64,
+    /// Directory for temporary files.
+    pub spill: PathBuf,
+}
+
+impl Embedded {
+    /// Deletes files and log entries that no version inside retention needs; a dry run only says which.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `QUARANTINED`, or what the store says.
+    pub async fn vacuum(&self, table: &str, dry_run: bool) -> Result<VacuumReport> {
+        if !dry_run {
+            // Vacuum keeps every version from the last published one on.
+            self.check_and_publish(table).await;
+        }
+        let report = Box::pin(self.coordinator.vacuum(table, dry_run)).await;
+        match dry_run {
+            true => self.note_heads(),
+            false => self.after_commit(table).await,
+        }
+        report
+    }
+
+    /// Does what is due on a table after a batch: a failure is logged, since the batch is in.
+    pub(crate) async fn keep_up(&self, table: &str) {
+        let (checkpoint, vacuum) = (
+            self.checkpoint_if_due(table).await,
+            self.vacuum_if_due(table).await,
+        );
+        for (what, done) in [("checkpoint", checkpoint), ("vacuum", vacuum)] {
+            match done {
+                // It was dropped meanwhile.
+                Err(error) if error.code() == Code::TableNotFound => {}
+                Err(error) => tracing::warn!(table, %error, "maintenance failed: {what}"),
+                Ok(()) => {}
+            }
+        }
+    }
+
+    async fn checkpoint_if_due(&self, table: &str) -> Result<()> {
+        let jobs = &self.upkeep.checkpoints;
+        let Some(_turn) = Turn::take(&jobs.busy, table) else {
+            return Ok(());
+        };
+        let snapshot = self.coordinator.known_snapshot(table).await?;
+        let spec = spec_of(table, &snapshot)?.checkpoint;
+        let (id, state) = self.coordinator.known_table_named(table).await?;
+        let head = self.coordinator.published_head(&id, &state);
+        let log = DeltaLog::new(self.lake().open(&state.location)?);
+        let backlogs = &self.upkeep.backlogs;
+        if !backlogs.is_due(&log, &snapshot, &spec, head).await? {
+            return Ok(());
+        }
+        let _running = jobs.running.acquire().await;
+        let snapshot = Box::pin(self.coordinator.checkpoint(table)).await?;
+        backlogs.begin_again(&snapshot);
+        Ok(())
+    }
+
+    async fn vacuum_if_due(&self, table: &str) -> Result<()> {
+        let jobs = &self.upkeep.vacuums;
+        let Some(_turn) = Turn::take(&jobs.busy, table) else {
+            return Ok(());
+        };
+        let (_, state) = self.coordinator.known_table_named(table).await?;
+        let Some(head) = state.head else {
+            return Ok(());
+        };
+        let spec = spec_of(table, &*self.coordinator.known_snapshot(table).await?)?;
+        let retention_ms = spec.deleted_file_retention.ms();
+        let now_ms = self.options.clock.now_ms();
+        let is_due = schedule::is_vacuum_due(state.vacuumed, head, retention_ms, now_ms);
+        if spec.maintenance == MaintenanceMode::Auto && is_due {
+            let _running = jobs.running.acquire().await;
+            self.vacuum(table, false).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Reader {
+    /// Compares the newest version of a table with its files and, where it is asked for, its key index.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or what keeps it from looking; what it finds is in the report.
+    pub async fn verify(&self, table: &str, options: &VerifyOptions) -> Result<TableCheck> {
+        let mut looks = 1;
+        loop {
+            let snapshot = Arc::new(self.snapshot(table, None).await?);
+            let version = snapshot.version;
+            let work = VerifyWork {
+                root: self.root(table)?,
+                resolved: resolved_spec(table, &snapshot)?,
+                snapshot,
+                with_index: options.with_index,
+                limits: Limits {
+                    memory_bytes: options.memory_bytes,
+                    spill_directory: Some(options.spill.clone()),
+                    threads: None,
+                },
+            };
+            let check = verify(&work).await;
+            let check = check.map_err(|e| e.context(format!("table {table}")))?;
+            if check.differences_count == 0 || looks >= LOOKS_MAX {
+                return Ok(check);
+            }
+            // Files of a version that is no longer the newest may go at any time.
+            if self.log(table)?.latest_version().await? == Some(version) {
+                return Ok(check);
+            }
+            looks += 1;
+        }
+    }
+}
+
+fn spec_of(table: &str, snapshot: &TableSnapshot) -> Result<TableSpec> {
+    Ok(resolved_spec(table, snapshot)?.spec)
+}
+
+/// The right to keep a table up, which one task has at a time.
+struct Turn<'a> {
+    busy: &'a Mutex<BTreeSet<String>>,
+    table: &'a str,
+}
+
+impl<'a> Turn<'a> {
+    fn take(busy: &'a Mutex<BTreeSet<String>>, table: &'a str) -> Option<Self> {
+        let mut tables = busy.lock().unwrap_or_else(PoisonError::into_inner);
+        match tables.insert(table.to_owned()) {
+            true => Some(Self { busy, table }),
+            false => None,
+        }
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let mut tables = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
+        tables.remove(self.table);
+    }
+}

@@ -1,0 +1,95 @@
+//! Produces the files of an export, on the workers of a cluster or in this process.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use futures::{FutureExt, StreamExt, stream};
+use tidegate_apply::job::{self, export_schema};
+use tidegate_apply::{JobTable, Limits, OpenIndexes};
+use tidegate_change::{AttemptId, Code, Error, Result, TableVersion, WriterId};
+use tidegate_cluster::{JobKind, JobSize, with_pool};
+use tidegate_query::Rows;
+use tidegate_rpc::flight::ExportRequest;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::embedded::OpenOptions;
+use crate::reader::Reader;
+use crate::reader::description::resolved_spec;
+
+/// Pieces of files that wait for the caller.
+const PIECES_AHEAD: usize = 4;
+
+impl Reader {
+    /// The files of an export, as the rows of an [`ExportTicket`](tidegate_rpc::flight::ExportTicket). Dropping them
+    /// cancels the job.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `EXPIRED`, or a version without columns; failures of reading come with the rows.
+    pub async fn export_files(
+        &self,
+        request: ExportRequest,
+        options: &OpenOptions,
+        limits: Limits,
+    ) -> Result<Rows> {
+        let (name, version) = (request.table, TableVersion(request.version));
+        let snapshot = Arc::new(self.readable_snapshot(&name, Some(version)).await?);
+        if snapshot.schema().arrow().fields().is_empty() {
+            let message = format!("table {name}: version {version} has no columns yet");
+            return Err(Error::new(Code::InvalidArgument, message));
+        }
+        let table = JobTable {
+            root: self.root(&name)?,
+            location: self.location(&name)?,
+            resolved: resolved_spec(&name, &snapshot)?,
+            snapshot,
+            // It names only temporary files.
+            attempt: AttemptId {
+                writer: WriterId(0),
+                index: options.random.next_u64(),
+            },
+            now_ms: 0,
+            sources: Vec::new(),
+            indexes: OpenIndexes::default(),
+        };
+        let (sender, pieces) = mpsc::channel(PIECES_AHEAD);
+        let (mut running, workers) = (JoinSet::new(), Arc::clone(&options.workers));
+        running.spawn(async move {
+            let sizes = table
+                .snapshot
+                .files
+                .iter()
+                .map(|file| file.size.unsigned_abs());
+            let size = JobSize {
+                table: &name,
+                bytes: sizes.sum(),
+                kind: JobKind::Background,
+            };
+            let run = |pool| job::export(&table, (&limits, request.memory_bytes), pool, &sender);
+            let ended = with_pool(&*workers, size, run).await;
+            ended.map_err(|e| e.context(format!("table {name}")))
+        });
+        Ok(rows_of_task(export_schema(), pieces, running))
+    }
+}
+
+/// The rows that a task sends, followed by its failure if it has one. Dropping them stops the task.
+pub fn rows_of_task(
+    schema: SchemaRef,
+    rows: mpsc::Receiver<RecordBatch>,
+    mut running: JoinSet<Result<()>>,
+) -> Rows {
+    // The channel also closes if the task panics, which must not look like the end of the rows.
+    let failure = async move {
+        match running.join_next().await? {
+            Ok(ended) => ended.err(),
+            Err(error) => Some(Error::internal("an export failed").with_source(error)),
+        }
+    };
+    let failure = failure
+        .map(|error| stream::iter(error.map(Err)))
+        .flatten_stream();
+    Rows::new(schema, ReceiverStream::new(rows).map(Ok).chain(failure))
+}

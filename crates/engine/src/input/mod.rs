@@ -1,0 +1,8 @@
+//! The files of a batch: local paths, patterns, streams and objects, within the locations that a node allows.
+
+pub(crate) mod addresses;
+mod glob;
+pub(crate) mod source;
+
+pub use addresses::{Places, gate_of, object_gate_of};
+pub use source::{InputDigest, SourceSet};

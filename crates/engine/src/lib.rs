@@ -1,0 +1,60 @@
+//! The tables of a data directory, as a library. Embedded mode and a node both run this coordinator and log.
+//!
+//! - [`Embedded`] is the writer, and locks the directory while it exists. Pipelines write through a [`Sink`].
+//! - [`Reader`] finds tables in the catalog file, and takes no lock.
+//! - [`SourceArgument`] and [`ApplyOptions`] describe a batch.
+//!
+//! Each folder imports only those before it:
+//!
+//! - [`runtime`]: threads and timers; [`config`]: settings; [`monitoring`]: metrics and the commit log;
+//! - [`access`]: callers, permissions and the audit log; [`memory`]: budgets and admission; [`batches`]: their status;
+//! - [`stores`] opens object stores, and `lake` locates tables in them;
+//! - [`spool`] holds uploads, and [`input`] lists the files of a batch;
+//! - [`reader`] describes tables, and reads their rows and changes;
+//! - [`embedded`] commits batches and statements, and runs the maintenance that follows them;
+//! - [`erasure`] and [`export`](mod@export) are jobs on whole tables.
+//!
+//! In a data directory, `lake/` has the tables, and `raft/` the log, the lock and the catalog. `spool/` has streamed input,
+//! and `spill/` and `work-spill/` what does not fit in memory; those three are empty between batches.
+
+pub mod access;
+pub mod batches;
+pub mod config;
+pub mod embedded;
+pub mod erasure;
+pub mod export;
+pub mod input;
+mod lake;
+pub mod memory;
+pub mod monitoring;
+pub mod reader;
+pub mod runtime;
+pub mod spool;
+pub mod stores;
+
+pub use embedded::apply::ApplyOptions;
+pub use embedded::columns::with_column_change;
+pub use embedded::host_node::HostNode;
+pub use embedded::recovery::RecoveredTable;
+pub use embedded::sink::{Sink, TableBatch};
+pub use embedded::upkeep::VerifyOptions;
+pub use embedded::upkeep::optimize::Optimized;
+pub use embedded::{Embedded, OpenOptions, statements};
+pub use export::{Exported, export};
+pub use input::source::{LocalFile, LocalInput, LocalStream, SourceArgument, local_files};
+pub use lake::Lake;
+pub use monitoring::redacted_message;
+pub use reader::Reader;
+pub use reader::description::{HistoryLine, TableCondition, TableDescription, TableListing};
+pub use reader::tickets::{Opened, open as open_ticket};
+pub use spool::{RangeReader, StagedRange};
+pub use stores::RemoteStores;
+pub use tidegate_apply::erasure::Search as ErasureSearch;
+pub use tidegate_apply::{BatchObserver, BatchPhase, BatchProgress, Limits, TableCheck};
+pub use tidegate_change::{Error, Result};
+pub use tidegate_cluster::metadata::ProducerSequence;
+pub use tidegate_cluster::{ConflictCounts, Restored, VacuumReport};
+pub use tidegate_decode::FileFormat;
+pub use tidegate_iceberg::{
+    CatalogKind, CatalogStatus, Status as IcebergStatus, rest::split as iceberg_name,
+};

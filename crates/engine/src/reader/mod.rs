@@ -1,0 +1,265 @@
+//! Reading without a lock: tables are found by the catalog file, versions in their own logs.
+
+pub(crate) mod description;
+mod explain;
+pub mod tickets;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tidegate_change::clock::{Clock, SystemClock};
+use tidegate_change::spec::ResolvedSpec;
+use tidegate_change::{Code, Error, Result, TableVersion};
+use tidegate_cluster::Stores;
+use tidegate_cluster::catalog::{Catalog, CatalogTable};
+use tidegate_cluster::heads::{Head, Heads};
+use tidegate_cluster::metadata::{State, TableId};
+use tidegate_delta::{DeltaLog, TableRoot, TableSnapshot};
+use tidegate_query::{QueryMemory, require_unexpired};
+
+use crate::config::RAFT_DIRECTORY;
+use crate::lake::Lake;
+use crate::reader::description::{HistoryLine, TableDescription, TableListing};
+use crate::stores::RemoteStores;
+
+pub use description::resolved_spec;
+
+/// The tables of a directory as they were when it was opened; their versions are always the newest.
+#[derive(Clone, Debug)]
+pub struct Reader {
+    lake: Lake,
+    tables: Tables,
+    pub(crate) memory: QueryMemory,
+}
+
+/// Where a reader finds tables.
+#[derive(Clone, Debug)]
+enum Tables {
+    /// The catalog, in name order, and the heads.
+    Files(Arc<[CatalogTable]>, Arc<Heads>),
+    State(Arc<State>),
+}
+
+impl Reader {
+    /// Opens a directory for reading; one that does not exist holds no tables.
+    ///
+    /// # Errors
+    /// `CORRUPT` when the catalog cannot be read, or an I/O error.
+    pub fn open(directory: &Path) -> Result<Self> {
+        let stores = RemoteStores::default();
+        Self::open_in(directory, None, &stores)
+    }
+
+    /// The same with the address of a lake that the directory may not have used yet.
+    ///
+    /// # Errors
+    /// As [`Self::open`], and [`Lake::of`].
+    pub fn open_in(directory: &Path, lake: Option<&str>, stores: &RemoteStores) -> Result<Self> {
+        let raft = directory.join(RAFT_DIRECTORY);
+        let catalog = Catalog::read(&raft)?;
+        let tables = catalog.map(|catalog| catalog.tables).unwrap_or_default();
+        Ok(Self {
+            lake: Lake::of(directory, lake, stores, None)?,
+            tables: Tables::Files(tables.into(), Arc::new(Heads::read(&raft))),
+            memory: QueryMemory::default(),
+        })
+    }
+
+    pub(crate) fn new(lake: Lake, state: Arc<State>, memory: QueryMemory) -> Self {
+        Self {
+            // `verify` must see what the store has, and scans must not displace the index.
+            lake: lake.uncached(),
+            tables: Tables::State(state),
+            memory,
+        }
+    }
+
+    /// Sets the memory in which ordered reads sort.
+    #[must_use]
+    pub fn with_memory(self, memory: QueryMemory) -> Self {
+        Self { memory, ..self }
+    }
+
+    /// The tables in name order.
+    ///
+    /// # Errors
+    /// What the store says.
+    pub async fn list(&self) -> Result<Vec<TableListing>> {
+        let mut listings = Vec::new();
+        for name in Vec::from_iter(self.names_after(None)) {
+            listings.push(self.listing(name).await?);
+        }
+        Ok(listings)
+    }
+
+    /// A table as lists show it.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or what the store says.
+    pub async fn listing(&self, name: &str) -> Result<TableListing> {
+        let location = self.lake.shown(&self.table(name)?.location);
+        let version = self.log(name)?.latest_version().await?;
+        Ok(TableListing {
+            name: name.to_owned(),
+            location,
+            version: version.unwrap_or_default(),
+        })
+    }
+
+    /// The names of the tables behind a name, in order; of all without one.
+    pub fn names_after(&self, name: Option<&str>) -> impl Iterator<Item = &str> {
+        let names: Box<dyn Iterator<Item = &String> + Send> = match &self.tables {
+            Tables::Files(tables, _) => Box::new(tables.iter().map(|table| &table.name)),
+            Tables::State(state) => {
+                let names = state.names.iter_from(name.unwrap_or_default());
+                Box::new(
+                    names
+                        .map(|(own, _)| own)
+                        .filter(|own| self.table(own).is_ok()),
+                )
+            }
+        };
+        let names = names.map(String::as_str);
+        names.filter(move |known| name.is_none_or(|name| *known > name))
+    }
+
+    /// Everything about a table.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or what the log says.
+    pub async fn describe(&self, name: &str) -> Result<TableDescription> {
+        let location = self.lake.shown(&self.table(name)?.location);
+        let snapshot = self.snapshot(name, None).await?;
+        let log = self.log(name)?;
+        let log_bytes = log.bytes_behind(log.last_checkpoint().await?).await?;
+        let table = self.table(name)?;
+        let place = (name, table.location.as_str());
+        let now_ms = SystemClock.now_ms();
+        Ok(TableDescription {
+            iceberg: self.lake.iceberg_status(place, &snapshot, now_ms).await?,
+            catalogs: self.lake.catalog_statuses(place, &snapshot, now_ms).await?,
+            ..TableDescription::of(name, location, &snapshot, log_bytes)?
+        })
+    }
+
+    /// The versions of a table, newest first.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or what the log says.
+    pub async fn history(&self, name: &str, limit: Option<usize>) -> Result<Vec<HistoryLine>> {
+        self.check(name).await?;
+        let entries = self.log(name)?.history(limit).await?;
+        entries.into_iter().map(HistoryLine::of).collect()
+    }
+
+    /// Where a table lies.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`.
+    pub fn root(&self, name: &str) -> Result<TableRoot> {
+        self.lake.open(&self.table(name)?.location)
+    }
+
+    /// The location of a table, as the metadata names it.
+    pub(crate) fn location(&self, name: &str) -> Result<String> {
+        Ok(self.table(name)?.location)
+    }
+
+    /// The id of a table, and its location as other engines open it.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`.
+    pub fn identify(&self, name: &str) -> Result<(TableId, String)> {
+        let table = self.table(name)?;
+        Ok((table.id, self.lake.shown(&table.location)))
+    }
+
+    /// The log of a table.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`.
+    pub fn log(&self, name: &str) -> Result<DeltaLog> {
+        Ok(DeltaLog::new(self.root(name)?))
+    }
+
+    /// Compares a table's log with the newest version that was acknowledged when the directory was opened,
+    /// so that nobody reads an older table for the newest one.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`; `LOG_BEHIND_RAFT` when that version is not there, `CORRUPT` when it was changed.
+    pub async fn check(&self, name: &str) -> Result<()> {
+        let table = self.table(name)?;
+        let head = match &self.tables {
+            Tables::Files(_, heads) => heads.get(&table.id),
+            Tables::State(state) => state.tables.get(&table.id).and_then(|own| Head::of(own)),
+        };
+        match head {
+            Some(head) => {
+                let checked = head.check(&table.id, &self.log(name)?).await;
+                checked.map_err(|e| e.context(format!("table {name}")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// A version of a table, the newest without a number.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or what the log says.
+    pub async fn snapshot(
+        &self,
+        name: &str,
+        version: Option<TableVersion>,
+    ) -> Result<TableSnapshot> {
+        self.check(name).await?;
+        let snapshot = self.log(name)?.snapshot(version).await;
+        snapshot.map_err(|e| e.context(format!("table {name}")))
+    }
+
+    /// Like [`Self::snapshot`], for a caller that reads the version's rows.
+    ///
+    /// # Errors
+    /// Also `EXPIRED`, if vacuum has deleted some of its files.
+    pub async fn readable_snapshot(
+        &self,
+        name: &str,
+        version: Option<TableVersion>,
+    ) -> Result<TableSnapshot> {
+        let snapshot = self.snapshot(name, version).await?;
+        if version.is_some() {
+            let checked = Box::pin(require_unexpired(&self.log(name)?, &snapshot)).await;
+            checked.map_err(|e| e.context(format!("table {name}")))?;
+        }
+        Ok(snapshot)
+    }
+
+    /// The spec that a table had at a version.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, `EXPIRED`, or a storage error.
+    pub async fn resolved_at(&self, name: &str, version: TableVersion) -> Result<ResolvedSpec> {
+        resolved_spec(name, &self.snapshot(name, Some(version)).await?)
+    }
+
+    /// The spec that a table has at its newest version.
+    ///
+    /// # Errors
+    /// `TABLE_NOT_FOUND`, or what the log says.
+    pub async fn resolved(&self, name: &str) -> Result<ResolvedSpec> {
+        resolved_spec(name, &self.snapshot(name, None).await?)
+    }
+
+    fn table(&self, name: &str) -> Result<CatalogTable> {
+        let found = match &self.tables {
+            Tables::Files(tables, _) => {
+                let at = tables.binary_search_by(|table| table.name.as_str().cmp(name));
+                at.ok().and_then(|at| tables.get(at)).cloned()
+            }
+            Tables::State(state) => {
+                (state.table_named(name)).and_then(|(id, own)| CatalogTable::of(id, own))
+            }
+        };
+        found
+            .ok_or_else(|| Error::new(Code::TableNotFound, format!("table {name}: does not exist")))
+    }
+}

@@ -1,0 +1,7 @@
+//! Threads and timers.
+
+mod threads;
+mod timers;
+
+pub use threads::WorkThreads;
+pub use timers::{pause, within};

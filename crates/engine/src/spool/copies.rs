@@ -1,0 +1,127 @@
+//! Key ranges of a database that workers read. A range waits for its batch as a staged file, which the coordinator
+//! names and deletes.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use object_store::path::Path as StorePath;
+use tempfile::{TempDir, TempPath};
+use tidegate_apply::job::{self, Copied, CopyTask};
+use tidegate_apply::{ObjectVersion, SourceInput};
+use tidegate_change::{Error, Result};
+use tidegate_cluster::worker::CopyGate;
+use tidegate_cluster::{JobKind, JobSize, Workers, with_pool};
+use tokio::io::AsyncReadExt;
+
+use super::staging::{STAGED_SOURCE, StagedFiles, StagedWriter, Staging};
+
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// Reads the range in a request into a file of a directory. Returns the file, if it has events, and a reply.
+pub type RangeReader =
+    fn(String, PathBuf) -> BoxFuture<'static, Result<(Option<TempPath>, String)>>;
+
+/// A staged file, which is deleted when this is dropped.
+#[derive(Debug)]
+pub struct StagedRange {
+    staging: Arc<Staging>,
+    key: StorePath,
+    /// How a batch reads it; none if it has no events.
+    pub input: Option<SourceInput>,
+}
+
+impl Drop for StagedRange {
+    fn drop(&mut self) {
+        let (staging, key) = (Arc::clone(&self.staging), self.key.clone());
+        self.staging.runtime.spawn(async move {
+            if let Err(error) = staging.delete(vec![key]).await {
+                tracing::warn!(%error, "failed to delete a copied range; the next start of the node will retry");
+            }
+        });
+    }
+}
+
+/// Has the worker whose turn it is read a range. Returns the file and the reader's reply; none without other workers.
+pub(crate) async fn copy_on_worker(
+    (workers, staging): (&dyn Workers, &Arc<Staging>),
+    (table, turn): (&str, usize),
+    request: String,
+    downloads: &Path,
+) -> Result<Option<(StagedRange, String)>> {
+    let (staging, key) = (Arc::clone(staging), staging.next_key());
+    let task = CopyTask {
+        request,
+        key: key.to_string(),
+    };
+    let mut range = StagedRange {
+        staging,
+        key,
+        input: None,
+    };
+    let size = JobSize {
+        table,
+        bytes: u64::MAX,
+        // It mostly waits for the database, and must not keep a batch from its slot.
+        kind: JobKind::Background,
+    };
+    let copied = with_pool(workers, size, async |pool| match pool {
+        Some(pool) => job::copy(&*pool, turn, task).await.map(Some),
+        None => Ok(None),
+    });
+    let Some(Copied { bytes, reply }) = copied.await? else {
+        return Ok(None);
+    };
+    if let Some(bytes) = bytes {
+        let version = ObjectVersion {
+            source: STAGED_SOURCE.to_owned(),
+            key: range.key.to_string(),
+            bytes,
+            etag: None,
+        };
+        range.input = Some(SourceInput::Object(
+            range.staging.files.open(version, None, downloads)?,
+        ));
+    }
+    Ok(Some((range, reply)))
+}
+
+/// The worker's side. `directory` is for temporary files.
+pub fn copy_gate(read: RangeReader, files: StagedFiles, directory: &Path) -> CopyGate {
+    let directory = directory.to_owned();
+    Arc::new(move |task| {
+        let (files, directory) = (files.clone(), directory.clone());
+        let copying = async move {
+            let mut writer = files.create(&task.key)?;
+            let scratch =
+                std::fs::create_dir_all(&directory).and_then(|()| TempDir::new_in(&directory));
+            let scratch = scratch.map_err(|e| Error::io(directory.display(), e))?;
+            let (file, reply) = read(task.request, scratch.path().to_owned()).await?;
+            let Some(file) = file else {
+                return Ok(Copied { bytes: None, reply });
+            };
+            let bytes = upload(&file, &mut writer).await;
+            if bytes.is_err()
+                && let Err(error) = writer.abort().await
+            {
+                tracing::warn!(%error, "failed to abort the upload of a copied range");
+            }
+            let bytes = Some(bytes?);
+            tracing::info!(bytes, "copied a key range of a database");
+            Ok(Copied { bytes, reply })
+        };
+        copying.boxed()
+    })
+}
+
+async fn upload(path: &Path, writer: &mut StagedWriter) -> Result<u64> {
+    let failed = |e| Error::io(path.display(), e);
+    let mut file = tokio::fs::File::open(path).await.map_err(failed)?;
+    let (mut buffer, mut bytes) = (vec![0; BUFFER_BYTES], 0);
+    while let count @ 1.. = file.read(&mut buffer).await.map_err(failed)? {
+        writer.write(&buffer[..count]).await?;
+        bytes += count as u64;
+    }
+    writer.finish().await.map(|()| bytes)
+}

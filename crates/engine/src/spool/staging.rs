@@ -1,0 +1,265 @@
+//! The directory of the lake that holds a cluster's large uploads and copied ranges until their batches end. Workers read them there.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::UNIX_EPOCH;
+use std::{fs, io};
+
+use futures::{StreamExt, TryStreamExt};
+use object_store::path::Path as StorePath;
+use object_store::{MultipartUpload, ObjectStore, PutMode};
+use tidegate_apply::{ObjectVersion, RemoteObject};
+use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::metadata::NodeId;
+use tidegate_decode::StreamLayout;
+use tidegate_delta::error::storage;
+use tokio::runtime::Handle;
+
+use crate::lake::Lake;
+use crate::stores::RemoteStores;
+use crate::stores::download::downloaded;
+
+/// No table can have this location, because it is hidden.
+const DIRECTORY: &str = ".uploads";
+/// The [`ObjectVersion::source`] of a staged file.
+pub(crate) const STAGED_SOURCE: &str = "upload";
+/// S3 allows this many parts of one object.
+const PARTS_MAX: u64 = 10_000;
+const PART_BYTES_MIN: u64 = 8 << 20;
+/// The age at which another node's files are deleted: that node was lost, because no batch runs this long.
+const ABANDONED_MS: i64 = 7 * 24 * 3_600_000;
+
+/// Reads and writes staged files by their key.
+#[derive(Clone, Debug)]
+pub struct StagedFiles {
+    store: Arc<dyn ObjectStore>,
+    /// The same store, for writes.
+    lake: Arc<dyn ObjectStore>,
+    directory: StorePath,
+}
+
+impl StagedFiles {
+    /// # Errors
+    /// If the lake's staging location cannot be opened.
+    pub fn new(lake: &Lake, stores: &RemoteStores) -> Result<Self> {
+        Ok(Self {
+            store: lake.download_store(stores)?,
+            lake: Arc::clone(lake.top().store()),
+            directory: lake.top().path().clone().join(DIRECTORY),
+        })
+    }
+
+    /// A staged file, which is downloaded to `directory` if it is needed whole.
+    pub(crate) fn open(
+        &self,
+        version: ObjectVersion,
+        layout: Option<StreamLayout>,
+        directory: &Path,
+    ) -> Result<Arc<dyn RemoteObject>> {
+        self.confined(&version.key)?;
+        downloaded(Arc::clone(&self.store), version, layout, directory)
+    }
+
+    /// Writes a file that another node has named.
+    pub(crate) fn create(&self, key: &str) -> Result<StagedWriter> {
+        Ok(self.writer(self.confined(key)?, PART_BYTES_MIN as usize))
+    }
+
+    fn writer(&self, path: StorePath, part_bytes: usize) -> StagedWriter {
+        StagedWriter {
+            store: Arc::clone(&self.lake),
+            path,
+            part_bytes,
+            part: Vec::new(),
+            multipart: None,
+        }
+    }
+
+    fn confined(&self, key: &str) -> Result<StorePath> {
+        let path = StorePath::parse(key).ok();
+        path.filter(|own| own.prefix_matches(&self.directory))
+            .ok_or_else(|| {
+                Error::new(
+                    Code::PermissionDenied,
+                    format!("object {key} is not a staged upload"),
+                )
+            })
+    }
+}
+
+/// Writes and deletes the staged files of one process. They are named `<node>-<process>/<number>`.
+#[derive(Debug)]
+pub struct Staging {
+    pub(crate) files: StagedFiles,
+    pub(super) runtime: Handle,
+    store: Arc<dyn ObjectStore>,
+    /// The directory, if the lake is on a file system.
+    local: Option<PathBuf>,
+    node: String,
+    process: String,
+    next: AtomicU64,
+    part_bytes: usize,
+}
+
+impl Staging {
+    /// Staging for files of up to `bytes_max`. `process` must differ each time the node starts.
+    ///
+    /// # Errors
+    /// If the lake's staging location cannot be opened.
+    pub fn new(
+        lake: &Lake,
+        stores: &RemoteStores,
+        (node, process): (NodeId, u64),
+        bytes_max: u64,
+    ) -> Result<Self> {
+        let part_bytes = bytes_max.div_ceil(PARTS_MAX).max(PART_BYTES_MIN);
+        Ok(Self {
+            files: StagedFiles::new(lake, stores)?,
+            runtime: Handle::current(),
+            store: Arc::clone(lake.top().store()),
+            local: lake.is_local().then(|| lake.shown(DIRECTORY).into()),
+            node: format!("{}-", node.0),
+            process: format!("{}-{process:x}", node.0),
+            next: AtomicU64::default(),
+            part_bytes: usize::try_from(part_bytes).unwrap_or(usize::MAX),
+        })
+    }
+
+    /// A new file.
+    pub(crate) fn create(&self) -> StagedWriter {
+        self.files.writer(self.next_key(), self.part_bytes)
+    }
+
+    pub(super) fn next_key(&self) -> StorePath {
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let directory = self.files.directory.clone().join(self.process.as_str());
+        directory.join(number.to_string())
+    }
+
+    pub(crate) async fn delete(&self, paths: Vec<StorePath>) -> Result<()> {
+        let mut deleted = self
+            .store
+            .delete_stream(futures::stream::iter(paths).map(Ok).boxed());
+        while let Some(result) = deleted.next().await {
+            match result {
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => return Err(storage(&self.files.directory, error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes what earlier processes of this node left, and what lost nodes left.
+    ///
+    /// # Errors
+    /// A storage error.
+    pub async fn sweep(&self, now_ms: i64) -> Result<()> {
+        let (node, process) = (self.node.clone(), self.process.clone());
+        let is_stale = move |name: &str, modified_ms: i64| {
+            name != process && (name.starts_with(&node) || now_ms - modified_ms > ABANDONED_MS)
+        };
+        if let Some(local) = self.local.clone() {
+            let sweep =
+                move || sweep_local(&local, &is_stale).map_err(|e| Error::io(local.display(), e));
+            let swept = tokio::task::spawn_blocking(sweep).await;
+            return swept.map_err(|e| Error::internal("the sweep was dropped").with_source(e))?;
+        }
+        let directory = &self.files.directory;
+        let listed: Vec<_> = self
+            .store
+            .list(Some(directory))
+            .try_collect()
+            .await
+            .map_err(|e| storage(directory, e))?;
+        let stale = listed.into_iter().filter(|object| {
+            let owner = object
+                .location
+                .prefix_match(directory)
+                .and_then(|mut parts| parts.next());
+            owner.is_some_and(|owner| {
+                is_stale(owner.as_ref(), object.last_modified.timestamp_millis())
+            })
+        });
+        self.delete(stale.map(|object| object.location).collect())
+            .await
+    }
+}
+
+/// Removes whole directories, because the store does not list the temporary file of an unfinished upload.
+fn sweep_local(directory: &Path, is_stale: &dyn Fn(&str, i64) -> bool) -> io::Result<()> {
+    if !directory.try_exists()? {
+        return Ok(());
+    }
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let metadata = entry.metadata()?;
+        let modified = metadata
+            .modified()?
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        let modified_ms = i64::try_from(modified.as_millis()).unwrap_or(i64::MAX);
+        if metadata.is_dir() && is_stale(&entry.file_name().to_string_lossy(), modified_ms) {
+            fs::remove_dir_all(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// Writes one staged file. Unlike the store's buffered writer, it can be aborted after its last part has failed.
+#[derive(Debug)]
+pub(super) struct StagedWriter {
+    store: Arc<dyn ObjectStore>,
+    pub(super) path: StorePath,
+    part_bytes: usize,
+    part: Vec<u8>,
+    multipart: Option<Box<dyn MultipartUpload>>,
+}
+
+impl StagedWriter {
+    pub(super) async fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
+        while let Some((head, rest)) = bytes.split_at_checked(self.part_bytes - self.part.len()) {
+            self.part.extend_from_slice(head);
+            self.send().await.map_err(|e| storage(&self.path, e))?;
+            bytes = rest;
+        }
+        self.part.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    pub(super) async fn finish(&mut self) -> Result<()> {
+        if self.multipart.is_some() && !self.part.is_empty() {
+            self.send().await.map_err(|e| storage(&self.path, e))?;
+        }
+        let done = match &mut self.multipart {
+            Some(multipart) => multipart.complete().await,
+            None => {
+                let payload = std::mem::take(&mut self.part).into();
+                self.store
+                    .put_opts(&self.path, payload, PutMode::Overwrite.into())
+                    .await
+            }
+        };
+        done.map(drop).map_err(|e| storage(&self.path, e))
+    }
+
+    pub(super) async fn abort(&mut self) -> Result<()> {
+        match &mut self.multipart {
+            Some(multipart) => multipart.abort().await.map_err(|e| storage(&self.path, e)),
+            None => Ok(()),
+        }
+    }
+
+    async fn send(&mut self) -> object_store::Result<()> {
+        let part = std::mem::take(&mut self.part);
+        let multipart = match &mut self.multipart {
+            Some(multipart) => multipart,
+            slot => slot.insert(
+                self.store
+                    .put_multipart_opts(&self.path, Default::default())
+                    .await?,
+            ),
+        };
+        multipart.put_part(part.into()).await
+    }
+}

@@ -1,0 +1,315 @@
+//! Opens object stores by address.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider};
+use object_store::azure::{AzureAccessKey, AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::{ClientOptions, ObjectStore, RetryConfig, StaticCredentialProvider};
+use tidegate_change::{Code, Error, Result};
+use tidegate_delta::store::CheckedStore;
+
+use super::address::{Address, Provider};
+use super::aws_profile::{is_enabled, is_true, with_profile};
+use super::quirks::Quirks;
+use super::single_deletes::{Bucket, SingleDeletes};
+use super::{endpoint, metered};
+use crate::config::{Catalogs, ObjectCache, SecretPlace, Stores};
+
+/// Object stores that are open, by bucket. Clones are one and the same; the default is reached by the usual
+/// variables of each provider.
+#[derive(Clone, Default)]
+pub struct RemoteStores {
+    options: Arc<Stores>,
+    pub(crate) catalogs: Arc<Catalogs>,
+    open: Arc<Mutex<BTreeMap<String, Arc<dyn ObjectStore>>>>,
+}
+
+impl fmt::Debug for RemoteStores {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Clients hold credentials.
+        f.debug_struct("RemoteStores")
+            .field("options", &self.options)
+            .finish_non_exhaustive()
+    }
+}
+
+impl RemoteStores {
+    /// Stores that are reached as the options say.
+    #[must_use]
+    pub fn new(options: Stores) -> Self {
+        Self {
+            options: Arc::new(options),
+            ..Self::default()
+        }
+    }
+
+    /// The same with these catalog servers.
+    #[must_use]
+    pub fn with_catalogs(self, catalogs: Catalogs) -> Self {
+        let catalogs = Arc::new(catalogs);
+        Self { catalogs, ..self }
+    }
+
+    /// The bucket of an address; its answers have the length that was asked for.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` when options or credentials are missing or wrong.
+    pub fn open(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {
+        self.open_pool(address, "")
+    }
+
+    /// The same through a separate, named connection pool, for use on other threads.
+    ///
+    /// # Errors
+    /// As for [`Self::open`].
+    pub fn open_pool(&self, address: &Address, pool: &str) -> Result<Arc<dyn ObjectStore>> {
+        let root = format!("{} {pool}", address.root());
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(store) = open.get(&root) {
+            return Ok(Arc::clone(store));
+        }
+        let built = match address.provider {
+            Provider::S3 => self.s3(address)?,
+            Provider::Gcs => self.gcs(address)?,
+            Provider::Azure => self.azure(address)?,
+        };
+        let store: Arc<dyn ObjectStore> = Arc::new(CheckedStore::new(metered(built)));
+        open.insert(root, Arc::clone(&store));
+        Ok(store)
+    }
+
+    /// The settings of the disk cache.
+    pub(crate) fn cache(&self) -> &ObjectCache {
+        &self.options.cache
+    }
+
+    fn retry(&self) -> RetryConfig {
+        RetryConfig {
+            retry_timeout: self.options.patience.duration(),
+            max_retries: usize::MAX,
+            ..RetryConfig::default()
+        }
+    }
+
+    /// The credentials of S3 and its region, for other services of AWS.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the configuration is invalid.
+    pub fn aws_identity(&self) -> Result<(AwsCredentialProvider, Option<String>)> {
+        // The callers retry later, so this must not keep a command waiting.
+        let retry = RetryConfig {
+            max_retries: 2,
+            ..RetryConfig::default()
+        };
+        let builder = self.s3_builder()?.with_retry(retry);
+        let region = builder.get_config_value(&AmazonS3ConfigKey::Region);
+        // The builder resolves credentials only for a bucket, which is never contacted.
+        let s3 = builder.with_bucket_name("unused").build();
+        let s3 = s3.map_err(|e| {
+            Error::new(Code::InvalidArgument, "invalid AWS configuration").with_source(e)
+        })?;
+        Ok((Arc::clone(s3.credentials()), region))
+    }
+
+    fn s3(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {
+        let builder = self.s3_builder()?.with_bucket_name(&address.bucket);
+        let mut builder = with_bucket_endpoint(builder.with_retry(self.retry()), &address.bucket)?;
+        let is_directory = ["--x-s3", "--xa-s3"]
+            .iter()
+            .any(|own| address.bucket.ends_with(own));
+        // The client asks Amazon for the session of S3 Express, even with another endpoint.
+        if is_directory && custom_endpoint(&builder).is_none() {
+            builder = builder.with_s3_express(true);
+        }
+        let store = builder.clone().build().map_err(|e| unusable(address, e))?;
+        let single = (!self.options.batch_deletes).then(|| {
+            let setting = |key| builder.get_config_value(&AmazonS3ConfigKey::Client(key));
+            SingleDeletes::new(
+                Bucket::S3(store.clone()),
+                setting,
+                self.retry().retry_timeout,
+            )
+        });
+        let quirks = Quirks {
+            is_unordered: is_directory,
+            single_deletes: single.transpose().map_err(|e| unusable(address, e))?,
+            ..Quirks::default()
+        };
+        Ok(quirks.wrap(store))
+    }
+
+    fn s3_builder(&self) -> Result<AmazonS3Builder> {
+        let options = &self.options.s3;
+        let key_id = secret(options.access_key_id.as_ref())?;
+        let mut builder = s3_environment(key_id.as_deref());
+        if let Some(endpoint) = &options.endpoint {
+            builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
+        }
+        if let Some(region) = &options.region {
+            builder = builder.with_region(region);
+        }
+        if options.allow_http {
+            builder = builder.with_allow_http(true);
+        }
+        if options.virtual_hosted {
+            builder = builder.with_virtual_hosted_style_request(true);
+        }
+        if let Some(id) = key_id {
+            builder = builder.with_access_key_id(id);
+        }
+        if let Some(key) = secret(options.secret_access_key.as_ref())? {
+            builder = builder.with_secret_access_key(key);
+        }
+        if let Some(token) = secret(options.session_token.as_ref())? {
+            builder = builder.with_token(token);
+        }
+        with_profile(builder, options)
+    }
+
+    fn gcs(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {
+        let options = &self.options.gcs;
+        let mut builder = GoogleCloudStorageBuilder::from_env()
+            .with_bucket_name(&address.bucket)
+            .with_retry(self.retry());
+        if let Some(endpoint) = &options.endpoint {
+            builder = builder.with_base_url(endpoint);
+        }
+        if options.allow_http {
+            builder = builder.with_client_options(ClientOptions::new().with_allow_http(true));
+        }
+        if let Some(path) = &options.service_account {
+            builder = builder.with_service_account_path(path.display().to_string());
+        }
+        let quirks = Quirks {
+            swaps_copy_modes: true,
+            ..Quirks::default()
+        };
+        Ok(quirks.wrap(builder.build().map_err(|e| unusable(address, e))?))
+    }
+
+    fn azure(&self, address: &Address) -> Result<Arc<dyn ObjectStore>> {
+        let options = &self.options.azure;
+        // `abfss` names the account behind the container.
+        let (container, host) = match address.bucket.split_once('@') {
+            Some((container, host)) => (container, Some(host)),
+            None => (address.bucket.as_str(), None),
+        };
+        let mut builder = MicrosoftAzureBuilder::from_env()
+            .with_container_name(container)
+            .with_retry(self.retry());
+        let named = host.and_then(|host| host.split('.').next());
+        if let Some(account) = named.or(options.account.as_deref()) {
+            builder = builder.with_account(account);
+        }
+        if let Some(endpoint) = &options.endpoint {
+            builder = builder.with_endpoint(endpoint.clone());
+        }
+        if builder
+            .get_config_value(&AzureConfigKey::Endpoint)
+            .is_none()
+            && let Some(endpoint) = host.and_then(endpoint::azure_blob)
+        {
+            builder = builder.with_endpoint(endpoint);
+        }
+        if options.use_emulator {
+            builder = builder.with_use_emulator(true);
+        }
+        if options.allow_http {
+            builder = builder.with_allow_http(true);
+        }
+        if let Some(key) = secret(options.access_key.as_ref())? {
+            // A bearer token in the environment would take precedence over a plain access key.
+            let parsed = AzureAccessKey::try_new(&key).map_err(|e| unusable(address, e.into()))?;
+            let provider = StaticCredentialProvider::new(AzureCredential::AccessKey(parsed));
+            builder = builder
+                .with_access_key(key)
+                .with_credentials(Arc::new(provider));
+        }
+        self.build_azure(&builder, container)
+            .map_err(|e| unusable(address, e))
+    }
+
+    fn build_azure(
+        &self,
+        builder: &MicrosoftAzureBuilder,
+        container: &str,
+    ) -> object_store::Result<Arc<dyn ObjectStore>> {
+        let store = builder.clone().build()?;
+        let get = |key| builder.get_config_value(&key);
+        let is_set = |key| get(key).is_some_and(|own| is_true(&own));
+        let account = get(AzureConfigKey::AccountName).unwrap_or_default();
+        let url = get(AzureConfigKey::Endpoint).unwrap_or_else(|| {
+            match is_set(AzureConfigKey::UseFabricEndpoint) {
+                true => format!("https://{account}.blob.fabric.microsoft.com"),
+                false => format!("https://{account}.blob.core.windows.net"),
+            }
+        });
+        let is_onelake = account == "onelake" || url.contains(".fabric.microsoft.com");
+        if is_set(AzureConfigKey::UseEmulator) || (self.options.batch_deletes && !is_onelake) {
+            return Ok(Arc::new(store));
+        }
+        let bucket = Bucket::Azure {
+            container_url: format!("{}/{container}", url.trim_end_matches('/')),
+            account,
+            credentials: Arc::clone(store.credentials()),
+        };
+        let setting = |key| get(AzureConfigKey::Client(key));
+        let single_deletes = Some(SingleDeletes::new(
+            bucket,
+            setting,
+            self.retry().retry_timeout,
+        )?);
+        let quirks = Quirks {
+            single_deletes,
+            ..Quirks::default()
+        };
+        Ok(quirks.wrap(store))
+    }
+}
+
+/// The settings in `AWS_*` variables that are not empty.
+///
+/// A session token is valid only with its own access key, so it is left out when another key is configured.
+fn s3_environment(key_id: Option<&str>) -> AmazonS3Builder {
+    let is_other_key =
+        key_id.is_some_and(|id| std::env::var("AWS_ACCESS_KEY_ID").ok().as_deref() != Some(id));
+    std::env::vars_os()
+        .filter_map(|(name, value)| {
+            let name = name.to_str().filter(|name| name.starts_with("AWS_"))?;
+            let key: AmazonS3ConfigKey = name.to_ascii_lowercase().parse().ok()?;
+            Some((key, value.into_string().ok()?))
+        })
+        .filter(|(_, value)| !value.is_empty())
+        .filter(|(key, _)| !(is_other_key && *key == AmazonS3ConfigKey::Token))
+        .fold(AmazonS3Builder::new(), |builder, (key, value)| {
+            builder.with_config(key, value)
+        })
+}
+
+/// With virtual-hosted addressing, `object_store` expects a custom endpoint to name the bucket already.
+fn with_bucket_endpoint(builder: AmazonS3Builder, bucket: &str) -> Result<AmazonS3Builder> {
+    let is_virtual = is_enabled(&builder, AmazonS3ConfigKey::VirtualHostedStyleRequest);
+    let Some(custom) = custom_endpoint(&builder).filter(|_| is_virtual) else {
+        return Ok(builder);
+    };
+    let invalid = || Error::new(Code::InvalidArgument, "stores.s3.endpoint: expected a URL");
+    let url = endpoint::virtual_hosted(&custom, bucket).ok_or_else(invalid)?;
+    Ok(builder.with_config(AmazonS3ConfigKey::S3Endpoint, url))
+}
+
+fn custom_endpoint(builder: &AmazonS3Builder) -> Option<String> {
+    let get = |key| builder.get_config_value(&key);
+    get(AmazonS3ConfigKey::S3Endpoint).or_else(|| get(AmazonS3ConfigKey::Endpoint))
+}
+
+fn secret(place: Option<&SecretPlace>) -> Result<Option<String>> {
+    place.map(SecretPlace::read).transpose()
+}
+
+fn unusable(address: &Address, error: object_store::Error) -> Error {
+    let message = format!("store {}: invalid configuration", address.root());
+    Error::new(Code::InvalidArgument, message).with_source(error)
+}

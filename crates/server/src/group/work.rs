@@ -1,0 +1,371 @@
+//! What a node does for batches, its own and those of others, and how the cluster hears of it.
+//!
+//! A node with role `worker` tells the leader that it lives; the leader places it. A node with the log hears
+//! workers while it leads, and gives its own batches to those that are placed. A node that only works has an
+//! id in its directory, as one with the log has.
+
+use std::fs;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+use tidegate_apply::job::Pool;
+use tidegate_apply::{LARGE_RUN_ENTRIES, Limits};
+use tidegate_change::clock::Clock;
+use tidegate_change::{Code, Error, Random, Result};
+use tidegate_cluster::metadata::NodeId;
+use tidegate_cluster::metadata::replicated::Member;
+use tidegate_cluster::placement::{MetadataView, PlacementKeeper, Placements, Seat};
+use tidegate_cluster::remote::RemoteParts;
+use tidegate_cluster::worker::grpc::{BeatClient, GrpcLinks, WorkEndpoint, work_service};
+use tidegate_cluster::worker::{Gates, KEEP_EVERY, Worker, WorkerLinks, WorkerParts};
+use tidegate_cluster::{Consensus, JobSize, RemoteWorkers, Workers};
+use tidegate_engine::embedded::WorkerCache;
+use tidegate_engine::input::{gate_of, object_gate_of};
+use tidegate_engine::runtime::{WorkThreads, pause, within};
+use tidegate_engine::spool::{StagedFiles, copy_gate};
+use tidegate_engine::{Lake, OpenOptions};
+use tidegate_rpc::internal::work_service_server::WorkServiceServer;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+use crate::config::{Config, NodeRole};
+use crate::group::{Channels, LakeCheck};
+
+/// Directory of what the memory of work for others does not hold.
+const SPILL_DIRECTORY: &str = "work-spill";
+/// File with the id of a node without the log.
+const NODE_FILE: &str = "worker.json";
+/// Signs of life in the time after which a silent node is gone.
+const BEATS: u32 = 6;
+/// Time between two looks at what was held for a node that stops.
+const DRAIN_PAUSE: Duration = Duration::from_millis(50);
+
+/// What a node does for batches. Clones are one and the same.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeWork {
+    pub(crate) worker: Arc<Worker>,
+    links: Arc<GrpcLinks>,
+    threads: Arc<WorkThreads>,
+    /// Threads for the tasks that yield to batches.
+    behind: Arc<WorkThreads>,
+    clock: Arc<dyn Clock>,
+    endpoint: String,
+    random: Arc<dyn Random>,
+    bytes_per_worker: u64,
+    lake_check: LakeCheck,
+    /// None on a node with the log, which cleans up by itself.
+    cache: Option<WorkerCache>,
+}
+
+/// Who a node without the log is.
+#[derive(Debug, Serialize, Deserialize)]
+struct NodeFile {
+    node_id: u64,
+}
+
+impl NodeWork {
+    /// The work of a node.
+    ///
+    /// # Errors
+    /// If its threads cannot be started.
+    pub(crate) fn new(
+        config: &Config,
+        options: &OpenOptions,
+        (stores, channels): (Arc<Lake>, &Channels),
+        (node, endpoint): (NodeId, String),
+        threads: Arc<WorkThreads>,
+    ) -> Result<Self> {
+        let links = Arc::new(GrpcLinks::new(channels.transport_options()));
+        let spill = config.data.join(SPILL_DIRECTORY);
+        clear(&spill);
+        let lake_check = LakeCheck::new(
+            Lake::clone(&stores),
+            channels.clone(),
+            endpoint.clone(),
+            config.cluster.peers.clone(),
+        );
+        let cache = (!config.has_role(NodeRole::Meta))
+            .then(|| WorkerCache::new(Lake::clone(&stores), &config.data));
+        let staged = StagedFiles::new(&stores, &options.stores)?;
+        let worker = Worker::new(WorkerParts {
+            stores,
+            gates: Gates {
+                files: gate_of(&config.sources),
+                copies: options
+                    .range_reader
+                    .map(|read| copy_gate(read, staged.clone(), &spill)),
+                objects: object_gate_of(&config.sources, &options.stores, staged, &spill),
+            },
+            links: Arc::clone(&links) as Arc<dyn WorkerLinks>,
+            clock: Arc::clone(&options.clock),
+            limits: Limits {
+                memory_bytes: match config.has_role(NodeRole::Worker) {
+                    true => options.memory().worker,
+                    // It runs no tasks; its workers are assumed to have this much until they report.
+                    false => options.memory_bytes,
+                },
+                spill_directory: Some(spill),
+                threads: None,
+            },
+            // Later batches leave the runs alone that are as large.
+            run_entries_min: LARGE_RUN_ENTRIES,
+            node,
+            incarnation: options.random.next_u64(),
+        });
+        Ok(Self {
+            worker,
+            links,
+            threads,
+            behind: Arc::new(WorkThreads::start_behind()?),
+            clock: Arc::clone(&options.clock),
+            endpoint,
+            random: Arc::clone(&options.random),
+            bytes_per_worker: config.cluster.bytes_per_worker.0,
+            lake_check,
+            cache,
+        })
+    }
+
+    /// What other nodes ask this one to do.
+    pub(crate) fn service(&self) -> WorkServiceServer<WorkEndpoint> {
+        work_service(
+            Arc::clone(&self.worker),
+            self.handle(),
+            self.behind.handle(),
+        )
+    }
+
+    /// The threads that work runs on.
+    pub(crate) fn handle(&self) -> Handle {
+        self.threads.handle()
+    }
+
+    /// What executes the batches of this node.
+    pub(crate) fn workers(&self, member: &Arc<Member>) -> RemoteWorkers {
+        RemoteWorkers::new(RemoteParts {
+            placements: Arc::clone(member) as Arc<dyn Placements>,
+            links: Arc::clone(&self.links) as Arc<dyn WorkerLinks>,
+            local: Arc::clone(&self.worker),
+            endpoint: self.endpoint.clone(),
+            random: Arc::clone(&self.random),
+            clock: Arc::clone(&self.clock),
+            bytes_per_worker: self.bytes_per_worker,
+            keep_every: KEEP_EVERY,
+        })
+    }
+
+    /// Tells the leader for ever that this node works, unless it does not.
+    pub(crate) fn start_beats(&self, config: &Config) -> Option<JoinHandle<Error>> {
+        if !config.has_role(NodeRole::Worker) || !config.is_clustered() {
+            return None;
+        }
+        let beats = Beats {
+            client: self.beat_client(config),
+            cache: self.cache.clone(),
+            worker: Arc::clone(&self.worker),
+            pause: config.cluster.gone_after.duration() / BEATS,
+        };
+        let (lake_check, random) = (self.lake_check.clone(), Arc::clone(&self.random));
+        let has_steward = config.has_role(NodeRole::Meta);
+        Some(tokio::spawn(async move {
+            match lake_check.wait(has_steward, random.as_ref()).await {
+                Ok(()) => beats.run().await,
+                Err(error) => error,
+            }
+        }))
+    }
+
+    fn beat_client(&self, config: &Config) -> BeatClient {
+        let seat = Seat {
+            node: self.worker.node(),
+            incarnation: self.worker.incarnation(),
+            endpoint: self.endpoint.clone(),
+        };
+        BeatClient::new(Arc::clone(&self.links), config.cluster.peers.clone(), seat)
+    }
+
+    /// Takes no more work and waits until what was begun has ended, no longer than the drain.
+    pub(crate) async fn drain(&self, config: &Config) {
+        let limit = config.drain.duration();
+        if !config.has_role(NodeRole::Worker) || !config.is_clustered() {
+            return;
+        }
+        let mut client = self.beat_client(config);
+        let every = config.cluster.gone_after.duration() / BEATS;
+        let told = async {
+            let mut is_told = false;
+            // Silence would be taken for death, and what still runs here would be done again elsewhere.
+            loop {
+                match within(every, client.beat(true)).await {
+                    Some(told) => is_told |= told.is_ok(),
+                    None => client.give_up(),
+                }
+                if is_told && self.worker.jobs_count() == 0 {
+                    return;
+                }
+                pause(DRAIN_PAUSE).await;
+            }
+        };
+        // When the whole cluster stops there is no leader left to tell.
+        let idle_without_leader = async {
+            pause(config.cluster.election.duration()).await;
+            while self.worker.jobs_count() > 0 {
+                pause(DRAIN_PAUSE).await;
+            }
+        };
+        let drained = futures::future::select(Box::pin(told), Box::pin(idle_without_leader));
+        if within(limit, drained).await.is_none() {
+            tracing::warn!("the drain timed out; other workers will redo the unfinished work");
+        }
+    }
+}
+
+struct Beats {
+    client: BeatClient,
+    cache: Option<WorkerCache>,
+    worker: Arc<Worker>,
+    pause: Duration,
+}
+
+impl Beats {
+    /// Follows an erasure's request to clean up, before the worker takes tasks.
+    fn scrub(&mut self) -> Result<()> {
+        let index = self.client.scrub_requested;
+        if let Some(cache) = self.cache.as_ref().filter(|_| index > self.client.scrubbed) {
+            cache.scrub(index)?;
+            self.client.scrubbed = index;
+        }
+        Ok(())
+    }
+
+    /// Returns why the cluster wants nothing of this process, which a new one may find otherwise.
+    async fn run(mut self) -> Error {
+        loop {
+            match within(self.pause, self.client.beat(false)).await {
+                Some(Ok(epoch)) => match self.scrub() {
+                    Ok(()) => self.worker.learn_epoch(epoch),
+                    Err(error) => return error,
+                },
+                Some(Err(error)) if error.code() == Code::InvalidArgument => return error,
+                Some(Err(error)) => tracing::debug!(%error, "failed to send a heartbeat"),
+                None => self.client.give_up(),
+            }
+            pause(self.pause).await;
+        }
+    }
+}
+
+/// What hears workers on a node with the log, and keeps the placement while the node leads.
+pub(crate) fn keeper_of(
+    member: &Arc<Member>,
+    options: &OpenOptions,
+    config: &Config,
+) -> Arc<PlacementKeeper> {
+    let gone_after = config.cluster.gone_after.duration();
+    Arc::new(PlacementKeeper::new(
+        Arc::clone(member) as Arc<dyn Consensus>,
+        Arc::clone(member) as Arc<dyn MetadataView>,
+        Arc::clone(&options.clock),
+        u64::try_from(gone_after.as_nanos()).unwrap_or(u64::MAX),
+    ))
+}
+
+/// Keeps the placement for ever.
+pub(crate) fn start_keeping(keeper: Arc<PlacementKeeper>, config: &Config) -> JoinHandle<Error> {
+    let every = config.cluster.gone_after.duration() / BEATS;
+    tokio::spawn(async move {
+        loop {
+            if let Err(error) = keeper.tick().await {
+                tracing::debug!(%error, "failed to update the worker placement");
+            }
+            pause(every).await;
+        }
+    })
+}
+
+/// The id of a node without the log, issued once for its directory.
+///
+/// # Errors
+/// What the disk says; `CORRUPT` for a file that holds no id.
+pub(crate) fn node_without_log(data: &Path, random: &dyn Random) -> Result<NodeId> {
+    let path = data.join(NODE_FILE);
+    let failed = |e| Error::io(path.display(), e);
+    match fs::read(&path) {
+        Ok(bytes) => {
+            let file: NodeFile = serde_json::from_slice(&bytes).map_err(|e| {
+                Error::corrupt(format!("{}: invalid node id", path.display())).with_source(e)
+            })?;
+            return Ok(NodeId(file.node_id));
+        }
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
+        Err(e) => return Err(failed(e)),
+    }
+    let node = NodeFile {
+        node_id: random.next_u64(),
+    };
+    let bytes = serde_json::to_vec(&node)
+        .map_err(|e| Error::internal("failed to serialize the node id").with_source(e))?;
+    fs::create_dir_all(data).map_err(failed)?;
+    let new = data.join(format!("{NODE_FILE}.new"));
+    fs::write(&new, bytes).map_err(failed)?;
+    let synced = fs::File::open(&new).and_then(|file| file.sync_all());
+    synced.map_err(failed)?;
+    fs::rename(&new, &path).map_err(failed)?;
+    Ok(NodeId(node.node_id))
+}
+
+/// Temporary files of a dead process are of no use to anybody.
+fn clear(directory: &Path) {
+    if let Err(e) = fs::remove_dir_all(directory)
+        && e.kind() != std::io::ErrorKind::NotFound
+    {
+        let error = Error::io(directory.display(), e);
+        tracing::warn!(%error, "failed to delete temporary files");
+    }
+}
+
+/// The workers of a node that is being opened: they are known when its log is.
+#[derive(Debug, Default)]
+pub(crate) struct LateWorkers(OnceLock<RemoteWorkers>);
+
+impl LateWorkers {
+    pub(crate) fn set(&self, workers: RemoteWorkers) {
+        // Set once, by who made it.
+        let _ = self.0.set(workers);
+    }
+}
+
+#[async_trait]
+impl Workers for LateWorkers {
+    async fn pool(&self, job: JobSize<'_>) -> Result<Option<Arc<dyn Pool>>> {
+        match self.0.get() {
+            Some(workers) => workers.pool(job).await,
+            None => Err(Error::new(Code::Unavailable, "the node is starting")),
+        }
+    }
+
+    fn count(&self) -> usize {
+        self.0.get().map_or(1, Workers::count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_change::clock::SystemRandom;
+
+    use super::*;
+
+    #[test]
+    fn a_directory_gives_a_node_its_id_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("data");
+        let first = node_without_log(&data, &SystemRandom).unwrap();
+        assert_eq!(node_without_log(&data, &SystemRandom).unwrap(), first);
+        fs::write(data.join(NODE_FILE), b"{").unwrap();
+        let error = node_without_log(&data, &SystemRandom).unwrap_err();
+        assert_eq!(error.code(), Code::Corrupt);
+    }
+}

@@ -1,0 +1,114 @@
+//! What all services of a node work with.
+
+mod exports;
+pub(crate) mod runs;
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::Workers;
+use tidegate_cluster::placement::PlacementKeeper;
+use tidegate_engine::Embedded;
+use tidegate_engine::runtime::WorkThreads;
+use tidegate_engine::spool::{Spool, Staging};
+use tidegate_rpc::peers::Peers;
+use tokio::sync::{Semaphore, watch};
+
+use self::runs::Runs;
+use crate::batches::Batches;
+use crate::config::Config;
+use crate::group::Elsewhere;
+use crate::group::work::NodeWork;
+use crate::health::Health;
+
+/// What all services of a node work with. Clones are one and the same.
+///
+/// A trait object, so that the compiler need not find out for each method of each service that all the types in it may
+/// be shared between threads: that took two thirds of the time of building this crate.
+#[derive(Clone)]
+pub(crate) struct Serving(Arc<dyn Deref<Target = Parts> + Send + Sync>);
+
+/// Exports that a node coordinates at a time. They divide an amount of memory equal to that of its queries.
+pub(crate) const CONCURRENT_EXPORTS: usize = 2;
+
+/// What a node serves with.
+#[derive(Debug)]
+pub(crate) struct Parts {
+    pub(crate) embedded: Arc<Embedded>,
+    /// Whether the node runs inside an embedded command.
+    pub(crate) is_hosted: bool,
+    pub(crate) batches: Batches,
+    pub(crate) jobs: Runs,
+    pub(crate) threads: Arc<WorkThreads>,
+    pub(crate) spool: Spool,
+    /// Takes large uploads, in a cluster.
+    pub(crate) staging: Option<Arc<Staging>>,
+    /// Turns of puts that are received.
+    pub(crate) puts: Arc<Semaphore>,
+    /// Turns of exports.
+    pub(crate) exports: Arc<Semaphore>,
+    pub(crate) config: Arc<Config>,
+    /// How others reach this node.
+    pub(crate) endpoint: String,
+    /// Who belongs to the cluster, and the way to them.
+    pub(crate) elsewhere: Elsewhere,
+    /// Who is a node of the cluster.
+    pub(crate) peers: Peers,
+    pub(crate) health: Arc<Health>,
+    /// Parts of batches that it does, its own and those of others; none where no other node is.
+    pub(crate) work: Option<ServedWork>,
+    pub(crate) stops: watch::Sender<bool>,
+}
+
+impl Deref for Serving {
+    type Target = Parts;
+
+    fn deref(&self) -> &Parts {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Serving {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (**self).fmt(f)
+    }
+}
+
+impl Serving {
+    pub(crate) fn new(parts: Parts) -> Self {
+        Self(Arc::new(Box::new(parts)))
+    }
+
+    /// Ends what would go on without end: watches wait no more, batches are taken no more.
+    pub(crate) fn begin_stop(&self) {
+        self.stops.send_replace(true);
+        self.batches.close();
+    }
+
+    /// Whether the node has begun to stop.
+    pub(crate) fn is_stopping(&self) -> bool {
+        *self.stops.borrow()
+    }
+
+    /// Waits until the node stops.
+    pub(crate) async fn stopped(&self) {
+        let mut stops = self.stops.subscribe();
+        // The sender lives as long as this value: the wait cannot fail.
+        let _ = stops.wait_for(|stops| *stops).await;
+    }
+
+    /// What those hear who wait while the node stops.
+    pub(crate) fn stopping() -> Error {
+        Error::new(Code::Unavailable, "the node is shutting down")
+    }
+}
+
+/// What a node with the log does for batches.
+#[derive(Clone, Debug)]
+pub(crate) struct ServedWork {
+    pub(crate) own: NodeWork,
+    /// Hears workers while the node leads.
+    pub(crate) keeper: Arc<PlacementKeeper>,
+}
