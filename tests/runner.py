@@ -11,11 +11,14 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
+
+import cpu_time
 
 # These need root. `tests/run --full partitions` selects them by name.
 PRIVILEGED = "tests/main cluster::partitions::"
@@ -40,11 +43,19 @@ class Test:
     directory: Path
     is_unit: bool
     seconds: float = 0.0
+    cpu_seconds: float = 0.0
+    child_cpu_seconds: float = 0.0
 
     def rank(self) -> tuple[int, bool, str]:
         """Unit tests are short, and go last."""
         slow = (number for number, prefix in enumerate(SLOWEST) if self.label.startswith(prefix))
         return next(slow, len(SLOWEST)), self.is_unit, self.label
+
+    def cost(self) -> cpu_time.Cost:
+        """Tests are grouped by program, and in a crate's `main` program also by directory."""
+        program, _, name = self.label.partition(" ")
+        group = f"{program} {name.partition('::')[0]}" if program.endswith("/main") else program
+        return cpu_time.Cost(group, self.label, self.cpu_seconds, self.child_cpu_seconds, self.seconds)
 
 
 def discover(package: str | None, ignored: bool) -> Iterator[Test]:
@@ -82,17 +93,22 @@ def passes(test: Test, timeout: int) -> bool:
     with tempfile.TemporaryFile("w+", errors="replace") as log:
         process = subprocess.Popen(test.command, cwd=test.directory, stdout=log, stderr=log, process_group=0)
         RUNNING.add(process.pid)
-        try:
-            failure = "FAILED" if process.wait(timeout) else None
-        except subprocess.TimeoutExpired:
-            failure = f"TIMED OUT after {timeout} s"
+        timer = threading.Timer(timeout, stop, [process.pid])
+        timer.start()
+        own_cpu_seconds = cpu_time.wait_for_exit(process.pid)
+        timer.cancel()
         # Also stops any node that the test left running.
         stop(process.pid)
+        _, status, usage = os.wait4(process.pid, 0)
+        process.returncode = os.waitstatus_to_exitcode(status)
         test.seconds = time.monotonic() - start
-        if failure:
+        test.cpu_seconds = cpu_time.seconds_of(usage) + cpu_time.reap_group(process.pid)
+        test.child_cpu_seconds = test.cpu_seconds - own_cpu_seconds
+        if process.returncode:
+            failure = f"TIMED OUT after {timeout} s" if test.seconds >= timeout else "FAILED"
             log.seek(0)
             print(f"{failure}: {test.label}\n{log.read()}", flush=True)
-    return failure is None
+    return process.returncode == 0
 
 
 def main() -> int:
@@ -110,6 +126,7 @@ def main() -> int:
         and (PRIVILEGED in options.filters or not test.label.startswith(PRIVILEGED))
     ]
     tests.sort(key=Test.rank)
+    cpu_time.adopt_orphans()
     with ThreadPoolExecutor(options.jobs) as pool:
         try:
             passed = sum(pool.map(lambda test: passes(test, options.timeout), tests))
@@ -118,8 +135,7 @@ def main() -> int:
             for group in RUNNING.copy():
                 stop(group)
             return 130
-    for test in sorted(tests, key=lambda test: -test.seconds)[:20]:
-        print(f"{test.seconds:6.1f} s  {test.label}")
+    print(*cpu_time.report("rust", [test.cost() for test in tests]), sep="\n")
     print(f"{passed} passed, {len(tests) - passed} failed")
     return 0 if tests and passed == len(tests) else 1
 

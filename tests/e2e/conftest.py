@@ -8,16 +8,30 @@ import os
 import random
 import socket
 import subprocess
+import sys
 import time
 from pathlib import Path
 
 import pytest
+from sample_seed import SEED
 
 ROOT = Path(__file__).resolve().parents[2]
 # The slowest tests start first, so that no core is idle at the end. The report of a run lists them.
 SLOWEST = ["test_a_real_capture", "test_packages.py", "test_format_1.py", "test_six_pipelines", "test_manual_examples"]
 # Below the ports of the Rust tests, and those that the system gives to outgoing connections.
 PORTS = range(10_000, 20_000)
+
+
+def pytest_configure(config):
+    # Some suites of the full tier replace the `pythonpath` of pytest.ini.
+    sys.path.append(str(ROOT / "tests"))
+    from cpu_report import CpuReport
+
+    config.pluginmanager.register(CpuReport())
+
+
+def pytest_terminal_summary(terminalreporter):
+    terminalreporter.line(f"To repeat this sample, set TIDEGATE_TEST_SEED={SEED}")
 
 
 def pytest_collection_modifyitems(config, items):
@@ -28,7 +42,7 @@ def pytest_collection_modifyitems(config, items):
         elif marker := item.get_closest_marker("sampled"):
             samples[item.originalname, marker.args[0]].append(item)
     for (name, share), variants in samples.items():
-        random.Random(os.environ.get("TIDEGATE_TEST_SEED", "0") + name).shuffle(variants)
+        random.Random(f"{SEED}{name}").shuffle(variants)
         unwanted += variants[math.ceil(len(variants) / share) :]
     config.hook.pytest_deselected(items=unwanted)
     items[:] = [item for item in items if item not in unwanted]

@@ -4,7 +4,6 @@ import contextlib
 import io
 import itertools
 import json
-import os
 import random
 import re
 import signal
@@ -15,8 +14,7 @@ import time
 import deltalake
 import pyarrow.parquet
 from live_files import files_in
-
-SEED = int(os.environ.get("TIDEGATE_TEST_SEED", "1"))
+from sample_seed import SEED
 
 
 class Mirror:

@@ -53,14 +53,13 @@ pub fn discover(folder: &Path) -> Result<Vec<Case>> {
 }
 
 /// All cases in the full tier, and otherwise a sixteenth. Each `path` through the product gets its own sample, which
-/// `TIDEGATE_TEST_SEED` changes.
+/// depends on [`crate::workspace::seed`].
 ///
 /// # Errors
 /// As [`discover`], or if the seed is not a number.
 pub fn sample(path: &str) -> Result<Vec<Case>> {
     let mut cases = discover(&crate::workspace::tests_dir("cases"))?;
-    let seed = std::env::var("TIDEGATE_TEST_SEED").map_or(Ok(0), |text| text.parse::<u64>());
-    let seed = seed.context("TIDEGATE_TEST_SEED: expected a number")?;
+    let seed = crate::workspace::seed()?;
     let mix = |seed: u64, byte| seed.wrapping_mul(31).wrapping_add(u64::from(byte));
     cases.shuffle(&mut StdRng::seed_from_u64(path.bytes().fold(seed, mix)));
     cases.truncate(cases.len().div_ceil(by_tier(16, 1)));

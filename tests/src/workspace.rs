@@ -61,6 +61,18 @@ pub fn output_of(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
+/// The seed of the samples: `TIDEGATE_TEST_SEED`, or else the number that `tests/seed` derives from the commit.
+///
+/// # Errors
+/// If `TIDEGATE_TEST_SEED` is not a number.
+pub fn seed() -> Result<u64> {
+    let seed = output_of(&mut Command::new(tests_dir("seed")))?
+        .trim()
+        .parse()?;
+    println!("To repeat this sample, set TIDEGATE_TEST_SEED={seed}");
+    Ok(seed)
+}
+
 /// What `cargo metadata` says for this platform.
 ///
 /// # Errors

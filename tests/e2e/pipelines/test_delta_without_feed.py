@@ -1,7 +1,6 @@
 """The changes of a Delta source without a change data feed come from its files."""
 
 import json
-import os
 import random
 from collections import Counter
 
@@ -9,6 +8,7 @@ import pyarrow
 import pytest
 from deltalake import DeltaTable, QueryBuilder, write_deltalake
 from pipeline_events import once, pipeline
+from sample_seed import SEED
 
 MAP = pyarrow.map_(pyarrow.string(), pyarrow.int64())
 SCHEMA = pyarrow.schema({"id": pyarrow.int64(), "v": pyarrow.int64(), "part": pyarrow.string(), "tags": MAP})
@@ -46,7 +46,7 @@ def check_copy(cli, path):
 
 @pytest.mark.parametrize("partition_by", [None, ["part"]], ids=["plain", "partitioned"])
 def test_every_operation_of_delta_rs_is_followed(cli, partition_by):
-    path, rng = cli.cwd / "old", random.Random(os.environ.get("TIDEGATE_TEST_SEED", "0"))
+    path, rng = cli.cwd / "old", random.Random(SEED)
 
     def rows(ids):
         parts = ["a b/é", "c", None]

@@ -3,7 +3,6 @@
 import contextlib
 import io
 import json
-import os
 import random
 import re
 
@@ -11,8 +10,8 @@ import fastavro
 import pyarrow.parquet
 import zstandard
 from live_files import paths_below
+from sample_seed import SEED
 
-SEED = os.environ.get("TIDEGATE_TEST_SEED", "0")
 ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 COLUMNS = {"id": "string", "seq": "long", "op": "string", "note": "string", "n": "long"}
 CDC = {"keys": ["id"], "sequence_by": "seq", "apply_as_deletes": "op = 'd'", "on_invalid": "quarantine"}
@@ -66,7 +65,7 @@ class People:
     """A table's history. The erased people have the lowest and the highest key, which statistics record."""
 
     def __init__(self, cli, kind):
-        self.cli, self.kind, rng = cli, kind, random.Random(SEED + kind)
+        self.cli, self.kind, rng = cli, kind, random.Random(f"{SEED}{kind}")
         self.ids = sorted(f"k{rng.getrandbits(44):011x}" for _ in range(8 if kind == "partitioned" else 40))
         self.erased = [self.ids[0], self.ids[-1], rng.choice(self.ids[1:-2])]
         self.markers = [marker for key in self.erased for marker in (key, key[::-1])]

@@ -11,7 +11,8 @@ from pathlib import Path
 import iceberg_readers
 import pytest
 import tidegate
-from erasure_rig import KINDS, SEED, People, files_below, holders, objects_of
+from erasure_rig import KINDS, People, files_below, holders, objects_of
+from sample_seed import SEED
 
 
 def plain(cli, **fields):
@@ -263,7 +264,7 @@ def test_a_cluster_completes_an_erasure_whose_coordinator_is_killed(aws, start_c
     people = People(cli, kind).load()
     expected, directories = people.others(), [cli.cwd / f"node{number}" for number in range(3)]
     assert holders(people.markers, objects_of(aws.bucket))
-    writes, last, is_started = itertools.count(), random.Random(SEED + kind).randrange(14), threading.Event()
+    writes, last, is_started = itertools.count(), random.Random(f"{SEED}{kind}").randrange(14), threading.Event()
 
     def intercept(request, forward):
         response = forward()
