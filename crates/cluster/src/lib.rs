@@ -9,12 +9,14 @@
 //!   [`shuffle`]: rows on their way between them.
 //! - [`cancellation`]: how a submitter stops a batch.
 //! - [`catalog`]: where readers find tables without the log.
+//! - [`grpc`]: a macro for the methods of gRPC services.
 
 pub mod cancellation;
 pub mod catalog;
 pub mod consensus;
 pub mod coordinator;
 pub mod format;
+pub mod grpc;
 pub mod heads;
 pub mod journal;
 pub mod metadata;

@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tidegate_apply::job::Pool;
 use tidegate_apply::{ForeignWork, Integration, Manifest, Work};
 use tidegate_change::Result;
@@ -84,7 +85,7 @@ pub trait Workers: Debug + Send + Sync {
     /// # Errors
     /// `FOREIGN_DUPLICATE`, `FOREIGN_REWRITE`, or failures of storage.
     async fn integrate(&self, work: ForeignWork) -> Result<Integration> {
-        tidegate_apply::integrate(&work).await
+        integrate(&work).await
     }
 }
 
@@ -119,4 +120,9 @@ pub trait Stores: Debug + Send + Sync {
         let _ = location;
         Ok(())
     }
+}
+
+/// Boxed here, so that no implementation of [`Workers`] compiles this future again.
+fn integrate(work: &ForeignWork) -> BoxFuture<'_, Result<Integration>> {
+    Box::pin(tidegate_apply::integrate(work))
 }

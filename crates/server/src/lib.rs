@@ -28,6 +28,7 @@ mod transport;
 
 pub use config::Config;
 pub use node::{HostedAccess, HostedNode, LocalSocket, Node, NodeEnd};
+pub use tidegate_cluster::grpc_methods;
 pub use tidegate_engine::export::{Exported, export};
 pub use tidegate_engine::{
     ApplyOptions, BatchObserver, BatchPhase, BatchProgress, CatalogKind, CatalogStatus,

@@ -56,7 +56,7 @@ impl Host for Directory {
     fn writer(&self) -> BoxFuture<'_, Result<Arc<Embedded>>> {
         Box::pin(async move {
             let open = || async {
-                Box::pin(Embedded::open(&self.path, self.options.clone()))
+                Embedded::open(&self.path, self.options.clone())
                     .await
                     .map(Arc::new)
             };

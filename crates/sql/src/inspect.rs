@@ -132,7 +132,7 @@ async fn tables(
 
 /// A table that cannot be read is listed, so that its error can be found.
 async fn is_private(reader: &Reader, table: &str) -> bool {
-    let resolved = reader.resolved(table).boxed().await;
+    let resolved = reader.resolved(table).await;
     resolved.is_ok_and(|own| own.spec.properties.contains_key(PRIVATE))
 }
 

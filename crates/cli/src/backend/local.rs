@@ -170,7 +170,7 @@ impl Backend for Local<'_> {
     }
 
     async fn optimize(&self, table: &str, full: bool) -> Result<Optimized> {
-        Box::pin(self.context.writer().await?.optimize(table, full)).await
+        self.context.writer().await?.optimize(table, full).await
     }
 
     async fn restore(&self, table: &str, version: TableVersion) -> Result<Restored> {
@@ -191,7 +191,11 @@ impl Backend for Local<'_> {
         erasure: &tidegate_client::v1::Erasure,
         dry_run: bool,
     ) -> Result<Value> {
-        Box::pin(self.context.writer().await?.erase(table, erasure, dry_run)).await
+        self.context
+            .writer()
+            .await?
+            .erase(table, erasure, dry_run)
+            .await
     }
 
     async fn verify_erasures(&self, table: &str) -> Result<tidegate_server::ErasureSearch> {

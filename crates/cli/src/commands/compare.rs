@@ -134,7 +134,9 @@ async fn load(
         .iter()
         .map(|text| SourceArgument::parse(text))
         .collect();
-    let loaded = Box::pin(scratch.apply(&spec.name, &arguments, &ApplyOptions::default())).await?;
+    let loaded = scratch
+        .apply(&spec.name, &arguments, &ApplyOptions::default())
+        .await?;
     for warning in &loaded.warnings {
         context.say(&warning.to_string());
     }

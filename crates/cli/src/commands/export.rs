@@ -57,11 +57,6 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<()> {
         memory_bytes: options.memory_bytes,
     };
     let files = backend.export(request).await?;
-    let exported = Box::pin(tidegate_server::export(
-        (table, version),
-        files,
-        &arguments.location,
-        &options,
-    ));
+    let exported = tidegate_server::export((table, version), files, &arguments.location, &options);
     render::object(context, &exported.await?)
 }

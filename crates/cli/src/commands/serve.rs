@@ -85,12 +85,7 @@ pub(crate) async fn serve(context: &Context, config: Config, extra: &[Install]) 
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
     let (warnings, extensions) = (config.warnings(), [EXTENSIONS, extra].concat());
-    let mut node = Box::pin(Node::start_with(
-        config,
-        context.open_options(),
-        &extensions,
-    ))
-    .await?;
+    let mut node = Node::start_with(config, context.open_options(), &extensions).await?;
     context.say(&format!("serving on {}", node.endpoint()));
     if let Some(url) = node.http_url() {
         context.say(&format!("console on {url}"));

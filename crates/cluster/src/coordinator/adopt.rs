@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::BoxFuture;
 use serde_json::Value;
 use tidegate_change::{Code, Digest, Error, Result};
 use tidegate_delta::actions::SPEC_DOMAIN;
@@ -24,26 +25,33 @@ impl Coordinator {
     /// # Errors
     /// `TABLE_NOT_FOUND` where there is no table, `INVALID_ARGUMENT` where it is not one of Tidegate's,
     /// `FOREIGN_REWRITE` where another engine changed it and the log no longer tells how, `TABLE_EXISTS` when name or id are taken.
-    pub async fn adopt(&self, location: &str, name: Option<&str>) -> Result<String> {
-        let log = DeltaLog::new(self.parts.stores.open(location)?);
-        if log.latest_version().await?.is_none() {
-            let message = format!("location {location}: holds no table");
-            return Err(Error::new(Code::TableNotFound, message));
-        }
-        let snapshot = log.snapshot(None).await?;
-        if !snapshot.domains.contains_key(SPEC_DOMAIN) {
-            let message = format!("location {location}: holds a table that Tidegate did not write");
-            return Err(Error::new(Code::InvalidArgument, message));
-        }
-        // What others committed last is taken in with the next batch; here it must only be possible to tell.
-        foreign::tail(&log, snapshot.version)
-            .await
-            .map_err(|e| e.context(format!("location {location}")))?;
-        let stored = resolved_spec(location, &snapshot)?;
-        let name = name.unwrap_or(&stored.spec.name).to_owned();
-        let entry = self.read_table(&log, &snapshot, &name, location).await?;
-        self.require(&name, Entry::Adopt(Box::new(entry))).await?;
-        Ok(name)
+    pub fn adopt<'a>(
+        &'a self,
+        location: &'a str,
+        name: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<String>> {
+        Box::pin(async move {
+            let log = DeltaLog::new(self.parts.stores.open(location)?);
+            if log.latest_version().await?.is_none() {
+                let message = format!("location {location}: holds no table");
+                return Err(Error::new(Code::TableNotFound, message));
+            }
+            let snapshot = log.snapshot(None).await?;
+            if !snapshot.domains.contains_key(SPEC_DOMAIN) {
+                let message =
+                    format!("location {location}: holds a table that Tidegate did not write");
+                return Err(Error::new(Code::InvalidArgument, message));
+            }
+            // What others committed last is taken in with the next batch; here it must only be possible to tell.
+            foreign::tail(&log, snapshot.version)
+                .await
+                .map_err(|e| e.context(format!("location {location}")))?;
+            let stored = resolved_spec(location, &snapshot)?;
+            let name = name.unwrap_or(&stored.spec.name).to_owned();
+            let entry = self.read_table(&log, &snapshot, &name, location).await?;
+            self.require(&name, Entry::Adopt(Box::new(entry))).await?;
+            Ok(name)
+        })
     }
 
     /// The metadata of a table, from its latest version and its file names.

@@ -4,6 +4,7 @@
 //! that is neither decided nor prepared therefore proves a rollback, and the Delta log is the authority.
 
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use tidegate_change::{AttemptId, Code, Digest, Error, Kind, Result, TableVersion};
 use tidegate_delta::error::storage;
 use tidegate_delta::{DeltaLog, names};
@@ -17,18 +18,20 @@ impl Coordinator {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED` or the cause of a new quarantine, or a storage error.
-    pub async fn synchronize(&self, name: &str) -> Result<TableVersion> {
-        let (id, table) = self.table_named(name).await?;
-        table
-            .require_active()
-            .map_err(|refusal| refusal.into_error(name))?;
-        let lock = self.locks.of(&id);
-        let _working = lock.lock().await;
-        self.resolve(&id).await?;
-        Ok(Box::pin(self.follow_log(&id))
-            .await?
-            .head
-            .unwrap_or_default())
+    pub fn synchronize<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<TableVersion>> {
+        Box::pin(async move {
+            let (id, table) = self.table_named(name).await?;
+            table
+                .require_active()
+                .map_err(|refusal| refusal.into_error(name))?;
+            let lock = self.locks.of(&id);
+            let _working = lock.lock().await;
+            self.resolve(&id).await?;
+            Ok(Box::pin(self.follow_log(&id))
+                .await?
+                .head
+                .unwrap_or_default())
+        })
     }
 
     /// Catches up with commits that this metadata log has lost, if there are any, and returns whether it did.

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tidegate_change::Result;
 use tidegate_delta::TableSnapshot;
 
@@ -17,8 +18,8 @@ impl Coordinator {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
-    pub async fn checkpoint(&self, name: &str) -> Result<Arc<TableSnapshot>> {
-        self.checkpoint_at(name, None).await
+    pub fn checkpoint<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Arc<TableSnapshot>>> {
+        Box::pin(async move { self.checkpoint_at(name, None).await })
     }
 
     pub(super) async fn checkpoint_at(

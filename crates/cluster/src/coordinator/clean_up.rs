@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use tidegate_change::mutants::{Mutant, is_on};
@@ -27,12 +28,14 @@ impl Coordinator {
     ///
     /// # Errors
     /// A storage error; what is left is tried again.
-    pub async fn clean_up(&self, id: &TableId) -> Result<u64> {
-        let table = self.table(id).await?;
-        match is_left_to_vacuum(&table) {
-            true => Ok(0),
-            false => self.collect_aborted(id, &table).await,
-        }
+    pub fn clean_up<'a>(&'a self, id: &'a TableId) -> BoxFuture<'a, Result<u64>> {
+        Box::pin(async move {
+            let table = self.table(id).await?;
+            match is_left_to_vacuum(&table) {
+                true => Ok(0),
+                false => self.collect_aborted(id, &table).await,
+            }
+        })
     }
 
     /// Deletes the files of attempts that the log has closed without a version; returns how many.

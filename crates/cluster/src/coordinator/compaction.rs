@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures::future::BoxFuture;
 use tidegate_apply::compaction::{
     self, CompactionBounds, CompactionCommit, CompactionCounts, CompactionPlan, CompactionScope,
     Rewritten,
@@ -250,14 +251,16 @@ impl Coordinator {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or what the log says.
-    pub async fn keep_place(&self, table: &str) -> Result<KeptPlace> {
-        let (id, _) = self.table_named(table).await?;
-        let kept = KeptPlace(self.background.turns(&id).place.lock_owned().await);
-        let state = self.table(&id).await?;
-        state
-            .require_active()
-            .map_err(|refusal| refusal.into_error(table))?;
-        Ok(kept)
+    pub fn keep_place<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<KeptPlace>> {
+        Box::pin(async move {
+            let (id, _) = self.table_named(table).await?;
+            let kept = KeptPlace(self.background.turns(&id).place.lock_owned().await);
+            let state = self.table(&id).await?;
+            state
+                .require_active()
+                .map_err(|refusal| refusal.into_error(table))?;
+            Ok(kept)
+        })
     }
 
     /// Runs one job on a table, if there is anything to do; None where there is not, or where what was
@@ -265,70 +268,74 @@ impl Coordinator {
     ///
     /// # Errors
     /// What the store or the log says; `CANCELLED` when the table is dropped.
-    pub async fn compact(
-        &self,
-        table: &str,
+    pub fn compact<'a>(
+        &'a self,
+        table: &'a str,
         scope: CompactionScope,
         bounds: CompactionBounds,
-    ) -> Result<Option<Compacted>> {
-        match Box::pin(self.begin_compaction(table, scope, bounds)).await? {
-            Some(job) => Box::pin(self.finish_compaction(job)).await,
-            None => Ok(None),
-        }
+    ) -> BoxFuture<'a, Result<Option<Compacted>>> {
+        Box::pin(async move {
+            match self.begin_compaction(table, scope, bounds).await? {
+                Some(job) => self.finish_compaction(job).await,
+                None => Ok(None),
+            }
+        })
     }
 
     /// The first half of [`Self::compact`]: chooses files and rewrites them, while batches go on.
     ///
     /// # Errors
     /// As [`Self::compact`].
-    pub async fn begin_compaction(
-        &self,
-        table: &str,
+    pub fn begin_compaction<'a>(
+        &'a self,
+        table: &'a str,
         scope: CompactionScope,
         bounds: CompactionBounds,
-    ) -> Result<Option<CompactionJob>> {
-        let (id, _) = self.table_named(table).await?;
-        let turns = self.background.turns(&id);
-        // Most calls find nothing to do: they cost a look at what is known.
-        let snapshot = self.snapshot(table).await?;
-        if !turns.has_work(&snapshot, scope, bounds)? {
-            return Ok(None);
-        }
-        let Some(mut turn) = turns.take(scope).await else {
-            return Ok(None);
-        };
-        let opened = self.open_compaction(&id, scope, bounds, &mut turn).await?;
-        let Some((attempt, work)) = opened else {
-            return Ok(None);
-        };
-        let (root, base) = (work.table.root.clone(), work.table.snapshot.version);
-        let size = JobSize {
-            table,
-            bytes: work.bytes(),
-            kind: JobKind::Background,
-        };
-        let rewriting = with_pool(&*self.parts.workers, size, |pool| job::compact(&work, pool));
-        match turn
-            .cancellation
-            .guard(super::JobRun::guard(rewriting))
-            .await
-        {
-            Ok(rewritten) => Ok(Some(CompactionJob {
-                id,
-                root,
-                attempt,
-                rewritten,
-                base,
-                turn,
-            })),
-            Err(error) => {
-                if is_index_damage(&error) {
-                    locked(&self.background.damaged).insert(id.clone());
-                }
-                self.close_compaction(&id, &attempt, &root).await;
-                Err(error)
+    ) -> BoxFuture<'a, Result<Option<CompactionJob>>> {
+        Box::pin(async move {
+            let (id, _) = self.table_named(table).await?;
+            let turns = self.background.turns(&id);
+            // Most calls find nothing to do: they cost a look at what is known.
+            let snapshot = self.snapshot(table).await?;
+            if !turns.has_work(&snapshot, scope, bounds)? {
+                return Ok(None);
             }
-        }
+            let Some(mut turn) = turns.take(scope).await else {
+                return Ok(None);
+            };
+            let opened = self.open_compaction(&id, scope, bounds, &mut turn).await?;
+            let Some((attempt, work)) = opened else {
+                return Ok(None);
+            };
+            let (root, base) = (work.table.root.clone(), work.table.snapshot.version);
+            let size = JobSize {
+                table,
+                bytes: work.bytes(),
+                kind: JobKind::Background,
+            };
+            let rewriting = with_pool(&*self.parts.workers, size, |pool| job::compact(&work, pool));
+            match turn
+                .cancellation
+                .guard(super::JobRun::guard(rewriting))
+                .await
+            {
+                Ok(rewritten) => Ok(Some(CompactionJob {
+                    id,
+                    root,
+                    attempt,
+                    rewritten,
+                    base,
+                    turn,
+                })),
+                Err(error) => {
+                    if is_index_damage(&error) {
+                        locked(&self.background.damaged).insert(id.clone());
+                    }
+                    self.close_compaction(&id, &attempt, &root).await;
+                    Err(error)
+                }
+            }
+        })
     }
 
     /// Opens an attempt on the newest version and plans its work.
@@ -387,16 +394,21 @@ impl Coordinator {
     ///
     /// # Errors
     /// As [`Self::compact`].
-    pub async fn finish_compaction(&self, mut job: CompactionJob) -> Result<Option<Compacted>> {
-        let committed = self.commit_compaction(&mut job).await;
-        match committed {
-            Ok(Some(compacted)) => Ok(Some(compacted)),
-            ended => {
-                self.close_compaction(&job.id, &job.attempt, &job.root)
-                    .await;
-                ended
+    pub fn finish_compaction(
+        &self,
+        mut job: CompactionJob,
+    ) -> BoxFuture<'_, Result<Option<Compacted>>> {
+        Box::pin(async move {
+            let committed = self.commit_compaction(&mut job).await;
+            match committed {
+                Ok(Some(compacted)) => Ok(Some(compacted)),
+                ended => {
+                    self.close_compaction(&job.id, &job.attempt, &job.root)
+                        .await;
+                    ended
+                }
             }
-        }
+        })
     }
 
     async fn commit_compaction(&self, job: &mut CompactionJob) -> Result<Option<Compacted>> {

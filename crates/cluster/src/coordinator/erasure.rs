@@ -5,6 +5,7 @@
 //! 3. `delete_history` deletes everything before it, and `scrub` asks the nodes to clean their disks.
 //! 4. `finish_erasure` lets newer events of the keys in.
 
+use futures::future::BoxFuture;
 use tidegate_apply::erasure::{self, Erasures, Examined, HistoryStart, Selection};
 use tidegate_apply::job;
 use tidegate_change::{Code, Error, Result, TableVersion};
@@ -26,125 +27,148 @@ impl Coordinator {
     ///
     /// # Errors
     /// `UNSUPPORTED` before the cluster is upgraded, and those of any commit.
-    pub async fn remove_keys(
-        &self,
-        name: &str,
-        selection: &Selection,
-        examined: &Examined,
-    ) -> Result<TableVersion> {
-        Feature::ERASURES.require(self.state().await?.protocol)?;
-        let (id, _) = self.table_named(name).await?;
-        let _quiet = self.background.stop(&id).await;
-        let one_try = || async {
-            let (table, snapshot) = self.writable_head(&id, name).await?;
-            let (table, snapshot) = (&table, &snapshot);
-            let write = |attempt| async move {
-                let (work, size) = self.rewriting(table, snapshot, attempt)?;
-                let run =
-                    |pool| job::erase((selection, examined), &work, &self.options.limits, pool);
-                let mut actions = JobRun::guard(with_pool(&*self.parts.workers, size, run)).await?;
-                actions.push(format::declare_erasures());
-                Ok(actions)
+    pub fn remove_keys<'a>(
+        &'a self,
+        name: &'a str,
+        selection: &'a Selection,
+        examined: &'a Examined,
+    ) -> BoxFuture<'a, Result<TableVersion>> {
+        Box::pin(async move {
+            Feature::ERASURES.require(self.state().await?.protocol)?;
+            let (id, _) = self.table_named(name).await?;
+            let _quiet = self.background.stop(&id).await;
+            let one_try = || async {
+                let (table, snapshot) = self.writable_head(&id, name).await?;
+                let (table, snapshot) = (&table, &snapshot);
+                let write = |attempt| async move {
+                    let (work, size) = self.rewriting(table, snapshot, attempt)?;
+                    let run =
+                        |pool| job::erase((selection, examined), &work, &self.options.limits, pool);
+                    let mut actions =
+                        JobRun::guard(with_pool(&*self.parts.workers, size, run)).await?;
+                    actions.push(format::declare_erasures());
+                    Ok(actions)
+                };
+                self.commit_schema_with(&id, table, OPERATION, write).await
             };
-            self.commit_schema_with(&id, table, OPERATION, write).await
-        };
-        self.retry_locked(&id, name, one_try).await
+            self.retry_locked(&id, name, one_try).await
+        })
     }
 
     /// The start of the history after the last [`Self::remove_keys`]. Commits that version unless it exists.
     ///
     /// # Errors
     /// Those of any commit.
-    pub async fn start_history(&self, name: &str) -> Result<HistoryStart> {
-        let (id, _) = self.table_named(name).await?;
-        let one_try = || async {
-            let (table, snapshot) = self.writable_head(&id, name).await?;
-            let erasures = Erasures::of(&snapshot)?;
-            if erasures.start.is_some() {
-                return Ok(erasures.start);
-            }
-            let start = Some(HistoryStart {
-                version: table.next_version().0,
-                unchanged_from: unchanged_from(&self.log(&table)?, snapshot.version).await?,
-                time_ms: table.head_time_ms,
-            });
-            let actions = vec![Erasures { start, ..erasures }.action()?];
-            Ok(self
-                .commit_schema(&id, &table, OPERATION, actions)
-                .await?
-                .and(start))
-        };
-        self.retry_locked(&id, name, one_try).await
+    pub fn start_history<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<HistoryStart>> {
+        Box::pin(async move {
+            let (id, _) = self.table_named(name).await?;
+            let one_try = || async {
+                let (table, snapshot) = self.writable_head(&id, name).await?;
+                let erasures = Erasures::of(&snapshot)?;
+                if erasures.start.is_some() {
+                    return Ok(erasures.start);
+                }
+                let start = Some(HistoryStart {
+                    version: table.next_version().0,
+                    unchanged_from: unchanged_from(&self.log(&table)?, snapshot.version).await?,
+                    time_ms: table.head_time_ms,
+                });
+                let actions = vec![Erasures { start, ..erasures }.action()?];
+                Ok(self
+                    .commit_schema(&id, &table, OPERATION, actions)
+                    .await?
+                    .and(start))
+            };
+            self.retry_locked(&id, name, one_try).await
+        })
     }
 
     /// Whether all attempts have ended that began before the keys were removed, and may have written them.
     ///
     /// # Errors
     /// Those of the log.
-    pub async fn has_closed_attempts(&self, name: &str, erasures: &Erasures) -> Result<bool> {
-        let (_, table) = self.table_named(name).await?;
-        let attempts = table
-            .oldest_alive()
-            .zip(names::parse_attempt(&erasures.attempt));
-        Ok(attempts.is_none_or(|(alive, own)| {
-            own.writer != self.parts.consensus.writer() || alive > own.index
-        }))
+    pub fn has_closed_attempts<'a>(
+        &'a self,
+        name: &'a str,
+        erasures: &'a Erasures,
+    ) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let (_, table) = self.table_named(name).await?;
+            let attempts = table
+                .oldest_alive()
+                .zip(names::parse_attempt(&erasures.attempt));
+            Ok(attempts.is_none_or(|(alive, own)| {
+                own.writer != self.parts.consensus.writer() || alive > own.index
+            }))
+        })
     }
 
     /// Deletes the files and the log of all versions before the start.
     ///
     /// # Errors
     /// `UNAVAILABLE` while Iceberg readers are sent to such a version, and those of a vacuum.
-    pub async fn delete_history(&self, name: &str, start: HistoryStart) -> Result<VacuumReport> {
-        let (_, table) = self.table_named(name).await?;
-        let first = TableVersion(start.version);
-        if self
-            .log(&table)?
-            .commit_range()
-            .await?
-            .is_some_and(|(oldest, _)| oldest < first)
-        {
-            Box::pin(self.checkpoint_at(name, Some(first))).await?;
-        }
-        Box::pin(self.vacuum_before(name, false, Some(first))).await
+    pub fn delete_history<'a>(
+        &'a self,
+        name: &'a str,
+        start: HistoryStart,
+    ) -> BoxFuture<'a, Result<VacuumReport>> {
+        Box::pin(async move {
+            let (_, table) = self.table_named(name).await?;
+            let first = TableVersion(start.version);
+            if self
+                .log(&table)?
+                .commit_range()
+                .await?
+                .is_some_and(|(oldest, _)| oldest < first)
+            {
+                Box::pin(self.checkpoint_at(name, Some(first))).await?;
+            }
+            Box::pin(self.vacuum_before(name, false, Some(first))).await
+        })
     }
 
     /// Proposes a step of the nodes' cleanup.
     ///
     /// # Errors
     /// Those of the log.
-    pub async fn scrub(&self, step: Scrub) -> Result<()> {
-        self.propose(Entry::Scrub(step)).await.map(drop)
+    pub fn scrub(&self, step: Scrub) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.propose(Entry::Scrub(step)).await.map(drop) })
     }
 
     /// Ends the erasure whose history has this start.
     ///
     /// # Errors
     /// `COMMIT_CONFLICT` if another erasure has begun since, and those of any commit.
-    pub async fn finish_erasure(&self, name: &str, start: HistoryStart) -> Result<TableVersion> {
-        let (id, _) = self.table_named(name).await?;
-        let one_try = || async {
-            let (table, snapshot) = self.writable_head(&id, name).await?;
-            if Erasures::of(&snapshot)?.start != Some(start) {
-                return Ok(Some(None));
-            }
-            let log = self.log(&table)?;
-            let write = |attempt| erasure::finish(log.root(), &snapshot, attempt);
-            Ok(self
-                .commit_schema_with(&id, &table, OPERATION, write)
+    pub fn finish_erasure<'a>(
+        &'a self,
+        name: &'a str,
+        start: HistoryStart,
+    ) -> BoxFuture<'a, Result<TableVersion>> {
+        Box::pin(async move {
+            let (id, _) = self.table_named(name).await?;
+            let one_try = || async {
+                let (table, snapshot) = self.writable_head(&id, name).await?;
+                if Erasures::of(&snapshot)?.start != Some(start) {
+                    return Ok(Some(None));
+                }
+                let log = self.log(&table)?;
+                let write = |attempt| erasure::finish(log.root(), &snapshot, attempt);
+                Ok(self
+                    .commit_schema_with(&id, &table, OPERATION, write)
+                    .await?
+                    .map(Some))
+            };
+            let overtaken = || {
+                Error::new(
+                    Code::CommitConflict,
+                    format!("table {name}: another erasure has begun"),
+                )
+                .with_hint("repeat this one")
+            };
+            self.retry_locked(&id, name, one_try)
                 .await?
-                .map(Some))
-        };
-        let overtaken = || {
-            Error::new(
-                Code::CommitConflict,
-                format!("table {name}: another erasure has begun"),
-            )
-            .with_hint("repeat this one")
-        };
-        self.retry_locked(&id, name, one_try)
-            .await?
-            .ok_or_else(overtaken)
+                .ok_or_else(overtaken)
+        })
     }
 }
 

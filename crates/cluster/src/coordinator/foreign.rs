@@ -179,7 +179,7 @@ impl Coordinator {
         };
         match self.propose(Entry::SyncForeign(entry)).await?.outcome {
             // The prepared commit moves the head over this version, or is aborted.
-            Outcome::Refused(Refusal::PendingExists { .. }) => Box::pin(self.resolve(id)).await,
+            Outcome::Refused(Refusal::PendingExists { .. }) => self.resolve(id).await,
             // Any other refusal means that somebody else was first with the same decision.
             _ => Ok(()),
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tidegate_change::{Code, Error, Result};
 
 use super::Coordinator;
@@ -53,127 +54,147 @@ impl Coordinator {
     ///
     /// # Errors
     /// `UNSUPPORTED` before the cluster is upgraded, `RESOURCE_EXHAUSTED`, `TABLE_NOT_FOUND`, or a failure of the log.
-    pub async fn submit_job(&self, request: JobRequest) -> Result<Arc<Job>> {
-        let state = self.state().await?;
-        Feature::JOBS.require(state.protocol)?;
-        drop(state);
-        let (table, request) = (request.table_name.clone(), Box::new(request));
-        let owner = self.live_epoch().await?;
-        match self
-            .change_job(JobChange::Submit { request, owner })
-            .await?
-        {
-            Outcome::Job(number) => self.job(number).await,
-            Outcome::Refused(refusal) => Err(refusal.into_error(&table)),
-            _ => Err(Error::internal("a job was not recorded")),
-        }
+    pub fn submit_job(&self, request: JobRequest) -> BoxFuture<'_, Result<Arc<Job>>> {
+        Box::pin(async move {
+            let state = self.state().await?;
+            Feature::JOBS.require(state.protocol)?;
+            drop(state);
+            let (table, request) = (request.table_name.clone(), Box::new(request));
+            let owner = self.live_epoch().await?;
+            match self
+                .change_job(JobChange::Submit { request, owner })
+                .await?
+            {
+                Outcome::Job(number) => self.job(number).await,
+                Outcome::Refused(refusal) => Err(refusal.into_error(&table)),
+                _ => Err(Error::internal("a job was not recorded")),
+            }
+        })
     }
 
     /// A job as the cluster has it now.
     ///
     /// # Errors
     /// `NOT_FOUND` if it is no longer retained, or a failure of the log.
-    pub async fn job(&self, number: JobNumber) -> Result<Arc<Job>> {
-        let job = self.state().await?.jobs.get(number).cloned();
-        job.ok_or_else(|| Error::new(Code::NotFound, "the job is no longer retained"))
+    pub fn job(&self, number: JobNumber) -> BoxFuture<'_, Result<Arc<Job>>> {
+        Box::pin(async move {
+            let job = self.state().await?.jobs.get(number).cloned();
+            job.ok_or_else(|| Error::new(Code::NotFound, "the job is no longer retained"))
+        })
     }
 
     /// A run of a job that this coordinator owns or can claim; None if it has finished or has another live owner.
     ///
     /// # Errors
     /// A failure of the log.
-    pub async fn claim_job(&self, job: &Job) -> Result<Option<JobRun>> {
-        let owner = self.live_epoch().await?;
-        let claim = JobChange::Claim {
-            job: job.number,
-            owner,
-        };
-        let is_own = job.owner == Some(owner) || self.change_job(claim).await? == Outcome::Done;
-        Ok(is_own.then(|| JobRun {
-            job: job.number,
-            owner,
-            cancellation: Cancellation::default(),
-        }))
+    pub fn claim_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<Option<JobRun>>> {
+        Box::pin(async move {
+            let owner = self.live_epoch().await?;
+            let claim = JobChange::Claim {
+                job: job.number,
+                owner,
+            };
+            let is_own = job.owner == Some(owner) || self.change_job(claim).await? == Outcome::Done;
+            Ok(is_own.then(|| JobRun {
+                job: job.number,
+                owner,
+                cancellation: Cancellation::default(),
+            }))
+        })
     }
 
     /// Publishes the commit that an earlier run may have prepared.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND` if the job's table was dropped, or a failure of the store or the log.
-    pub async fn resume_job(&self, job: &Job) -> Result<()> {
-        let (id, table) = self.known_table_named(&job.request.table_name).await?;
-        if id != job.request.table {
-            return Err(Refusal::TableUnknown
-                .into_error(&table.name)
-                .with_hint("the table was dropped and recreated while the job was queued"));
-        }
-        if table
-            .pending
-            .as_ref()
-            .is_some_and(|pending| pending.opened.attempt.job == Some(job.number))
-        {
-            let lock = self.locks.of(&id);
-            let _working = lock.lock().await;
-            self.resolve(&id).await?;
-        }
-        Ok(())
+    pub fn resume_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (id, table) = self.known_table_named(&job.request.table_name).await?;
+            if id != job.request.table {
+                return Err(Refusal::TableUnknown
+                    .into_error(&table.name)
+                    .with_hint("the table was dropped and recreated while the job was queued"));
+            }
+            if table
+                .pending
+                .as_ref()
+                .is_some_and(|pending| pending.opened.attempt.job == Some(job.number))
+            {
+                let lock = self.locks.of(&id);
+                let _working = lock.lock().await;
+                self.resolve(&id).await?;
+            }
+            Ok(())
+        })
     }
 
     /// Gives up this coordinator's jobs, so that another takes them at once.
     ///
     /// # Errors
     /// A failure of the log.
-    pub async fn release_jobs(&self) -> Result<()> {
-        let held = *self.right.0.lock().await;
-        match held {
-            Some(owner) => self.change_job(JobChange::Release(owner)).await.map(drop),
-            None => Ok(()),
-        }
+    pub fn release_jobs(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let held = *self.right.0.lock().await;
+            match held {
+                Some(owner) => self.change_job(JobChange::Release(owner)).await.map(drop),
+                None => Ok(()),
+            }
+        })
     }
 
     /// Makes a job uncancellable before its last step.
     ///
     /// # Errors
     /// `CANCELLED`, `FENCED`, or a failure of the log.
-    pub async fn seal_job(&self, run: &JobRun, table: &str) -> Result<()> {
-        match self
-            .change_job(JobChange::Seal {
-                job: run.job,
-                owner: run.owner,
-            })
-            .await?
-        {
-            Outcome::Refused(refusal) => Err(refusal.into_error(table)),
-            _ => Ok(()),
-        }
+    pub fn seal_job<'a>(&'a self, run: &'a JobRun, table: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            match self
+                .change_job(JobChange::Seal {
+                    job: run.job,
+                    owner: run.owner,
+                })
+                .await?
+            {
+                Outcome::Refused(refusal) => Err(refusal.into_error(table)),
+                _ => Ok(()),
+            }
+        })
     }
 
     /// Cancels a job. False if it cannot be cancelled now, because it is committing; true if it has finished in any way.
     ///
     /// # Errors
     /// A failure of the log.
-    pub async fn cancel_job(&self, job: JobNumber) -> Result<bool> {
-        let now_ms = self.parts.clock.now_ms();
-        self.change_job(JobChange::Cancel { job, now_ms })
-            .await
-            .map(|outcome| has_finished(&outcome))
+    pub fn cancel_job(&self, job: JobNumber) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let now_ms = self.parts.clock.now_ms();
+            self.change_job(JobChange::Cancel { job, now_ms })
+                .await
+                .map(|outcome| has_finished(&outcome))
+        })
     }
 
     /// Records the outcome of a run. False if the job continues, because it has a prepared commit or another owner.
     ///
     /// # Errors
     /// A failure of the log.
-    pub async fn finish_job(&self, run: &JobRun, outcome: JobOutcome) -> Result<bool> {
-        let now_ms = self.parts.clock.now_ms();
-        let finish = JobChange::Finish {
-            job: run.job,
-            owner: run.owner,
-            outcome,
-            now_ms,
-        };
-        self.change_job(finish)
-            .await
-            .map(|outcome| has_finished(&outcome))
+    pub fn finish_job<'a>(
+        &'a self,
+        run: &'a JobRun,
+        outcome: JobOutcome,
+    ) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let now_ms = self.parts.clock.now_ms();
+            let finish = JobChange::Finish {
+                job: run.job,
+                owner: run.owner,
+                outcome,
+                now_ms,
+            };
+            self.change_job(finish)
+                .await
+                .map(|outcome| has_finished(&outcome))
+        })
     }
 
     /// Every change is idempotent, so it is repeated after a lost response.

@@ -66,6 +66,7 @@ mod watermark;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures::future::BoxFuture;
 use tidegate_apply::{Limits, OpenIndexes};
 use tidegate_change::clock::{Clock, Random};
 use tidegate_change::{AttemptId, Result};
@@ -163,10 +164,15 @@ impl Coordinator {
     ///
     /// # Errors
     /// When the log cannot be written.
-    pub async fn start(parts: CoordinatorParts, options: CoordinatorOptions) -> Result<Self> {
-        let coordinator = Self::new(parts, options);
-        coordinator.epoch().await?;
-        Ok(coordinator)
+    pub fn start(
+        parts: CoordinatorParts,
+        options: CoordinatorOptions,
+    ) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            let coordinator = Self::new(parts, options);
+            coordinator.epoch().await?;
+            Ok(coordinator)
+        })
     }
 
     /// A coordinator that asks for its epoch when it first needs one: the log need not have a leader yet.
@@ -189,17 +195,22 @@ impl Coordinator {
     ///
     /// # Errors
     /// When this member cannot tell.
-    pub async fn state(&self) -> Result<Arc<State>> {
-        self.parts.consensus.read().await
+    pub fn state(&self) -> BoxFuture<'_, Result<Arc<State>>> {
+        Box::pin(async move { self.parts.consensus.read().await })
     }
 
     /// The id and state of a table.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`.
-    pub async fn table_named(&self, name: &str) -> Result<(TableId, Arc<TableState>)> {
-        let found = self.parts.consensus.table_named(name).await?;
-        found.ok_or_else(|| Refusal::TableUnknown.into_error(name))
+    pub fn table_named<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<(TableId, Arc<TableState>)>> {
+        Box::pin(async move {
+            let found = self.parts.consensus.table_named(name).await?;
+            found.ok_or_else(|| Refusal::TableUnknown.into_error(name))
+        })
     }
 
     /// The same as this member knows it, without a word of the group (`Consensus::known_table`). A name that it
@@ -207,11 +218,16 @@ impl Coordinator {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`.
-    pub async fn known_table_named(&self, name: &str) -> Result<(TableId, Arc<TableState>)> {
-        match self.parts.consensus.known_table_named(name).await? {
-            Some(known) => Ok(known),
-            None => self.table_named(name).await,
-        }
+    pub fn known_table_named<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<(TableId, Arc<TableState>)>> {
+        Box::pin(async move {
+            match self.parts.consensus.known_table_named(name).await? {
+                Some(known) => Ok(known),
+                None => self.table_named(name).await,
+            }
+        })
     }
 
     /// A table as this member knows it: what a batch needs, whose entries are checked when they are applied.

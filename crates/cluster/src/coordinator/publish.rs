@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{ObjectStore, ObjectStoreExt};
 use tidegate_change::mutants::{Mutant, is_on};
@@ -42,14 +43,16 @@ impl Coordinator {
     ///
     /// # Errors
     /// `UNAVAILABLE` kinds when the store does not say what is in the slot; the commit stays prepared.
-    pub async fn resolve(&self, id: &TableId) -> Result<()> {
-        // Where nothing is known to be prepared, the next entry tells whether that was old.
-        if self.known_table(id).await?.pending.is_none() {
-            return Ok(());
-        }
-        let seen_ns = self.parts.clock.monotonic_ns();
-        self.table(id).await?;
-        self.resolve_seen(id, seen_ns).await
+    pub fn resolve<'a>(&'a self, id: &'a TableId) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            // Where nothing is known to be prepared, the next entry tells whether that was old.
+            if self.known_table(id).await?.pending.is_none() {
+                return Ok(());
+            }
+            let seen_ns = self.parts.clock.monotonic_ns();
+            self.table(id).await?;
+            self.resolve_seen(id, seen_ns).await
+        })
     }
 
     /// The same where this member's state is known to be no older than a time: that of a proposal, or of a look.

@@ -1,5 +1,6 @@
 //! What coordinators that are gone left behind.
 
+use futures::future::BoxFuture;
 use tidegate_change::Result;
 use tidegate_change::mutants::{Mutant, is_on};
 use tidegate_delta::names;
@@ -15,23 +16,25 @@ impl Coordinator {
     ///
     /// # Errors
     /// When the log cannot be read or written.
-    pub async fn recover(&self) -> Result<()> {
-        let mut state = self.state().await?;
-        if !state.tables.values().all(|table| is_settled(table)) {
-            // Until this coordinator has an epoch, that of its predecessor on this node counts as alive.
-            self.epoch().await?;
-            state = self.state().await?;
-        }
-        for (id, table) in &state.tables {
-            let recovered = match is_settled(table) {
-                true => self.sweep_log(table),
-                false => self.recover_table(id, table).await,
-            };
-            if let Err(error) = recovered {
-                tracing::warn!(table = table.name, %error, "failed to recover a table");
+    pub fn recover(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let mut state = self.state().await?;
+            if !state.tables.values().all(|table| is_settled(table)) {
+                // Until this coordinator has an epoch, that of its predecessor on this node counts as alive.
+                self.epoch().await?;
+                state = self.state().await?;
             }
-        }
-        Ok(())
+            for (id, table) in &state.tables {
+                let recovered = match is_settled(table) {
+                    true => self.sweep_log(table),
+                    false => self.recover_table(id, table).await,
+                };
+                if let Err(error) = recovered {
+                    tracing::warn!(table = table.name, %error, "failed to recover a table");
+                }
+            }
+            Ok(())
+        })
     }
 
     /// A checkpoint belongs to no attempt: what one left half written is found only here.

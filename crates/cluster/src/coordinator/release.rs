@@ -1,6 +1,7 @@
 //! A table out of quarantine, once its reason is gone.
 
 use futures::TryFutureExt;
+use futures::future::BoxFuture;
 use tidegate_change::{Result, TableVersion};
 
 use super::Coordinator;
@@ -15,10 +16,12 @@ impl Coordinator {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`; the reason, when it is still there; what the store says.
-    pub async fn release(&self, name: &str) -> Result<TableVersion> {
-        let (id, _) = self.table_named(name).await?;
-        let one_try = || self.try_release(&id, name).map_ok(Some);
-        self.retry_locked(&id, name, one_try).await
+    pub fn release<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<TableVersion>> {
+        Box::pin(async move {
+            let (id, _) = self.table_named(name).await?;
+            let one_try = || self.try_release(&id, name).map_ok(Some);
+            self.retry_locked(&id, name, one_try).await
+        })
     }
 
     async fn try_release(&self, id: &TableId, name: &str) -> Result<TableVersion> {

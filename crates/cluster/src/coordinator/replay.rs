@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
 use tidegate_apply::SourceFile;
@@ -42,88 +43,102 @@ impl Coordinator {
     ///
     /// # Errors
     /// As [`Self::submit`], for a batch that can no longer be accepted.
-    pub async fn answer_to(&self, table: &str, key: &BatchKey) -> Result<Option<BatchResult>> {
-        self.looked_up(table, key).await.map(|(answer, _)| answer)
+    pub fn answer_to<'a>(
+        &'a self,
+        table: &'a str,
+        key: &'a BatchKey,
+    ) -> BoxFuture<'a, Result<Option<BatchResult>>> {
+        Box::pin(async move { self.looked_up(table, key).await.map(|(answer, _)| answer) })
     }
 
     /// The same, with this member's state of the table.
     ///
     /// # Errors
     /// As [`Self::answer_to`].
-    pub async fn looked_up(
-        &self,
-        table: &str,
-        key: &BatchKey,
-    ) -> Result<(Option<BatchResult>, Arc<TableState>)> {
-        let (id, mut table) = self.known_table_named(table).await?;
-        if self.standing(&id, &table, key).await? == Standing::New {
-            return Ok((None, table));
-        }
-        table = self.refreshed(&id, table).await?;
-        Ok((self.replayed(&id, &table, key).await?, table))
+    pub fn looked_up<'a>(
+        &'a self,
+        table: &'a str,
+        key: &'a BatchKey,
+    ) -> BoxFuture<'a, Result<(Option<BatchResult>, Arc<TableState>)>> {
+        Box::pin(async move {
+            let (id, mut table) = self.known_table_named(table).await?;
+            if self.standing(&id, &table, key).await? == Standing::New {
+                return Ok((None, table));
+            }
+            table = self.refreshed(&id, table).await?;
+            Ok((self.replayed(&id, &table, key).await?, table))
+        })
     }
 
     /// A committed batch by its id, as long as its commit is in the log.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or a storage error.
-    pub async fn committed_batch(
-        &self,
-        table: &str,
-        batch: &BatchId,
-    ) -> Result<Option<CommittedBatch>> {
-        let (id, table) = self.known_table_named(table).await?;
-        let Some(mark) = table.marks.iter().rev().find(|mark| mark.id == *batch) else {
-            return Box::pin(self.archived_batch(&id, &table, batch)).await;
-        };
-        let batches = committed_in(self.log(&table)?, mark.version).await?;
-        Ok(batches.into_iter().find(|found| found.id == *batch))
+    pub fn committed_batch<'a>(
+        &'a self,
+        table: &'a str,
+        batch: &'a BatchId,
+    ) -> BoxFuture<'a, Result<Option<CommittedBatch>>> {
+        Box::pin(async move {
+            let (id, table) = self.known_table_named(table).await?;
+            let Some(mark) = table.marks.iter().rev().find(|mark| mark.id == *batch) else {
+                return Box::pin(self.archived_batch(&id, &table, batch)).await;
+            };
+            let batches = committed_in(self.log(&table)?, mark.version).await?;
+            Ok(batches.into_iter().find(|found| found.id == *batch))
+        })
     }
 
     /// The result of a batch by its id alone; None if it is not in the table, or a restore undid it.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or a storage error.
-    pub async fn result_of(&self, table: &str, batch: &BatchId) -> Result<Option<BatchResult>> {
-        let (id, table) = self.table_named(table).await?;
-        let table = self.refreshed(&id, table).await?;
-        let log = self.log(&table)?;
-        let version = match table.marks.iter().rev().find(|mark| mark.id == *batch) {
-            Some(mark) => Some(mark.version),
-            None => Box::pin(self.archived_batch(&id, &table, batch))
-                .await?
-                .map(|found| found.version),
-        };
-        if let Some(version) = version {
-            return stored_answer(&log, &table.name, batch, version)
-                .await
-                .map(Some);
-        }
-        // The archive lacks batches with sequence numbers.
-        if table
-            .producers
-            .values()
-            .all(|producer| producer.forgotten.is_none())
-        {
-            return Ok(None);
-        }
-        let restores = Restores::of(&*self.head_snapshot(&id, &table).await?)?;
-        let mut below = table.marks.front().map(|mark| mark.version);
-        while below.is_some() {
-            let entries = log.history_below(below, Some(HISTORY_PAGE)).await?;
-            below = entries.last().map(|entry| entry.version);
-            for entry in entries {
-                let version = entry.version;
-                let result = entry.info.batch_result();
-                let result = result.map_err(|e| e.context(format!("version {version}")))?;
-                if let Some(result) = result
-                    .filter(|result| result.batch_id == *batch && !restores.has_undone(version))
-                {
-                    return Ok(Some(BatchResult { version, ..result }));
+    pub fn result_of<'a>(
+        &'a self,
+        table: &'a str,
+        batch: &'a BatchId,
+    ) -> BoxFuture<'a, Result<Option<BatchResult>>> {
+        Box::pin(async move {
+            let (id, table) = self.table_named(table).await?;
+            let table = self.refreshed(&id, table).await?;
+            let log = self.log(&table)?;
+            let version = match table.marks.iter().rev().find(|mark| mark.id == *batch) {
+                Some(mark) => Some(mark.version),
+                None => Box::pin(self.archived_batch(&id, &table, batch))
+                    .await?
+                    .map(|found| found.version),
+            };
+            if let Some(version) = version {
+                return stored_answer(&log, &table.name, batch, version)
+                    .await
+                    .map(Some);
+            }
+            // The archive lacks batches with sequence numbers.
+            if table
+                .producers
+                .values()
+                .all(|producer| producer.forgotten.is_none())
+            {
+                return Ok(None);
+            }
+            let restores = Restores::of(&*self.head_snapshot(&id, &table).await?)?;
+            let mut below = table.marks.front().map(|mark| mark.version);
+            while below.is_some() {
+                let entries = log.history_below(below, Some(HISTORY_PAGE)).await?;
+                below = entries.last().map(|entry| entry.version);
+                for entry in entries {
+                    let version = entry.version;
+                    let result = entry.info.batch_result();
+                    let result = result.map_err(|e| e.context(format!("version {version}")))?;
+                    if let Some(result) = result
+                        .filter(|result| result.batch_id == *batch && !restores.has_undone(version))
+                    {
+                        return Ok(Some(BatchResult { version, ..result }));
+                    }
                 }
             }
-        }
-        Ok(None)
+            Ok(None)
+        })
     }
 
     /// The stored result of a batch according to `table`; an error if its id cannot be used.

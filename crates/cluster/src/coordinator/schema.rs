@@ -3,6 +3,7 @@
 use std::future::ready;
 
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use object_store::ObjectStore;
 use tidegate_apply::{Reshape, keep_record_identity};
 use tidegate_change::spec::{ResolvedSpec, TableSpec, alter};
@@ -27,22 +28,28 @@ impl Coordinator {
     ///
     /// # Errors
     /// `TABLE_EXISTS`, `INVALID_LOCATION`, what is wrong with the spec, or what the store says.
-    pub async fn create(&self, spec: TableSpec, location: &str) -> Result<TableVersion> {
-        self.check_free(&spec, location).await?;
-        let id = self.new_table_id();
-        let lock = self.locks.of(&id);
-        let _working = lock.lock().await;
-        let actions = self.register(&id, &spec, location).await?;
-        let committed = self.commit_first(&id, actions).await;
-        if let Ok(Some(version)) = committed {
-            return Ok(version);
-        }
-        self.cancel_reservation(&id).await?;
-        Err(committed.err().unwrap_or_else(|| {
-            let name = &spec.name;
-            let message = format!("table {name}: another writer created a table at {location}");
-            Error::new(Code::TableExists, message)
-        }))
+    pub fn create<'a>(
+        &'a self,
+        spec: TableSpec,
+        location: &'a str,
+    ) -> BoxFuture<'a, Result<TableVersion>> {
+        Box::pin(async move {
+            self.check_free(&spec, location).await?;
+            let id = self.new_table_id();
+            let lock = self.locks.of(&id);
+            let _working = lock.lock().await;
+            let actions = self.register(&id, &spec, location).await?;
+            let committed = self.commit_first(&id, actions).await;
+            if let Ok(Some(version)) = committed {
+                return Ok(version);
+            }
+            self.cancel_reservation(&id).await?;
+            Err(committed.err().unwrap_or_else(|| {
+                let name = &spec.name;
+                let message = format!("table {name}: another writer created a table at {location}");
+                Error::new(Code::TableExists, message)
+            }))
+        })
     }
 
     /// Takes the name and the location of a table whose version 0 is a batch that defines it. Readers do not see the
@@ -50,23 +57,31 @@ impl Coordinator {
     ///
     /// # Errors
     /// Those of [`Self::create`].
-    pub async fn reserve(&self, spec: &TableSpec, location: &str) -> Result<TableId> {
-        self.check_free(spec, location).await?;
-        let id = self.new_table_id();
-        self.register(&id, spec, location).await?;
-        Ok(id)
+    pub fn reserve<'a>(
+        &'a self,
+        spec: &'a TableSpec,
+        location: &'a str,
+    ) -> BoxFuture<'a, Result<TableId>> {
+        Box::pin(async move {
+            self.check_free(spec, location).await?;
+            let id = self.new_table_id();
+            self.register(&id, spec, location).await?;
+            Ok(id)
+        })
     }
 
     /// Forgets a reserved table, unless it has or may get a version.
     ///
     /// # Errors
     /// When the metadata cannot be read or written, or a storage error.
-    pub async fn cancel_reservation(&self, id: &TableId) -> Result<()> {
-        let table = self.table(id).await?;
-        if table.pending.is_none() && table.head.is_none() {
-            self.forget_unborn(id, &table).await?;
-        }
-        Ok(())
+    pub fn cancel_reservation<'a>(&'a self, id: &'a TableId) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let table = self.table(id).await?;
+            if table.pending.is_none() && table.head.is_none() {
+                self.forget_unborn(id, &table).await?;
+            }
+            Ok(())
+        })
     }
 
     async fn check_free(&self, spec: &TableSpec, location: &str) -> Result<()> {
@@ -143,12 +158,18 @@ impl Coordinator {
     ///
     /// # Errors
     /// `INVALID_ALTER` for what may not change, or what the store says.
-    pub async fn alter(&self, name: &str, spec: TableSpec) -> Result<TableVersion> {
-        spec.validate()?;
-        Feature::require_for(&spec, self.state().await?.protocol)?;
-        let (id, _) = self.table_named(name).await?;
-        self.retry_locked(&id, name, || self.try_alter(&id, name, &spec))
-            .await
+    pub fn alter<'a>(
+        &'a self,
+        name: &'a str,
+        spec: TableSpec,
+    ) -> BoxFuture<'a, Result<TableVersion>> {
+        Box::pin(async move {
+            spec.validate()?;
+            Feature::require_for(&spec, self.state().await?.protocol)?;
+            let (id, _) = self.table_named(name).await?;
+            self.retry_locked(&id, name, || self.try_alter(&id, name, &spec))
+                .await
+        })
     }
 
     async fn try_alter(
@@ -179,23 +200,25 @@ impl Coordinator {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the store says; a drop that began is continued at the next opening.
-    pub async fn drop_table(&self, name: &str, keep_files: bool) -> Result<()> {
-        let (id, _) = self.table_named(name).await?;
-        let _quiet = self.background.stop(&id).await;
-        let lock = self.locks.of(&id);
-        let _working = lock.lock().await;
-        if let Err(error) = self.resolve(&id).await {
-            return Err(self.not_dropped(&id, error).await);
-        }
-        let mut begun = self.begin_drop(&id, name, keep_files).await;
-        if let Err(error) = &begun
-            && self.may_go_on(&id, error).await
-        {
-            begun = self.begin_drop(&id, name, keep_files).await;
-        }
-        begun?;
-        let table = self.table(&id).await?;
-        self.finish_drop(&id, &table, keep_files).await
+    pub fn drop_table<'a>(&'a self, name: &'a str, keep_files: bool) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (id, _) = self.table_named(name).await?;
+            let _quiet = self.background.stop(&id).await;
+            let lock = self.locks.of(&id);
+            let _working = lock.lock().await;
+            if let Err(error) = self.resolve(&id).await {
+                return Err(self.not_dropped(&id, error).await);
+            }
+            let mut begun = self.begin_drop(&id, name, keep_files).await;
+            if let Err(error) = &begun
+                && self.may_go_on(&id, error).await
+            {
+                begun = self.begin_drop(&id, name, keep_files).await;
+            }
+            begun?;
+            let table = self.table(&id).await?;
+            self.finish_drop(&id, &table, keep_files).await
+        })
     }
 
     /// Why a table is not dropped whose prepared commit is not decided.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures::future::BoxFuture;
 use tidegate_change::{Code, Digest, Error, Result, TableVersion};
 use tidegate_delta::{DeltaLog, TableSnapshot};
 
@@ -258,18 +259,25 @@ impl Coordinator {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the log says.
-    pub async fn snapshot(&self, name: &str) -> Result<Arc<TableSnapshot>> {
-        let found = self.table_named(name).await?;
-        self.snapshot_of(name, found).await
+    pub fn snapshot<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Arc<TableSnapshot>>> {
+        Box::pin(async move {
+            let found = self.table_named(name).await?;
+            self.snapshot_of(name, found).await
+        })
     }
 
     /// The same as far as this member knows.
     ///
     /// # Errors
     /// As [`Self::snapshot`].
-    pub async fn known_snapshot(&self, name: &str) -> Result<Arc<TableSnapshot>> {
-        let found = self.known_table_named(name).await?;
-        self.snapshot_of(name, found).await
+    pub fn known_snapshot<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<TableSnapshot>>> {
+        Box::pin(async move {
+            let found = self.known_table_named(name).await?;
+            self.snapshot_of(name, found).await
+        })
     }
 
     /// The version and the size of a table's latest commit, if this process has published it.

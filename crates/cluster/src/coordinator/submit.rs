@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use futures::future::BoxFuture;
 use tidegate_apply::work::SourceFile;
 use tidegate_apply::{BatchObserver, is_index_damage};
 use tidegate_change::spec::ResolvedSpec;
@@ -73,31 +74,35 @@ impl Coordinator {
     /// # Errors
     /// `BATCH_CONTENT_MISMATCH` for an id that was used with other content, what refuses the batch, or what
     /// keeps its outcome from being known; then the same batch may be submitted again.
-    pub async fn submit(&self, request: &BatchRequest) -> Result<BatchResult> {
-        self.submit_within(request, self.options.limits.memory_bytes)
-            .await
+    pub fn submit<'a>(&'a self, request: &'a BatchRequest) -> BoxFuture<'a, Result<BatchResult>> {
+        Box::pin(async move {
+            self.submit_within(request, self.options.limits.memory_bytes)
+                .await
+        })
     }
 
     /// Like [`Self::submit`], with a share of memory other than the configured one.
     ///
     /// # Errors
     /// Those of [`Self::submit`].
-    pub async fn submit_within(
-        &self,
-        request: &BatchRequest,
+    pub fn submit_within<'a>(
+        &'a self,
+        request: &'a BatchRequest,
         memory_bytes: u64,
-    ) -> Result<BatchResult> {
-        let mut batch = self.accept(request).await?;
-        batch.memory_bytes = memory_bytes;
-        let lock = self.locks.of(&batch.id);
-        let waiting = async { Ok(lock.lock().await) };
-        let _working = request.cancellation.guard(waiting).await?;
-        loop {
-            let tried = self.try_batch(&batch).await;
-            if let Some(result) = self.conclude(&mut batch, tried).await {
-                return result;
+    ) -> BoxFuture<'a, Result<BatchResult>> {
+        Box::pin(async move {
+            let mut batch = self.accept(request).await?;
+            batch.memory_bytes = memory_bytes;
+            let lock = self.locks.of(&batch.id);
+            let waiting = async { Ok(lock.lock().await) };
+            let _working = request.cancellation.guard(waiting).await?;
+            loop {
+                let tried = self.try_batch(&batch).await;
+                if let Some(result) = self.conclude(&mut batch, tried).await {
+                    return result;
+                }
             }
-        }
+        })
     }
 
     pub(super) async fn accept<'a>(&self, request: &'a BatchRequest) -> Result<Submitted<'a>> {

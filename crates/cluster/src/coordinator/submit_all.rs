@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use tidegate_change::{BatchResult, Code, Error, Result};
 
@@ -23,59 +24,67 @@ impl Coordinator {
     /// One `Prepare` decides all batches that executed: after it, all are published even if this node dies.
     /// A table that fails is left out and gets the error that [`Self::submit`] would return. Tables that lose
     /// a race with another writer are executed again and decided by a later entry.
-    pub async fn submit_all(&self, requests: &[BatchRequest]) -> Vec<Result<BatchResult>> {
-        self.submit_all_within(requests, self.options.limits.memory_bytes)
-            .await
+    pub fn submit_all<'a>(
+        &'a self,
+        requests: &'a [BatchRequest],
+    ) -> BoxFuture<'a, Vec<Result<BatchResult>>> {
+        Box::pin(async move {
+            self.submit_all_within(requests, self.options.limits.memory_bytes)
+                .await
+        })
     }
 
     /// Like [`Self::submit_all`], with a share of memory other than the configured one.
-    pub async fn submit_all_within(
-        &self,
-        requests: &[BatchRequest],
+    pub fn submit_all_within<'a>(
+        &'a self,
+        requests: &'a [BatchRequest],
         memory_bytes: u64,
-    ) -> Vec<Result<BatchResult>> {
-        let mut results = BTreeMap::new();
-        let mut tables = BTreeMap::new();
-        for (position, request) in requests.iter().enumerate() {
-            match self.accept(request).await {
-                Ok(batch) if tables.contains_key(&batch.id) => {
-                    let message = format!("table {}: appears twice in one commit", request.table);
-                    results.insert(position, Err(Error::new(Code::InvalidArgument, message)));
-                }
-                Ok(batch) => {
-                    tables.insert(batch.id.clone(), (position, batch));
-                }
-                Err(error) => {
-                    results.insert(position, Err(error));
-                }
-            }
-        }
-        let concurrency = tables.len().clamp(1, CONCURRENT_EXECUTIONS) as u64;
-        let (mut locks, mut waiting) = (Vec::new(), Vec::new());
-        // ORDER: tables are locked by ascending id, so concurrent calls cannot deadlock.
-        for (id, (position, mut batch)) in tables {
-            locks.push(self.locks.of(&id).lock_owned().await);
-            batch.memory_bytes = memory_bytes / concurrency;
-            waiting.push((position, batch));
-        }
-        while !waiting.is_empty() {
-            let tries = self
-                .try_all(waiting.iter().map(|(_, batch)| batch).collect())
-                .boxed()
-                .await;
-            for ((position, mut batch), tried) in
-                std::mem::take(&mut waiting).into_iter().zip(tries)
-            {
-                match self.conclude(&mut batch, tried).await {
-                    Some(result) => {
-                        results.insert(position, result);
+    ) -> BoxFuture<'a, Vec<Result<BatchResult>>> {
+        Box::pin(async move {
+            let mut results = BTreeMap::new();
+            let mut tables = BTreeMap::new();
+            for (position, request) in requests.iter().enumerate() {
+                match self.accept(request).await {
+                    Ok(batch) if tables.contains_key(&batch.id) => {
+                        let message =
+                            format!("table {}: appears twice in one commit", request.table);
+                        results.insert(position, Err(Error::new(Code::InvalidArgument, message)));
                     }
-                    None => waiting.push((position, batch)),
+                    Ok(batch) => {
+                        tables.insert(batch.id.clone(), (position, batch));
+                    }
+                    Err(error) => {
+                        results.insert(position, Err(error));
+                    }
                 }
             }
-        }
-        drop(locks);
-        results.into_values().collect()
+            let concurrency = tables.len().clamp(1, CONCURRENT_EXECUTIONS) as u64;
+            let (mut locks, mut waiting) = (Vec::new(), Vec::new());
+            // ORDER: tables are locked by ascending id, so concurrent calls cannot deadlock.
+            for (id, (position, mut batch)) in tables {
+                locks.push(self.locks.of(&id).lock_owned().await);
+                batch.memory_bytes = memory_bytes / concurrency;
+                waiting.push((position, batch));
+            }
+            while !waiting.is_empty() {
+                let tries = self
+                    .try_all(waiting.iter().map(|(_, batch)| batch).collect())
+                    .boxed()
+                    .await;
+                for ((position, mut batch), tried) in
+                    std::mem::take(&mut waiting).into_iter().zip(tries)
+                {
+                    match self.conclude(&mut batch, tried).await {
+                        Some(result) => {
+                            results.insert(position, result);
+                        }
+                        None => waiting.push((position, batch)),
+                    }
+                }
+            }
+            drop(locks);
+            results.into_values().collect()
+        })
     }
 
     /// One try of every batch.

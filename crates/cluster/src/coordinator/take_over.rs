@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::BoxFuture;
 use tidegate_change::{Result, TableVersion};
 use tidegate_delta::names;
 
@@ -125,29 +126,31 @@ impl Coordinator {
     ///
     /// # Errors
     /// When the log cannot be read or written.
-    pub async fn take_over(
-        &self,
-        watch: &mut Watch,
-        gone: &(dyn Fn(NodeId) -> bool + Sync),
-    ) -> Result<()> {
-        let duties = {
-            let state = self.state().await?;
-            watch.duties(&state, &|node| node != self.parts.node && gone(node))
-        };
-        for node in duties.revoked {
-            tracing::warn!(%node, "taking over the work of an unreachable coordinator");
-            let role = Role::Coordinator;
-            self.propose(Entry::Grant(Grant { node, role })).await?;
-        }
-        for id in duties.tables {
-            let Ok(table) = self.table(&id).await else {
-                continue;
+    pub fn take_over<'a>(
+        &'a self,
+        watch: &'a mut Watch,
+        gone: &'a (dyn Fn(NodeId) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let duties = {
+                let state = self.state().await?;
+                watch.duties(&state, &|node| node != self.parts.node && gone(node))
             };
-            if let Err(error) = self.recover_table(&id, &table).await {
-                tracing::warn!(table = table.name, %error, "failed to recover a table");
+            for node in duties.revoked {
+                tracing::warn!(%node, "taking over the work of an unreachable coordinator");
+                let role = Role::Coordinator;
+                self.propose(Entry::Grant(Grant { node, role })).await?;
             }
-        }
-        Ok(())
+            for id in duties.tables {
+                let Ok(table) = self.table(&id).await else {
+                    continue;
+                };
+                if let Err(error) = self.recover_table(&id, &table).await {
+                    tracing::warn!(table = table.name, %error, "failed to recover a table");
+                }
+            }
+            Ok(())
+        })
     }
 
     /// Takes the right to coordinate from an earlier process of this node that left work. Only then does the leader
@@ -155,23 +158,27 @@ impl Coordinator {
     ///
     /// # Errors
     /// When the log cannot be read or written.
-    pub async fn replace_earlier(&self) -> Result<()> {
-        let state = self.state().await?;
-        let mut epochs = state.tables.values().flat_map(|table| epochs_of(table));
-        if epochs.any(|epoch| epoch.node == self.parts.node && state.is_current(&epoch)) {
-            self.epoch().await?;
-        }
-        Ok(())
+    pub fn replace_earlier(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let state = self.state().await?;
+            let mut epochs = state.tables.values().flat_map(|table| epochs_of(table));
+            if epochs.any(|epoch| epoch.node == self.parts.node && state.is_current(&epoch)) {
+                self.epoch().await?;
+            }
+            Ok(())
+        })
     }
 
     /// Whether the store answers, whatever it says, where a table has unfinished work; none where nothing is
     /// unfinished.
-    pub async fn reaches_store(&self, state: &State) -> Option<bool> {
-        let mut tables = state.tables.values();
-        let table = tables.find(|table| !is_settled(table))?;
-        let log = self.log(table).ok()?;
-        let read = log.root().read_if_there(names::LAST_CHECKPOINT).await;
-        Some(read.is_ok())
+    pub fn reaches_store<'a>(&'a self, state: &'a State) -> BoxFuture<'a, Option<bool>> {
+        Box::pin(async move {
+            let mut tables = state.tables.values();
+            let table = tables.find(|table| !is_settled(table))?;
+            let log = self.log(table).ok()?;
+            let read = log.root().read_if_there(names::LAST_CHECKPOINT).await;
+            Some(read.is_ok())
+        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! A table's lasting warnings. They are stored in its log, so they commit with the batch that caused them.
 
+use futures::future::BoxFuture;
 use tidegate_change::{LastingWarning, LastingWarnings, Result, TableVersion, Warning};
 use tidegate_delta::TableSnapshot;
 use tidegate_delta::actions::{Action, DomainMetadata};
@@ -42,34 +43,52 @@ impl Coordinator {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
-    pub async fn warn(&self, name: &str, warning: &Warning) -> Result<TableVersion> {
-        let now_ms = self.parts.clock.now_ms();
-        let record = |stored: &mut LastingWarnings| stored.record(warning, now_ms);
-        Ok(self.edit_warnings(name, "WARN", record).await?.0)
+    pub fn warn<'a>(
+        &'a self,
+        name: &'a str,
+        warning: &'a Warning,
+    ) -> BoxFuture<'a, Result<TableVersion>> {
+        Box::pin(async move {
+            let now_ms = self.parts.clock.now_ms();
+            let record = |stored: &mut LastingWarnings| stored.record(warning, now_ms);
+            Ok(self.edit_warnings(name, "WARN", record).await?.0)
+        })
     }
 
     /// Removes and returns the warnings with one of the codes, or all if no code is given.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
-    pub async fn acknowledge(&self, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
-        let remove = |stored: &mut LastingWarnings| stored.acknowledge(codes);
-        Ok(self
-            .edit_warnings(name, "ACKNOWLEDGE WARNINGS", remove)
-            .await?
-            .1)
+    pub fn acknowledge<'a>(
+        &'a self,
+        name: &'a str,
+        codes: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<LastingWarning>>> {
+        Box::pin(async move {
+            let remove = |stored: &mut LastingWarnings| stored.acknowledge(codes);
+            Ok(self
+                .edit_warnings(name, "ACKNOWLEDGE WARNINGS", remove)
+                .await?
+                .1)
+        })
     }
 
     /// Removes warnings whose cause has ended.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
-    pub async fn withdraw(&self, name: &str, has_ended: impl Fn(&Warning) -> bool) -> Result<()> {
-        let remove = |stored: &mut LastingWarnings| stored.withdraw_if(&has_ended);
-        let edited = self
-            .edit_warnings(name, "ACKNOWLEDGE WARNINGS", remove)
-            .await;
-        edited.map(drop)
+    pub fn withdraw<'a>(
+        &'a self,
+        name: &'a str,
+        has_ended: &'a (dyn Fn(&Warning) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let remove = |stored: &mut LastingWarnings| stored.withdraw_if(has_ended);
+            let edited = self
+                .edit_warnings(name, "ACKNOWLEDGE WARNINGS", remove)
+                .await;
+            edited.map(drop)
+        })
     }
 
     async fn edit_warnings<T>(

@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use tidegate_apply::job::{
     CallError, Called, Capacity, Fetched, HeldBudget, Order, Reply, Rows, Runner, TableAt, Watcher,
@@ -189,12 +190,18 @@ impl Worker {
             })
     }
 
-    async fn table(&self, runner: &Runner, table: &TableAt) -> Result<JobTable> {
-        let root = self.parts.stores.open(&table.location)?;
-        let (id, log) = (TableId(table.id.clone()), DeltaLog::new(root.clone()));
-        let load = self.snapshots.at(&id, &log, (table.version, None));
-        let snapshot = runner.snapshot(load).await?;
-        table.open(root, snapshot, self.indexes.clone())
+    fn table<'a>(
+        &'a self,
+        runner: &'a Runner,
+        table: &'a TableAt,
+    ) -> BoxFuture<'a, Result<JobTable>> {
+        Box::pin(async move {
+            let root = self.parts.stores.open(&table.location)?;
+            let (id, log) = (TableId(table.id.clone()), DeltaLog::new(root.clone()));
+            let load = self.snapshots.at(&id, &log, (table.version, None));
+            let snapshot = runner.snapshot(load).await?;
+            table.open(root, snapshot, self.indexes.clone())
+        })
     }
 
     fn rows(&self, Fetch { secret, what }: Fetch) -> Called<Rows> {
@@ -222,7 +229,7 @@ impl WorkerLink for Worker {
         let slot = self.slots[usize::from(is_background)].acquire().await;
         let _slot = slot.map_err(|e| Error::internal("a worker has no slots").with_source(e))?;
         let table = match &order.table {
-            Some(table) => Some(Box::pin(self.table(&runner, table)).await?),
+            Some(table) => Some(self.table(&runner, table).await?),
             None => None,
         };
         let limits = Limits {

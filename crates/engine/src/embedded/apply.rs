@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tidegate_apply::BatchObserver;
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result, TableVersion};
 use tidegate_cluster::coordinator::ViewCounts;
@@ -84,7 +85,7 @@ impl Submission {
     ) -> Result<Self> {
         Ok(Self {
             table: table.to_owned(),
-            input_digest: Box::pin(sources.digest_with(workers, table)).await?,
+            input_digest: sources.digest_with(workers, table).await?,
             sources,
             offsets: BTreeMap::new(),
             options,
@@ -106,73 +107,83 @@ impl Embedded {
     ///
     /// # Errors
     /// What refuses the batch, or what keeps its outcome from being known; the same call again is safe.
-    pub async fn apply(
-        &self,
-        table: &str,
-        sources: &[SourceArgument],
-        options: &ApplyOptions,
-    ) -> Result<BatchResult> {
-        // A table that is not there is told before its sources are read.
-        self.coordinator.known_table_named(table).await?;
-        let stores = &self.options.stores;
-        let set = match SourceSet::collect(sources, options.format, &self.sources, stores).await {
-            Ok(set) => set,
-            Err(error) => {
-                return self
-                    .without_sources(table, options.batch_id.as_deref(), error)
-                    .await;
-            }
-        };
-        let submission =
-            Submission::of_files(table, set, options.clone(), &*self.options.workers).await?;
-        self.run(&self.identify(submission).await?).await
+    pub fn apply<'a>(
+        &'a self,
+        table: &'a str,
+        sources: &'a [SourceArgument],
+        options: &'a ApplyOptions,
+    ) -> BoxFuture<'a, Result<BatchResult>> {
+        Box::pin(async move {
+            // A table that is not there is told before its sources are read.
+            self.coordinator.known_table_named(table).await?;
+            let stores = &self.options.stores;
+            let set = match SourceSet::collect(sources, options.format, &self.sources, stores).await
+            {
+                Ok(set) => set,
+                Err(error) => {
+                    return self
+                        .without_sources(table, options.batch_id.as_deref(), error)
+                        .await;
+                }
+            };
+            let submission =
+                Submission::of_files(table, set, options.clone(), &*self.options.workers).await?;
+            self.run(&self.identify(submission).await?).await
+        })
     }
 
     /// The newest version of a table.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`.
-    pub async fn newest_version(&self, table: &str) -> Result<Option<TableVersion>> {
-        let (_, state) = self.coordinator.table_named(table).await?;
-        Ok(state.head)
+    pub fn newest_version<'a>(
+        &'a self,
+        table: &'a str,
+    ) -> BoxFuture<'a, Result<Option<TableVersion>>> {
+        Box::pin(async move {
+            let (_, state) = self.coordinator.table_named(table).await?;
+            Ok(state.head)
+        })
     }
 
     /// Gives a batch its id.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what is wrong with the options.
-    pub async fn identify(&self, submission: Submission) -> Result<IdentifiedBatch> {
-        check_options(&submission.options, &submission.offsets)?;
-        // What anybody was told before this call counts for the batch: from here on this member knows it.
-        let (table_id, _) = self.coordinator.table_named(&submission.table).await?;
-        let input_digest = self.digest_of(&submission).await?;
-        let request = BatchRequest {
-            key: BatchKey {
-                id: self.batch_id(
-                    &table_id,
-                    submission.sources.with_partitions(input_digest),
-                    &submission.options,
-                )?,
-                input_digest,
-                sequence: submission.options.sequence,
-                logical_time_ms: submission.options.logical_time_ms,
-            },
-            table: submission.table,
-            table_id: Some(table_id.clone()),
-            sources: submission.sources.files.clone(),
-            snapshot: submission.options.snapshot,
-            offsets: submission.offsets,
-            dry_run: submission.options.dry_run,
-            view_counts: submission.options.view_counts,
-            observer: submission.options.observer,
-            cancellation: Cancellation::default(),
-            editor: None,
-            replacement: None,
-        };
-        Ok(IdentifiedBatch {
-            table_id,
-            request,
-            _sources: submission.sources,
+    pub fn identify(&self, submission: Submission) -> BoxFuture<'_, Result<IdentifiedBatch>> {
+        Box::pin(async move {
+            check_options(&submission.options, &submission.offsets)?;
+            // What anybody was told before this call counts for the batch: from here on this member knows it.
+            let (table_id, _) = self.coordinator.table_named(&submission.table).await?;
+            let input_digest = self.digest_of(&submission).await?;
+            let request = BatchRequest {
+                key: BatchKey {
+                    id: self.batch_id(
+                        &table_id,
+                        submission.sources.with_partitions(input_digest),
+                        &submission.options,
+                    )?,
+                    input_digest,
+                    sequence: submission.options.sequence,
+                    logical_time_ms: submission.options.logical_time_ms,
+                },
+                table: submission.table,
+                table_id: Some(table_id.clone()),
+                sources: submission.sources.files.clone(),
+                snapshot: submission.options.snapshot,
+                offsets: submission.offsets,
+                dry_run: submission.options.dry_run,
+                view_counts: submission.options.view_counts,
+                observer: submission.options.observer,
+                cancellation: Cancellation::default(),
+                editor: None,
+                replacement: None,
+            };
+            Ok(IdentifiedBatch {
+                table_id,
+                request,
+                _sources: submission.sources,
+            })
         })
     }
 
@@ -180,11 +191,13 @@ impl Embedded {
     ///
     /// # Errors
     /// As [`Self::apply`].
-    pub async fn run(&self, batch: &IdentifiedBatch) -> Result<BatchResult> {
-        let requests = vec![batch.request.clone()];
-        let mut results = Box::pin(self.run_batch(requests, Origin::Caller)).await;
-        let missing = || Error::internal("a batch has no result");
-        results.pop().ok_or_else(missing)?
+    pub fn run<'a>(&'a self, batch: &'a IdentifiedBatch) -> BoxFuture<'a, Result<BatchResult>> {
+        Box::pin(async move {
+            let requests = vec![batch.request.clone()];
+            let mut results = self.run_batch(requests, Origin::Caller).await;
+            let missing = || Error::internal("a batch has no result");
+            results.pop().ok_or_else(missing)?
+        })
     }
 
     /// The given id, or one by which the same place in a sequence, or the same content on the same table, is

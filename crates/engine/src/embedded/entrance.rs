@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures::future::BoxFuture;
 use tidegate_apply::SourceFile;
 use tidegate_change::{BatchResult, Code, Error, Result};
 use tidegate_cluster::metadata::TableId;
@@ -72,42 +73,44 @@ impl Entrance {
 impl Embedded {
     /// Admits, runs and records a batch with one request per table, then runs or schedules the maintenance
     /// that is due. The requests share one cancellation, and the results are in their order.
-    pub(crate) async fn run_batch(
-        &self,
+    pub(crate) fn run_batch<'a>(
+        &'a self,
         mut requests: Vec<BatchRequest>,
-        origin: Origin<'_>,
-    ) -> Vec<Result<BatchResult>> {
-        let track = |request| Tracked::new(self, request);
-        let tracked: Vec<_> = requests.iter_mut().map(track).collect();
-        let admitted = self.admit(&requests, origin).await;
-        let time = |request| BatchTimer::attach(request, &self.options.clock);
-        let timers: Vec<_> = requests.iter_mut().map(time).collect();
-        let results = match admitted {
-            Ok((_tables, grant)) => {
-                tracked.iter().for_each(Tracked::start);
-                self.execute(&requests, grant.memory_bytes).await
+        origin: Origin<'a>,
+    ) -> BoxFuture<'a, Vec<Result<BatchResult>>> {
+        Box::pin(async move {
+            let track = |request| Tracked::new(self, request);
+            let tracked: Vec<_> = requests.iter_mut().map(track).collect();
+            let admitted = self.admit(&requests, origin).await;
+            let time = |request| BatchTimer::attach(request, &self.options.clock);
+            let timers: Vec<_> = requests.iter_mut().map(time).collect();
+            let results = match admitted {
+                Ok((_tables, grant)) => {
+                    tracked.iter().for_each(Tracked::start);
+                    self.execute(&requests, grant.memory_bytes).await
+                }
+                Err(error) => {
+                    let refused = |_| Err(Error::new(error.code(), error.to_string()));
+                    requests.iter().map(refused).collect()
+                }
+            };
+            let mut committed = Vec::new();
+            let outcomes = requests.iter().zip(&results);
+            for ((request, result), (timer, tracked)) in outcomes.zip(timers.iter().zip(tracked)) {
+                timer.finish(request, result.as_ref().err());
+                tracked.finish(request, result);
+                if result.is_ok() && !request.dry_run {
+                    committed.push(request.table.as_str());
+                }
             }
-            Err(error) => {
-                let refused = |_| Err(Error::new(error.code(), error.to_string()));
-                requests.iter().map(refused).collect()
+            if !committed.is_empty() {
+                self.note_heads();
             }
-        };
-        let mut committed = Vec::new();
-        let outcomes = requests.iter().zip(&results);
-        for ((request, result), (timer, tracked)) in outcomes.zip(timers.iter().zip(tracked)) {
-            timer.finish(request, result.as_ref().err());
-            tracked.finish(request, result);
-            if result.is_ok() && !request.dry_run {
-                committed.push(request.table.as_str());
+            for table in committed {
+                Box::pin(self.maintain_after_batch(table)).await;
             }
-        }
-        if !committed.is_empty() {
-            self.note_heads();
-        }
-        for table in committed {
-            Box::pin(self.maintain_after_batch(table)).await;
-        }
-        results
+            results
+        })
     }
 
     /// Waits for the tables, then for a turn and a share of memory.
@@ -140,8 +143,8 @@ impl Embedded {
 
     async fn execute(&self, requests: &[BatchRequest], memory: u64) -> Vec<Result<BatchResult>> {
         match requests {
-            [one] => vec![Box::pin(self.coordinator.submit_within(one, memory)).await],
-            all => Box::pin(self.coordinator.submit_all_within(all, memory)).await,
+            [one] => vec![self.coordinator.submit_within(one, memory).await],
+            all => self.coordinator.submit_all_within(all, memory).await,
         }
     }
 }

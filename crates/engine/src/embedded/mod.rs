@@ -19,6 +19,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures::future::BoxFuture;
 use tidegate_apply::Limits;
 use tidegate_change::clock::{Clock, Random, SystemClock, SystemRandom};
 use tidegate_change::spec::TableSpec;
@@ -155,39 +156,43 @@ impl Embedded {
     ///
     /// # Errors
     /// `DIRECTORY_HELD` when another process has it, or what the disk says.
-    pub async fn open(directory: &Path, options: OpenOptions) -> Result<Self> {
-        let alone = MemberOptions {
-            wait_lock: options.wait_lock,
-            step_hook: options.step_hook.clone(),
-            ..MemberOptions::alone(Arc::clone(&options.random))
-        };
-        let lake = lake_of(directory, &options)?;
-        let embedded = Self::start(directory, options, lake, &alone).await?;
-        if embedded.options.probe_lake {
-            embedded.require_own_lake().await?;
-        }
-        // There is no other node to wait for.
-        embedded.member.upgrade().await?;
-        embedded.coordinator.recover().await?;
-        Box::pin(embedded.scrub_if_due()).await?;
-        embedded.write_catalog()?;
-        Ok(embedded)
+    pub fn open(directory: &Path, options: OpenOptions) -> BoxFuture<'_, Result<Self>> {
+        Box::pin(async move {
+            let alone = MemberOptions {
+                wait_lock: options.wait_lock,
+                step_hook: options.step_hook.clone(),
+                ..MemberOptions::alone(Arc::clone(&options.random))
+            };
+            let lake = lake_of(directory, &options)?;
+            let embedded = Self::start(directory, options, lake, &alone).await?;
+            if embedded.options.probe_lake {
+                embedded.require_own_lake().await?;
+            }
+            // There is no other node to wait for.
+            embedded.member.upgrade().await?;
+            embedded.coordinator.recover().await?;
+            Box::pin(embedded.scrub_if_due()).await?;
+            embedded.write_catalog()?;
+            Ok(embedded)
+        })
     }
 
     /// Takes a directory as a member of a group, which need not have a leader yet.
     ///
     /// # Errors
     /// As [`Self::open`].
-    pub async fn open_member(
-        directory: &Path,
+    pub fn open_member<'a>(
+        directory: &'a Path,
         options: OpenOptions,
-        member: &MemberOptions,
-    ) -> Result<Self> {
-        let lake = lake_of(directory, &options)?.shared();
-        let embedded = Self::start(directory, options, lake, member).await?;
-        Ok(Self {
-            is_alone: false,
-            ..embedded
+        member: &'a MemberOptions,
+    ) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            let lake = lake_of(directory, &options)?.shared();
+            let embedded = Self::start(directory, options, lake, member).await?;
+            Ok(Self {
+                is_alone: false,
+                ..embedded
+            })
         })
     }
 
@@ -267,66 +272,84 @@ impl Embedded {
     ///
     /// # Errors
     /// `TABLE_EXISTS`, `INVALID_LOCATION`, or what is wrong with the spec.
-    pub async fn create_table(&self, spec: TableSpec) -> Result<TableVersion> {
-        check_conditions(&spec)?;
-        tidegate_apply::check_supported(&spec)?;
-        let location = self
-            .lake
-            .confine(spec.location.as_deref().unwrap_or(&spec.name))?;
-        let name = spec.name.clone();
-        let version = self.coordinator.create(spec, &location).await?;
-        self.write_catalog()?;
-        self.publish(&name).await;
-        Ok(version)
+    pub fn create_table(&self, spec: TableSpec) -> BoxFuture<'_, Result<TableVersion>> {
+        Box::pin(async move {
+            check_conditions(&spec)?;
+            tidegate_apply::check_supported(&spec)?;
+            let location = self
+                .lake
+                .confine(spec.location.as_deref().unwrap_or(&spec.name))?;
+            let name = spec.name.clone();
+            let version = self.coordinator.create(spec, &location).await?;
+            self.write_catalog()?;
+            self.publish(&name).await;
+            Ok(version)
+        })
     }
 
     /// Gives a table a new spec; its newest version where nothing changes.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `INVALID_ALTER`, or what is wrong with the spec.
-    pub async fn alter_table(&self, name: &str, spec: TableSpec) -> Result<TableVersion> {
-        check_conditions(&spec)?;
-        tidegate_apply::check_supported(&spec)?;
-        let version = self.coordinator.alter(name, spec).await?;
-        self.after_commit(name).await;
-        Ok(version)
+    pub fn alter_table<'a>(
+        &'a self,
+        name: &'a str,
+        spec: TableSpec,
+    ) -> BoxFuture<'a, Result<TableVersion>> {
+        Box::pin(async move {
+            check_conditions(&spec)?;
+            tidegate_apply::check_supported(&spec)?;
+            let version = self.coordinator.alter(name, spec).await?;
+            self.after_commit(name).await;
+            Ok(version)
+        })
     }
 
     /// Drops a table, with its files unless they are kept.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the store says.
-    pub async fn drop_table(&self, name: &str, keep_files: bool) -> Result<()> {
-        Box::pin(self.drop_published(name, keep_files)).await?;
-        self.write_catalog()
+    pub fn drop_table<'a>(&'a self, name: &'a str, keep_files: bool) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            Box::pin(self.drop_published(name, keep_files)).await?;
+            self.write_catalog()
+        })
     }
 
     /// Lets a table in quarantine take writes again, once the reason is gone; its newest version.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`; the reason, when it is still there; what the store says.
-    pub async fn release_table(&self, name: &str) -> Result<TableVersion> {
-        let version = self.coordinator.release(name).await?;
-        self.after_commit(name).await;
-        Ok(version)
+    pub fn release_table<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<TableVersion>> {
+        Box::pin(async move {
+            let version = self.coordinator.release(name).await?;
+            self.after_commit(name).await;
+            Ok(version)
+        })
     }
 
     /// Keeps a warning with a table until it is acknowledged.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
-    pub async fn warn(&self, name: &str, warning: &Warning) -> Result<()> {
-        self.coordinator.warn(name, warning).await?;
-        self.after_commit(name).await;
-        Ok(())
+    pub fn warn<'a>(&'a self, name: &'a str, warning: &'a Warning) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.coordinator.warn(name, warning).await?;
+            self.after_commit(name).await;
+            Ok(())
+        })
     }
 
     /// Removes a table's warnings whose cause has ended.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
-    pub async fn withdraw(&self, name: &str, has_ended: impl Fn(&Warning) -> bool) -> Result<()> {
-        self.coordinator.withdraw(name, has_ended).await?;
+    pub async fn withdraw(
+        &self,
+        name: &str,
+        has_ended: impl Fn(&Warning) -> bool + Sync,
+    ) -> Result<()> {
+        self.coordinator.withdraw(name, &has_ended).await?;
         self.after_commit(name).await;
         Ok(())
     }
@@ -335,48 +358,64 @@ impl Embedded {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or a storage error.
-    pub async fn acknowledge(&self, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
-        let acknowledged = self.coordinator.acknowledge(name, codes).await?;
-        self.after_commit(name).await;
-        Ok(acknowledged)
+    pub fn acknowledge<'a>(
+        &'a self,
+        name: &'a str,
+        codes: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<LastingWarning>>> {
+        Box::pin(async move {
+            let acknowledged = self.coordinator.acknowledge(name, codes).await?;
+            self.after_commit(name).await;
+            Ok(acknowledged)
+        })
     }
 
     /// Takes a table that lies in the lake and that this directory does not know; returns its name.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `TABLE_EXISTS`, `INVALID_LOCATION`, or what the log says.
-    pub async fn adopt(&self, location: &str, name: Option<&str>) -> Result<String> {
-        let name = self
-            .coordinator
-            .adopt(&self.lake.confine(location)?, name)
-            .await?;
-        self.write_catalog()?;
-        self.publish(&name).await;
-        Ok(name)
+    pub fn adopt<'a>(
+        &'a self,
+        location: &'a str,
+        name: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<String>> {
+        Box::pin(async move {
+            let name = self
+                .coordinator
+                .adopt(&self.lake.confine(location)?, name)
+                .await?;
+            self.write_catalog()?;
+            self.publish(&name).await;
+            Ok(name)
+        })
     }
 
     /// The tables in name order.
     ///
     /// # Errors
     /// What the store says.
-    pub async fn list(&self) -> Result<Vec<TableListing>> {
-        self.current_reader().await?.list().await
+    pub fn list(&self) -> BoxFuture<'_, Result<Vec<TableListing>>> {
+        Box::pin(async move { self.current_reader().await?.list().await })
     }
 
     /// Everything about a table.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the log says.
-    pub async fn describe(&self, name: &str) -> Result<TableDescription> {
-        self.current_reader().await?.describe(name).await
+    pub fn describe<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<TableDescription>> {
+        Box::pin(async move { self.current_reader().await?.describe(name).await })
     }
 
     /// The versions of a table, newest first.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the log says.
-    pub async fn history(&self, name: &str, limit: Option<usize>) -> Result<Vec<HistoryLine>> {
-        self.current_reader().await?.history(name, limit).await
+    pub fn history<'a>(
+        &'a self,
+        name: &'a str,
+        limit: Option<usize>,
+    ) -> BoxFuture<'a, Result<Vec<HistoryLine>>> {
+        Box::pin(async move { self.current_reader().await?.history(name, limit).await })
     }
 
     /// How often commits of other engines met those of this process.
@@ -399,9 +438,11 @@ impl Embedded {
     ///
     /// # Errors
     /// When the group cannot tell.
-    pub async fn current_reader(&self) -> Result<Reader> {
-        let state = self.coordinator.state().await?;
-        Ok(Reader::new(self.lake.clone(), state, self.memory.queries()))
+    pub fn current_reader(&self) -> BoxFuture<'_, Result<Reader>> {
+        Box::pin(async move {
+            let state = self.coordinator.state().await?;
+            Ok(Reader::new(self.lake.clone(), state, self.memory.queries()))
+        })
     }
 
     /// Where temporary files go.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use serde::Serialize;
 use tidegate_change::{BatchResult, Code, Error, Result, TableVersion};
 use tidegate_cluster::catalog::Catalog;
@@ -53,15 +54,21 @@ impl Reader {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or a storage error.
-    pub async fn batch(&self, table: &str, id: &str) -> Result<Option<BatchResult>> {
-        let snapshot = self.snapshot(table, None).await?;
-        let mut batches = tidegate_query::batches(self.log(table)?, None);
-        while let Some(LoggedBatch { result, .. }) = batches.try_next().await? {
-            if result.batch_id.0 == id && !is_undone(&snapshot, result.version)? {
-                return Ok(Some(result));
+    pub fn batch<'a>(
+        &'a self,
+        table: &'a str,
+        id: &'a str,
+    ) -> BoxFuture<'a, Result<Option<BatchResult>>> {
+        Box::pin(async move {
+            let snapshot = self.snapshot(table, None).await?;
+            let mut batches = tidegate_query::batches(self.log(table)?, None);
+            while let Some(LoggedBatch { result, .. }) = batches.try_next().await? {
+                if result.batch_id.0 == id && !is_undone(&snapshot, result.version)? {
+                    return Ok(Some(result));
+                }
             }
-        }
-        Ok(None)
+            Ok(None)
+        })
     }
 }
 
@@ -70,49 +77,57 @@ impl Embedded {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `INVALID_VERSION`, `EXPIRED`, or a storage error.
-    pub async fn restore(&self, table: &str, version: TableVersion) -> Result<Restored> {
-        let restored = Box::pin(self.coordinator.restore(table, version)).await;
-        self.after_commit(table).await;
-        restored
+    pub fn restore<'a>(
+        &'a self,
+        table: &'a str,
+        version: TableVersion,
+    ) -> BoxFuture<'a, Result<Restored>> {
+        Box::pin(async move {
+            let restored = self.coordinator.restore(table, version).await;
+            self.after_commit(table).await;
+            restored
+        })
     }
 
     /// Adopts every unknown Tidegate table of the lake and brings the known ones up to date.
     ///
     /// # Errors
     /// If the lake cannot be listed or holds no table. The failure of one table is reported in its entry.
-    pub async fn recover_lake(&self) -> Result<Vec<RecoveredTable>> {
-        let mut locations = BTreeSet::from_iter(self.lake().table_locations().await?);
-        if locations.is_empty() {
-            let message = format!("lake {}: found no Delta table", self.lake().shown_root());
-            return Err(Error::new(Code::NotFound, message)
-                .with_hint("check --lake, and that the lake is mounted"));
-        }
-        let known = Catalog::of(&*self.coordinator.state().await?).tables;
-        locations.extend(known.iter().map(|table| table.location.clone()));
-        let mut report = Vec::new();
-        for location in locations {
-            let table = known
-                .iter()
-                .find(|table| table.location == location)
-                .map(|table| table.name.clone());
-            let mut entry = RecoveredTable {
-                location,
-                table,
-                ..RecoveredTable::default()
-            };
-            match Box::pin(self.recover_table(&mut entry)).await {
-                Ok(status) => entry.status = status.to_owned(),
-                Err(error)
-                    if matches!(error.code(), Code::InvalidArgument | Code::TableNotFound) =>
-                {
-                    entry.note("skipped", &error);
-                }
-                Err(error) => entry.note(RecoveredTable::FAILED, &error),
+    pub fn recover_lake(&self) -> BoxFuture<'_, Result<Vec<RecoveredTable>>> {
+        Box::pin(async move {
+            let mut locations = BTreeSet::from_iter(self.lake().table_locations().await?);
+            if locations.is_empty() {
+                let message = format!("lake {}: found no Delta table", self.lake().shown_root());
+                return Err(Error::new(Code::NotFound, message)
+                    .with_hint("check --lake, and that the lake is mounted"));
             }
-            report.push(entry);
-        }
-        self.note_heads();
-        Ok(report)
+            let known = Catalog::of(&*self.coordinator.state().await?).tables;
+            locations.extend(known.iter().map(|table| table.location.clone()));
+            let mut report = Vec::new();
+            for location in locations {
+                let table = known
+                    .iter()
+                    .find(|table| table.location == location)
+                    .map(|table| table.name.clone());
+                let mut entry = RecoveredTable {
+                    location,
+                    table,
+                    ..RecoveredTable::default()
+                };
+                match Box::pin(self.recover_table(&mut entry)).await {
+                    Ok(status) => entry.status = status.to_owned(),
+                    Err(error)
+                        if matches!(error.code(), Code::InvalidArgument | Code::TableNotFound) =>
+                    {
+                        entry.note("skipped", &error);
+                    }
+                    Err(error) => entry.note(RecoveredTable::FAILED, &error),
+                }
+                report.push(entry);
+            }
+            self.note_heads();
+            Ok(report)
+        })
     }
 
     async fn recover_table(&self, entry: &mut RecoveredTable) -> Result<&'static str> {

@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, Write};
 
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
+use futures::future::BoxFuture;
 use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::{BatchResult, Error, Result};
 use tidegate_cluster::metadata::OffsetRange;
@@ -23,43 +24,49 @@ impl Embedded {
     ///
     /// # Errors
     /// As [`Self::apply`]. A failed replay leaves the events in quarantine.
-    pub async fn replay_rejects(&self, table: &str, dry_run: bool) -> Result<Option<BatchResult>> {
-        let reader = self.current_reader().await?;
-        let snapshot = reader.snapshot(table, None).await?;
-        let mut rejects = rejects_at(&reader.log(table)?, &snapshot)?;
-        let mut sources = Rebuilt {
-            directory: self.sources.open()?,
-            files: Vec::new(),
-            output: None,
-            last: (0, String::new()),
-        };
-        while let Some(batch) = rejects.next_batch().await? {
-            sources.extend(&replayable::select(&batch, true)?)?;
-        }
-        sources.close().map_err(failed)?;
-        if sources.files.is_empty() {
-            return Ok(None);
-        }
+    pub fn replay_rejects<'a>(
+        &'a self,
+        table: &'a str,
+        dry_run: bool,
+    ) -> BoxFuture<'a, Result<Option<BatchResult>>> {
+        Box::pin(async move {
+            let reader = self.current_reader().await?;
+            let snapshot = reader.snapshot(table, None).await?;
+            let mut rejects = rejects_at(&reader.log(table)?, &snapshot)?;
+            let mut sources = Rebuilt {
+                directory: self.sources.open()?,
+                files: Vec::new(),
+                output: None,
+                last: (0, String::new()),
+            };
+            while let Some(batch) = rejects.next_batch().await? {
+                sources.extend(&replayable::select(&batch, true)?)?;
+            }
+            sources.close().map_err(failed)?;
+            if sources.files.is_empty() {
+                return Ok(None);
+            }
 
-        let options = ApplyOptions {
-            batch_id: Some(format!("rejects-replay-{}", snapshot.version)),
-            dry_run,
-            ..ApplyOptions::default()
-        };
-        let sources = SourceSet::spooled(sources.files, sources.directory);
-        let mut submission =
-            Submission::of_files(table, sources, options, &*self.options.workers).await?;
-        let range = OffsetRange {
-            from: Some(replayable::next_version(&snapshot)),
-            to: version_message(snapshot.version.next()),
-        };
-        submission
-            .offsets
-            .insert(replayable::OFFSET.to_owned(), range);
-        let mut result = Box::pin(self.run(&self.identify(submission).await?)).await?;
-        // The padding of `Rebuilt`.
-        result.other.remove("null");
-        Ok(Some(result))
+            let options = ApplyOptions {
+                batch_id: Some(format!("rejects-replay-{}", snapshot.version)),
+                dry_run,
+                ..ApplyOptions::default()
+            };
+            let sources = SourceSet::spooled(sources.files, sources.directory);
+            let mut submission =
+                Submission::of_files(table, sources, options, &*self.options.workers).await?;
+            let range = OffsetRange {
+                from: Some(replayable::next_version(&snapshot)),
+                to: version_message(snapshot.version.next()),
+            };
+            submission
+                .offsets
+                .insert(replayable::OFFSET.to_owned(), range);
+            let mut result = self.run(&self.identify(submission).await?).await?;
+            // The padding of `Rebuilt`.
+            result.other.remove("null");
+            Ok(Some(result))
+        })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Retries of a committed batch whose files were archived or renamed since.
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
 
 use crate::embedded::Embedded;
@@ -12,20 +13,21 @@ impl Embedded {
     ///
     /// # Errors
     /// `error`, or a storage error.
-    pub async fn without_sources(
-        &self,
-        table: &str,
-        id: Option<&str>,
+    pub fn without_sources<'a>(
+        &'a self,
+        table: &'a str,
+        id: Option<&'a str>,
         error: Error,
-    ) -> Result<BatchResult> {
-        let Some(id) = id.filter(|id| !id.is_empty() && error.code() == Code::NotFound) else {
-            return Err(error);
-        };
-        self.coordinator
-            .result_of(table, &BatchId(id.to_owned()))
-            .boxed()
-            .await?
-            .ok_or(error)
+    ) -> BoxFuture<'a, Result<BatchResult>> {
+        Box::pin(async move {
+            let Some(id) = id.filter(|id| !id.is_empty() && error.code() == Code::NotFound) else {
+                return Err(error);
+            };
+            self.coordinator
+                .result_of(table, &BatchId(id.to_owned()))
+                .await?
+                .ok_or(error)
+        })
     }
 
     /// The digest of a submission: that of the committed batch with its id, if only file names differ.
@@ -38,7 +40,6 @@ impl Embedded {
         let committed = self
             .coordinator
             .committed_batch(&submission.table, &id)
-            .boxed()
             .await?;
         let Some(committed) =
             committed.filter(|batch| batch.digest != sent && batch.sources.len() == files.len())
@@ -55,7 +56,6 @@ impl Embedded {
         }
         let renamed = renamed
             .digest_with(&*self.options.workers, &submission.table)
-            .boxed()
             .await?;
         Ok(if complete(renamed) == committed.digest {
             committed.digest

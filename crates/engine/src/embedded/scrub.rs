@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use futures::future::BoxFuture;
 use tidegate_change::{Error, Result};
 use tidegate_cluster::metadata::{NodeId, Scrub, State};
 
@@ -36,11 +37,13 @@ impl Embedded {
     }
 
     /// Retries until this node has followed the last request.
-    pub async fn scrub_until_done(&self) {
-        while let Err(error) = self.scrub_if_due().await {
-            tracing::warn!(%error, "failed to clean up after an erasure; retrying");
-            pause(RETRY_PAUSE).await;
-        }
+    pub fn scrub_until_done(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            while let Err(error) = self.scrub_if_due().await {
+                tracing::warn!(%error, "failed to clean up after an erasure; retrying");
+                pause(RETRY_PAUSE).await;
+            }
+        })
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tidegate_apply::SourceFile;
 use tidegate_change::{BatchResult, Error, Result, TableSpec};
 use tidegate_cluster::coordinator::ViewCounts;
@@ -121,8 +122,8 @@ impl Sink {
     ///
     /// # Errors
     /// `NOT_LEADER` without a quorum.
-    pub async fn state(&self) -> Result<Arc<State>> {
-        self.embedded.coordinator.state().await
+    pub fn state(&self) -> BoxFuture<'_, Result<Arc<State>>> {
+        Box::pin(async move { self.embedded.coordinator.state().await })
     }
 
     /// This node's copy of the replicated state, which may be stale.
@@ -135,37 +136,53 @@ impl Sink {
     ///
     /// # Errors
     /// `NOT_FOUND`, `INVALID_ARGUMENT` if the name is taken, `FENCED`, or a Raft error.
-    pub async fn change(&self, name: &str, change: PipelineChange) -> Result<Outcome> {
-        let entry = Entry::Pipeline(ChangePipeline {
-            name: name.to_owned(),
-            change,
-        });
-        match self.embedded.member().propose(entry).await?.outcome {
-            Outcome::Refused(refusal) => {
-                let message = format!("pipeline {name}: {}", refusal.sentence());
-                Err(Error::new(refusal.code(), message))
+    pub fn change<'a>(
+        &'a self,
+        name: &'a str,
+        change: PipelineChange,
+    ) -> BoxFuture<'a, Result<Outcome>> {
+        Box::pin(async move {
+            let entry = Entry::Pipeline(ChangePipeline {
+                name: name.to_owned(),
+                change,
+            });
+            match self.embedded.member().propose(entry).await?.outcome {
+                Outcome::Refused(refusal) => {
+                    let message = format!("pipeline {name}: {}", refusal.sentence());
+                    Err(Error::new(refusal.code(), message))
+                }
+                outcome => Ok(outcome),
             }
-            outcome => Ok(outcome),
-        }
+        })
     }
 
     /// The latest version of a table, with its spec.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or a storage error.
-    pub async fn latest(&self, table: &str) -> Result<(Arc<TableSnapshot>, TableSpec)> {
-        let snapshot = self.embedded.coordinator.known_snapshot(table).await?;
-        let spec = resolved_spec(table, &snapshot)?.spec;
-        Ok((snapshot, spec))
+    pub fn latest<'a>(
+        &'a self,
+        table: &'a str,
+    ) -> BoxFuture<'a, Result<(Arc<TableSnapshot>, TableSpec)>> {
+        Box::pin(async move {
+            let snapshot = self.embedded.coordinator.known_snapshot(table).await?;
+            let spec = resolved_spec(table, &snapshot)?.spec;
+            Ok((snapshot, spec))
+        })
     }
 
     /// The latest spec of a table, with its columns and their history.
     ///
     /// # Errors
     /// Those of [`Self::latest`].
-    pub async fn resolved(&self, table: &str) -> Result<tidegate_change::spec::ResolvedSpec> {
-        let snapshot = self.embedded.coordinator.known_snapshot(table).await?;
-        resolved_spec(table, &snapshot)
+    pub fn resolved<'a>(
+        &'a self,
+        table: &'a str,
+    ) -> BoxFuture<'a, Result<tidegate_change::spec::ResolvedSpec>> {
+        Box::pin(async move {
+            let snapshot = self.embedded.coordinator.known_snapshot(table).await?;
+            resolved_spec(table, &snapshot)
+        })
     }
 
     /// Opens a location in the lake.
@@ -212,42 +229,48 @@ impl Sink {
     ///
     /// # Errors
     /// Those of the reader, or `UNAVAILABLE` if the worker is lost.
-    pub async fn copy_range(
-        &self,
-        table: &str,
+    pub fn copy_range<'a>(
+        &'a self,
+        table: &'a str,
         turn: usize,
         request: String,
-    ) -> Result<Option<(StagedRange, String)>> {
-        let Some(staging) = &self.staging else {
-            return Ok(None);
-        };
-        let workers = &*self.options().workers;
-        copy_on_worker((workers, staging), (table, turn), request, &self.scratch()).await
+    ) -> BoxFuture<'a, Result<Option<(StagedRange, String)>>> {
+        Box::pin(async move {
+            let Some(staging) = &self.staging else {
+                return Ok(None);
+            };
+            let workers = &*self.options().workers;
+            copy_on_worker((workers, staging), (table, turn), request, &self.scratch()).await
+        })
     }
 
     /// Commits the batches with one Raft entry, leaving out those that fail. Results are in the same order.
     /// `stop` cancels them only while they wait to be admitted.
-    pub async fn commit(
-        &self,
+    pub fn commit<'a>(
+        &'a self,
         batches: Vec<TableBatch>,
-        stop: &Cancellation,
-    ) -> Vec<Result<BatchResult>> {
-        let cancellation = Cancellation::default();
-        let request = |batch: TableBatch| BatchRequest {
-            table: batch.table,
-            table_id: Some(batch.table_id),
-            key: batch.key,
-            sources: batch.sources,
-            offsets: batch.offsets,
-            snapshot: batch.snapshot,
-            view_counts: batch.view_counts,
-            editor: None,
-            replacement: batch.replacement,
-            dry_run: false,
-            cancellation: cancellation.clone(),
-            observer: None,
-        };
-        let requests = batches.into_iter().map(request).collect();
-        Box::pin(self.embedded.run_batch(requests, Origin::Pipeline { stop })).await
+        stop: &'a Cancellation,
+    ) -> BoxFuture<'a, Vec<Result<BatchResult>>> {
+        Box::pin(async move {
+            let cancellation = Cancellation::default();
+            let request = |batch: TableBatch| BatchRequest {
+                table: batch.table,
+                table_id: Some(batch.table_id),
+                key: batch.key,
+                sources: batch.sources,
+                offsets: batch.offsets,
+                snapshot: batch.snapshot,
+                view_counts: batch.view_counts,
+                editor: None,
+                replacement: batch.replacement,
+                dry_run: false,
+                cancellation: cancellation.clone(),
+                observer: None,
+            };
+            let requests = batches.into_iter().map(request).collect();
+            self.embedded
+                .run_batch(requests, Origin::Pipeline { stop })
+                .await
+        })
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tempfile::TempDir;
 use tidegate_apply::SourceFile;
 use tidegate_apply::edit::RowEditor;
@@ -34,36 +35,40 @@ impl Embedded {
     ///
     /// # Errors
     /// Those of the editor, and those of [`Self::apply`].
-    pub async fn edit(&self, table: &str, edit: Edit) -> Result<BatchResult> {
-        edit.editor.replacement().map_or(Ok(()), check_spec)?;
-        Box::pin(self.run(&self.batch_of(table, edit).await?)).await
+    pub fn edit<'a>(&'a self, table: &'a str, edit: Edit) -> BoxFuture<'a, Result<BatchResult>> {
+        Box::pin(async move {
+            edit.editor.replacement().map_or(Ok(()), check_spec)?;
+            self.run(&self.batch_of(table, edit).await?).await
+        })
     }
 
     /// Creates the table that the editor defines. Version 0 has its rows, and a failure leaves no table.
     ///
     /// # Errors
     /// Those of [`Self::create_table`] and of [`Self::edit`].
-    pub async fn create_table_as(&self, edit: Edit) -> Result<BatchResult> {
-        let spec = edit.editor.replacement().cloned();
-        let spec = spec.ok_or_else(|| Error::internal("the statement defines no table"))?;
-        check_spec(&spec)?;
-        let location = spec.location.as_deref().unwrap_or(&spec.name);
-        let location = self.lake().confine(location)?;
-        let id = self.coordinator.reserve(&spec, &location).await?;
-        let created = Box::pin(async {
-            let mut batch = self.batch_of(&spec.name, edit).await?;
-            batch.request.table_id = Some(id.clone());
-            self.run(&batch).await
-        });
-        let created = created.await;
-        if created.is_err()
-            && let Err(error) = Box::pin(self.coordinator.cancel_reservation(&id)).await
-        {
-            tracing::warn!(table = spec.name, %error, "failed to remove a table that was not created");
-        }
-        self.write_catalog()?;
-        self.publish(&spec.name).await;
-        created
+    pub fn create_table_as(&self, edit: Edit) -> BoxFuture<'_, Result<BatchResult>> {
+        Box::pin(async move {
+            let spec = edit.editor.replacement().cloned();
+            let spec = spec.ok_or_else(|| Error::internal("the statement defines no table"))?;
+            check_spec(&spec)?;
+            let location = spec.location.as_deref().unwrap_or(&spec.name);
+            let location = self.lake().confine(location)?;
+            let id = self.coordinator.reserve(&spec, &location).await?;
+            let created = Box::pin(async {
+                let mut batch = self.batch_of(&spec.name, edit).await?;
+                batch.request.table_id = Some(id.clone());
+                self.run(&batch).await
+            });
+            let created = created.await;
+            if created.is_err()
+                && let Err(error) = self.coordinator.cancel_reservation(&id).await
+            {
+                tracing::warn!(table = spec.name, %error, "failed to remove a table that was not created");
+            }
+            self.write_catalog()?;
+            self.publish(&spec.name).await;
+            created
+        })
     }
 
     async fn batch_of(&self, table: &str, edit: Edit) -> Result<IdentifiedBatch> {
@@ -94,14 +99,20 @@ impl Embedded {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`.
-    pub async fn has_producer(&self, table: &str, producer: &str) -> Result<bool> {
-        Ok(self
-            .coordinator
-            .table_named(table)
-            .await?
-            .1
-            .producers
-            .contains_key(producer))
+    pub fn has_producer<'a>(
+        &'a self,
+        table: &'a str,
+        producer: &'a str,
+    ) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            Ok(self
+                .coordinator
+                .table_named(table)
+                .await?
+                .1
+                .producers
+                .contains_key(producer))
+        })
     }
 
     /// A temporary directory that a crash leaves behind only until the next start.
@@ -144,16 +155,18 @@ impl QueryFiles {
     ///
     /// # Errors
     /// `NOT_FOUND`, or storage errors.
-    pub async fn anywhere(path: &str, stores: &RemoteStores) -> Result<Self> {
-        let downloads = TempDir::new().map_err(|e| Error::io("the temporary directory", e))?;
-        let spool = Spool::new(downloads.path().to_owned(), u64::MAX);
-        let source = [SourceArgument::Path(
-            path.strip_prefix("file://").unwrap_or(path).to_owned(),
-        )];
-        let set = Box::pin(SourceSet::collect(&source, None, &spool, stores)).await?;
-        Ok(Self {
-            set,
-            _downloads: Some(downloads),
+    pub fn anywhere<'a>(path: &'a str, stores: &'a RemoteStores) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            let downloads = TempDir::new().map_err(|e| Error::io("the temporary directory", e))?;
+            let spool = Spool::new(downloads.path().to_owned(), u64::MAX);
+            let source = [SourceArgument::Path(
+                path.strip_prefix("file://").unwrap_or(path).to_owned(),
+            )];
+            let set = Box::pin(SourceSet::collect(&source, None, &spool, stores)).await?;
+            Ok(Self {
+                set,
+                _downloads: Some(downloads),
+            })
         })
     }
 
@@ -161,24 +174,26 @@ impl QueryFiles {
     ///
     /// # Errors
     /// `PERMISSION_DENIED` outside of them, `NOT_FOUND`, or storage errors.
-    pub async fn confined(path: &str, node: &dyn HostNode) -> Result<Self> {
-        if node.is_hosted() {
-            return Self::anywhere(path, &node.embedded().options.stores).await;
-        }
-        let url = if path.contains("://") {
-            path.to_owned()
-        } else {
-            format!("file://{path}")
-        };
-        let places = Places {
-            sources: node.sources(),
-            stores: &node.embedded().options.stores,
-            spool: node.spool(),
-        };
-        let set = Box::pin(SourceSet::of_addresses(&[(url, None)], &places)).await?;
-        Ok(Self {
-            set,
-            _downloads: None,
+    pub fn confined<'a>(path: &'a str, node: &'a dyn HostNode) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            if node.is_hosted() {
+                return Self::anywhere(path, &node.embedded().options.stores).await;
+            }
+            let url = if path.contains("://") {
+                path.to_owned()
+            } else {
+                format!("file://{path}")
+            };
+            let places = Places {
+                sources: node.sources(),
+                stores: &node.embedded().options.stores,
+                spool: node.spool(),
+            };
+            let set = SourceSet::of_addresses(&[(url, None)], &places).await?;
+            Ok(Self {
+                set,
+                _downloads: None,
+            })
         })
     }
 

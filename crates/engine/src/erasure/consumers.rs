@@ -133,7 +133,7 @@ impl Embedded {
             .values()
             .filter(|own| own.offsets.is_empty() && own.head.is_some() && own.name != table);
         for name in Vec::from_iter(may_be_view.map(|own| own.name.clone())) {
-            let properties = match Box::pin(reader.resolved(&name)).await {
+            let properties = match reader.resolved(&name).await {
                 Ok(resolved) => resolved.spec.properties,
                 Err(error) => {
                     tracing::warn!(table = name, %error, "failed to check whether a table is a view of an erased one");

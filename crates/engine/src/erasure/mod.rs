@@ -8,6 +8,7 @@ mod report;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_apply::erasure::{self, Erasures, Examined, HistoryStart, Search, Selection};
@@ -56,9 +57,11 @@ impl Reader {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or a storage failure.
-    pub async fn verify_erasures(&self, table: &str) -> Result<Search> {
-        let found = Box::pin(erasure::search(&self.latest(table).await?)).await;
-        found.map_err(|e| e.context(format!("table {table}")))
+    pub fn verify_erasures<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<Search>> {
+        Box::pin(async move {
+            let found = Box::pin(erasure::search(&self.latest(table).await?)).await;
+            found.map_err(|e| e.context(format!("table {table}")))
+        })
     }
 }
 
@@ -86,71 +89,84 @@ impl Embedded {
     /// # Errors
     /// `INVALID_ARGUMENT` for an invalid key, `CONSUMER_BEHIND` if a pipeline has yet to read what would be deleted, and those of
     /// a commit or a vacuum. The same call then continues the erasure.
-    pub async fn erase(&self, table: &str, asked: &v1::Erasure, dry_run: bool) -> Result<Value> {
-        let order = Box::pin(self.order_erasure(table, asked)).await?;
-        if !dry_run {
-            return Box::pin(self.run_erasure(table, &order)).await;
-        }
-        let work = self.latest(table).await?;
-        let estimate = Box::pin(erasure::estimate(
-            &work,
-            &order.selection,
-            &Examined::default(),
-        ))
-        .await?;
-        let oldest = self
-            .reader()
-            .log(table)?
-            .oldest_version()
-            .await?
-            .unwrap_or_default();
-        report::json(&Cost::new(
-            &work,
-            &estimate,
-            oldest,
-            self.consumers(table, work.snapshot.version.0 + 1).await?,
-        ))
+    pub fn erase<'a>(
+        &'a self,
+        table: &'a str,
+        asked: &'a v1::Erasure,
+        dry_run: bool,
+    ) -> BoxFuture<'a, Result<Value>> {
+        Box::pin(async move {
+            let order = self.order_erasure(table, asked).await?;
+            if !dry_run {
+                return self.run_erasure(table, &order).await;
+            }
+            let work = self.latest(table).await?;
+            let estimate = Box::pin(erasure::estimate(
+                &work,
+                &order.selection,
+                &Examined::default(),
+            ))
+            .await?;
+            let oldest = self
+                .reader()
+                .log(table)?
+                .oldest_version()
+                .await?
+                .unwrap_or_default();
+            report::json(&Cost::new(
+                &work,
+                &estimate,
+                oldest,
+                self.consumers(table, work.snapshot.version.0 + 1).await?,
+            ))
+        })
     }
 
     async fn latest(&self, table: &str) -> Result<VerifyWork> {
-        Box::pin(self.current_reader().await?.latest(table)).await
+        self.current_reader().await?.latest(table).await
     }
 
     /// Resolves a request to the keys that it erases. Changes nothing.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` for an invalid key or condition, or a storage error.
-    pub async fn order_erasure(&self, table: &str, asked: &v1::Erasure) -> Result<Order> {
-        Feature::ERASURES.require(self.member().protocol())?;
-        let parse = |(key, number): (&String, u64)| {
-            key.parse().map_err(|e| {
-                Error::new(
-                    Code::InvalidArgument,
-                    format!("key {number} is not valid JSON"),
-                )
-                .with_source(e)
+    pub fn order_erasure<'a>(
+        &'a self,
+        table: &'a str,
+        asked: &'a v1::Erasure,
+    ) -> BoxFuture<'a, Result<Order>> {
+        Box::pin(async move {
+            Feature::ERASURES.require(self.member().protocol())?;
+            let parse = |(key, number): (&String, u64)| {
+                key.parse().map_err(|e| {
+                    Error::new(
+                        Code::InvalidArgument,
+                        format!("key {number} is not valid JSON"),
+                    )
+                    .with_source(e)
+                })
+            };
+            let keys: Vec<Value> = asked
+                .keys
+                .iter()
+                .zip(1..)
+                .map(parse)
+                .collect::<Result<_>>()?;
+            let condition = Some(asked.condition.as_str()).filter(|sql| !sql.is_empty());
+            let selection = Box::pin(erasure::select(
+                &self.latest(table).await?,
+                &keys,
+                condition,
+            ))
+            .await;
+            Ok(Order {
+                selection: Selection {
+                    blocks: asked.block,
+                    ..selection.map_err(|e| e.context(format!("table {table}")))?
+                },
+                force: asked.force,
+                requested_by: asked.requested_by.clone(),
             })
-        };
-        let keys: Vec<Value> = asked
-            .keys
-            .iter()
-            .zip(1..)
-            .map(parse)
-            .collect::<Result<_>>()?;
-        let condition = Some(asked.condition.as_str()).filter(|sql| !sql.is_empty());
-        let selection = Box::pin(erasure::select(
-            &self.latest(table).await?,
-            &keys,
-            condition,
-        ))
-        .await;
-        Ok(Order {
-            selection: Selection {
-                blocks: asked.block,
-                ..selection.map_err(|e| e.context(format!("table {table}")))?
-            },
-            force: asked.force,
-            requested_by: asked.requested_by.clone(),
         })
     }
 
@@ -158,62 +174,66 @@ impl Embedded {
     ///
     /// # Errors
     /// Those of [`Self::erase`].
-    pub async fn run_erasure(&self, table: &str, order: &Order) -> Result<Value> {
-        let (work, examined) = (self.latest(table).await?, Examined::default());
-        let estimate = Box::pin(erasure::estimate(&work, &order.selection, &examined)).await?;
-        let mut receipt = Receipt::new(table, order, &estimate);
-        let (before, reader) = (Erasures::of(&work.snapshot)?, self.current_reader().await?);
-        let mut is_removed = estimate.is_removed;
-        // A repeated erasure costs no more history.
-        if is_removed && before.unfinished.is_none() {
-            receipt.search = Box::pin(reader.verify_erasures(table)).await?;
-            is_removed = receipt.search.findings_count == 0;
-            if let Some(start) = before.start.filter(|_| is_removed) {
-                receipt.conclude(
-                    start,
-                    self.consumers(table, start.unchanged_from).await?,
-                    self.options.clock.now_ms(),
-                );
-                receipt.nodes_pending = self.pending_nodes();
-                return receipt.summary();
+    pub fn run_erasure<'a>(
+        &'a self,
+        table: &'a str,
+        order: &'a Order,
+    ) -> BoxFuture<'a, Result<Value>> {
+        Box::pin(async move {
+            let (work, examined) = (self.latest(table).await?, Examined::default());
+            let estimate = Box::pin(erasure::estimate(&work, &order.selection, &examined)).await?;
+            let mut receipt = Receipt::new(table, order, &estimate);
+            let (before, reader) = (Erasures::of(&work.snapshot)?, self.current_reader().await?);
+            let mut is_removed = estimate.is_removed;
+            // A repeated erasure costs no more history.
+            if is_removed && before.unfinished.is_none() {
+                receipt.search = reader.verify_erasures(table).await?;
+                is_removed = receipt.search.findings_count == 0;
+                if let Some(start) = before.start.filter(|_| is_removed) {
+                    receipt.conclude(
+                        start,
+                        self.consumers(table, start.unchanged_from).await?,
+                        self.options.clock.now_ms(),
+                    );
+                    receipt.nodes_pending = self.pending_nodes();
+                    return receipt.summary();
+                }
             }
-        }
-        if !is_removed {
-            Box::pin(
+            if !is_removed {
                 self.coordinator
-                    .remove_keys(table, &order.selection, &examined),
-            )
-            .await?;
+                    .remove_keys(table, &order.selection, &examined)
+                    .await?;
+                self.after_commit(table).await;
+            }
+            let start = self.coordinator.start_history(table).await?;
             self.after_commit(table).await;
-        }
-        let start = Box::pin(self.coordinator.start_history(table)).await?;
-        self.after_commit(table).await;
-        let consumers = self.await_consumers(table, start, order.force).await?;
-        let erasures = Box::pin(self.delete_history(table, start, &mut receipt)).await?;
-        receipt.nodes_pending = Box::pin(self.scrub_nodes()).await?;
+            let consumers = self.await_consumers(table, start, order.force).await?;
+            let erasures = Box::pin(self.delete_history(table, start, &mut receipt)).await?;
+            receipt.nodes_pending = Box::pin(self.scrub_nodes()).await?;
 
-        receipt.search = Search {
-            is_unfinished: false,
-            ..Box::pin(self.current_reader().await?.verify_erasures(table)).await?
-        };
-        receipt.search.require_clean(table)?;
-        receipt.note_rewritten(erasures.unfinished.unwrap_or_default(), &work.resolved.spec);
-        receipt.conclude(start, consumers, self.options.clock.now_ms());
-        receipt
-            .store(
-                &work.root,
-                &reader.location(table).map(|own| self.lake().shown(&own))?,
-            )
-            .await?;
-        Box::pin(self.coordinator.finish_erasure(table, start)).await?;
-        self.after_commit(table).await;
-        tracing::info!(
-            table,
-            keys = estimate.hashes.len(),
-            version = start.version,
-            "keys erased"
-        );
-        receipt.summary()
+            receipt.search = Search {
+                is_unfinished: false,
+                ..self.current_reader().await?.verify_erasures(table).await?
+            };
+            receipt.search.require_clean(table)?;
+            receipt.note_rewritten(erasures.unfinished.unwrap_or_default(), &work.resolved.spec);
+            receipt.conclude(start, consumers, self.options.clock.now_ms());
+            receipt
+                .store(
+                    &work.root,
+                    &reader.location(table).map(|own| self.lake().shown(&own))?,
+                )
+                .await?;
+            self.coordinator.finish_erasure(table, start).await?;
+            self.after_commit(table).await;
+            tracing::info!(
+                table,
+                keys = estimate.hashes.len(),
+                version = start.version,
+                "keys erased"
+            );
+            receipt.summary()
+        })
     }
 
     /// The consumers, once all of them have read the deletes.
@@ -266,7 +286,7 @@ impl Embedded {
             .lake()
             .remove_unfinished(&self.reader().root(table)?, start.time_ms)?;
         self.check_and_publish(table).await;
-        let deleted = Box::pin(self.coordinator.delete_history(table, start)).await?;
+        let deleted = self.coordinator.delete_history(table, start).await?;
         receipt.files_deleted = deleted.files + deleted.log_files + unfinished;
         Ok(erasures)
     }

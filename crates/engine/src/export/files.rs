@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use tidegate_apply::job::{self, export_schema};
 use tidegate_apply::{JobTable, Limits, OpenIndexes};
@@ -28,50 +29,53 @@ impl Reader {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `EXPIRED`, or a version without columns; failures of reading come with the rows.
-    pub async fn export_files(
-        &self,
+    pub fn export_files<'a>(
+        &'a self,
         request: ExportRequest,
-        options: &OpenOptions,
+        options: &'a OpenOptions,
         limits: Limits,
-    ) -> Result<Rows> {
-        let (name, version) = (request.table, TableVersion(request.version));
-        let snapshot = Arc::new(self.readable_snapshot(&name, Some(version)).await?);
-        if snapshot.schema().arrow().fields().is_empty() {
-            let message = format!("table {name}: version {version} has no columns yet");
-            return Err(Error::new(Code::InvalidArgument, message));
-        }
-        let table = JobTable {
-            root: self.root(&name)?,
-            location: self.location(&name)?,
-            resolved: resolved_spec(&name, &snapshot)?,
-            snapshot,
-            // It names only temporary files.
-            attempt: AttemptId {
-                writer: WriterId(0),
-                index: options.random.next_u64(),
-            },
-            now_ms: 0,
-            sources: Vec::new(),
-            indexes: OpenIndexes::default(),
-        };
-        let (sender, pieces) = mpsc::channel(PIECES_AHEAD);
-        let (mut running, workers) = (JoinSet::new(), Arc::clone(&options.workers));
-        running.spawn(async move {
-            let sizes = table
-                .snapshot
-                .files
-                .iter()
-                .map(|file| file.size.unsigned_abs());
-            let size = JobSize {
-                table: &name,
-                bytes: sizes.sum(),
-                kind: JobKind::Background,
+    ) -> BoxFuture<'a, Result<Rows>> {
+        Box::pin(async move {
+            let (name, version) = (request.table, TableVersion(request.version));
+            let snapshot = Arc::new(self.readable_snapshot(&name, Some(version)).await?);
+            if snapshot.schema().arrow().fields().is_empty() {
+                let message = format!("table {name}: version {version} has no columns yet");
+                return Err(Error::new(Code::InvalidArgument, message));
+            }
+            let table = JobTable {
+                root: self.root(&name)?,
+                location: self.location(&name)?,
+                resolved: resolved_spec(&name, &snapshot)?,
+                snapshot,
+                // It names only temporary files.
+                attempt: AttemptId {
+                    writer: WriterId(0),
+                    index: options.random.next_u64(),
+                },
+                now_ms: 0,
+                sources: Vec::new(),
+                indexes: OpenIndexes::default(),
             };
-            let run = |pool| job::export(&table, (&limits, request.memory_bytes), pool, &sender);
-            let ended = with_pool(&*workers, size, run).await;
-            ended.map_err(|e| e.context(format!("table {name}")))
-        });
-        Ok(rows_of_task(export_schema(), pieces, running))
+            let (sender, pieces) = mpsc::channel(PIECES_AHEAD);
+            let (mut running, workers) = (JoinSet::new(), Arc::clone(&options.workers));
+            running.spawn(async move {
+                let sizes = table
+                    .snapshot
+                    .files
+                    .iter()
+                    .map(|file| file.size.unsigned_abs());
+                let size = JobSize {
+                    table: &name,
+                    bytes: sizes.sum(),
+                    kind: JobKind::Background,
+                };
+                let run =
+                    |pool| job::export(&table, (&limits, request.memory_bytes), pool, &sender);
+                let ended = with_pool(&*workers, size, run).await;
+                ended.map_err(|e| e.context(format!("table {name}")))
+            });
+            Ok(rows_of_task(export_schema(), pieces, running))
+        })
     }
 }
 

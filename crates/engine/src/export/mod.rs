@@ -8,6 +8,7 @@ mod target;
 
 use arrow::array::AsArray;
 use arrow::datatypes::UInt64Type;
+use futures::future::BoxFuture;
 use futures::{TryStreamExt, stream};
 use serde::Serialize;
 use tidegate_apply::job::export_schema;
@@ -43,38 +44,40 @@ pub struct Exported {
 /// # Errors
 /// `INVALID_LOCATION` if the location holds anything but an export; a failure to read or write, after which the
 /// previous export remains.
-pub async fn export(
-    (table, version): (&str, TableVersion),
+pub fn export<'a>(
+    (table, version): (&'a str, TableVersion),
     files: Rows,
-    location: &str,
-    options: &OpenOptions,
-) -> Result<Exported> {
-    if files.schema().fields() != export_schema().fields() {
-        return Err(Error::internal("an export has an unexpected schema"));
-    }
-    let target = Target::open(location, &options.stores).await?;
-    let mut exported = Exported {
-        table: table.to_owned(),
-        version,
-        rows: 0,
-        bytes: 0,
-        files: Vec::new(),
-    };
-    let written = async {
-        write_files(
-            files,
-            target.staging(),
-            options.random.next_u64(),
-            &mut exported,
-        )
-        .await?;
-        target.replace(&exported).await
-    };
-    let written = written.await;
-    if let Err(error) = target.clear_staging().await {
-        tracing::warn!(%error, "failed to delete staged files; the next export deletes them");
-    }
-    written.map(|()| exported)
+    location: &'a str,
+    options: &'a OpenOptions,
+) -> BoxFuture<'a, Result<Exported>> {
+    Box::pin(async move {
+        if files.schema().fields() != export_schema().fields() {
+            return Err(Error::internal("an export has an unexpected schema"));
+        }
+        let target = Target::open(location, &options.stores).await?;
+        let mut exported = Exported {
+            table: table.to_owned(),
+            version,
+            rows: 0,
+            bytes: 0,
+            files: Vec::new(),
+        };
+        let written = async {
+            write_files(
+                files,
+                target.staging(),
+                options.random.next_u64(),
+                &mut exported,
+            )
+            .await?;
+            target.replace(&exported).await
+        };
+        let written = written.await;
+        if let Err(error) = target.clear_staging().await {
+            tracing::warn!(%error, "failed to delete staged files; the next export deletes them");
+        }
+        written.map(|()| exported)
+    })
 }
 
 async fn write_files(

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tidegate_apply::{FileStamp, SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::worker::{ObjectGate, SourceGate};
@@ -95,34 +96,39 @@ impl SourceSet {
     /// # Errors
     /// `INVALID_ARGUMENT` for what is no address, `UNSUPPORTED` for a store that is not configured,
     /// `PERMISSION_DENIED` for a place outside the directories, `NOT_FOUND`.
-    pub async fn of_addresses(addresses: &[Source], places: &Places<'_>) -> Result<Self> {
-        let mut set = Self::default();
-        let directories = &places.sources.directories;
-        for (url, format) in addresses {
-            if Address::is_one(url) {
-                let address = places.sources.confined(url)?;
-                set.fetch(&address, *format, places.spool, places.stores)
-                    .await?;
-                continue;
-            }
-            let path = path_of(url)?;
-            let path = confined(url, &path, directories)?;
-            for (name, path) in expand(&path.to_string_lossy())? {
-                // A link below the directory may lead elsewhere.
+    pub fn of_addresses<'a>(
+        addresses: &'a [Source],
+        places: &'a Places<'a>,
+    ) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            let mut set = Self::default();
+            let directories = &places.sources.directories;
+            for (url, format) in addresses {
+                if Address::is_one(url) {
+                    let address = places.sources.confined(url)?;
+                    set.fetch(&address, *format, places.spool, places.stores)
+                        .await?;
+                    continue;
+                }
+                let path = path_of(url)?;
                 let path = confined(url, &path, directories)?;
-                set.files.push(SourceFile {
-                    name,
-                    stamp: FileStamp::of(&path).map_err(|e| Error::io(path.display(), e))?,
-                    input: SourceInput::Shared(path),
-                    format: *format,
-                });
+                for (name, path) in expand(&path.to_string_lossy())? {
+                    // A link below the directory may lead elsewhere.
+                    let path = confined(url, &path, directories)?;
+                    set.files.push(SourceFile {
+                        name,
+                        stamp: FileStamp::of(&path).map_err(|e| Error::io(path.display(), e))?,
+                        input: SourceInput::Shared(path),
+                        format: *format,
+                    });
+                }
             }
-        }
-        if set.files.is_empty() {
-            let message = "a batch requires at least one source";
-            return Err(Error::new(Code::InvalidArgument, message));
-        }
-        Ok(set)
+            if set.files.is_empty() {
+                let message = "a batch requires at least one source";
+                return Err(Error::new(Code::InvalidArgument, message));
+            }
+            Ok(set)
+        })
     }
 }
 

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use futures::future::BoxFuture;
 use tidegate_apply::job::{self, HashInput};
 use tidegate_apply::work::{FileStamp, SourceFile, SourceInput};
 use tidegate_change::{Code, Digest, Error, Result};
@@ -245,38 +246,44 @@ impl SourceSet {
     ///
     /// # Errors
     /// A failure to read a file.
-    pub async fn digest_with(&mut self, workers: &dyn Workers, table: &str) -> Result<Digest> {
-        let is_shared = |file: &SourceFile| {
-            matches!(file.input, SourceInput::Shared(_) | SourceInput::Object(_))
-        };
-        let size = |file: &SourceFile| file.input.bytes().filter(|_| is_shared(file));
-        if let Some(sizes) = self.files.iter().map(size).collect::<Option<Vec<u64>>>() {
-            let job = JobSize {
-                table,
-                bytes: sizes.iter().sum(),
-                kind: JobKind::Foreground,
+    pub fn digest_with<'a>(
+        &'a mut self,
+        workers: &'a dyn Workers,
+        table: &'a str,
+    ) -> BoxFuture<'a, Result<Digest>> {
+        Box::pin(async move {
+            let is_shared = |file: &SourceFile| {
+                matches!(file.input, SourceInput::Shared(_) | SourceInput::Object(_))
             };
-            let files = &self.files;
-            let hashed = with_pool(workers, job, async |pool| match pool {
-                Some(pool) => {
-                    job::hash(DIGEST_CONTEXT, &hash_input(files, &sizes), files, pool).await
+            let size = |file: &SourceFile| file.input.bytes().filter(|_| is_shared(file));
+            if let Some(sizes) = self.files.iter().map(size).collect::<Option<Vec<u64>>>() {
+                let job = JobSize {
+                    table,
+                    bytes: sizes.iter().sum(),
+                    kind: JobKind::Foreground,
+                };
+                let files = &self.files;
+                let hashed = with_pool(workers, job, async |pool| match pool {
+                    Some(pool) => {
+                        job::hash(DIGEST_CONTEXT, &hash_input(files, &sizes), files, pool).await
+                    }
+                    None => Ok(None),
+                });
+                if let Some(digest) = hashed.await? {
+                    return Ok(digest);
                 }
-                None => Ok(None),
-            });
-            if let Some(digest) = hashed.await? {
-                return Ok(digest);
             }
-        }
-        // Dropping the receiver stops the thread.
-        let (sender, digest) = oneshot::channel();
-        let files = self.prefetched()?;
-        tokio::task::spawn_blocking(move || {
-            let digest = digest_of(&files, &|| sender.is_closed());
-            drop(sender.send(digest));
-        });
-        digest
-            .await
-            .map_err(|e| Error::internal("failed to hash the sources").with_source(e))?
+            // Dropping the receiver stops the thread.
+            let (sender, digest) = oneshot::channel();
+            let files = self.prefetched()?;
+            tokio::task::spawn_blocking(move || {
+                let digest = digest_of(&files, &|| sender.is_closed());
+                drop(sender.send(digest));
+            });
+            digest
+                .await
+                .map_err(|e| Error::internal("failed to hash the sources").with_source(e))?
+        })
     }
 
     /// The files, whose objects are downloading in parallel.

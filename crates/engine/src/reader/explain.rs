@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use tidegate_apply::{KeyState, Limits, VerifyWork, is_index_damage, key_state};
 use tidegate_change::{Code, Result, TableVersion};
@@ -17,30 +18,32 @@ impl Reader {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `INVALID_ARGUMENT` for an invalid key, or storage errors.
-    pub async fn explain(&self, table: &str, key: &Value) -> Result<Value> {
-        let snapshot = self.snapshot(table, None).await?;
-        let latest = snapshot.version;
-        let state = self.key_state(table, snapshot, key).await?;
-        let version = match state.state {
-            "absent" => None,
-            _ => self.written_in(table, key, &state, latest).await?,
-        };
-        let commit = match version {
-            Some(version) => self.log(table)?.read_commit_if_there(version).await?,
-            None => None,
-        };
-        let info = commit.as_ref().and_then(|commit| commit.info());
-        let batch = info.map(|info| info.batch_result()).transpose()?.flatten();
-        Ok(json!({
-            "table": table,
-            "key": key,
-            "state": state.state,
-            "sequence": state.sequence,
-            "row": state.row,
-            "file": state.file,
-            "version": version,
-            "batch_id": batch.map(|batch| batch.batch_id),
-        }))
+    pub fn explain<'a>(&'a self, table: &'a str, key: &'a Value) -> BoxFuture<'a, Result<Value>> {
+        Box::pin(async move {
+            let snapshot = self.snapshot(table, None).await?;
+            let latest = snapshot.version;
+            let state = self.key_state(table, snapshot, key).await?;
+            let version = match state.state {
+                "absent" => None,
+                _ => self.written_in(table, key, &state, latest).await?,
+            };
+            let commit = match version {
+                Some(version) => self.log(table)?.read_commit_if_there(version).await?,
+                None => None,
+            };
+            let info = commit.as_ref().and_then(|commit| commit.info());
+            let batch = info.map(|info| info.batch_result()).transpose()?.flatten();
+            Ok(json!({
+                "table": table,
+                "key": key,
+                "state": state.state,
+                "sequence": state.sequence,
+                "row": state.row,
+                "file": state.file,
+                "version": version,
+                "batch_id": batch.map(|batch| batch.batch_id),
+            }))
+        })
     }
 
     /// Bisects the versions. File names cannot identify the commit, because compaction moves rows.

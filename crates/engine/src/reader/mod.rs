@@ -7,6 +7,7 @@ pub mod tickets;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tidegate_change::clock::{Clock, SystemClock};
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Code, Error, Result, TableVersion};
@@ -84,25 +85,29 @@ impl Reader {
     ///
     /// # Errors
     /// What the store says.
-    pub async fn list(&self) -> Result<Vec<TableListing>> {
-        let mut listings = Vec::new();
-        for name in Vec::from_iter(self.names_after(None)) {
-            listings.push(self.listing(name).await?);
-        }
-        Ok(listings)
+    pub fn list(&self) -> BoxFuture<'_, Result<Vec<TableListing>>> {
+        Box::pin(async move {
+            let mut listings = Vec::new();
+            for name in Vec::from_iter(self.names_after(None)) {
+                listings.push(self.listing(name).await?);
+            }
+            Ok(listings)
+        })
     }
 
     /// A table as lists show it.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the store says.
-    pub async fn listing(&self, name: &str) -> Result<TableListing> {
-        let location = self.lake.shown(&self.table(name)?.location);
-        let version = self.log(name)?.latest_version().await?;
-        Ok(TableListing {
-            name: name.to_owned(),
-            location,
-            version: version.unwrap_or_default(),
+    pub fn listing<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<TableListing>> {
+        Box::pin(async move {
+            let location = self.lake.shown(&self.table(name)?.location);
+            let version = self.log(name)?.latest_version().await?;
+            Ok(TableListing {
+                name: name.to_owned(),
+                location,
+                version: version.unwrap_or_default(),
+            })
         })
     }
 
@@ -127,18 +132,20 @@ impl Reader {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the log says.
-    pub async fn describe(&self, name: &str) -> Result<TableDescription> {
-        let location = self.lake.shown(&self.table(name)?.location);
-        let snapshot = self.snapshot(name, None).await?;
-        let log = self.log(name)?;
-        let log_bytes = log.bytes_behind(log.last_checkpoint().await?).await?;
-        let table = self.table(name)?;
-        let place = (name, table.location.as_str());
-        let now_ms = SystemClock.now_ms();
-        Ok(TableDescription {
-            iceberg: self.lake.iceberg_status(place, &snapshot, now_ms).await?,
-            catalogs: self.lake.catalog_statuses(place, &snapshot, now_ms).await?,
-            ..TableDescription::of(name, location, &snapshot, log_bytes)?
+    pub fn describe<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<TableDescription>> {
+        Box::pin(async move {
+            let location = self.lake.shown(&self.table(name)?.location);
+            let snapshot = self.snapshot(name, None).await?;
+            let log = self.log(name)?;
+            let log_bytes = log.bytes_behind(log.last_checkpoint().await?).await?;
+            let table = self.table(name)?;
+            let place = (name, table.location.as_str());
+            let now_ms = SystemClock.now_ms();
+            Ok(TableDescription {
+                iceberg: self.lake.iceberg_status(place, &snapshot, now_ms).await?,
+                catalogs: self.lake.catalog_statuses(place, &snapshot, now_ms).await?,
+                ..TableDescription::of(name, location, &snapshot, log_bytes)?
+            })
         })
     }
 
@@ -146,10 +153,16 @@ impl Reader {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the log says.
-    pub async fn history(&self, name: &str, limit: Option<usize>) -> Result<Vec<HistoryLine>> {
-        self.check(name).await?;
-        let entries = self.log(name)?.history(limit).await?;
-        entries.into_iter().map(HistoryLine::of).collect()
+    pub fn history<'a>(
+        &'a self,
+        name: &'a str,
+        limit: Option<usize>,
+    ) -> BoxFuture<'a, Result<Vec<HistoryLine>>> {
+        Box::pin(async move {
+            self.check(name).await?;
+            let entries = self.log(name)?.history(limit).await?;
+            entries.into_iter().map(HistoryLine::of).collect()
+        })
     }
 
     /// Where a table lies.
@@ -187,66 +200,76 @@ impl Reader {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`; `LOG_BEHIND_RAFT` when that version is not there, `CORRUPT` when it was changed.
-    pub async fn check(&self, name: &str) -> Result<()> {
-        let table = self.table(name)?;
-        let head = match &self.tables {
-            Tables::Files(_, heads) => heads.get(&table.id),
-            Tables::State(state) => state.tables.get(&table.id).and_then(|own| Head::of(own)),
-        };
-        match head {
-            Some(head) => {
-                let checked = head.check(&table.id, &self.log(name)?).await;
-                checked.map_err(|e| e.context(format!("table {name}")))
+    pub fn check<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let table = self.table(name)?;
+            let head = match &self.tables {
+                Tables::Files(_, heads) => heads.get(&table.id),
+                Tables::State(state) => state.tables.get(&table.id).and_then(|own| Head::of(own)),
+            };
+            match head {
+                Some(head) => {
+                    let checked = head.check(&table.id, &self.log(name)?).await;
+                    checked.map_err(|e| e.context(format!("table {name}")))
+                }
+                None => Ok(()),
             }
-            None => Ok(()),
-        }
+        })
     }
 
     /// A version of a table, the newest without a number.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the log says.
-    pub async fn snapshot(
-        &self,
-        name: &str,
+    pub fn snapshot<'a>(
+        &'a self,
+        name: &'a str,
         version: Option<TableVersion>,
-    ) -> Result<TableSnapshot> {
-        self.check(name).await?;
-        let snapshot = self.log(name)?.snapshot(version).await;
-        snapshot.map_err(|e| e.context(format!("table {name}")))
+    ) -> BoxFuture<'a, Result<TableSnapshot>> {
+        Box::pin(async move {
+            self.check(name).await?;
+            let snapshot = self.log(name)?.snapshot(version).await;
+            snapshot.map_err(|e| e.context(format!("table {name}")))
+        })
     }
 
     /// Like [`Self::snapshot`], for a caller that reads the version's rows.
     ///
     /// # Errors
     /// Also `EXPIRED`, if vacuum has deleted some of its files.
-    pub async fn readable_snapshot(
-        &self,
-        name: &str,
+    pub fn readable_snapshot<'a>(
+        &'a self,
+        name: &'a str,
         version: Option<TableVersion>,
-    ) -> Result<TableSnapshot> {
-        let snapshot = self.snapshot(name, version).await?;
-        if version.is_some() {
-            let checked = Box::pin(require_unexpired(&self.log(name)?, &snapshot)).await;
-            checked.map_err(|e| e.context(format!("table {name}")))?;
-        }
-        Ok(snapshot)
+    ) -> BoxFuture<'a, Result<TableSnapshot>> {
+        Box::pin(async move {
+            let snapshot = self.snapshot(name, version).await?;
+            if version.is_some() {
+                let checked = Box::pin(require_unexpired(&self.log(name)?, &snapshot)).await;
+                checked.map_err(|e| e.context(format!("table {name}")))?;
+            }
+            Ok(snapshot)
+        })
     }
 
     /// The spec that a table had at a version.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `EXPIRED`, or a storage error.
-    pub async fn resolved_at(&self, name: &str, version: TableVersion) -> Result<ResolvedSpec> {
-        resolved_spec(name, &self.snapshot(name, Some(version)).await?)
+    pub fn resolved_at<'a>(
+        &'a self,
+        name: &'a str,
+        version: TableVersion,
+    ) -> BoxFuture<'a, Result<ResolvedSpec>> {
+        Box::pin(async move { resolved_spec(name, &self.snapshot(name, Some(version)).await?) })
     }
 
     /// The spec that a table has at its newest version.
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the log says.
-    pub async fn resolved(&self, name: &str) -> Result<ResolvedSpec> {
-        resolved_spec(name, &self.snapshot(name, None).await?)
+    pub fn resolved<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<ResolvedSpec>> {
+        Box::pin(async move { resolved_spec(name, &self.snapshot(name, None).await?) })
     }
 
     fn table(&self, name: &str) -> Result<CatalogTable> {

@@ -1,5 +1,6 @@
 //! What tickets ask for, as rows: the one way of all services to read.
 
+use futures::future::BoxFuture;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_query::{ChangesStart, FeedBounds, ReadOptions, Rows};
 use tidegate_rpc::flight::{ChangesTicket, ReadTicket, RejectsTicket, StreamTicket, Ticket};
@@ -20,14 +21,16 @@ pub struct Opened {
 ///
 /// # Errors
 /// What refuses the request; failures of reading come with the rows.
-pub async fn open(reader: &Reader, ticket: Ticket) -> Result<Opened> {
-    let rows = match ticket {
-        Ticket::Read(ticket) => read(reader, ticket).await?,
-        Ticket::Changes(ticket) => changes(reader, &ticket).await?,
-        Ticket::Rejects(ticket) => rejects(reader, &ticket).await?,
-        Ticket::Stream(ticket) => return stream(reader, &ticket).await,
-    };
-    Ok(Opened { rows, until: None })
+pub fn open(reader: &Reader, ticket: Ticket) -> BoxFuture<'_, Result<Opened>> {
+    Box::pin(async move {
+        let rows = match ticket {
+            Ticket::Read(ticket) => read(reader, ticket).await?,
+            Ticket::Changes(ticket) => changes(reader, &ticket).await?,
+            Ticket::Rejects(ticket) => rejects(reader, &ticket).await?,
+            Ticket::Stream(ticket) => return stream(reader, &ticket).await,
+        };
+        Ok(Opened { rows, until: None })
+    })
 }
 
 /// The ticket with the version that it asks for now, so that later reads of it give the same rows.

@@ -145,7 +145,7 @@ impl Batches {
             if joins && let Some(answer) = runs.joined(&batch).await? {
                 return Ok(answer);
             }
-            let run = Box::pin(runs.embedded.run(&batch));
+            let run = runs.embedded.run(&batch);
             match job {
                 Some(job) => job.scope(run).await,
                 None => run.await,

@@ -3,38 +3,51 @@
 use std::collections::BTreeMap;
 
 use arrow::array::RecordBatch;
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tidegate_change::{LastingWarning, Result};
 use tidegate_engine::access::Caller;
 use tidegate_engine::monitoring::PartitionLagView;
 
 /// Reports on pipelines, and controls them. Reads use this node's state, so they need no quorum.
-#[async_trait]
 pub trait PipelineMonitor: Send + Sync {
     /// All pipelines of the cluster.
-    async fn pipelines(&self) -> Result<Vec<PipelineView>>;
+    fn pipelines(&self) -> BoxFuture<'_, Result<Vec<PipelineView>>>;
 
     /// A pipeline's recent events, oldest first.
-    async fn events(&self, name: &str) -> Result<Vec<PipelineEventView>>;
+    fn events<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<PipelineEventView>>>;
 
     /// The stored pipeline file, without secrets.
-    async fn definition(&self, name: &str) -> Result<serde_json::Value>;
+    fn definition<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<serde_json::Value>>;
 
     /// The lag of each of a pipeline's tables since this node started, for at most a day, oldest first.
     fn lag_history(&self, name: &str) -> BTreeMap<String, Vec<LagSample>>;
 
     /// Pauses or resumes a pipeline for the client named `by`, which must already be authorized.
-    async fn set_paused(&self, name: &str, is_paused: bool, by: &str) -> Result<()>;
+    fn set_paused<'a>(
+        &'a self,
+        name: &'a str,
+        is_paused: bool,
+        by: &'a str,
+    ) -> BoxFuture<'a, Result<()>>;
 
     /// Removes and returns the pipeline's own warnings with one of the codes, or all if no code is given.
-    async fn acknowledge(&self, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>>;
+    fn acknowledge<'a>(
+        &'a self,
+        name: &'a str,
+        codes: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<LastingWarning>>>;
 
     /// Runs a mirror's preflight, and lists the tables of its database. Changes nothing.
-    async fn check_mirror(&self, request: &MirrorRequest) -> Result<MirrorCheck>;
+    fn check_mirror<'a>(&'a self, request: &'a MirrorRequest)
+    -> BoxFuture<'a, Result<MirrorCheck>>;
 
     /// Stores a mirror that passes its preflight, for the admin named `by`. Returns the pipeline's name.
-    async fn start_mirror(&self, request: &MirrorRequest, by: &str) -> Result<String>;
+    fn start_mirror<'a>(
+        &'a self,
+        request: &'a MirrorRequest,
+        by: &'a str,
+    ) -> BoxFuture<'a, Result<String>>;
 }
 
 /// A mirror to set up.
@@ -187,8 +200,12 @@ pub struct LagSample {
 }
 
 /// Runs SQL queries for the console.
-#[async_trait]
 pub trait ReadOnlySql: Send + Sync {
     /// Returns at most `max_rows` rows. Rejects statements that change anything, whatever the caller's roles.
-    async fn query(&self, caller: &Caller, sql: &str, max_rows: usize) -> Result<RecordBatch>;
+    fn query<'a>(
+        &'a self,
+        caller: &'a Caller,
+        sql: &'a str,
+        max_rows: usize,
+    ) -> BoxFuture<'a, Result<RecordBatch>>;
 }

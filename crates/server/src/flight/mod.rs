@@ -17,6 +17,7 @@ use arrow_flight::{
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use tidegate_change::{Code, Error, Result};
+use tidegate_cluster::grpc_methods;
 use tidegate_cluster::shuffle::fetch_of;
 use tidegate_cluster::worker::grpc::fetched;
 use tidegate_rpc::status::status_of;
@@ -92,20 +93,11 @@ fn without(what: &str) -> Status {
     status_of(&Error::new(Code::Unsupported, message))
 }
 
-#[tonic::async_trait]
-impl FlightService for FlightEndpoint {
-    type HandshakeStream = Answers<HandshakeResponse>;
-    type ListFlightsStream = Answers<FlightInfo>;
-    type DoGetStream = Answers<FlightData>;
-    type DoPutStream = Answers<PutResult>;
-    type DoActionStream = Answers<arrow_flight::Result>;
-    type ListActionsStream = Answers<ActionType>;
-    type DoExchangeStream = Answers<FlightData>;
-
+impl FlightEndpoint {
     async fn do_get(
         &self,
         request: Request<Ticket>,
-    ) -> Result<Response<Self::DoGetStream>, Status> {
+    ) -> Result<Response<Answers<FlightData>>, Status> {
         if is_sql_ticket(&request.get_ref().ticket) {
             let (sql, call) = self.sql(&request)?;
             return sql
@@ -162,9 +154,41 @@ impl FlightService for FlightEndpoint {
     async fn list_flights(
         &self,
         request: Request<Criteria>,
-    ) -> Result<Response<Self::ListFlightsStream>, Status> {
+    ) -> Result<Response<Answers<FlightInfo>>, Status> {
         let flights = get::flights(&self.serving, request.extensions()).await;
         flights.map(Response::new).map_err(|e| status_of(&e))
+    }
+
+    async fn do_action(
+        &self,
+        request: Request<Action>,
+    ) -> Result<Response<Answers<arrow_flight::Result>>, Status> {
+        let (sql, call) = self.sql(&request)?;
+        let result = sql
+            .action(call, request.into_inner())
+            .await
+            .map_err(|e| status_of(&e))?;
+        Ok(Response::new(stream::iter(result.map(Ok)).boxed()))
+    }
+}
+
+#[tonic::async_trait]
+impl FlightService for FlightEndpoint {
+    type HandshakeStream = Answers<HandshakeResponse>;
+    type ListFlightsStream = Answers<FlightInfo>;
+    type DoGetStream = Answers<FlightData>;
+    type DoPutStream = Answers<PutResult>;
+    type DoActionStream = Answers<arrow_flight::Result>;
+    type ListActionsStream = Answers<ActionType>;
+    type DoExchangeStream = Answers<FlightData>;
+
+    grpc_methods! {
+        FlightEndpoint:
+        fn do_get(Ticket) -> Answers<FlightData>;
+        fn get_flight_info(FlightDescriptor) -> FlightInfo;
+        fn get_schema(FlightDescriptor) -> SchemaResult;
+        fn list_flights(Criteria) -> Answers<FlightInfo>;
+        fn do_action(Action) -> Answers<arrow_flight::Result>;
     }
 
     async fn do_put(
@@ -196,18 +220,6 @@ impl FlightService for FlightEndpoint {
         _request: Request<Streaming<FlightData>>,
     ) -> Result<Response<Self::DoExchangeStream>, Status> {
         Err(without("DoExchange"))
-    }
-
-    async fn do_action(
-        &self,
-        request: Request<Action>,
-    ) -> Result<Response<Self::DoActionStream>, Status> {
-        let (sql, call) = self.sql(&request)?;
-        let result = sql
-            .action(call, request.into_inner())
-            .await
-            .map_err(|e| status_of(&e))?;
-        Ok(Response::new(stream::iter(result.map(Ok)).boxed()))
     }
 
     async fn list_actions(

@@ -2,6 +2,7 @@
 
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::format::{Protocols, Release};
+use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::{ClusterId, NodeId};
 use tidegate_engine::Lake;
 use tidegate_rpc::internal::group_service_client::GroupServiceClient;
@@ -37,8 +38,7 @@ pub(crate) fn group_service(
     })
 }
 
-#[tonic::async_trait]
-impl GroupService for GroupEndpoint {
+impl GroupEndpoint {
     async fn identify(
         &self,
         request: Request<IdentifyRequest>,
@@ -81,6 +81,14 @@ impl GroupService for GroupEndpoint {
             }
             Err(error) => Err(status_of(&error)),
         }
+    }
+}
+
+impl GroupService for GroupEndpoint {
+    grpc_methods! {
+        GroupEndpoint:
+        fn identify(IdentifyRequest) -> IdentifyResponse;
+        fn join(JoinRequest) -> JoinResponse;
     }
 }
 

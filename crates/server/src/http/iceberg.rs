@@ -200,7 +200,13 @@ async fn tables_in(
 }
 
 async fn if_published(site: &Site, name: &str) -> Result<Option<String>> {
-    match Box::pin(site.serving()?.embedded.coordinator.known_snapshot(name)).await {
+    match site
+        .serving()?
+        .embedded
+        .coordinator
+        .known_snapshot(name)
+        .await
+    {
         Ok(snapshot) => Ok(resolved_spec(name, &snapshot)?
             .spec
             .iceberg

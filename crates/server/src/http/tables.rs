@@ -96,7 +96,7 @@ pub(super) async fn acknowledge(
 ) -> Reply {
     let serving = site.serving()?;
     let embedded = Arc::clone(&serving.embedded);
-    let work = async move { Box::pin(embedded.acknowledge(&query.table, &codes)).await };
+    let work = async move { embedded.acknowledge(&query.table, &codes).await };
     let warnings = serving.threads.run(work).await?;
     Ok(Json(json!({"warnings": warnings})))
 }

@@ -103,11 +103,10 @@ impl Listed {
         if let Some(digest) = self.digest {
             return Ok(digest);
         }
-        let digest = Box::pin(
-            self.sources
-                .digest_with(&*serving.embedded.options.workers, table),
-        )
-        .await?;
+        let digest = self
+            .sources
+            .digest_with(&*serving.embedded.options.workers, table)
+            .await?;
         Ok(*self.digest.insert(digest))
     }
 

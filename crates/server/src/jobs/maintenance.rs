@@ -63,7 +63,7 @@ pub(crate) async fn start(
         Some(Work::Erase(erasure)) => {
             let erasure = std::mem::take(erasure);
             let order = serving.embedded.order_erasure(&asked.table, &erasure);
-            basis = serde_json::json!(Box::pin(order).await?).to_string();
+            basis = serde_json::json!(order.await?).to_string();
             JobType::Erase
         }
         Some(Work::Export(export)) => {
@@ -163,7 +163,7 @@ pub(super) async fn run(serving: &Serving, run: &Run) -> Result<JobOutcome> {
     let result = if run.job.request.kind == JobType::Erase {
         let order = serde_json::from_str(basis)
             .map_err(|e| Error::corrupt("failed to decode a stored job").with_source(e))?;
-        erased(&Box::pin(serving.embedded.run_erasure(&table, &order)).await?)
+        erased(&serving.embedded.run_erasure(&table, &order).await?)
     } else if is_resumed && !basis.is_empty() && basis != spec_digest(serving, &table).await? {
         let message = format!("table {table}: the spec changed while the job had no coordinator");
         return Err(Error::new(Code::CommitConflict, message)
@@ -191,19 +191,17 @@ async fn execute(serving: &Serving, table: &str, work: Work) -> Result<Done> {
         .unwrap_or_default();
     Ok(match work {
         Work::Optimize(job) => Done::Optimize(optimized_message(
-            &Box::pin(embedded.optimize(table, job.full)).await?,
+            &embedded.optimize(table, job.full).await?,
         )),
         Work::Vacuum(_) => Done::Vacuum(vacuum_message(
-            cancellation
-                .guard(Box::pin(embedded.vacuum(table, false)))
-                .await?,
+            cancellation.guard(embedded.vacuum(table, false)).await?,
         )),
         Work::Verify(job) => Done::Verify(
             cancellation
                 .guard(Box::pin(verify(serving, table, job.index)))
                 .await?,
         ),
-        Work::Erase(asked) => erased(&Box::pin(embedded.erase(table, &asked, false)).await?),
+        Work::Erase(asked) => erased(&embedded.erase(table, &asked, false).await?),
         Work::Export(job) => Done::Export(Box::pin(export_to(serving, table, job)).await?),
         Work::Alter(job) => {
             let spec = match &job.column {
@@ -213,7 +211,7 @@ async fn execute(serving: &Serving, table: &str, work: Work) -> Result<Done> {
                 )?,
                 None => TableSpec::from_yaml(&job.spec)?,
             };
-            let version = Box::pin(embedded.alter_table(table, spec)).await?;
+            let version = embedded.alter_table(table, spec).await?;
             Done::Alter(v1::AlterTableResponse {
                 version: version_message(version),
             })

@@ -144,13 +144,11 @@ pub(crate) async fn batch_result(serving: &Serving, job: &Job) -> Result<Option<
     {
         return Ok(None);
     }
-    let result = Box::pin(
-        serving
-            .embedded
-            .coordinator
-            .result_of(&job.request.table_name, id),
-    )
-    .await?;
+    let result = serving
+        .embedded
+        .coordinator
+        .result_of(&job.request.table_name, id)
+        .await?;
     Ok(result.filter(|result| result.version == *version))
 }
 

@@ -82,7 +82,7 @@ impl HostedNode {
         let gate = Gate::start(&config, &embedded.options, &tls, &mut tasks)?;
         let startup =
             Startup::new(config, embedded.options.clone(), private.endpoint(), &tls).await?;
-        let serving = Box::pin(Serving::open(&startup, Some(Arc::clone(&embedded)))).await?;
+        let serving = Serving::open(&startup, Some(Arc::clone(&embedded))).await?;
         let parts = startup.metadata_node(serving, install, &mut tasks)?;
         let (incoming, socket_error) = match private.listen() {
             Ok(incoming) => (incoming, None),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tidegate_change::{Error, Result};
 use tidegate_cluster::metadata::replicated::DirectoryLock;
@@ -138,52 +139,55 @@ impl Node {
     /// # Errors
     /// As [`Config::validate`]; `DIRECTORY_HELD`; `IO` when the address cannot be listened on.
     pub async fn start(config: Config, options: OpenOptions) -> Result<Self> {
-        Box::pin(Self::start_with(config, options, &[])).await
+        Self::start_with(config, options, &[]).await
     }
 
     /// Like [`Self::start`], with extensions. A node that is only a worker installs none.
     ///
     /// # Errors
     /// As [`Self::start`], or the error of an extension.
-    pub async fn start_with(
+    pub fn start_with(
         config: Config,
         options: OpenOptions,
         installers: &[Install],
-    ) -> Result<Self> {
-        config.validate()?;
-        let memory = config.memory_settings().plan();
-        tidegate_change::cache_budget::set(memory.caches);
-        let options = options.with_memory(memory);
-        let options = OpenOptions {
-            lake: config.lake.clone().or(options.lake),
-            stores: RemoteStores::new(config.stores.clone()).with_catalogs(config.catalogs.clone()),
-            probe_lake: true,
-            ..options
-        };
-        let mut tasks = Tasks::default();
-        let tls = NodeTls::start(&config.tls, &options.clock, &mut tasks)?;
-        let gate = Gate::start(&config, &options, &tls, &mut tasks)?;
-        let (listener, address) = bind("listen", config.listen).await?;
-        let endpoint = config
-            .advertise
-            .clone()
-            .unwrap_or_else(|| format!("{}://{address}", tls.scheme()));
-        let startup = Startup::new(config, options, endpoint, &tls).await?;
-        let parts = match startup.config.has_role(NodeRole::Meta) {
-            true => {
-                let serving = Box::pin(Serving::open(&startup, None)).await?;
-                let install = |node: &NodeHandle, extensions: &mut Extensions| {
-                    installers.iter().try_for_each(|own| own(node, extensions))
-                };
-                startup.metadata_node(serving, install, &mut tasks)?
-            }
-            false => startup.worker(&mut tasks)?,
-        };
-        let limits = ConnectionLimits::of(&startup.config);
-        let incoming = connections(listener, limits, tls.clone(), Protocol::Grpc);
-        let mut node = Self::launch(startup, parts, gate, &tls, tasks, incoming).await?;
-        node.address = address;
-        Ok(node)
+    ) -> BoxFuture<'_, Result<Self>> {
+        Box::pin(async move {
+            config.validate()?;
+            let memory = config.memory_settings().plan();
+            tidegate_change::cache_budget::set(memory.caches);
+            let options = options.with_memory(memory);
+            let options = OpenOptions {
+                lake: config.lake.clone().or(options.lake),
+                stores: RemoteStores::new(config.stores.clone())
+                    .with_catalogs(config.catalogs.clone()),
+                probe_lake: true,
+                ..options
+            };
+            let mut tasks = Tasks::default();
+            let tls = NodeTls::start(&config.tls, &options.clock, &mut tasks)?;
+            let gate = Gate::start(&config, &options, &tls, &mut tasks)?;
+            let (listener, address) = bind("listen", config.listen).await?;
+            let endpoint = config
+                .advertise
+                .clone()
+                .unwrap_or_else(|| format!("{}://{address}", tls.scheme()));
+            let startup = Startup::new(config, options, endpoint, &tls).await?;
+            let parts = match startup.config.has_role(NodeRole::Meta) {
+                true => {
+                    let serving = Serving::open(&startup, None).await?;
+                    let install = |node: &NodeHandle, extensions: &mut Extensions| {
+                        installers.iter().try_for_each(|own| own(node, extensions))
+                    };
+                    startup.metadata_node(serving, install, &mut tasks)?
+                }
+                false => startup.worker(&mut tasks)?,
+            };
+            let limits = ConnectionLimits::of(&startup.config);
+            let incoming = connections(listener, limits, tls.clone(), Protocol::Grpc);
+            let mut node = Self::launch(startup, parts, gate, &tls, tasks, incoming).await?;
+            node.address = address;
+            Ok(node)
+        })
     }
 
     /// Serves the assembled parts on a listener's connections.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tidegate_change::Result;
 use tidegate_cluster::Workers;
 use tidegate_cluster::metadata::replicated::transport::grpc::GrpcTransport;
@@ -21,53 +22,59 @@ use crate::serving::{CONCURRENT_EXPORTS, Parts, ServedWork, Serving};
 
 impl Serving {
     /// Opens the data directory, unless a command `hosted` the node and has it open.
-    pub(super) async fn open(startup: &Startup, hosted: Option<Arc<Embedded>>) -> Result<Self> {
-        let (config, options) = (Arc::clone(&startup.config), startup.options.clone());
-        let (endpoint, channels) = (startup.endpoint.clone(), startup.channels.clone());
-        let threads = Arc::new(WorkThreads::start()?);
-        let is_hosted = hosted.is_some();
-        let (embedded, work) = match hosted {
-            Some(embedded) => (embedded, None),
-            None if !config.is_clustered() => {
-                (Arc::new(Embedded::open(&config.data, options).await?), None)
-            }
-            None => {
-                let own = (endpoint.clone(), Arc::clone(&threads));
-                let (embedded, work) = open_among_others(&config, options, &channels, own).await?;
-                (Arc::new(embedded), Some(work))
-            }
-        };
-        let elsewhere = Elsewhere {
-            admission: Admission::new(Arc::clone(embedded.member())),
-            channels,
-        };
-        let parts = Parts {
-            batches: Batches::new(
-                Arc::clone(&embedded),
-                elsewhere.clone(),
-                Arc::clone(&threads),
-                &config.limits,
-            )?,
-            spool: Spool::new(embedded.spool(), config.limits.spool_bytes.0),
-            staging: config
-                .is_clustered()
-                .then(|| start_staging(&embedded, &config))
-                .transpose()?,
-            jobs: Runs::default(),
-            puts: Arc::new(Semaphore::new(config.limits.puts)),
-            exports: Arc::new(Semaphore::new(CONCURRENT_EXPORTS)),
-            embedded,
-            is_hosted,
-            threads,
-            config,
-            endpoint,
-            elsewhere,
-            peers: startup.peers.clone(),
-            health: Arc::clone(&startup.health),
-            work,
-            stops: watch::Sender::default(),
-        };
-        Ok(Self::new(parts))
+    pub(super) fn open(
+        startup: &Startup,
+        hosted: Option<Arc<Embedded>>,
+    ) -> BoxFuture<'_, Result<Self>> {
+        Box::pin(async move {
+            let (config, options) = (Arc::clone(&startup.config), startup.options.clone());
+            let (endpoint, channels) = (startup.endpoint.clone(), startup.channels.clone());
+            let threads = Arc::new(WorkThreads::start()?);
+            let is_hosted = hosted.is_some();
+            let (embedded, work) = match hosted {
+                Some(embedded) => (embedded, None),
+                None if !config.is_clustered() => {
+                    (Arc::new(Embedded::open(&config.data, options).await?), None)
+                }
+                None => {
+                    let own = (endpoint.clone(), Arc::clone(&threads));
+                    let (embedded, work) =
+                        open_among_others(&config, options, &channels, own).await?;
+                    (Arc::new(embedded), Some(work))
+                }
+            };
+            let elsewhere = Elsewhere {
+                admission: Admission::new(Arc::clone(embedded.member())),
+                channels,
+            };
+            let parts = Parts {
+                batches: Batches::new(
+                    Arc::clone(&embedded),
+                    elsewhere.clone(),
+                    Arc::clone(&threads),
+                    &config.limits,
+                )?,
+                spool: Spool::new(embedded.spool(), config.limits.spool_bytes.0),
+                staging: config
+                    .is_clustered()
+                    .then(|| start_staging(&embedded, &config))
+                    .transpose()?,
+                jobs: Runs::default(),
+                puts: Arc::new(Semaphore::new(config.limits.puts)),
+                exports: Arc::new(Semaphore::new(CONCURRENT_EXPORTS)),
+                embedded,
+                is_hosted,
+                threads,
+                config,
+                endpoint,
+                elsewhere,
+                peers: startup.peers.clone(),
+                health: Arc::clone(&startup.health),
+                work,
+                stops: watch::Sender::default(),
+            };
+            Ok(Self::new(parts))
+        })
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use tidegate_apply::{BatchPhase, BatchProgress};
 use tidegate_change::{BatchId, BatchResult, Code, Error, Result};
+use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::{Job, JobOutcome};
 use tidegate_engine::access::Caller;
 use tidegate_engine::batches::{BatchRecord, BatchStatus, Runner, unknown};
@@ -369,10 +370,7 @@ impl OpenBatch {
     }
 }
 
-#[tonic::async_trait]
-impl BatchService for BatchApi {
-    type WatchBatchStream = Answers<v1::WatchBatchResponse>;
-
+impl BatchApi {
     async fn submit_batch(
         &self,
         request: Request<v1::SubmitBatchRequest>,
@@ -400,7 +398,7 @@ impl BatchService for BatchApi {
     async fn watch_batch(
         &self,
         request: Request<v1::WatchBatchRequest>,
-    ) -> Result<Response<Self::WatchBatchStream>, Status> {
+    ) -> Result<Response<Answers<v1::WatchBatchResponse>>, Status> {
         let (metadata, asked) = (request.metadata(), request.get_ref());
         let found = self.find(&asked.table, &asked.batch_id, metadata).await;
         match found.map_err(|e| status_of(&e))? {
@@ -450,6 +448,19 @@ impl BatchService for BatchApi {
                 .await?,
         );
         Ok(Response::new(v1::CancelBatchResponse { batch }))
+    }
+}
+
+impl BatchService for BatchApi {
+    type WatchBatchStream = Answers<v1::WatchBatchResponse>;
+
+    grpc_methods! {
+        BatchApi:
+        fn submit_batch(v1::SubmitBatchRequest) -> v1::SubmitBatchResponse;
+        fn get_batch(v1::GetBatchRequest) -> v1::GetBatchResponse;
+        fn watch_batch(v1::WatchBatchRequest) -> Answers<v1::WatchBatchResponse>;
+        fn list_batches(v1::ListBatchesRequest) -> v1::ListBatchesResponse;
+        fn cancel_batch(v1::CancelBatchRequest) -> v1::CancelBatchResponse;
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::format::PROTOCOL;
+use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::replicated::{GroupStatus, MemberStatus};
 use tidegate_cluster::metadata::{Absence, NodeId, Role, State};
 use tidegate_cluster::placement::Placement;
@@ -233,8 +234,7 @@ fn life_of(known: &MemberStatus, status: &GroupStatus, gone_after: Duration) -> 
     }
 }
 
-#[tonic::async_trait]
-impl ClusterService for ClusterApi {
+impl ClusterApi {
     async fn get_cluster_status(
         &self,
         request: Request<v1::GetClusterStatusRequest>,
@@ -309,5 +309,16 @@ impl ClusterService for ClusterApi {
         };
         let drained = deadline::bounded(request.metadata(), work.keeper.drain(NodeId(node))).await;
         self.changed(drained, v1::DrainNodeResponse {})
+    }
+}
+
+impl ClusterService for ClusterApi {
+    grpc_methods! {
+        ClusterApi:
+        fn get_cluster_status(v1::GetClusterStatusRequest) -> v1::GetClusterStatusResponse;
+        fn add_node(v1::AddNodeRequest) -> v1::AddNodeResponse;
+        fn remove_node(v1::RemoveNodeRequest) -> v1::RemoveNodeResponse;
+        fn upgrade_cluster(v1::UpgradeClusterRequest) -> v1::UpgradeClusterResponse;
+        fn drain_node(v1::DrainNodeRequest) -> v1::DrainNodeResponse;
     }
 }

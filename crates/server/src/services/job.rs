@@ -1,6 +1,7 @@
 //! `JobService`.
 
 use tidegate_change::Result;
+use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::Job;
 use tidegate_engine::access::{Caller, Permission};
 use tidegate_rpc::status::status_of;
@@ -87,8 +88,7 @@ async fn respond<T>(
     done.map(Response::new).map_err(|e| status_of(&e))
 }
 
-#[tonic::async_trait]
-impl JobService for JobApi {
+impl JobApi {
     async fn start_job(
         &self,
         request: Request<v1::StartJobRequest>,
@@ -165,5 +165,15 @@ impl JobService for JobApi {
             })
         })
         .await
+    }
+}
+
+impl JobService for JobApi {
+    grpc_methods! {
+        JobApi:
+        fn start_job(v1::StartJobRequest) -> v1::StartJobResponse;
+        fn get_job(v1::GetJobRequest) -> v1::GetJobResponse;
+        fn list_jobs(v1::ListJobsRequest) -> v1::ListJobsResponse;
+        fn cancel_job(v1::CancelJobRequest) -> v1::CancelJobResponse;
     }
 }

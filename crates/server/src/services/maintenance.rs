@@ -1,6 +1,7 @@
 //! `MaintenanceService`.
 
 use tidegate_change::{Code, Error, TableVersion};
+use tidegate_cluster::grpc_methods;
 use tidegate_rpc::batch::{result_message, version_message};
 use tidegate_rpc::v1;
 use tidegate_rpc::v1::job::Result as Done;
@@ -24,8 +25,7 @@ impl MaintenanceApi {
     }
 }
 
-#[tonic::async_trait]
-impl MaintenanceService for MaintenanceApi {
+impl MaintenanceApi {
     async fn optimize(
         &self,
         request: Request<v1::OptimizeRequest>,
@@ -195,5 +195,20 @@ impl MaintenanceService for MaintenanceApi {
             Done::Verify(check) => Ok(Response::new(check)),
             _ => Err(other_result()),
         }
+    }
+}
+
+impl MaintenanceService for MaintenanceApi {
+    grpc_methods! {
+        MaintenanceApi:
+        fn optimize(v1::OptimizeRequest) -> v1::OptimizeResponse;
+        fn explain_key(v1::ExplainKeyRequest) -> v1::ExplainKeyResponse;
+        fn replay_rejects(v1::ReplayRejectsRequest) -> v1::ReplayRejectsResponse;
+        fn restore(v1::RestoreRequest) -> v1::RestoreResponse;
+        fn recover_lake(v1::RecoverLakeRequest) -> v1::RecoverLakeResponse;
+        fn vacuum(v1::VacuumRequest) -> v1::VacuumResponse;
+        fn erase(v1::EraseRequest) -> v1::EraseResponse;
+        fn verify_erasures(v1::VerifyErasuresRequest) -> v1::VerifyErasuresResponse;
+        fn verify(v1::VerifyRequest) -> v1::VerifyResponse;
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use tidegate_change::{Error, Result, TableSpec, TableVersion};
+use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::TableStatus;
 use tidegate_engine::access::{Caller, Permission};
 use tidegate_engine::reader::tickets;
@@ -60,12 +61,7 @@ impl TableApi {
     }
 }
 
-#[tonic::async_trait]
-impl TableService for TableApi {
-    type ReadTableStream = Answers<v1::ReadTableResponse>;
-    type ReadChangesStream = Answers<v1::ReadChangesResponse>;
-    type ReadRejectsStream = Answers<v1::ReadRejectsResponse>;
-
+impl TableApi {
     async fn create_table(
         &self,
         request: Request<v1::CreateTableRequest>,
@@ -74,7 +70,7 @@ impl TableService for TableApi {
         let table = spec.name.clone();
         let version = self
             .change(request.metadata(), |embedded| async move {
-                Box::pin(embedded.create_table(spec)).await
+                embedded.create_table(spec).await
             })
             .await?;
         let version = version_message(version);
@@ -116,7 +112,7 @@ impl TableService for TableApi {
         let table = request.get_ref().table.clone();
         let version = self
             .change(request.metadata(), |embedded| async move {
-                Box::pin(embedded.release_table(&table)).await
+                embedded.release_table(&table).await
             })
             .await?;
         let version = version_message(version);
@@ -130,7 +126,7 @@ impl TableService for TableApi {
         let asked = request.get_ref().clone();
         let warnings = self
             .change(request.metadata(), |embedded| async move {
-                Box::pin(embedded.acknowledge(&asked.table, &asked.codes)).await
+                embedded.acknowledge(&asked.table, &asked.codes).await
             })
             .await?;
         Ok(Response::new(v1::AcknowledgeTableWarningsResponse {
@@ -190,7 +186,7 @@ impl TableService for TableApi {
     async fn read_table(
         &self,
         request: Request<v1::ReadTableRequest>,
-    ) -> Result<Response<Self::ReadTableStream>, Status> {
+    ) -> Result<Response<Answers<v1::ReadTableResponse>>, Status> {
         let ticket = Ticket::Read(read_ticket(request.get_ref()));
         let rows = self.rows(request.metadata(), ticket).await?;
         let messages = rows::messages(rows, |rows| v1::ReadTableResponse { rows });
@@ -200,7 +196,7 @@ impl TableService for TableApi {
     async fn read_changes(
         &self,
         request: Request<v1::ReadChangesRequest>,
-    ) -> Result<Response<Self::ReadChangesStream>, Status> {
+    ) -> Result<Response<Answers<v1::ReadChangesResponse>>, Status> {
         let ticket = Ticket::Changes(changes_ticket(request.get_ref()));
         let rows = self.rows(request.metadata(), ticket).await?;
         let messages = rows::messages(rows, |changes| v1::ReadChangesResponse { changes });
@@ -210,7 +206,7 @@ impl TableService for TableApi {
     async fn read_rejects(
         &self,
         request: Request<v1::ReadRejectsRequest>,
-    ) -> Result<Response<Self::ReadRejectsStream>, Status> {
+    ) -> Result<Response<Answers<v1::ReadRejectsResponse>>, Status> {
         let ticket = RejectsTicket {
             table: request.get_ref().table.clone(),
             limit: None,
@@ -220,6 +216,29 @@ impl TableService for TableApi {
             .await?;
         let messages = rows::messages(rows, |rejects| v1::ReadRejectsResponse { rejects });
         Ok(Response::new(messages.boxed()))
+    }
+}
+
+impl TableService for TableApi {
+    type ReadTableStream = Answers<v1::ReadTableResponse>;
+    type ReadChangesStream = Answers<v1::ReadChangesResponse>;
+    type ReadRejectsStream = Answers<v1::ReadRejectsResponse>;
+
+    grpc_methods! {
+        TableApi:
+        fn create_table(v1::CreateTableRequest) -> v1::CreateTableResponse;
+        fn alter_table(v1::AlterTableRequest) -> v1::AlterTableResponse;
+        fn drop_table(v1::DropTableRequest) -> v1::DropTableResponse;
+        fn release_table(v1::ReleaseTableRequest) -> v1::ReleaseTableResponse;
+        fn acknowledge_table_warnings(v1::AcknowledgeTableWarningsRequest)
+            -> v1::AcknowledgeTableWarningsResponse;
+        fn adopt_table(v1::AdoptTableRequest) -> v1::AdoptTableResponse;
+        fn list_tables(v1::ListTablesRequest) -> v1::ListTablesResponse;
+        fn describe_table(v1::DescribeTableRequest) -> v1::DescribeTableResponse;
+        fn list_table_history(v1::ListTableHistoryRequest) -> v1::ListTableHistoryResponse;
+        fn read_table(v1::ReadTableRequest) -> Answers<v1::ReadTableResponse>;
+        fn read_changes(v1::ReadChangesRequest) -> Answers<v1::ReadChangesResponse>;
+        fn read_rejects(v1::ReadRejectsRequest) -> Answers<v1::ReadRejectsResponse>;
     }
 }
 

@@ -46,7 +46,7 @@ pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<
         .await?;
     let notes = without_effect(&statement.definition);
     if statement.replace && exists(&reader, &table) {
-        let stored = reader.resolved(&table).boxed().await?;
+        let stored = reader.resolved(&table).await?;
         let outcome = replace::replace(context, &stored, spec, statement.query);
         return Ok(outcome.boxed().await?.with_notes(notes));
     }
@@ -56,7 +56,7 @@ pub(crate) async fn create(context: &Context, statement: CreateTable) -> Result<
             true => "",
             false => " (CLUSTER BY is recorded, but the primary key orders the files)",
         };
-        writer.create_table(spec).boxed().await?;
+        writer.create_table(spec).await?;
         return Ok(Outcome::status(format!("created table {table}{note}"))?.with_notes(notes));
     };
     let replaces = false;
@@ -123,11 +123,11 @@ pub(crate) async fn manage(
             Ok(outcome.with_notes(without_effect(&changes)))
         }
         TableCommand::RenameColumn { from, to } => {
-            let stored = reader.resolved(&table).boxed().await?;
+            let stored = reader.resolved(&table).await?;
             replace_spec(&writer, &table, stored.changing(&from, Some(&to))?).await
         }
         TableCommand::DropColumns { names, if_exists } => {
-            let mut stored = reader.resolved(&table).boxed().await?;
+            let mut stored = reader.resolved(&table).await?;
             for name in names {
                 if !if_exists || stored.find_column(&name).is_some() {
                     stored.spec = stored.changing(&name, None)?;
@@ -164,7 +164,7 @@ pub(crate) async fn alter_table(
     table: &str,
     changes: &TableDefinition,
 ) -> Result<Outcome> {
-    let stored = reader.resolved(table).boxed().await?;
+    let stored = reader.resolved(table).await?;
     let mut spec = stored.spec;
     if !changes.columns.is_empty() {
         spec.schema = Some(
@@ -182,7 +182,7 @@ pub(crate) async fn alter_table(
 }
 
 async fn replace_spec(writer: &Embedded, table: &str, spec: TableSpec) -> Result<Outcome> {
-    let version = writer.alter_table(table, spec).boxed().await?;
+    let version = writer.alter_table(table, spec).await?;
     Outcome::status(format!("table {table} is at version {version}"))
 }
 
@@ -193,15 +193,9 @@ async fn drop_table(
     reader: &Reader,
     table: &str,
 ) -> Result<Outcome> {
-    let is_external = reader
-        .resolved(table)
-        .boxed()
-        .await?
-        .spec
-        .location
-        .is_some();
+    let is_external = reader.resolved(table).await?.spec.location.is_some();
     flows::drop_all(context, table).await?;
-    writer.drop_table(table, is_external).boxed().await?;
+    writer.drop_table(table, is_external).await?;
     let note = if is_external {
         "; its files were kept"
     } else {
@@ -211,7 +205,7 @@ async fn drop_table(
 }
 
 async fn optimize(writer: &Embedded, table: &str, full: bool) -> Result<Outcome> {
-    let done = writer.optimize(table, full).boxed().await?;
+    let done = writer.optimize(table, full).await?;
     Outcome::status(format!(
         "optimized table {table}: {} files removed, {} added",
         done.files_removed, done.files_added
@@ -225,8 +219,8 @@ async fn vacuum(
     retain_hours: Option<u64>,
     dry_run: bool,
 ) -> Result<Outcome> {
-    check_retention(&reader.resolved(table).boxed().await?.spec, retain_hours)?;
-    let done = writer.vacuum(table, dry_run).boxed().await?;
+    check_retention(&reader.resolved(table).await?.spec, retain_hours)?;
+    let done = writer.vacuum(table, dry_run).await?;
     if dry_run {
         return rows_of(
             &[("path", Utf8)],
@@ -250,7 +244,7 @@ async fn vacuum(
 }
 
 async fn restore(writer: &Embedded, table: &str, version: TableVersion) -> Result<Outcome> {
-    let restored = writer.restore(table, version).boxed().await?;
+    let restored = writer.restore(table, version).await?;
     Outcome::status(format!(
         "{table} version {}: restored version {version}",
         restored.version

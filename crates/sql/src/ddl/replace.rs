@@ -52,7 +52,7 @@ async fn overwrite(
 ) -> Result<Outcome> {
     let (table, writer) = (&stored.spec.name, context.engine.host.writer().await?);
     if spec.expectations != stored.spec.expectations {
-        writer.alter_table(table, spec.clone()).boxed().await?;
+        writer.alter_table(table, spec.clone()).await?;
     }
     let statement = Dml {
         table: vec![table.clone()],
@@ -65,6 +65,6 @@ async fn overwrite(
         }),
     };
     let outcome = dml::edit(context, table, statement).boxed().await?;
-    writer.alter_table(table, spec).boxed().await?;
+    writer.alter_table(table, spec).await?;
     Ok(outcome)
 }

@@ -34,7 +34,7 @@ pub(super) async fn evolve(context: &Context, table: &str, merge: &Merge) -> Res
         .bound(planner.query(&merge.source_query("*")?))
         .await?;
     let source = planner.result_schema(&plan)?;
-    let stored = planner.reader.resolved(table).boxed().await?;
+    let stored = planner.reader.resolved(table).await?;
     let known: Vec<_> = stored
         .columns
         .iter()
@@ -79,7 +79,6 @@ pub(super) async fn evolve(context: &Context, table: &str, merge: &Merge) -> Res
     let writer = context.engine.host.writer().await?;
     writer
         .alter_table(table, parse_spec(&fields)?)
-        .boxed()
         .await
         .map(drop)
 }

@@ -67,7 +67,7 @@ pub(crate) async fn run(context: &Context, mut statement: Dml) -> Result<Outcome
 pub(crate) async fn edit(context: &Context, table: &str, statement: Dml) -> Result<Outcome> {
     let writer = context.engine.host.writer().await?;
     let edit = Editor::edit(context, statement, table, None);
-    summary(table, &writer.edit(table, edit).boxed().await?)
+    summary(table, &writer.edit(table, edit).await?)
 }
 
 /// A table that a statement defines.
@@ -96,8 +96,8 @@ pub(crate) async fn define(
     let writer = context.engine.host.writer().await?;
     let edit = Editor::edit(context, statement, &table, Some(new));
     let result = match replaces {
-        true => writer.edit(&table, edit).boxed().await?,
-        false => writer.create_table_as(edit).boxed().await?,
+        true => writer.edit(&table, edit).await?,
+        false => writer.create_table_as(edit).await?,
     };
     summary(&table, &result)
 }

@@ -11,18 +11,7 @@ use crate::engine::parse;
 use crate::error::at;
 
 impl ReadOnlySql for Service {
-    fn query<'a: 'f, 'b: 'f, 'c: 'f, 'f>(
-        &'a self,
-        caller: &'b Caller,
-        sql: &'c str,
-        max_rows: usize,
-    ) -> BoxFuture<'f, Result<RecordBatch>> {
-        self.read_only(caller, sql, max_rows)
-    }
-}
-
-impl Service {
-    fn read_only<'a>(
+    fn query<'a>(
         &'a self,
         caller: &'a Caller,
         sql: &'a str,

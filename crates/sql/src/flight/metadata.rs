@@ -111,12 +111,7 @@ async fn tables(
             .map_err(from_arrow)?
             .value(0);
         let columns = match is_wanted && rows.include_schema() {
-            true => Arc::clone(
-                Box::pin(reader.snapshot(table, None))
-                    .await?
-                    .schema()
-                    .arrow(),
-            ),
+            true => Arc::clone(reader.snapshot(table, None).await?.schema().arrow()),
             false => Arc::new(Schema::empty()),
         };
         rows.append(
@@ -148,7 +143,7 @@ async fn primary_keys(
         {
             continue;
         }
-        let spec = Box::pin(reader.resolved(table)).await?.spec;
+        let spec = reader.resolved(table).await?.spec;
         let is_unique = !spec.keeps_history();
         for (position, key) in (1..).zip(spec.keys).filter(|_| is_unique) {
             names.push([

@@ -26,7 +26,7 @@ pub(super) async fn schema(context: &Context, sql: &str) -> Result<Schema> {
     for table in reader.names_after(None) {
         let mentions = statement.mentions(table);
         if !mentions.is_empty() && context.caller.allows(Permission::Inspect(table)) {
-            let snapshot = Box::pin(reader.snapshot(table, None)).await?;
+            let snapshot = reader.snapshot(table, None).await?;
             let columns = snapshot.schema().arrow();
             tables.extend(
                 mentions

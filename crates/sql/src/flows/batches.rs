@@ -148,7 +148,7 @@ async fn last_version(context: &Context, table: &str) -> Result<ArrayRef> {
     if !exists(&reader, table) {
         return Ok(new_empty_array(&DataType::Null));
     }
-    let found = reader.describe(table).boxed().await?;
+    let found = reader.describe(table).await?;
     let data_type = found
         .spec
         .layout()?
@@ -285,6 +285,5 @@ async fn apply(
             &[SourceArgument::Path(path.to_string_lossy().into_owned())],
             &options,
         )
-        .boxed()
         .await
 }

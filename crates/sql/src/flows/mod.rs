@@ -103,14 +103,7 @@ async fn run(context: &Context, flow: Flow, is_inline: bool) -> Result<Outcome> 
             // On a node, the flow may have taken its input in the background.
             if results.is_empty() && target.stored.is_some() && context.engine.host.node().is_some()
             {
-                let described = context
-                    .engine
-                    .host
-                    .reader()
-                    .await?
-                    .describe(&table)
-                    .boxed()
-                    .await?;
+                let described = context.engine.host.reader().await?.describe(&table).await?;
                 lines.extend(described.warnings.iter().map(ToString::to_string));
             }
             Outcome::status(lines.join("\n"))

@@ -60,7 +60,7 @@ impl Target {
         check_no_view(&reader, table)?;
         let declared = context.session.declared.get(&table.to_ascii_lowercase());
         let stored = match exists(&reader, table) {
-            true => Some(reader.resolved(table).boxed().await?),
+            true => Some(reader.resolved(table).await?),
             false => None,
         };
         Ok(Self {
@@ -268,22 +268,18 @@ impl Events {
             context.engine.host.writer().await?,
         );
         match target.stored {
-            None => match writer.create_table(spec.clone()).boxed().await {
+            None => match writer.create_table(spec.clone()).await {
                 // Until a cluster is upgraded, its flows keep the earlier rule.
                 Err(error) if error.code() == Code::Unsupported && !spec.ties.is_by_value() => {
                     let spec = TableSpec {
                         ties: Ties::GreatestValue,
                         ..spec
                     };
-                    writer.create_table(spec).boxed().await.map(drop)
+                    writer.create_table(spec).await.map(drop)
                 }
                 created => created.map(drop),
             },
-            Some(_) => writer
-                .alter_table(&target.name, spec)
-                .boxed()
-                .await
-                .map(drop),
+            Some(_) => writer.alter_table(&target.name, spec).await.map(drop),
         }
     }
 

@@ -175,7 +175,7 @@ impl Planner<'_> {
                 "time travel or a range of changes of delta.`path`",
             ));
         }
-        let snapshot = Box::pin(self.reader.readable_snapshot(table, version)).await?;
+        let snapshot = self.reader.readable_snapshot(table, version).await?;
         Ok(Scan {
             root: self.reader.root(table)?,
             snapshot: Arc::new(snapshot),

@@ -154,7 +154,7 @@ pub(crate) async fn create(
         replaces: exists(&reader, &table),
     };
     let new_table = if new.replaces {
-        let old = reader.resolved(&table).boxed().await?;
+        let old = reader.resolved(&table).await?;
         if !old.spec.properties.contains_key(DEFINITION) {
             let message = format!("table {table} already exists, and is not a materialized view");
             return Err(Error::new(Code::TableExists, message)
@@ -165,7 +165,7 @@ pub(crate) async fn create(
         let is_same =
             old.spec.has_columns_of(&new.spec) && old.spec.expectations == new.spec.expectations;
         if is_same && alter(&old, new.spec.clone()).is_ok() {
-            writer.alter_table(&table, new.spec).boxed().await?;
+            writer.alter_table(&table, new.spec).await?;
             None
         } else {
             Some(new)
@@ -184,7 +184,7 @@ pub(crate) async fn refresh(context: &Context, name: Name) -> Result<Outcome> {
     let reader = context.engine.host.reader().await?;
     let table = context.session.namespace.table(&name, &reader);
     context.caller.require(Permission::Write(&table))?;
-    let stored = StoredView::of(&reader.resolved(&table).boxed().await?.spec)?;
+    let stored = StoredView::of(&reader.resolved(&table).await?.spec)?;
     let stored = stored.ok_or_else(|| invalid(format!("{table} is not a materialized view")))?;
     recompute(context, &table, &stored, None).boxed().await
 }
@@ -207,7 +207,7 @@ async fn recompute(
         .inputs()
         .filter(|_| context.session.variables.is_empty());
     let latest = match exists(&planner.reader, table) {
-        true => planner.reader.history(table, Some(1)).boxed().await?.pop(),
+        true => planner.reader.history(table, Some(1)).await?.pop(),
         false => None,
     };
     context.retry_key = None;

@@ -111,18 +111,11 @@ pub(crate) async fn create(
     }))?;
     let writer = context.engine.host.writer().await?;
     let Some(table) = known else {
-        writer.create_table(spec).boxed().await?;
+        writer.create_table(spec).await?;
         return Outcome::status(format!("created view {name}"));
     };
     // A pipeline defines its views again in every run.
-    let is_same = planner
-        .reader
-        .resolved(&table)
-        .boxed()
-        .await?
-        .spec
-        .properties
-        == spec.properties;
+    let is_same = planner.reader.resolved(&table).await?.spec.properties == spec.properties;
     if is_same || statement.if_not_exists {
         return Outcome::status(format!("view {name} already exists"));
     }
@@ -132,7 +125,7 @@ pub(crate) async fn create(
                 .with_hint("use CREATE OR REPLACE VIEW"),
         );
     }
-    writer.alter_table(&table, spec).boxed().await?;
+    writer.alter_table(&table, spec).await?;
     Outcome::status(format!("replaced view {name}"))
 }
 
@@ -154,7 +147,7 @@ pub(crate) async fn remove(context: &mut Context, name: Name, if_exists: bool) -
         Some(table) => {
             context.caller.require_on(Permission::Admin, &view)?;
             let writer = context.engine.host.writer().await?;
-            writer.drop_table(&table, false).boxed().await?;
+            writer.drop_table(&table, false).await?;
             Outcome::status(format!("dropped view {written}"))
         }
     }

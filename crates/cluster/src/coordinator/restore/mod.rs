@@ -7,6 +7,7 @@ mod actions;
 mod history;
 mod target;
 
+use futures::future::BoxFuture;
 use serde::Serialize;
 use tidegate_change::spec::FeedMode;
 use tidegate_change::{Code, Error, Kind, Result, TableVersion};
@@ -47,22 +48,28 @@ impl Coordinator {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `INVALID_VERSION`, `EXPIRED` if the version was vacuumed, or a storage error.
-    pub async fn restore(&self, name: &str, version: TableVersion) -> Result<Restored> {
-        let (id, _) = self.table_named(name).await?;
-        let lock = self.locks.of(&id);
-        let _working = lock.lock().await;
-        for _ in 0..TRIES_MAX {
-            match Box::pin(self.try_restore(&id, version)).await {
-                Ok(Some(restored)) => return Ok(restored),
-                Ok(None) => {}
-                Err(error) if error.kind() == Kind::Conflict => {}
-                // An unknown outcome is not retried: a second restore would undo batches that followed the first.
-                Err(error) if error.code() == Code::Fenced && self.may_go_on(&id, &error).await => {
+    pub fn restore<'a>(
+        &'a self,
+        name: &'a str,
+        version: TableVersion,
+    ) -> BoxFuture<'a, Result<Restored>> {
+        Box::pin(async move {
+            let (id, _) = self.table_named(name).await?;
+            let lock = self.locks.of(&id);
+            let _working = lock.lock().await;
+            for _ in 0..TRIES_MAX {
+                match Box::pin(self.try_restore(&id, version)).await {
+                    Ok(Some(restored)) => return Ok(restored),
+                    Ok(None) => {}
+                    Err(error) if error.kind() == Kind::Conflict => {}
+                    // An unknown outcome is not retried: a second restore would undo batches that followed the first.
+                    Err(error)
+                        if error.code() == Code::Fenced && self.may_go_on(&id, &error).await => {}
+                    Err(error) => return Err(error),
                 }
-                Err(error) => return Err(error),
             }
-        }
-        Err(contended(name))
+            Err(contended(name))
+        })
     }
 
     async fn try_restore(&self, id: &TableId, version: TableVersion) -> Result<Option<Restored>> {

@@ -20,6 +20,7 @@ mod rules;
 use std::sync::Arc;
 
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use object_store::ObjectStore;
 use serde::Serialize;
 use tidegate_change::{Code, Error, Result, TableVersion};
@@ -69,8 +70,12 @@ impl Coordinator {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or what the store says; what is left is found by the next vacuum.
-    pub async fn vacuum(&self, name: &str, dry_run: bool) -> Result<VacuumReport> {
-        self.vacuum_before(name, dry_run, None).await
+    pub fn vacuum<'a>(
+        &'a self,
+        name: &'a str,
+        dry_run: bool,
+    ) -> BoxFuture<'a, Result<VacuumReport>> {
+        Box::pin(async move { self.vacuum_before(name, dry_run, None).await })
     }
 
     /// With `first`, deletes all versions before that one, which must have a checkpoint, whatever the retention.

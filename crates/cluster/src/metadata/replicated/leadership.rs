@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::ReadPolicy;
 use openraft::errors::{
     ClientWriteError, Fatal, ForwardToLeader, LinearizableReadError, RaftError,
@@ -70,9 +71,11 @@ impl Leadership {
     /// # Errors
     /// `NOT_LEADER` when nothing was done, with the leader where it is known; `OUTCOME_UNKNOWN` when nobody
     /// can tell; what the disk said when this member has failed.
-    pub(crate) async fn propose(&self, entry: Entry) -> Result<Applied, Refused> {
-        let written = self.write(entry).await?;
-        written.map_err(|fatal| self.stopped(&fatal).into())
+    pub(crate) fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<Applied, Refused>> {
+        Box::pin(async move {
+            let written = self.write(entry).await?;
+            written.map_err(|fatal| self.stopped(&fatal).into())
+        })
     }
 
     /// The same for another member, which lives on when this one stops: the others may have its entry by then.
@@ -123,20 +126,24 @@ impl Leadership {
     ///
     /// # Errors
     /// `TIMED_OUT`, or why this member stopped.
-    pub(crate) async fn wait_applied(&self, index: u64, limit: Duration) -> Result<()> {
-        let applied = self
-            .raft
-            .wait(Some(limit))
-            .applied_index_at_least(Some(index), "a read waits for what it must see")
-            .await;
-        match applied {
-            Ok(_) => Ok(()),
-            Err(openraft::metrics::WaitError::Timeout(..)) => Err(Error::new(
-                Code::TimedOut,
-                format!("timed out waiting for entry {index} of the metadata log"),
-            )),
-            Err(openraft::metrics::WaitError::ShuttingDown) => Err(self.stopped(&"it was closed")),
-        }
+    pub(crate) fn wait_applied(&self, index: u64, limit: Duration) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let applied = self
+                .raft
+                .wait(Some(limit))
+                .applied_index_at_least(Some(index), "a read waits for what it must see")
+                .await;
+            match applied {
+                Ok(_) => Ok(()),
+                Err(openraft::metrics::WaitError::Timeout(..)) => Err(Error::new(
+                    Code::TimedOut,
+                    format!("timed out waiting for entry {index} of the metadata log"),
+                )),
+                Err(openraft::metrics::WaitError::ShuttingDown) => {
+                    Err(self.stopped(&"it was closed"))
+                }
+            }
+        })
     }
 
     /// Why this member has stopped: what its disk said, where that is the reason.

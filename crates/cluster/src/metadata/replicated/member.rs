@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use futures::future::{Either, select};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
@@ -54,21 +55,26 @@ impl Member {
     /// # Errors
     /// `DIRECTORY_HELD` when another process has it, `CORRUPT` when what it holds contradicts its
     /// checksums, `UNSUPPORTED` for a directory of another form, or an I/O error.
-    pub async fn open(directory: &Path, options: &MemberOptions) -> Result<Self> {
-        fs::create_dir_all(directory).map_err(|e| Error::io(directory.display(), e))?;
-        let lock = DirectoryLock::acquire(directory, options.wait_lock)?;
-        let store_options = StoreOptions {
-            step_hook: options.step_hook.clone(),
-            check_integrity: options.check_integrity,
-            write_mode: options.write_mode,
-            cache_bytes: options.cache_bytes,
-        };
-        let new = || new_identity(options);
-        let opened = Store::open(directory, &store_options, new)
-            .map_err(|e| e.context(directory.display()))?;
-        let member = Self::start(directory, options, opened, lock).await?;
-        member.begin(options).await?;
-        Ok(member)
+    pub fn open<'a>(
+        directory: &'a Path,
+        options: &'a MemberOptions,
+    ) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            fs::create_dir_all(directory).map_err(|e| Error::io(directory.display(), e))?;
+            let lock = DirectoryLock::acquire(directory, options.wait_lock)?;
+            let store_options = StoreOptions {
+                step_hook: options.step_hook.clone(),
+                check_integrity: options.check_integrity,
+                write_mode: options.write_mode,
+                cache_bytes: options.cache_bytes,
+            };
+            let new = || new_identity(options);
+            let opened = Store::open(directory, &store_options, new)
+                .map_err(|e| e.context(directory.display()))?;
+            let member = Self::start(directory, options, opened, lock).await?;
+            member.begin(options).await?;
+            Ok(member)
+        })
     }
 
     async fn start(
@@ -143,13 +149,19 @@ impl Member {
     ///
     /// # Errors
     /// `COMMIT_CONFLICT` when the member was taken into a group meanwhile, or what the disk says.
-    pub async fn found(&self, peer: &Peer, random: &dyn Random) -> Result<()> {
-        self.inbox.become_founder(random).await?;
-        // The marks that the store holds since it was opened may be older than what openraft has.
-        if self.status().members.is_empty() {
-            self.initialize(peer).await?;
-        }
-        self.lead_alone(random).await
+    pub fn found<'a>(
+        &'a self,
+        peer: &'a Peer,
+        random: &'a dyn Random,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.inbox.become_founder(random).await?;
+            // The marks that the store holds since it was opened may be older than what openraft has.
+            if self.status().members.is_empty() {
+                self.initialize(peer).await?;
+            }
+            self.lead_alone(random).await
+        })
     }
 
     async fn initialize(&self, peer: &Peer) -> Result<()> {
@@ -192,21 +204,23 @@ impl Member {
     ///
     /// # Errors
     /// `TIMED_OUT`, or why it stopped.
-    pub async fn ready(&self, limit: Duration) -> Result<()> {
-        let recovered = self.raft.wait_for_recovery(Some(limit)).await;
-        recovered.map_err(|e| match e {
-            openraft::metrics::WaitError::Timeout(..) => {
-                Error::new(Code::TimedOut, "the metadata member has not caught up yet")
+    pub fn ready(&self, limit: Duration) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let recovered = self.raft.wait_for_recovery(Some(limit)).await;
+            recovered.map_err(|e| match e {
+                openraft::metrics::WaitError::Timeout(..) => {
+                    Error::new(Code::TimedOut, "the metadata member has not caught up yet")
+                }
+                openraft::metrics::WaitError::ShuttingDown => self.leadership.stopped(&e),
+            })?;
+            if self.state().cluster.is_none() {
+                return Err(Error::new(
+                    Code::TimedOut,
+                    "the metadata member belongs to no group yet",
+                ));
             }
-            openraft::metrics::WaitError::ShuttingDown => self.leadership.stopped(&e),
-        })?;
-        if self.state().cluster.is_none() {
-            return Err(Error::new(
-                Code::TimedOut,
-                "the metadata member belongs to no group yet",
-            ));
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// The directory.
@@ -237,49 +251,54 @@ impl Member {
     ///
     /// # Errors
     /// As [`Consensus::propose`].
-    pub async fn upgrade(&self) -> Result<()> {
-        let protocol = crate::format::PROTOCOL;
-        if self.protocol() < protocol {
-            self.propose(Entry::Upgrade(crate::metadata::Upgrade { protocol }))
-                .await?;
-        }
-        Ok(())
+    pub fn upgrade(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let protocol = crate::format::PROTOCOL;
+            if self.protocol() < protocol {
+                self.propose(Entry::Upgrade(crate::metadata::Upgrade { protocol }))
+                    .await?;
+            }
+            Ok(())
+        })
     }
 
     /// Removes all traces of the entries up to an applied index from this member's file.
     ///
     /// # Errors
     /// `TIMED_OUT` while a snapshot or a follower needs them, or the failure of the file.
-    pub async fn scrub(&self, index: u64) -> Result<()> {
-        let (trigger, wait) = (self.raft.trigger(), || {
-            self.raft.wait(Some(LEADER_PATIENCE))
-        });
-        let timed_out = |e| {
-            Error::new(Code::TimedOut, "failed to purge the metadata log in time").with_source(e)
-        };
-        trigger
-            .snapshot()
-            .await
-            .map_err(|e| self.leadership.stopped(&e))?;
-        wait()
-            .metrics(
-                |own| own.snapshot.is_some_and(|last| last.index >= index),
-                "snapshot",
-            )
-            .await
-            .map_err(timed_out)?;
-        trigger
-            .purge_log(index)
-            .await
-            .map_err(|e| self.leadership.stopped(&e))?;
-        wait()
-            .metrics(
-                |own| own.purged.is_some_and(|last| last.index >= index),
-                "purge",
-            )
-            .await
-            .map_err(timed_out)?;
-        self.store.rewrite().await
+    pub fn scrub(&self, index: u64) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let (trigger, wait) = (self.raft.trigger(), || {
+                self.raft.wait(Some(LEADER_PATIENCE))
+            });
+            let timed_out = |e| {
+                Error::new(Code::TimedOut, "failed to purge the metadata log in time")
+                    .with_source(e)
+            };
+            trigger
+                .snapshot()
+                .await
+                .map_err(|e| self.leadership.stopped(&e))?;
+            wait()
+                .metrics(
+                    |own| own.snapshot.is_some_and(|last| last.index >= index),
+                    "snapshot",
+                )
+                .await
+                .map_err(timed_out)?;
+            trigger
+                .purge_log(index)
+                .await
+                .map_err(|e| self.leadership.stopped(&e))?;
+            wait()
+                .metrics(
+                    |own| own.purged.is_some_and(|last| last.index >= index),
+                    "purge",
+                )
+                .await
+                .map_err(timed_out)?;
+            self.store.rewrite().await
+        })
     }
 
     /// Where messages of other members go.
@@ -337,11 +356,13 @@ impl Member {
     }
 
     /// Stops this member in order: it answers no more, and its file is closed.
-    pub async fn stop(&self) {
-        if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "the metadata member did not shut down cleanly");
-        }
-        self.store.close();
+    pub fn stop(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Err(error) = self.raft.shutdown().await {
+                tracing::warn!(%error, "the metadata member did not shut down cleanly");
+            }
+            self.store.close();
+        })
     }
 
     /// Hands leadership to the voter that is best placed to take it; nothing where this member does not
@@ -349,20 +370,22 @@ impl Member {
     ///
     /// # Errors
     /// `TIMED_OUT` when it leads all the same, or why it stopped.
-    pub async fn step_aside(&self) -> Result<()> {
-        let status = self.status();
-        let heir = status
-            .members
-            .iter()
-            .filter(|member| member.is_voter && member.node != status.node)
-            .max_by_key(|member| {
-                let silence = member.silence.unwrap_or(Duration::MAX);
-                (member.matched_index, std::cmp::Reverse(silence))
-            });
-        match heir {
-            Some(heir) if status.leads() => self.transfer_leadership(heir.node).await,
-            _ => Ok(()),
-        }
+    pub fn step_aside(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let status = self.status();
+            let heir = status
+                .members
+                .iter()
+                .filter(|member| member.is_voter && member.node != status.node)
+                .max_by_key(|member| {
+                    let silence = member.silence.unwrap_or(Duration::MAX);
+                    (member.matched_index, std::cmp::Reverse(silence))
+                });
+            match heir {
+                Some(heir) if status.leads() => self.transfer_leadership(heir.node).await,
+                _ => Ok(()),
+            }
+        })
     }
 
     /// Confirms by the leader's word that this member belongs to its group still: one that was removed hears
@@ -370,8 +393,8 @@ impl Member {
     ///
     /// # Errors
     /// `FENCED` when it was removed; `NOT_LEADER` when nobody can tell at the moment.
-    pub async fn confirm(&self) -> Result<()> {
-        self.barrier().await
+    pub fn confirm(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.barrier().await })
     }
 
     /// Whether it founds its group, and has not done so yet.
@@ -385,25 +408,31 @@ impl Member {
     }
 
     /// Passes an entry on to the leader. None: nothing was done, and another leader may be asked.
-    async fn forward(&self, leader: (NodeId, Peer), entry: &Entry) -> Result<Option<Applied>> {
-        let request = Request::Propose(to_bytes("an entry", entry)?);
-        let call = self.links.call(leader.0, &leader.1, request);
-        let Some(answer) = self.while_led_by(leader.0, call).await else {
-            return Err(no_answer("the leader changed, or did not respond in time"));
-        };
-        match answer {
-            Ok(Response::Applied { index, outcome }) => Ok(Some(Applied {
-                index,
-                outcome: from_bytes("an outcome", &outcome)?,
-            })),
-            Ok(_) => Err(no_answer("unexpected response from the leader")),
-            Err(CallError::NotSent(_)) => Ok(None),
-            Err(CallError::NoAnswer(why)) => Err(no_answer(&why)),
-            Err(CallError::Refused(Refused { error, .. })) => match is_no_leader(&error) {
-                true => Ok(None),
-                false => Err(error),
-            },
-        }
+    fn forward<'a>(
+        &'a self,
+        leader: (NodeId, Peer),
+        entry: &'a Entry,
+    ) -> BoxFuture<'a, Result<Option<Applied>>> {
+        Box::pin(async move {
+            let request = Request::Propose(to_bytes("an entry", entry)?);
+            let call = self.links.call(leader.0, &leader.1, request);
+            let Some(answer) = self.while_led_by(leader.0, call).await else {
+                return Err(no_answer("the leader changed, or did not respond in time"));
+            };
+            match answer {
+                Ok(Response::Applied { index, outcome }) => Ok(Some(Applied {
+                    index,
+                    outcome: from_bytes("an outcome", &outcome)?,
+                })),
+                Ok(_) => Err(no_answer("unexpected response from the leader")),
+                Err(CallError::NotSent(_)) => Ok(None),
+                Err(CallError::NoAnswer(why)) => Err(no_answer(&why)),
+                Err(CallError::Refused(Refused { error, .. })) => match is_no_leader(&error) {
+                    true => Ok(None),
+                    false => Err(error),
+                },
+            }
+        })
     }
 
     /// Waits for an answer of the leader, but not when it leads no more: one that is paused or cut off may
@@ -422,18 +451,20 @@ impl Member {
 
     /// Waits until this member has applied everything that was acknowledged before the call. Elections are
     /// waited for; a member that is cut off says so while its caller has time to ask another.
-    async fn barrier(&self) -> Result<()> {
-        let deadline = Types::now() + self.timeout.min(LEADER_PATIENCE);
-        loop {
-            let refused = match self.read_index().await {
-                Ok(index) => return self.leadership.wait_applied(index, self.timeout).await,
-                Err(refused) => refused,
-            };
-            if refused.error.code() != Code::NotLeader || Types::now() >= deadline {
-                return Err(refused.error);
+    fn barrier(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let deadline = Types::now() + self.timeout.min(LEADER_PATIENCE);
+            loop {
+                let refused = match self.read_index().await {
+                    Ok(index) => return self.leadership.wait_applied(index, self.timeout).await,
+                    Err(refused) => refused,
+                };
+                if refused.error.code() != Code::NotLeader || Types::now() >= deadline {
+                    return Err(refused.error);
+                }
+                Types::sleep(LEADER_WAIT).await;
             }
-            Types::sleep(LEADER_WAIT).await;
-        }
+        })
     }
 
     /// The index that a linearizable read must have applied, asked of whoever leads.

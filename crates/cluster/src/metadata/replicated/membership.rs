@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::type_config::TypeConfigExt;
@@ -28,17 +29,19 @@ impl Member {
     /// # Errors
     /// `FENCED` for an id that was removed once, `NOT_LEADER`, `COMMIT_CONFLICT` when the members change at
     /// the same time, `OUTCOME_UNKNOWN`.
-    pub async fn add_learner(&self, node: NodeId, peer: Peer) -> Result<()> {
-        let basis = self.membership_basis().await?;
-        if basis.state.removed.contains(&node) {
-            return Err(Error::new(
-                Code::Fenced,
-                format!("node {node} was removed from the metadata group"),
-            )
-            .with_hint("join with a new, empty data directory, which gets a new id"));
-        }
-        let members = ChangeMembers::AddNodes(BTreeMap::from([(node, peer)]));
-        self.change_members(members, true, basis).await
+    pub fn add_learner(&self, node: NodeId, peer: Peer) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let basis = self.membership_basis().await?;
+            if basis.state.removed.contains(&node) {
+                return Err(Error::new(
+                    Code::Fenced,
+                    format!("node {node} was removed from the metadata group"),
+                )
+                .with_hint("join with a new, empty data directory, which gets a new id"));
+            }
+            let members = ChangeMembers::AddNodes(BTreeMap::from([(node, peer)]));
+            self.change_members(members, true, basis).await
+        })
     }
 
     /// Gives a learner a vote once it has caught up. Only the leader does it.
@@ -46,12 +49,14 @@ impl Member {
     /// # Errors
     /// `TIMED_OUT` when it does not catch up within `limit`, `NOT_FOUND` when it is no learner, or as
     /// [`Self::add_learner`].
-    pub async fn promote(&self, node: NodeId, limit: Duration) -> Result<()> {
-        require_member(&self.membership_basis().await?, node)?;
-        self.wait_caught_up(node, limit).await?;
-        let basis = self.membership_basis().await?;
-        let members = ChangeMembers::AddVoterIds(BTreeSet::from([node]));
-        self.change_members(members, true, basis).await
+    pub fn promote(&self, node: NodeId, limit: Duration) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            require_member(&self.membership_basis().await?, node)?;
+            self.wait_caught_up(node, limit).await?;
+            let basis = self.membership_basis().await?;
+            let members = ChangeMembers::AddVoterIds(BTreeSet::from([node]));
+            self.change_members(members, true, basis).await
+        })
     }
 
     /// Removes a node for ever: its id is never taken again. Only the leader does it, also to itself.
@@ -59,70 +64,78 @@ impl Member {
     /// # Errors
     /// `NOT_FOUND` when it is no member, `INVALID_ARGUMENT` for the last voter, or as
     /// [`Self::add_learner`].
-    pub async fn remove(&self, node: NodeId) -> Result<()> {
-        let basis = self.membership_basis().await?;
-        require_member(&basis, node)?;
-        if basis.state.removed.len() >= REMOVED_MAX {
-            let message = format!("the metadata group has removed {REMOVED_MAX} nodes before");
-            return Err(Error::new(Code::ResourceExhausted, message));
-        }
-        let voters: BTreeSet<_> = basis.membership.voter_ids().collect();
-        let gone = BTreeSet::from([node]);
-        let members = if voters == gone {
-            let message = format!("node {node} is the only voter of its metadata group");
-            return Err(Error::new(Code::InvalidArgument, message));
-        } else if voters.contains(&node) {
-            ChangeMembers::RemoveVoters(gone)
-        } else {
-            ChangeMembers::RemoveNodes(gone)
-        };
-        self.change_members(members, false, basis).await
+    pub fn remove(&self, node: NodeId) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let basis = self.membership_basis().await?;
+            require_member(&basis, node)?;
+            if basis.state.removed.len() >= REMOVED_MAX {
+                let message = format!("the metadata group has removed {REMOVED_MAX} nodes before");
+                return Err(Error::new(Code::ResourceExhausted, message));
+            }
+            let voters: BTreeSet<_> = basis.membership.voter_ids().collect();
+            let gone = BTreeSet::from([node]);
+            let members = if voters == gone {
+                let message = format!("node {node} is the only voter of its metadata group");
+                return Err(Error::new(Code::InvalidArgument, message));
+            } else if voters.contains(&node) {
+                ChangeMembers::RemoveVoters(gone)
+            } else {
+                ChangeMembers::RemoveNodes(gone)
+            };
+            self.change_members(members, false, basis).await
+        })
     }
 
     /// Tells the group that a member is reached elsewhere. Only the leader does it.
     ///
     /// # Errors
     /// `NOT_FOUND` when it is no member, or as [`Self::add_learner`].
-    pub async fn move_member(&self, node: NodeId, peer: Peer) -> Result<()> {
-        let basis = self.membership_basis().await?;
-        require_member(&basis, node)?;
-        let members = ChangeMembers::SetNodes(BTreeMap::from([(node, peer)]));
-        self.change_members(members, true, basis).await
+    pub fn move_member(&self, node: NodeId, peer: Peer) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let basis = self.membership_basis().await?;
+            require_member(&basis, node)?;
+            let members = ChangeMembers::SetNodes(BTreeMap::from([(node, peer)]));
+            self.change_members(members, true, basis).await
+        })
     }
 
     /// Ends a change of voters whose leader went, or was cut off, between its two steps. Only the leader does it.
     ///
     /// # Errors
     /// As [`Self::add_learner`].
-    pub async fn finish_change(&self) -> Result<()> {
-        let basis = self.membership_basis().await?;
-        if !is_changing(&basis.membership) {
-            return Ok(());
-        }
-        // No further voter: what is left is the step to the new ones.
-        let members = ChangeMembers::AddVoterIds(BTreeSet::new());
-        self.change_members(members, false, basis).await
+    pub fn finish_change(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let basis = self.membership_basis().await?;
+            if !is_changing(&basis.membership) {
+                return Ok(());
+            }
+            // No further voter: what is left is the step to the new ones.
+            let members = ChangeMembers::AddVoterIds(BTreeSet::new());
+            self.change_members(members, false, basis).await
+        })
     }
 
     /// Hands leadership over to another voter. Only the leader does it.
     ///
     /// # Errors
     /// `TIMED_OUT` when this member still leads afterwards, or why it stopped.
-    pub async fn transfer_leadership(&self, to: NodeId) -> Result<()> {
-        let asked = self.raft.trigger().transfer_leader(to).await;
-        asked.map_err(|e| self.leadership.stopped(&e))?;
-        let me = self.node();
-        let moved = self
-            .raft
-            .wait(Some(self.timeout))
-            .metrics(
-                |metrics| metrics.current_leader.is_some_and(|leader| leader != me),
-                "leadership moves",
-            )
-            .await;
-        moved.map(drop).map_err(|e| {
-            let message = format!("leadership did not move to node {to} in time");
-            Error::new(Code::TimedOut, message).with_source(e)
+    pub fn transfer_leadership(&self, to: NodeId) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let asked = self.raft.trigger().transfer_leader(to).await;
+            asked.map_err(|e| self.leadership.stopped(&e))?;
+            let me = self.node();
+            let moved = self
+                .raft
+                .wait(Some(self.timeout))
+                .metrics(
+                    |metrics| metrics.current_leader.is_some_and(|leader| leader != me),
+                    "leadership moves",
+                )
+                .await;
+            moved.map(drop).map_err(|e| {
+                let message = format!("leadership did not move to node {to} in time");
+                Error::new(Code::TimedOut, message).with_source(e)
+            })
         })
     }
 

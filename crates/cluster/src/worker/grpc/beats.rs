@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status};
 use super::client::GrpcLinks;
 use super::messages::{seat_from, seat_to};
 use crate::format::{Protocols, Release};
+use crate::grpc_methods;
 use crate::metadata::ClusterId;
 use crate::placement::{Beat, LeaderAt, PlacementKeeper, Seat};
 
@@ -47,8 +48,7 @@ fn require_cluster(own: Option<ClusterId>, named: &str) -> Result<()> {
     }
 }
 
-#[tonic::async_trait]
-impl PlacementService for PlacementEndpoint {
+impl PlacementEndpoint {
     async fn heartbeat(
         &self,
         request: Request<HeartbeatRequest>,
@@ -96,6 +96,13 @@ impl PlacementService for PlacementEndpoint {
             scrub_index,
             cluster_id: cluster.map(|id| id.to_string()).unwrap_or_default(),
         }))
+    }
+}
+
+impl PlacementService for PlacementEndpoint {
+    grpc_methods! {
+        PlacementEndpoint:
+        fn heartbeat(HeartbeatRequest) -> HeartbeatResponse;
     }
 }
 

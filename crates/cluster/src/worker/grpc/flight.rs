@@ -17,6 +17,7 @@ use tokio::runtime::Handle;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::service::fetched;
+use crate::grpc_methods;
 use crate::shuffle::{MESSAGE_BYTES_MAX, fetch_of};
 use crate::worker::Worker;
 
@@ -59,20 +60,11 @@ pub fn work_flight(
     .max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-#[tonic::async_trait]
-impl FlightService for WorkFlight {
-    type HandshakeStream = Answers<HandshakeResponse>;
-    type ListFlightsStream = Answers<FlightInfo>;
-    type DoGetStream = Answers<FlightData>;
-    type DoPutStream = Answers<PutResult>;
-    type DoActionStream = Answers<arrow_flight::Result>;
-    type ListActionsStream = Answers<ActionType>;
-    type DoExchangeStream = Answers<FlightData>;
-
+impl WorkFlight {
     async fn do_get(
         &self,
         request: Request<Ticket>,
-    ) -> Result<Response<Self::DoGetStream>, Status> {
+    ) -> Result<Response<Answers<FlightData>>, Status> {
         let fetch = fetch_of(&request.get_ref().ticket).map_err(|e| status_of(&e))?;
         match fetch {
             Some(fetch) => {
@@ -87,14 +79,14 @@ impl FlightService for WorkFlight {
     async fn handshake(
         &self,
         _request: Request<Streaming<HandshakeRequest>>,
-    ) -> Result<Response<Self::HandshakeStream>, Status> {
+    ) -> Result<Response<Answers<HandshakeResponse>>, Status> {
         Err((self.redirect)().await)
     }
 
     async fn list_flights(
         &self,
         _request: Request<Criteria>,
-    ) -> Result<Response<Self::ListFlightsStream>, Status> {
+    ) -> Result<Response<Answers<FlightInfo>>, Status> {
         Err((self.redirect)().await)
     }
 
@@ -122,28 +114,52 @@ impl FlightService for WorkFlight {
     async fn do_put(
         &self,
         _request: Request<Streaming<FlightData>>,
-    ) -> Result<Response<Self::DoPutStream>, Status> {
+    ) -> Result<Response<Answers<PutResult>>, Status> {
         Err((self.redirect)().await)
     }
 
     async fn do_exchange(
         &self,
         _request: Request<Streaming<FlightData>>,
-    ) -> Result<Response<Self::DoExchangeStream>, Status> {
+    ) -> Result<Response<Answers<FlightData>>, Status> {
         Err((self.redirect)().await)
     }
 
     async fn do_action(
         &self,
         _request: Request<Action>,
-    ) -> Result<Response<Self::DoActionStream>, Status> {
+    ) -> Result<Response<Answers<arrow_flight::Result>>, Status> {
         Err((self.redirect)().await)
     }
 
     async fn list_actions(
         &self,
         _request: Request<Empty>,
-    ) -> Result<Response<Self::ListActionsStream>, Status> {
+    ) -> Result<Response<Answers<ActionType>>, Status> {
         Err((self.redirect)().await)
+    }
+}
+
+impl FlightService for WorkFlight {
+    type HandshakeStream = Answers<HandshakeResponse>;
+    type ListFlightsStream = Answers<FlightInfo>;
+    type DoGetStream = Answers<FlightData>;
+    type DoPutStream = Answers<PutResult>;
+    type DoActionStream = Answers<arrow_flight::Result>;
+    type ListActionsStream = Answers<ActionType>;
+    type DoExchangeStream = Answers<FlightData>;
+
+    grpc_methods! {
+        WorkFlight:
+        fn do_get(Ticket) -> Answers<FlightData>;
+        fn handshake(Streaming<HandshakeRequest>) -> Answers<HandshakeResponse>;
+        fn list_flights(Criteria) -> Answers<FlightInfo>;
+        fn get_flight_info(FlightDescriptor) -> FlightInfo;
+        fn poll_flight_info(FlightDescriptor) -> PollInfo;
+        fn get_schema(FlightDescriptor) -> SchemaResult;
+        fn do_put(Streaming<FlightData>) -> Answers<PutResult>;
+        fn do_exchange(Streaming<FlightData>) -> Answers<FlightData>;
+        fn do_action(Action) -> Answers<arrow_flight::Result>;
+        fn list_actions(Empty) -> Answers<ActionType>;
     }
 }

@@ -20,6 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::messages::{from_json, progress_to, seat_from, to_json, token_from};
+use crate::grpc_methods;
 use crate::shuffle::{self, MESSAGE_BYTES_MAX};
 use crate::worker::{Fetch, Worker, WorkerLink};
 
@@ -114,14 +115,11 @@ impl BatchObserver for Reporter {
     }
 }
 
-#[tonic::async_trait]
-impl WorkService for WorkEndpoint {
-    type RunTaskStream = Answers<RunTaskResponse>;
-
+impl WorkEndpoint {
     async fn run_task(
         &self,
         request: Request<RunTaskRequest>,
-    ) -> Result<Response<Self::RunTaskStream>, Status> {
+    ) -> Result<Response<Answers<RunTaskResponse>>, Status> {
         let request = request.into_inner();
         let seat = seat_from(request.seat).map_err(|e| status_of(&e))?;
         if !self.worker.is_at(&seat) {
@@ -179,5 +177,16 @@ impl WorkService for WorkEndpoint {
         let token = token_from(request.into_inner().token).map_err(|e| status_of(&e))?;
         self.worker.end(token).await.map_err(refused)?;
         Ok(Response::new(EndJobResponse {}))
+    }
+}
+
+impl WorkService for WorkEndpoint {
+    type RunTaskStream = Answers<RunTaskResponse>;
+
+    grpc_methods! {
+        WorkEndpoint:
+        fn run_task(RunTaskRequest) -> Answers<RunTaskResponse>;
+        fn keep_job(KeepJobRequest) -> KeepJobResponse;
+        fn end_job(EndJobRequest) -> EndJobResponse;
     }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tidegate_change::{Code, Error, Result, TableVersion};
 use tidegate_cluster::Stores;
 use tidegate_cluster::metadata::{TableId, TableStatus};
@@ -72,9 +73,11 @@ impl Publications {
 
 impl Embedded {
     /// To be called after a commit that is neither a batch nor a compaction.
-    pub async fn after_commit(&self, table: &str) {
-        self.note_heads();
-        self.publish(table).await;
+    pub fn after_commit<'a>(&'a self, table: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            self.note_heads();
+            self.publish(table).await;
+        })
     }
 
     /// Brings the Iceberg table and the catalog entries up to date, if the table has or had them.
@@ -116,12 +119,15 @@ impl Embedded {
     }
 
     /// Publishes what is outstanding for these tables, and for those that this process has committed to.
-    pub async fn publish_before_exit(&self, tables: &[String]) {
-        for table in self.unpublished().into_keys() {
-            if tables.contains(&table) || self.upkeep.publications.tables().contains_key(&table) {
-                self.publish(&table).await;
+    pub fn publish_before_exit<'a>(&'a self, tables: &'a [String]) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            for table in self.unpublished().into_keys() {
+                if tables.contains(&table) || self.upkeep.publications.tables().contains_key(&table)
+                {
+                    self.publish(&table).await;
+                }
             }
-        }
+        })
     }
 
     /// Returns the table's id and latest version, unless that remains unpublished.
@@ -293,31 +299,36 @@ impl Embedded {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or a storage error.
-    pub async fn publication_lags(&self, table: &str) -> Result<[Option<f64>; 2]> {
-        let snapshot = self.coordinator.known_snapshot(table).await?;
-        if !is_ever_published(&snapshot) {
-            return Ok([None; 2]);
-        }
-        if self.has_published(table, &snapshot.metadata.id, snapshot.version) {
-            let spec = spec_of(table, &snapshot)?;
-            return Ok([spec.iceberg, !Entry::wanted(table, &spec).is_empty()]
-                .map(|has| has.then_some(0.0)));
-        }
-        let (_, state) = self.coordinator.known_table_named(table).await?;
-        let (place, now_ms) = (
-            (table, state.location.as_str()),
-            self.options.clock.now_ms(),
-        );
-        let status = self.lake().iceberg_status(place, &snapshot, now_ms).await?;
-        let entries = self
-            .lake()
-            .catalog_statuses(place, &snapshot, now_ms)
-            .await?;
-        let slowest = entries
-            .iter()
-            .map(|entry| entry.lag_seconds)
-            .reduce(f64::max);
-        Ok([status.map(|status| status.lag_seconds), slowest])
+    pub fn publication_lags<'a>(
+        &'a self,
+        table: &'a str,
+    ) -> BoxFuture<'a, Result<[Option<f64>; 2]>> {
+        Box::pin(async move {
+            let snapshot = self.coordinator.known_snapshot(table).await?;
+            if !is_ever_published(&snapshot) {
+                return Ok([None; 2]);
+            }
+            if self.has_published(table, &snapshot.metadata.id, snapshot.version) {
+                let spec = spec_of(table, &snapshot)?;
+                return Ok([spec.iceberg, !Entry::wanted(table, &spec).is_empty()]
+                    .map(|has| has.then_some(0.0)));
+            }
+            let (_, state) = self.coordinator.known_table_named(table).await?;
+            let (place, now_ms) = (
+                (table, state.location.as_str()),
+                self.options.clock.now_ms(),
+            );
+            let status = self.lake().iceberg_status(place, &snapshot, now_ms).await?;
+            let entries = self
+                .lake()
+                .catalog_statuses(place, &snapshot, now_ms)
+                .await?;
+            let slowest = entries
+                .iter()
+                .map(|entry| entry.lag_seconds)
+                .reduce(f64::max);
+            Ok([status.map(|status| status.lag_seconds), slowest])
+        })
     }
 
     /// The tables whose latest version may be unpublished. Forgets the tables that were dropped.

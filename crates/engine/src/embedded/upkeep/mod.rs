@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures::future::BoxFuture;
 use tidegate_apply::{Limits, TableCheck, VerifyWork, verify};
 use tidegate_change::spec::{MaintenanceMode, TableSpec};
 use tidegate_change::{Code, Result};
@@ -79,17 +80,23 @@ impl Embedded {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, `QUARANTINED`, or what the store says.
-    pub async fn vacuum(&self, table: &str, dry_run: bool) -> Result<VacuumReport> {
-        if !dry_run {
-            // Vacuum keeps every version from the last published one on.
-            self.check_and_publish(table).await;
-        }
-        let report = Box::pin(self.coordinator.vacuum(table, dry_run)).await;
-        match dry_run {
-            true => self.note_heads(),
-            false => self.after_commit(table).await,
-        }
-        report
+    pub fn vacuum<'a>(
+        &'a self,
+        table: &'a str,
+        dry_run: bool,
+    ) -> BoxFuture<'a, Result<VacuumReport>> {
+        Box::pin(async move {
+            if !dry_run {
+                // Vacuum keeps every version from the last published one on.
+                self.check_and_publish(table).await;
+            }
+            let report = self.coordinator.vacuum(table, dry_run).await;
+            match dry_run {
+                true => self.note_heads(),
+                false => self.after_commit(table).await,
+            }
+            report
+        })
     }
 
     /// Does what is due on a table after a batch: a failure is logged, since the batch is in.
@@ -123,7 +130,7 @@ impl Embedded {
             return Ok(());
         }
         let _running = jobs.running.acquire().await;
-        let snapshot = Box::pin(self.coordinator.checkpoint(table)).await?;
+        let snapshot = self.coordinator.checkpoint(table).await?;
         backlogs.begin_again(&snapshot);
         Ok(())
     }
@@ -154,33 +161,39 @@ impl Reader {
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what keeps it from looking; what it finds is in the report.
-    pub async fn verify(&self, table: &str, options: &VerifyOptions) -> Result<TableCheck> {
-        let mut looks = 1;
-        loop {
-            let snapshot = Arc::new(self.snapshot(table, None).await?);
-            let version = snapshot.version;
-            let work = VerifyWork {
-                root: self.root(table)?,
-                resolved: resolved_spec(table, &snapshot)?,
-                snapshot,
-                with_index: options.with_index,
-                limits: Limits {
-                    memory_bytes: options.memory_bytes,
-                    spill_directory: Some(options.spill.clone()),
-                    threads: None,
-                },
-            };
-            let check = verify(&work).await;
-            let check = check.map_err(|e| e.context(format!("table {table}")))?;
-            if check.differences_count == 0 || looks >= LOOKS_MAX {
-                return Ok(check);
+    pub fn verify<'a>(
+        &'a self,
+        table: &'a str,
+        options: &'a VerifyOptions,
+    ) -> BoxFuture<'a, Result<TableCheck>> {
+        Box::pin(async move {
+            let mut looks = 1;
+            loop {
+                let snapshot = Arc::new(self.snapshot(table, None).await?);
+                let version = snapshot.version;
+                let work = VerifyWork {
+                    root: self.root(table)?,
+                    resolved: resolved_spec(table, &snapshot)?,
+                    snapshot,
+                    with_index: options.with_index,
+                    limits: Limits {
+                        memory_bytes: options.memory_bytes,
+                        spill_directory: Some(options.spill.clone()),
+                        threads: None,
+                    },
+                };
+                let check = verify(&work).await;
+                let check = check.map_err(|e| e.context(format!("table {table}")))?;
+                if check.differences_count == 0 || looks >= LOOKS_MAX {
+                    return Ok(check);
+                }
+                // Files of a version that is no longer the newest may go at any time.
+                if self.log(table)?.latest_version().await? == Some(version) {
+                    return Ok(check);
+                }
+                looks += 1;
             }
-            // Files of a version that is no longer the newest may go at any time.
-            if self.log(table)?.latest_version().await? == Some(version) {
-                return Ok(check);
-            }
-            looks += 1;
-        }
+        })
     }
 }
 

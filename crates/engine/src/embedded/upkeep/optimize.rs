@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use futures::future::BoxFuture;
 use serde::Serialize;
 use tidegate_apply::compaction::{CompactionBounds, CompactionCounts, CompactionScope};
 use tidegate_change::spec::MaintenanceMode;
@@ -111,65 +112,77 @@ impl Embedded {
     /// # Errors
     /// `TABLE_NOT_FOUND`; storage failures; `COMMIT_CONFLICT` if concurrent writes keep it from finishing. What was
     /// done before stays.
-    pub async fn optimize(&self, table: &str, full: bool) -> Result<Optimized> {
-        let (mut bounds, mut since) = (self.compaction_bounds(), None);
-        let (mut counts, mut version, mut wasted) = (CompactionCounts::default(), None, 0);
-        let files = self.coordinator.snapshot(table).await?.files.len();
-        for _ in 0..2 * files + EXTRA_JOBS_MAX {
-            let scope = match full {
-                true => CompactionScope::All { since },
-                false => CompactionScope::Asked,
-            };
-            bounds.batches_before = since.filter(|_| !full);
-            let _turn = self.scheduling.long_job(self.jobs_at_once()).await;
-            let finished = match self.begin_compaction(table, scope, bounds).await {
-                Ok(Some(job)) => self.finish_compaction(job).await,
-                Ok(None) => {
-                    self.publish(table).await;
-                    return Ok(Optimized::of(table, version, &counts));
+    pub fn optimize<'a>(&'a self, table: &'a str, full: bool) -> BoxFuture<'a, Result<Optimized>> {
+        Box::pin(async move {
+            let (mut bounds, mut since) = (self.compaction_bounds(), None);
+            let (mut counts, mut version, mut wasted) = (CompactionCounts::default(), None, 0);
+            let files = self.coordinator.snapshot(table).await?.files.len();
+            for _ in 0..2 * files + EXTRA_JOBS_MAX {
+                let scope = match full {
+                    true => CompactionScope::All { since },
+                    false => CompactionScope::Asked,
+                };
+                bounds.batches_before = since.filter(|_| !full);
+                let _turn = self.scheduling.long_job(self.jobs_at_once()).await;
+                let finished = match self.begin_compaction(table, scope, bounds).await {
+                    Ok(Some(job)) => self.finish_compaction(job).await,
+                    Ok(None) => {
+                        self.publish(table).await;
+                        return Ok(Optimized::of(table, version, &counts));
+                    }
+                    Err(error) => Err(error),
+                };
+                // Another coordinator may commit a batch while the job opens or commits.
+                let is_lost =
+                    matches!(&finished, Err(error) if error.code() == Code::CommitConflict);
+                match if is_lost { None } else { finished? } {
+                    Some(done) => {
+                        since.get_or_insert(done.attempt);
+                        counts.add(&done.counts);
+                        version = Some(done.version);
+                    }
+                    None if wasted < WASTED_JOBS_MAX => wasted += 1,
+                    None => break,
                 }
-                Err(error) => Err(error),
-            };
-            // Another coordinator may commit a batch while the job opens or commits.
-            let is_lost = matches!(&finished, Err(error) if error.code() == Code::CommitConflict);
-            match if is_lost { None } else { finished? } {
-                Some(done) => {
-                    since.get_or_insert(done.attempt);
-                    counts.add(&done.counts);
-                    version = Some(done.version);
-                }
-                None if wasted < WASTED_JOBS_MAX => wasted += 1,
-                None => break,
             }
-        }
-        self.publish(table).await;
-        let message =
-            format!("table {table}: failed to finish optimizing because of concurrent writes");
-        Err(Error::new(Code::CommitConflict, message)
-            .with_hint("the finished jobs are committed; run it again to continue"))
+            self.publish(table).await;
+            let message =
+                format!("table {table}: failed to finish optimizing because of concurrent writes");
+            Err(Error::new(Code::CommitConflict, message)
+                .with_hint("the finished jobs are committed; run it again to continue"))
+        })
     }
 
     /// The first half of a job, as [`tidegate_cluster::Coordinator::begin_compaction`].
     ///
     /// # Errors
     /// `TABLE_NOT_FOUND`, or what the store says.
-    pub async fn begin_compaction(
-        &self,
-        table: &str,
+    pub fn begin_compaction<'a>(
+        &'a self,
+        table: &'a str,
         scope: CompactionScope,
         bounds: CompactionBounds,
-    ) -> Result<Option<CompactionJob>> {
-        Box::pin(self.coordinator.begin_compaction(table, scope, bounds)).await
+    ) -> BoxFuture<'a, Result<Option<CompactionJob>>> {
+        Box::pin(async move {
+            self.coordinator
+                .begin_compaction(table, scope, bounds)
+                .await
+        })
     }
 
     /// The second half of a job, as [`tidegate_cluster::Coordinator::finish_compaction`].
     ///
     /// # Errors
     /// What the store says.
-    pub async fn finish_compaction(&self, job: CompactionJob) -> Result<Option<Compacted>> {
-        let compacted = Box::pin(self.coordinator.finish_compaction(job)).await?;
-        self.note_heads();
-        Ok(compacted)
+    pub fn finish_compaction(
+        &self,
+        job: CompactionJob,
+    ) -> BoxFuture<'_, Result<Option<Compacted>>> {
+        Box::pin(async move {
+            let compacted = self.coordinator.finish_compaction(job).await?;
+            self.note_heads();
+            Ok(compacted)
+        })
     }
 
     fn compaction_bounds(&self) -> CompactionBounds {

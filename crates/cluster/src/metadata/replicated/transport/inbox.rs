@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
@@ -54,71 +55,79 @@ impl Inbox {
     ///
     /// # Errors
     /// Why it was refused.
-    pub async fn answer(&self, address: Address, request: Request) -> Result<Response, Refused> {
-        self.admit(address).await?;
-        match request {
-            Request::AppendEntries(payload) => {
-                let rpc: AppendEntriesRequest<_> = from_bytes("log entries", &payload)?;
-                reply(self.raft.append_entries(rpc).await)
+    pub fn answer(
+        &self,
+        address: Address,
+        request: Request,
+    ) -> BoxFuture<'_, Result<Response, Refused>> {
+        Box::pin(async move {
+            self.admit(address).await?;
+            match request {
+                Request::AppendEntries(payload) => {
+                    let rpc: AppendEntriesRequest<_> = from_bytes("log entries", &payload)?;
+                    reply(self.raft.append_entries(rpc).await)
+                }
+                Request::Vote(payload) => {
+                    self.refuse_removed(address)?;
+                    let rpc: VoteRequest<_> = from_bytes("a vote", &payload)?;
+                    reply(self.raft.vote(rpc).await)
+                }
+                Request::PreVote(payload) => {
+                    self.refuse_removed(address)?;
+                    let rpc: VoteRequest<_> = from_bytes("a pre-vote", &payload)?;
+                    reply(self.raft.pre_vote(rpc).await)
+                }
+                Request::TransferLeader(payload) => {
+                    let rpc: TransferLeaderRequest<_> = from_bytes("a transfer", &payload)?;
+                    let answer = self.raft.handle_transfer_leader(rpc).await;
+                    reply(answer.map_err(RaftError::<_>::Fatal))
+                }
+                Request::Propose(payload) => {
+                    self.refuse_removed(address)?;
+                    let entry: Entry = from_bytes("an entry", &payload)?;
+                    let applied = self.leadership.propose_for_another(entry).await?;
+                    let outcome = to_bytes("an outcome", &applied.outcome)?;
+                    Ok(Response::Applied {
+                        index: applied.index,
+                        outcome,
+                    })
+                }
+                Request::ReadIndex => {
+                    self.refuse_removed(address)?;
+                    Ok(Response::ReadIndex(self.leadership.read_index().await?))
+                }
             }
-            Request::Vote(payload) => {
-                self.refuse_removed(address)?;
-                let rpc: VoteRequest<_> = from_bytes("a vote", &payload)?;
-                reply(self.raft.vote(rpc).await)
-            }
-            Request::PreVote(payload) => {
-                self.refuse_removed(address)?;
-                let rpc: VoteRequest<_> = from_bytes("a pre-vote", &payload)?;
-                reply(self.raft.pre_vote(rpc).await)
-            }
-            Request::TransferLeader(payload) => {
-                let rpc: TransferLeaderRequest<_> = from_bytes("a transfer", &payload)?;
-                let answer = self.raft.handle_transfer_leader(rpc).await;
-                reply(answer.map_err(RaftError::<_>::Fatal))
-            }
-            Request::Propose(payload) => {
-                self.refuse_removed(address)?;
-                let entry: Entry = from_bytes("an entry", &payload)?;
-                let applied = self.leadership.propose_for_another(entry).await?;
-                let outcome = to_bytes("an outcome", &applied.outcome)?;
-                Ok(Response::Applied {
-                    index: applied.index,
-                    outcome,
-                })
-            }
-            Request::ReadIndex => {
-                self.refuse_removed(address)?;
-                Ok(Response::ReadIndex(self.leadership.read_index().await?))
-            }
-        }
+        })
     }
 
     /// Takes a snapshot in; nothing of it counts before all of it has come.
     ///
     /// # Errors
     /// Why it was refused.
-    pub async fn install_snapshot(
-        &self,
+    pub fn install_snapshot<'a>(
+        &'a self,
         address: Address,
         header: Bytes,
-        mut chunks: BoxStream<'_, Result<Bytes>>,
-    ) -> Result<Bytes, Refused> {
-        self.admit(address).await?;
-        let header: SnapshotHeader = from_bytes("a snapshot header", &header)?;
-        let mut receiver = SnapshotReceiver::default();
-        while let Some(chunk) = chunks.next().await {
-            receiver.push(&chunk?)?;
-        }
-        let snapshot = Snapshot {
-            meta: header.meta,
-            snapshot: receiver.finish()?,
-        };
-        let answer = self
-            .raft
-            .install_full_snapshot(header.vote, snapshot)
-            .await
-            .map_err(|e| stopped(&e))?;
-        Ok(to_bytes("the answer to a snapshot", &answer)?)
+        mut chunks: BoxStream<'a, Result<Bytes>>,
+    ) -> BoxFuture<'a, Result<Bytes, Refused>> {
+        Box::pin(async move {
+            self.admit(address).await?;
+            let header: SnapshotHeader = from_bytes("a snapshot header", &header)?;
+            let mut receiver = SnapshotReceiver::default();
+            while let Some(chunk) = chunks.next().await {
+                receiver.push(&chunk?)?;
+            }
+            let snapshot = Snapshot {
+                meta: header.meta,
+                snapshot: receiver.finish()?,
+            };
+            let answer = self
+                .raft
+                .install_full_snapshot(header.vote, snapshot)
+                .await
+                .map_err(|e| stopped(&e))?;
+            Ok(to_bytes("the answer to a snapshot", &answer)?)
+        })
     }
 
     /// Refuses what is not for this member of this group.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use openraft::type_config::TypeConfigExt;
 use tidegate_change::Result;
@@ -117,41 +117,44 @@ fn ended(address: Address) -> CallError {
     CallError::NoAnswer(format!("node {} ended while it answered", address.to))
 }
 
-#[async_trait]
 impl Transport for MemoryNetwork {
-    async fn call(
-        &self,
+    fn call<'a>(
+        &'a self,
         address: Address,
-        _: &Peer,
+        _: &'a Peer,
         request: Request,
-    ) -> Result<Response, CallError> {
-        let (inbox, is_lost) = self.reach(address).await?;
-        // As between processes, a caller that goes away does not undo what it asked for.
-        let answer = Types::spawn(async move { inbox.answer(address, request).await }).await;
-        if is_lost {
-            std::future::pending::<()>().await;
-        }
-        answer
-            .map_err(|_| ended(address))?
-            .map_err(CallError::Refused)
+    ) -> BoxFuture<'a, Result<Response, CallError>> {
+        Box::pin(async move {
+            let (inbox, is_lost) = self.reach(address).await?;
+            // As between processes, a caller that goes away does not undo what it asked for.
+            let answer = Types::spawn(async move { inbox.answer(address, request).await }).await;
+            if is_lost {
+                std::future::pending::<()>().await;
+            }
+            answer
+                .map_err(|_| ended(address))?
+                .map_err(CallError::Refused)
+        })
     }
 
-    async fn install_snapshot(
-        &self,
+    fn install_snapshot<'a>(
+        &'a self,
         address: Address,
-        _: &Peer,
+        _: &'a Peer,
         header: Bytes,
         chunks: BoxStream<'static, Result<Bytes>>,
-    ) -> Result<Bytes, CallError> {
-        let (inbox, is_lost) = self.reach(address).await?;
-        let taken =
-            Types::spawn(async move { inbox.install_snapshot(address, header, chunks).await });
-        let answer = taken.await;
-        if is_lost {
-            std::future::pending::<()>().await;
-        }
-        answer
-            .map_err(|_| ended(address))?
-            .map_err(CallError::Refused)
+    ) -> BoxFuture<'a, Result<Bytes, CallError>> {
+        Box::pin(async move {
+            let (inbox, is_lost) = self.reach(address).await?;
+            let taken =
+                Types::spawn(async move { inbox.install_snapshot(address, header, chunks).await });
+            let answer = taken.await;
+            if is_lost {
+                std::future::pending::<()>().await;
+            }
+            answer
+                .map_err(|_| ended(address))?
+                .map_err(CallError::Refused)
+        })
     }
 }

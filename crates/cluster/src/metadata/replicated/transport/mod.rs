@@ -16,8 +16,8 @@ mod snapshot_stream;
 
 use std::fmt::Debug;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -107,44 +107,47 @@ impl From<Error> for Refused {
 }
 
 /// Carries messages to members.
-#[async_trait]
 pub trait Transport: Debug + Send + Sync {
     /// Sends a message and waits for the answer; the caller bounds the wait.
-    async fn call(
-        &self,
+    fn call<'a>(
+        &'a self,
         address: Address,
-        peer: &Peer,
+        peer: &'a Peer,
         request: Request,
-    ) -> Result<Response, CallError>;
+    ) -> BoxFuture<'a, Result<Response, CallError>>;
 
     /// Sends a snapshot: its header, then its chunks in order; returns the answer's payload.
-    async fn install_snapshot(
-        &self,
+    fn install_snapshot<'a>(
+        &'a self,
         address: Address,
-        peer: &Peer,
+        peer: &'a Peer,
         header: Bytes,
         chunks: BoxStream<'static, Result<Bytes>>,
-    ) -> Result<Bytes, CallError>;
+    ) -> BoxFuture<'a, Result<Bytes, CallError>>;
 }
 
 /// The transport of a member that is alone.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoTransport;
 
-#[async_trait]
 impl Transport for NoTransport {
-    async fn call(&self, address: Address, _: &Peer, _: Request) -> Result<Response, CallError> {
-        Err(nowhere(address))
+    fn call<'a>(
+        &'a self,
+        address: Address,
+        _: &'a Peer,
+        _: Request,
+    ) -> BoxFuture<'a, Result<Response, CallError>> {
+        Box::pin(async move { Err(nowhere(address)) })
     }
 
-    async fn install_snapshot(
-        &self,
+    fn install_snapshot<'a>(
+        &'a self,
         address: Address,
-        _: &Peer,
+        _: &'a Peer,
         _: Bytes,
         _: BoxStream<'static, Result<Bytes>>,
-    ) -> Result<Bytes, CallError> {
-        Err(nowhere(address))
+    ) -> BoxFuture<'a, Result<Bytes, CallError>> {
+        Box::pin(async move { Err(nowhere(address)) })
     }
 }
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tidegate_change::{Code, Error, Result};
 use tidegate_rpc::internal::raft_service_client::RaftServiceClient;
@@ -163,78 +163,81 @@ impl GrpcOptions {
     }
 }
 
-#[async_trait]
 impl Transport for GrpcTransport {
-    async fn call(
-        &self,
+    fn call<'a>(
+        &'a self,
         address: Address,
-        peer: &Peer,
+        peer: &'a Peer,
         request: Request,
-    ) -> Result<Response, CallError> {
-        let mut client = self.client(peer)?;
-        let address = Some(to_proto(address));
-        let failed = |status: tonic::Status| from_status(&status);
-        let vote = |payload: Bytes, is_pre_vote| VoteRequest {
-            address: address.clone(),
-            payload: payload.into(),
-            is_pre_vote,
-        };
-        let payload = match request {
-            Request::AppendEntries(payload) => {
-                let payload = payload.into();
-                let request = AppendEntriesRequest { address, payload };
-                let answer = client.append_entries(request).await.map_err(failed)?;
-                answer.into_inner().payload
-            }
-            Request::Vote(payload) => {
-                let answer = client.vote(vote(payload, false)).await.map_err(failed)?;
-                answer.into_inner().payload
-            }
-            Request::PreVote(payload) => {
-                let answer = client.vote(vote(payload, true)).await.map_err(failed)?;
-                answer.into_inner().payload
-            }
-            Request::TransferLeader(payload) => {
-                let payload = payload.into();
-                let request = TransferLeaderRequest { address, payload };
-                let answer = client.transfer_leader(request).await.map_err(failed)?;
-                answer.into_inner().payload
-            }
-            Request::Propose(entry) => {
-                let entry = entry.into();
-                let request = ProposeRequest { address, entry };
-                let applied = client.propose(request).await.map_err(failed)?.into_inner();
-                return Ok(Response::Applied {
-                    index: applied.index,
-                    outcome: applied.outcome.into(),
-                });
-            }
-            Request::ReadIndex => {
-                let request = GetReadIndexRequest { address };
-                let answer = client.get_read_index(request).await.map_err(failed)?;
-                return Ok(Response::ReadIndex(answer.into_inner().index));
-            }
-        };
-        Ok(Response::Payload(payload.into()))
+    ) -> BoxFuture<'a, Result<Response, CallError>> {
+        Box::pin(async move {
+            let mut client = self.client(peer)?;
+            let address = Some(to_proto(address));
+            let failed = |status: tonic::Status| from_status(&status);
+            let vote = |payload: Bytes, is_pre_vote| VoteRequest {
+                address: address.clone(),
+                payload: payload.into(),
+                is_pre_vote,
+            };
+            let payload = match request {
+                Request::AppendEntries(payload) => {
+                    let payload = payload.into();
+                    let request = AppendEntriesRequest { address, payload };
+                    let answer = client.append_entries(request).await.map_err(failed)?;
+                    answer.into_inner().payload
+                }
+                Request::Vote(payload) => {
+                    let answer = client.vote(vote(payload, false)).await.map_err(failed)?;
+                    answer.into_inner().payload
+                }
+                Request::PreVote(payload) => {
+                    let answer = client.vote(vote(payload, true)).await.map_err(failed)?;
+                    answer.into_inner().payload
+                }
+                Request::TransferLeader(payload) => {
+                    let payload = payload.into();
+                    let request = TransferLeaderRequest { address, payload };
+                    let answer = client.transfer_leader(request).await.map_err(failed)?;
+                    answer.into_inner().payload
+                }
+                Request::Propose(entry) => {
+                    let entry = entry.into();
+                    let request = ProposeRequest { address, entry };
+                    let applied = client.propose(request).await.map_err(failed)?.into_inner();
+                    return Ok(Response::Applied {
+                        index: applied.index,
+                        outcome: applied.outcome.into(),
+                    });
+                }
+                Request::ReadIndex => {
+                    let request = GetReadIndexRequest { address };
+                    let answer = client.get_read_index(request).await.map_err(failed)?;
+                    return Ok(Response::ReadIndex(answer.into_inner().index));
+                }
+            };
+            Ok(Response::Payload(payload.into()))
+        })
     }
 
-    async fn install_snapshot(
-        &self,
+    fn install_snapshot<'a>(
+        &'a self,
         address: Address,
-        peer: &Peer,
+        peer: &'a Peer,
         header: Bytes,
         chunks: BoxStream<'static, Result<Bytes>>,
-    ) -> Result<Bytes, CallError> {
-        let mut client = self.client(peer)?;
-        let first = InstallMetadataSnapshotRequest {
-            address: Some(to_proto(address)),
-            header: header.into(),
-            chunk: Vec::new(),
-        };
-        let (sender, messages) = mpsc::channel(2);
-        let call = client.install_metadata_snapshot(ReceiverStream::new(messages));
-        let (answer, ()) = futures::join!(call, feed(first, chunks, sender));
-        let answer = answer.map_err(|status| from_status(&status))?;
-        Ok(answer.into_inner().payload.into())
+    ) -> BoxFuture<'a, Result<Bytes, CallError>> {
+        Box::pin(async move {
+            let mut client = self.client(peer)?;
+            let first = InstallMetadataSnapshotRequest {
+                address: Some(to_proto(address)),
+                header: header.into(),
+                chunk: Vec::new(),
+            };
+            let (sender, messages) = mpsc::channel(2);
+            let call = client.install_metadata_snapshot(ReceiverStream::new(messages));
+            let (answer, ()) = futures::join!(call, feed(first, chunks, sender));
+            let answer = answer.map_err(|status| from_status(&status))?;
+            Ok(answer.into_inner().payload.into())
+        })
     }
 }

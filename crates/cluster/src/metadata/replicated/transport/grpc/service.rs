@@ -15,6 +15,7 @@ use tonic::{Status, Streaming};
 
 use super::from_proto;
 use super::refusal::to_status;
+use crate::grpc_methods;
 use crate::metadata::replicated::transport::{
     Inbox, MESSAGE_BYTES_MAX, Refused, Request, Response,
 };
@@ -68,8 +69,7 @@ fn cut_short(status: &Status) -> Error {
     )
 }
 
-#[tonic::async_trait]
-impl RaftService for PeerService {
+impl PeerService {
     async fn append_entries(
         &self,
         request: tonic::Request<AppendEntriesRequest>,
@@ -154,5 +154,18 @@ impl RaftService for PeerService {
             Response::ReadIndex(index) => Ok(tonic::Response::new(GetReadIndexResponse { index })),
             other => Err(mixed_up(&other)),
         }
+    }
+}
+
+impl RaftService for PeerService {
+    grpc_methods! {
+        PeerService:
+        fn append_entries(AppendEntriesRequest) -> AppendEntriesResponse;
+        fn vote(VoteRequest) -> VoteResponse;
+        fn install_metadata_snapshot(Streaming<InstallMetadataSnapshotRequest>)
+            -> InstallMetadataSnapshotResponse;
+        fn transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse;
+        fn propose(ProposeRequest) -> ProposeResponse;
+        fn get_read_index(GetReadIndexRequest) -> GetReadIndexResponse;
     }
 }
