@@ -183,6 +183,7 @@ _ => error,
             lake: self.lake.clone(),
             stores: self.stores.clone(),
             range_reader: Some(tidegate_pipeline::read_range),
+            checkpoint_reader: Some(tidegate_pipeline::table_inputs),
             ..default
         }
     }

@@ -33,6 +33,7 @@ pub mod spool;
 pub mod stores;
 
 pub use embedded::apply::ApplyOptions;
+pub use embedded::checkpoints::{CheckpointReader, FeedPosition, TableInputs};
 pub use embedded::columns::with_column_change;
 pub use embedded::host_node::HostNode;
 pub use embedded::recovery::RecoveredTable;

@@ -1,6 +1,7 @@
 //! The writer of a local directory.
 
 pub(crate) mod apply;
+pub(crate) mod checkpoints;
 pub(crate) mod columns;
 mod entrance;
 pub(crate) mod host_node;
@@ -34,6 +35,7 @@ use tidegate_cluster::{
 use tidegate_delta::store::StepHook;
 use tidegate_expression::check_conditions;
 
+use crate::embedded::checkpoints::CheckpointReader;
 use crate::config::RAFT_DIRECTORY;
 use crate::embedded::upkeep::Upkeep;
 use crate::embedded::upkeep::optimize::Scheduling;
@@ -81,6 +83,8 @@ pub struct OpenOptions {
     pub probe_lake: bool,
     /// How a worker reads a range of a source database.
     pub range_reader: Option<RangeReader>,
+    /// How an erasure finds the tables that pipelines fill. Required to erase in a directory that has pipelines.
+    pub checkpoint_reader: Option<CheckpointReader>,
 }
 
 impl Default for OpenOptions {
@@ -105,6 +109,7 @@ impl OpenOptions {
             stores: RemoteStores::default(),
             probe_lake: false,
             range_reader: None,
+            checkpoint_reader: None,
         }
     }
 

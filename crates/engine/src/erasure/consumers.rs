@@ -1,11 +1,13 @@
 //! The pipelines, flows and materialized views that read a table or its source, and so have copies of its rows.
 
+use std::sync::Arc;
+
 use serde::Serialize;
-use serde_json::Value;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PIPELINE_PREFIX, PipelineRecord, State, TableId};
 
 use crate::embedded::Embedded;
+use crate::embedded::checkpoints::CheckpointReader;
 
 /// The property that holds the query of a materialized view.
 const VIEW_DEFINITION: &str = "view.definition";
@@ -24,73 +26,99 @@ pub(super) struct Consumer {
     pub is_running: bool,
 }
 
-/// The readers of a table's feed. Those that have not come to version `needed` are behind.
-pub(super) fn of_feed(state: &State, source: &TableId, needed: u64) -> Vec<Consumer> {
-    let (suffix, mut found) = (format!(":delta/{source}"), Vec::new());
-    for table in state.tables.values() {
-        for (position, next) in &table.offsets {
-            let Some(pipeline) = position
-                .strip_prefix(PIPELINE_PREFIX)
-                .and_then(|own| own.strip_suffix(&suffix))
-            else {
-                continue;
-            };
-            // The table of a dropped pipeline still has its copies.
-            let record = state.pipelines.get(pipeline);
-            let next = record
-                .and_then(|own| passed(own, &table.name, source))
-                .unwrap_or(0)
-                .max(u64::try_from(*next).unwrap_or(0));
-            found.push(Consumer {
-                table: table.name.clone(),
-                pipeline: Some(pipeline.to_owned()),
-                next_version: Some(next),
-                is_behind: record.is_some() && next < needed,
-                is_running: record.is_some_and(|own| own.definition.is_some() && !own.is_paused),
-            });
-        }
-    }
-    found.sort_by(|a, b| a.table.cmp(&b.table));
-    found
+/// The replicated state, with the function that reads its pipelines' checkpoints.
+pub(super) struct Pipelines {
+    state: Arc<State>,
+    read_checkpoint: CheckpointReader,
 }
 
-/// The other tables that a table's pipelines fill from its sources, such as a mirror's history table.
-fn of_same_source(state: &State, table: &str) -> Vec<Consumer> {
-    let mut found = Vec::new();
-    for (pipeline, record) in &state.pipelines {
-        let sources_of = |table: &str| progress(record, table)?["sources"].as_array().cloned();
-        let Some(sources) = sources_of(table) else {
-            continue;
+impl Pipelines {
+    /// Fails if there are pipelines but no reader, because a receipt must not omit their tables.
+    fn new(state: Arc<State>, reader: Option<CheckpointReader>) -> Result<Self> {
+        let read_checkpoint: CheckpointReader = match reader {
+            Some(reader) => reader,
+            None if state.pipelines.is_empty() => |_, _| Ok(None),
+            None => {
+                let message = "an erasure must read the checkpoints of the stored pipelines";
+                return Err(Error::new(Code::Unsupported, message).with_hint(
+                    "set OpenOptions::checkpoint_reader to tidegate_pipeline::table_inputs",
+                ));
+            }
         };
-        for other in state.tables.values().filter(|other| other.name != table) {
-            let theirs = sources_of(&other.name).unwrap_or_default();
-            if theirs.iter().any(|source| sources.contains(source)) {
+        Ok(Self {
+            state,
+            read_checkpoint,
+        })
+    }
+
+    /// The readers of a table's feed. Those that have not come to version `needed` are behind.
+    pub(super) fn of_feed(&self, source: &TableId, needed: u64) -> Result<Vec<Consumer>> {
+        let suffix = format!(":delta/{source}");
+        let mut found = Vec::new();
+        for table in self.state.tables.values() {
+            for (position, next) in &table.offsets {
+                let Some(pipeline) = position
+                    .strip_prefix(PIPELINE_PREFIX)
+                    .and_then(|rest| rest.strip_suffix(&suffix))
+                else {
+                    continue;
+                };
+                // The table of a dropped pipeline still has its copies.
+                let record = self.state.pipelines.get(pipeline);
+                let passed = match record {
+                    Some(record) => self.passed(record, &table.name, source)?,
+                    None => 0,
+                };
+                let next = passed.max(u64::try_from(*next).unwrap_or(0));
                 found.push(Consumer {
-                    table: other.name.clone(),
-                    pipeline: Some(pipeline.clone()),
-                    next_version: None,
-                    is_behind: false,
-                    is_running: false,
+                    table: table.name.clone(),
+                    pipeline: Some(pipeline.to_owned()),
+                    next_version: Some(next),
+                    is_behind: record.is_some() && next < needed,
+                    is_running: record
+                        .is_some_and(|record| record.definition.is_some() && !record.is_paused),
                 });
             }
         }
+        found.sort_by(|a, b| a.table.cmp(&b.table));
+        Ok(found)
     }
-    found
-}
 
-/// What a pipeline's checkpoint records about a table.
-fn progress(record: &PipelineRecord, table: &str) -> Option<Value> {
-    let part = record.parts.saved().get(&format!("table/{table}"))?;
-    part.parse::<Value>()
-        .ok()?
-        .get_mut("progress")
-        .map(Value::take)
-}
+    /// The other tables that a table's pipelines fill from its sources, such as a mirror's history table.
+    fn of_same_source(&self, table: &str) -> Result<Vec<Consumer>> {
+        let mut found = Vec::new();
+        for (pipeline, record) in &self.state.pipelines {
+            let Some(inputs) = (self.read_checkpoint)(record, table)? else {
+                continue;
+            };
+            for other in self
+                .state
+                .tables
+                .values()
+                .filter(|other| other.name != table)
+            {
+                let other_inputs = (self.read_checkpoint)(record, &other.name)?.unwrap_or_default();
+                if !other_inputs.sources.is_disjoint(&inputs.sources) {
+                    found.push(Consumer {
+                        table: other.name.clone(),
+                        pipeline: Some(pipeline.clone()),
+                        next_version: None,
+                        is_behind: false,
+                        is_running: false,
+                    });
+                }
+            }
+        }
+        Ok(found)
+    }
 
-/// A pipeline passes versions without changes in its checkpoint, and commits nothing to the table.
-fn passed(record: &PipelineRecord, table: &str, source: &TableId) -> Option<u64> {
-    let feed = &progress(record, table)?["feed"];
-    feed[1].as_u64().filter(|_| feed[0] == source.0.as_str())
+    /// A pipeline passes versions without changes in its checkpoint, and commits nothing to the table.
+    fn passed(&self, record: &PipelineRecord, table: &str, source: &TableId) -> Result<u64> {
+        let feed = (self.read_checkpoint)(record, table)?.and_then(|inputs| inputs.feed);
+        Ok(feed
+            .filter(|feed| feed.source == *source)
+            .map_or(0, |feed| feed.next_version))
+    }
 }
 
 pub(super) fn require_current(table: &str, consumers: &[Consumer]) -> Result<()> {
@@ -120,15 +148,20 @@ fn names_table(definition: &str, table: &str) -> bool {
 }
 
 impl Embedded {
+    pub(super) fn pipelines(&self) -> Result<Pipelines> {
+        Pipelines::new(self.member().state(), self.options.checkpoint_reader)
+    }
+
     pub(super) async fn consumers(&self, table: &str, needed: u64) -> Result<Vec<Consumer>> {
         let ((id, _), reader) = (
             self.coordinator.table_named(table).await?,
             self.current_reader().await?,
         );
-        let state = self.member().state();
-        let mut found = of_feed(&state, &id, needed);
-        found.extend(of_same_source(&state, table));
-        let may_be_view = state
+        let pipelines = self.pipelines()?;
+        let mut found = pipelines.of_feed(&id, needed)?;
+        found.extend(pipelines.of_same_source(table)?);
+        let may_be_view = pipelines
+            .state
             .tables
             .values()
             .filter(|own| own.offsets.is_empty() && own.head.is_some() && own.name != table);
@@ -154,5 +187,77 @@ impl Embedded {
             }
         }
         Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_change::TableSpec;
+
+    use super::*;
+    use crate::embedded::OpenOptions;
+    use crate::embedded::checkpoints::{FeedPosition, TableInputs};
+
+    /// A state with the tables of [`inputs`], and one pipeline.
+    async fn state_with_pipeline() -> Arc<State> {
+        let directory = tempfile::tempdir().unwrap();
+        let embedded = Embedded::open(directory.path(), OpenOptions::default())
+            .await
+            .unwrap();
+        for name in ["people", "people_history", "orders", "unrelated"] {
+            let text = format!("name: {name}\nkeys: [id]\nsequence_by: seq\n");
+            embedded
+                .create_table(TableSpec::from_yaml(&text).unwrap())
+                .await
+                .unwrap();
+        }
+        let mut state = State::clone(&embedded.member().state());
+        state.pipelines.insert("shop".to_owned(), Arc::default());
+        Arc::new(state)
+    }
+
+    fn inputs(_: &PipelineRecord, table: &str) -> Result<Option<TableInputs>> {
+        let source = match table {
+            "people" | "people_history" => "public.people",
+            "orders" => "public.orders",
+            _ => return Ok(None),
+        };
+        Ok(Some(TableInputs {
+            sources: [source.to_owned()].into(),
+            feed: Some(FeedPosition {
+                source: TableId("feed".to_owned()),
+                next_version: 7,
+            }),
+        }))
+    }
+
+    #[tokio::test]
+    async fn tables_with_the_same_source_are_consumers() {
+        let pipelines = Pipelines::new(state_with_pipeline().await, Some(inputs)).unwrap();
+        let consumers = pipelines.of_same_source("people").unwrap();
+        let tables = Vec::from_iter(consumers.iter().map(|consumer| consumer.table.as_str()));
+        assert_eq!(tables, ["people_history"]);
+        assert_eq!(pipelines.of_same_source("unrelated").unwrap(), []);
+    }
+
+    #[tokio::test]
+    async fn a_feed_position_counts_only_for_its_source() {
+        let pipelines = Pipelines::new(state_with_pipeline().await, Some(inputs)).unwrap();
+        let passed = |source: &str| {
+            let source = TableId(source.to_owned());
+            pipelines
+                .passed(&PipelineRecord::default(), "orders", &source)
+                .unwrap()
+        };
+        assert_eq!(passed("feed"), 7);
+        assert_eq!(passed("recreated"), 0);
+    }
+
+    #[tokio::test]
+    async fn stored_pipelines_require_a_checkpoint_reader() {
+        let error = Pipelines::new(state_with_pipeline().await, None)
+            .err()
+            .unwrap();
+        assert_eq!(error.code(), Code::Unsupported);
     }
 }

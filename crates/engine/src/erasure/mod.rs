@@ -137,6 +137,8 @@ impl Embedded {
     ) -> BoxFuture<'a, Result<Order>> {
         Box::pin(async move {
             Feature::ERASURES.require(self.member().protocol())?;
+            // Fail before any row is deleted if the consumers cannot be listed.
+            self.pipelines()?;
             let parse = |(key, number): (&String, u64)| {
                 key.parse().map_err(|e| {
                     Error::new(
@@ -244,14 +246,10 @@ impl Embedded {
         force: bool,
     ) -> Result<Vec<Consumer>> {
         let is_settled = || async {
-            let (id, state) = (
-                self.coordinator.table_named(table).await?.0,
-                self.member().state(),
-            );
-            let is_awaited = |own: &Consumer| own.is_behind && own.is_running;
-            Ok(!consumers::of_feed(&state, &id, start.unchanged_from)
-                .iter()
-                .any(is_awaited))
+            let (id, _) = self.coordinator.table_named(table).await?;
+            let consumers = self.pipelines()?.of_feed(&id, start.unchanged_from)?;
+            let is_awaited = |consumer: &Consumer| consumer.is_behind && consumer.is_running;
+            Ok(!consumers.iter().any(is_awaited))
         };
         // Only a node runs pipelines next to an erasure.
         if JobRun::current().is_some() && !force {

@@ -1,0 +1,27 @@
+//! What the engine needs from a pipeline's checkpoint, whose format belongs to the pipeline.
+
+use std::collections::BTreeSet;
+
+use tidegate_change::Result;
+use tidegate_cluster::metadata::{PipelineRecord, TableId};
+
+/// Returns what a pipeline's saved checkpoint records about a table, or none if the pipeline does not write that table.
+pub type CheckpointReader = fn(record: &PipelineRecord, table: &str) -> Result<Option<TableInputs>>;
+
+/// Where a pipeline gets the rows of one table.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TableInputs {
+    /// The names of the source tables.
+    pub sources: BTreeSet<String>,
+    /// Set if the source is the change feed of a table.
+    pub feed: Option<FeedPosition>,
+}
+
+/// How far a pipeline has read a change feed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FeedPosition {
+    /// The table whose feed is read.
+    pub source: TableId,
+    /// The first version that has not been read.
+    pub next_version: u64,
+}
