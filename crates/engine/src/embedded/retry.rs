@@ -1,6 +1,5 @@
 //! Retries of a committed batch whose files were archived or renamed since.
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use tidegate_change::{BatchId, BatchResult, Code, Digest, Error, Result};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use tidegate_apply::{BatchPhase, BatchProgress};
+use tidegate_apply::BatchPhase;
 use tidegate_change::{BatchId, BatchResult, Code, Error, Result};
 use tidegate_cluster::grpc_methods;
 use tidegate_cluster::metadata::{Job, JobOutcome};

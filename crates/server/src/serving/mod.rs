@@ -7,8 +7,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::Workers;
+use tidegate_change::{Code, Error};
 use tidegate_cluster::placement::PlacementKeeper;
 use tidegate_engine::Embedded;
 use tidegate_engine::runtime::WorkThreads;

@@ -1,7 +1,6 @@
 //! `MERGE WITH SCHEMA EVOLUTION`: adds the source columns that the statement assigns, in a commit before the merge.
 
 use arrow::datatypes::Field;
-use futures::FutureExt;
 use serde_json::json;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::variant::stored_type;

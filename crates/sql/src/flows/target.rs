@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Schema};
-use futures::FutureExt;
 use serde_json::{Value, json};
 use tidegate_change::spec::{
     Dialect, Expectation, OnViolation, ResolvedSpec, ScdType, SchemaEvolution, TableMode, Ties,

@@ -116,6 +116,7 @@ impl BatchObserver for Reporter {
 }
 
 impl WorkEndpoint {
+    #[expect(clippy::unused_async, reason = "`grpc_methods!` expects a future")]
     async fn run_task(
         &self,
         request: Request<RunTaskRequest>,
