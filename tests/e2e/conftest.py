@@ -17,7 +17,8 @@ from sample_seed import SEED
 
 ROOT = Path(__file__).resolve().parents[2]
 # The slowest tests start first, so that no core is idle at the end. The report of a run lists them.
-SLOWEST = ["test_a_real_capture", "test_packages.py", "test_format_1.py", "test_six_pipelines", "test_manual_examples"]
+SLOWEST = ["test_a_cluster_erases", "test_a_cluster_completes_an_erasure"]
+SLOWEST += ["test_a_real_capture", "test_packages.py", "test_format_1.py", "test_six_pipelines", "test_manual_examples"]
 # Below the ports of the Rust tests, and those that the system gives to outgoing connections.
 PORTS = range(10_000, 20_000)
 
@@ -179,10 +180,13 @@ def eventually():
 
     def poll(condition, seconds=90):
         deadline = time.monotonic() + seconds
-        while not (value := condition()):
+        while True:
+            start = time.monotonic()
+            if value := condition():
+                return value
             assert time.monotonic() < deadline, f"condition not met within {seconds} s"
-            time.sleep(0.1)
-        return value
+            # A condition that starts processes would otherwise take a core from the work that it waits for.
+            time.sleep(min(0.1 + 2 * (time.monotonic() - start), 1))
 
     return poll
 

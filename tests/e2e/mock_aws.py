@@ -1,5 +1,6 @@
 """S3 and Glue on loopback (moto), with a hook that lets a test observe or fail requests."""
 
+import functools
 import logging
 import threading
 
@@ -19,6 +20,8 @@ class MockAws:
     def __init__(self):
         logging.getLogger("werkzeug").setLevel(logging.ERROR)
         self.moto, self.lock = DomainDispatcherApplication(create_backend_app), threading.Lock()
+        # moto searches all its services for each request, which took a quarter of its time.
+        self.moto.get_backend_for_host = functools.cache(self.moto.get_backend_for_host)
         self.server = make_server("127.0.0.1", 0, self.handle, threaded=True)
         threading.Thread(target=self.server.serve_forever, daemon=True).start()
         self.endpoint = f"http://127.0.0.1:{self.server.port}"

@@ -1,5 +1,5 @@
 """The fixtures are in a module of their own, which the full tier loads too."""
 
-from mysql_fixtures import db, mysql
+from mysql_fixtures import db, mysql, mysql_template
 
-__all__ = ["db", "mysql"]
+__all__ = ["db", "mysql", "mysql_template"]

@@ -4,6 +4,7 @@ import collections
 import contextlib
 import datetime
 import decimal
+import fcntl
 import os
 import shutil
 import socket
@@ -46,9 +47,9 @@ def program(name):
 
 
 class Server:
-    """`root` connects without a password."""
+    """`root` connects without a password. Servers with the same `template` path are initialized only once."""
 
-    def __init__(self, directory, **settings):
+    def __init__(self, directory, template=None, **settings):
         self.data, self.process, self.client = directory / "mysqldata", None, program("mysql")
         self.env = {name: value for name, value in os.environ.items() if not name.startswith("MYSQL")}
         with socket.socket() as probe:
@@ -61,7 +62,15 @@ class Server:
         self.settings |= {"bind_address": "127.0.0.1", "port": self.port, "socket": "mysql.sock", "datadir": self.data}
         # At startup, MariaDB deletes the temporary tables that it finds, including those of other servers.
         self.env["TMPDIR"] = str(directory)
-        setup = directory / "setup.sql"
+        if template:
+            self.copy_template(template)
+        else:
+            self.initialize()
+        self.start()
+        self.version = tuple(map(int, self.sql("SELECT @@version").split(".")[:2]))
+
+    def initialize(self):
+        setup = self.data.parent / "setup.sql"
         setup.write_text("CREATE USER root@'%';\nGRANT ALL ON *.* TO root@'%' WITH GRANT OPTION;\n")
         initialize = [*self.command(), "--initialize-insecure", f"--init-file={setup}"]
         if self.is_mariadb:
@@ -70,8 +79,17 @@ class Server:
             initialize += ["--auth-root-authentication-method=normal"]
         done = subprocess.run(initialize, env=self.env, capture_output=True, text=True)
         assert done.returncode == 0, done.stderr
-        self.start()
-        self.version = tuple(map(int, self.sql("SELECT @@version").split(".")[:2]))
+
+    def copy_template(self, template):
+        """Initializing takes three times as long as starting, so the first server leaves a copy for the others."""
+        with template.with_suffix(".lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if template.exists():
+                shutil.copytree(template, self.data)
+            else:
+                self.initialize()
+                # Without auto.cnf, each copy generates its own server UUID.
+                shutil.copytree(self.data, template, ignore=shutil.ignore_patterns("auto.cnf"))
 
     @property
     def has_gtids(self):

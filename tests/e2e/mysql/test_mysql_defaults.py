@@ -7,8 +7,8 @@ from mysql_server import DEFAULTS, Database, Server
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory):
-    server = Server(tmp_path_factory.mktemp("defaults"), **DEFAULTS)
+def server(tmp_path_factory, mysql_template):
+    server = Server(tmp_path_factory.mktemp("defaults"), mysql_template, **DEFAULTS)
     yield server
     server.close()
 

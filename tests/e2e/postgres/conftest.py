@@ -12,7 +12,8 @@ NUMBERS = itertools.count()
 
 @pytest.fixture(scope="session")
 def postgres(tmp_path_factory):
-    server = Server(tmp_path_factory.mktemp("postgres"))
+    # Autovacuum would visit the database of every finished test once a minute.
+    server = Server(tmp_path_factory.mktemp("postgres"), autovacuum="off")
     yield server
     server.close()
 
