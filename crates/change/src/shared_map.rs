@@ -29,9 +29,10 @@ pub struct SharedMap<K, V> {
 /// The entries of a [`SharedMap`], in key order.
 #[derive(Debug)]
 pub struct Iter<'a, K, V> {
+    /// The rest of the current chunk.
+    entries: &'a [Entry<K, V>],
+    /// The chunks after it.
     chunks: &'a [Chunk<K, V>],
-    /// The position in the first chunk.
-    at: usize,
 }
 
 impl<K, V> SharedMap<K, V> {
@@ -60,8 +61,8 @@ impl<K, V> SharedMap<K, V> {
     #[must_use]
     pub fn iter(&self) -> Iter<'_, K, V> {
         Iter {
+            entries: &[],
             chunks: &self.chunks,
-            at: 0,
         }
     }
 
@@ -81,10 +82,11 @@ impl<K, V> SharedMap<K, V> {
         K: Borrow<Q>,
     {
         let (chunk, Ok(at) | Err(at)) = self.locate(key);
-        Iter {
-            chunks: &self.chunks[chunk..],
-            at,
-        }
+        let (entries, chunks) = match &self.chunks[chunk..] {
+            [first, rest @ ..] => (&first[at..], rest),
+            [] => Default::default(),
+        };
+        Iter { entries, chunks }
     }
 
     /// The entry with a key.
@@ -92,7 +94,12 @@ impl<K, V> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (chunk, at) = self.locate(key);
+        self.find_by(|stored| stored.borrow().cmp(key))
+    }
+
+    /// The entry for which `order`, which compares a stored key with the wanted one, returns `Equal`.
+    pub fn find_by(&self, order: impl Fn(&K) -> Ordering) -> Option<(&K, &V)> {
+        let (chunk, at) = self.locate_by(order);
         let (key, value) = &*self.chunks.get(chunk)?[at.ok()?];
         Some((key, value))
     }
@@ -118,7 +125,11 @@ impl<K, V> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let order = |entry: &Entry<K, V>| entry.0.borrow().cmp(key);
+        self.locate_by(|stored| stored.borrow().cmp(key))
+    }
+
+    fn locate_by(&self, order: impl Fn(&K) -> Ordering) -> (usize, Result<usize, usize>) {
+        let order = |entry: &Entry<K, V>| order(&entry.0);
         let ends_before = |chunk: &Chunk<K, V>| chunk.last().is_some_and(|e| order(e).is_lt());
         let chunk = self.chunks.partition_point(ends_before);
         let found = self.chunks.get(chunk);
@@ -174,11 +185,26 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
 
     /// Sets the value of a key. Returns whether the key is new.
     pub fn insert(&mut self, key: K, value: V) -> bool {
-        let (located, entry) = (self.locate(&key), Arc::new((key, value)));
+        self.insert_entry(key, value).is_none()
+    }
+
+    /// Sets the value of a key, and returns the entry that this replaces.
+    pub fn replace(&mut self, key: K, value: V) -> Option<(K, V)> {
+        self.insert_entry(key, value).map(Arc::unwrap_or_clone)
+    }
+
+    fn insert_entry(&mut self, key: K, value: V) -> Option<Entry<K, V>> {
+        // A stored map is loaded in key order, which needs no search.
+        let last = self.chunks.last().and_then(|chunk| chunk.last());
+        let located = if last.is_some_and(|last| last.0 < key) {
+            (self.chunks.len(), Err(0))
+        } else {
+            self.locate(&key)
+        };
+        let entry = Arc::new((key, value));
         let (chunk, at) = match located {
             (chunk, Ok(at)) => {
-                self.chunk_mut(chunk)[at] = entry;
-                return false;
+                return Some(std::mem::replace(&mut self.chunk_mut(chunk)[at], entry));
             }
             (chunk, Err(at)) if chunk < self.chunks.len() => (chunk, at),
             (0, _) => {
@@ -194,7 +220,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
             let upper = Arc::new(entries.split_off(CHUNK_ENTRIES_MAX / 2));
             Arc::make_mut(&mut self.chunks).insert(chunk + 1, upper);
         }
-        true
+        None
     }
 
     /// Removes a key, and returns its value.
@@ -202,14 +228,20 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (chunk, at) = self.locate(key);
+        let removed = self.remove_by(|stored| stored.borrow().cmp(key));
+        removed.map(|(_, value)| value)
+    }
+
+    /// Removes the entry that [`Self::find_by`] finds, and returns it.
+    pub fn remove_by(&mut self, order: impl Fn(&K) -> Ordering) -> Option<(K, V)> {
+        let (chunk, at) = self.locate_by(order);
         let at = at.ok()?;
         let entry = self.chunk_mut(chunk).remove(at);
         if self.chunks[chunk].is_empty() {
             Arc::make_mut(&mut self.chunks).remove(chunk);
         }
         self.len -= 1;
-        Some(Arc::unwrap_or_clone(entry).1)
+        Some(Arc::unwrap_or_clone(entry))
     }
 
     /// Removes the entries that `keep` rejects.
@@ -233,7 +265,8 @@ impl<K: Ord, V: PartialEq> SharedMap<K, V> {
             loop {
                 while let (Some(a), Some(b)) = (old.chunks.first(), new.chunks.first())
                     && Arc::ptr_eq(a, b)
-                    && (old.at, new.at) == (0, 0)
+                    && old.entries.is_empty()
+                    && new.entries.is_empty()
                 {
                     (old.chunks, new.chunks) = (&old.chunks[1..], &new.chunks[1..]);
                 }
@@ -258,7 +291,8 @@ impl<K: Ord, V: PartialEq> SharedMap<K, V> {
 
 impl<'a, K, V> Iter<'a, K, V> {
     fn peek(&self) -> Option<&'a Entry<K, V>> {
-        self.chunks.first()?.get(self.at)
+        let in_next_chunk = || self.chunks.first()?.first();
+        self.entries.first().or_else(in_next_chunk)
     }
 }
 
@@ -272,11 +306,10 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (key, value) = &**self.peek()?;
-        self.at += 1;
-        if self.peek().is_none() {
-            (self.chunks, self.at) = (&self.chunks[1..], 0);
+        if self.entries.is_empty() {
+            self.entries = self.chunks.split_off_first()?;
         }
+        let (key, value) = &**self.entries.split_off_first()?;
         Some((key, value))
     }
 }
@@ -410,6 +443,10 @@ mod tests {
                     1 => {
                         *map.get_or_default(&key) += value;
                         *model.entry(key).or_default() += value;
+                    }
+                    2 => {
+                        let replaced = model.insert(key, value).map(|old| (key, old));
+                        assert_eq!(map.replace(key, value), replaced);
                     }
                     _ => assert_eq!(map.insert(key, value), model.insert(key, value).is_none()),
                 }

@@ -12,7 +12,6 @@ mod file_map;
 #[cfg(test)]
 mod log_test;
 mod origin;
-mod persistent_map;
 mod removals;
 mod segment;
 mod size;
@@ -29,7 +28,6 @@ pub use commit::TableCommit;
 pub use expiry::LogCleanup;
 pub use file_map::FileMap;
 pub use origin::{CommitOrigin, classify};
-pub use persistent_map::PersistentMap;
 pub use size::LastCheckpoint;
 pub use snapshot::TableSnapshot;
 pub use time::HistoryEntry;
