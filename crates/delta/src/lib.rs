@@ -5,6 +5,7 @@
 //! - [`actions`], [`log`]: commits, snapshots, checkpoints, history.
 //! - [`TableDefinition`], [`TableSchema`]: what a table declares of itself.
 //! - [`data`], [`dv`], [`cdc`]: data files, deletion vectors, change data files.
+//! - [`Upload`]: writes an object of any size.
 //! - [`feed`]: the changes of a range of versions.
 //! - [`names`], [`path`]: names of files, escaping of paths.
 //!
@@ -33,3 +34,4 @@ pub use log::{CreateOutcome, DeltaLog, TableSnapshot};
 pub use schema::{PartitionValues, TableSchema, split_by_partition};
 pub use table::TableRoot;
 pub use tidegate_change::{Error, Result};
+pub use upload::Upload;

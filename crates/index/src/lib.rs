@@ -42,7 +42,6 @@ mod run;
 mod scattered;
 mod sort;
 mod tiers;
-mod upload;
 mod verify;
 mod writer;
 

@@ -13,11 +13,11 @@ use object_store::{ObjectStore, ObjectStoreExt};
 use rayon::slice::ParallelSliceMut;
 use tidegate_change::Result;
 use tidegate_change::digits::{DIGIT_BITS, scatter};
+use tidegate_delta::Upload;
 
 use crate::entry::RawEntry;
 use crate::error;
 use crate::format::{Reader, put_hash, seal, unseal, wide};
-use crate::upload::{PART_BYTES, Upload};
 
 /// Top bits of a hash that tell its cell.
 const CELL_BITS: u32 = 12;
@@ -158,7 +158,10 @@ impl Sorter {
             .parts()
             .chain(Path::from(name).parts())
             .collect();
-        let mut upload = Upload::new(Arc::clone(&spill.store), path.clone());
+        // Each cell ends with a checksum.
+        let bytes = wide(self.entries.len() * STORED_ENTRY_BYTES + CELLS * size_of::<u32>());
+        let mut upload = Upload::with_bytes_max(Arc::clone(&spill.store), path.clone(), bytes)
+            .with_errors(error::storage);
         let (mut out, mut drained) = (Vec::new(), 0);
         let mut ends = Vec::with_capacity(CELLS);
         for cell in self.entries.chunk_by(|a, b| cell_of(a) == cell_of(b)) {
@@ -172,13 +175,14 @@ impl Sorter {
             }
             seal(&mut out, start, drained + wide(start));
             ends.push(drained + wide(out.len()));
-            if out.len() >= PART_BYTES {
+            if out.len() >= upload.missing_bytes() {
                 drained += wide(out.len());
-                upload.put_part(std::mem::take(&mut out)).await?;
+                upload.take(&mut out).await?;
             }
         }
         ends.resize(CELLS, drained + wide(out.len()));
-        upload.finish(out).await?;
+        upload.take(&mut out).await?;
+        upload.finish().await?;
         self.spilled += self.entries.len();
         self.entries.clear();
         self.pieces.push(Piece { path, ends });

@@ -7,11 +7,13 @@ use object_store::path::Path;
 use tidegate_change::key::{IndexHash, KeySpan};
 use tidegate_change::text::binary::write_base64;
 use tidegate_change::{Error, Result};
+use tidegate_delta::Upload;
 
 use crate::entry::{
     Entry, FileKind, FileOrdinal, FileRef, FileTable, GONE, Presence, PresenceOf, RawEntry,
     StoredHash,
 };
+use crate::error;
 use crate::format::encoder::{RunEncoder, RunShape};
 use crate::format::wide;
 use crate::manifest::RunDescriptor;
@@ -19,7 +21,9 @@ use crate::merge::{Doubles, Merged, Merger, Source};
 use crate::prepared::Prepared;
 use crate::run::path_below;
 use crate::sort::{Sorter, Spill};
-use crate::upload::{PART_BYTES, Upload};
+
+/// An upper bound of what an entry adds to a large run: 20 bytes, and its share of the directory and the filter.
+const ENTRY_BYTES_MAX: u64 = 32;
 
 /// Where runs are written: a store and the table's root in it.
 #[derive(Clone, Debug)]
@@ -197,7 +201,9 @@ pub(crate) async fn write_merged(
     presence: Option<&PresenceOf<'_>>,
 ) -> Result<Option<RunDescriptor>> {
     let path = path_below(&target.root, &order.path)?;
-    let mut upload = Upload::new(Arc::clone(&target.store), path);
+    let bytes_max = order.entries_max.saturating_mul(ENTRY_BYTES_MAX);
+    let mut upload = Upload::with_bytes_max(Arc::clone(&target.store), path, bytes_max)
+        .with_errors(error::storage);
     let shape = RunShape {
         entries_max: order.entries_max,
         // Shards of a single rank are all searched for each of its keys.
@@ -229,11 +235,11 @@ pub(crate) async fn write_merged(
             }
             coding.encoder.push(entry)?;
         }
-        if coding.encoder.waiting() >= PART_BYTES {
-            upload.put_part(coding.encoder.drain()).await?;
+        if coding.encoder.waiting() >= upload.missing_bytes() {
+            upload.take(&mut coding.encoder.drain()).await?;
         }
     }
-    let Some((last, footer, bytes)) = coding.encoder.finish() else {
+    let Some((mut last, footer, bytes)) = coding.encoder.finish() else {
         return Ok(None);
     };
     let mut run = RunDescriptor::new(order.path, &footer, bytes, order.level);
@@ -243,7 +249,8 @@ pub(crate) async fn write_merged(
         write_base64(&last, &mut text);
         run.inline = Some(text.into_iter().map(char::from).collect());
     } else {
-        upload.finish(last).await?;
+        upload.take(&mut last).await?;
+        upload.finish().await?;
     }
     Ok(Some(run))
 }

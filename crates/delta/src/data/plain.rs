@@ -45,7 +45,7 @@ pub async fn write_rows(
         .set_write_batch_size(PAGE_ROWS_MAX)
         .set_max_row_group_bytes(Some(64 << 20))
         .build();
-    let mut upload = Upload::new(root, relative)?;
+    let mut upload = Upload::in_table(root, relative)?;
     let mut writer =
         ArrowWriter::try_new(Vec::new(), Arc::clone(schema), Some(properties)).map_err(failed)?;
     for batch in batches {
@@ -82,7 +82,7 @@ pub(crate) async fn write_for_scans(
         .convert(&schema)
         .map_err(failed)?;
     let mut writer = FileWriter::new(schema, &stored, properties, layout).map_err(failed)?;
-    let mut upload = Upload::new(root, relative)?;
+    let mut upload = Upload::in_table(root, relative)?;
     for batch in batches {
         writer.write(batch).map_err(failed)?;
         upload.take(writer.output()).await?;

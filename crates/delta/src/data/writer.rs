@@ -200,7 +200,7 @@ impl DataFileWriter {
         options: WriterOptions,
     ) -> Result<Self> {
         let encoder = Encoder::new(schema, partition, name, options);
-        let upload = Upload::new(root, &encoder.relative_path)?;
+        let upload = Upload::in_table(root, &encoder.relative_path)?;
         Ok(Self { encoder, upload })
     }
 

@@ -13,9 +13,10 @@ use tidegate_apply::{ObjectVersion, SourceInput};
 use tidegate_change::{Error, Result};
 use tidegate_cluster::worker::CopyGate;
 use tidegate_cluster::{JobKind, JobSize, Workers, with_pool};
+use tidegate_delta::Upload;
 use tokio::io::AsyncReadExt;
 
-use super::staging::{STAGED_SOURCE, StagedFiles, StagedWriter, Staging};
+use super::staging::{STAGED_SOURCE, StagedFiles, Staging};
 
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -115,13 +116,12 @@ pub fn copy_gate(read: RangeReader, files: StagedFiles, directory: &Path) -> Cop
     })
 }
 
-async fn upload(path: &Path, writer: &mut StagedWriter) -> Result<u64> {
+async fn upload(path: &Path, writer: &mut Upload) -> Result<u64> {
     let failed = |e| Error::io(path.display(), e);
     let mut file = tokio::fs::File::open(path).await.map_err(failed)?;
-    let (mut buffer, mut bytes) = (vec![0; BUFFER_BYTES], 0);
+    let mut buffer = vec![0; BUFFER_BYTES];
     while let count @ 1.. = file.read(&mut buffer).await.map_err(failed)? {
         writer.write(&buffer[..count]).await?;
-        bytes += count as u64;
     }
-    writer.finish().await.map(|()| bytes)
+    writer.finish().await
 }

@@ -7,12 +7,13 @@ use std::time::UNIX_EPOCH;
 use std::{fs, io};
 
 use futures::{StreamExt, TryStreamExt};
+use object_store::ObjectStore;
 use object_store::path::Path as StorePath;
-use object_store::{MultipartUpload, ObjectStore, PutMode};
 use tidegate_apply::{ObjectVersion, RemoteObject};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::NodeId;
 use tidegate_decode::StreamLayout;
+use tidegate_delta::Upload;
 use tidegate_delta::error::storage;
 use tokio::runtime::Handle;
 
@@ -24,9 +25,6 @@ use crate::stores::download::downloaded;
 const DIRECTORY: &str = ".uploads";
 /// The [`ObjectVersion::source`] of a staged file.
 pub(crate) const STAGED_SOURCE: &str = "upload";
-/// S3 allows this many parts of one object.
-const PARTS_MAX: u64 = 10_000;
-const PART_BYTES_MIN: u64 = 8 << 20;
 /// The age at which another node's files are deleted: that node was lost, because no batch runs this long.
 const ABANDONED_MS: i64 = 7 * 24 * 3_600_000;
 
@@ -62,18 +60,8 @@ impl StagedFiles {
     }
 
     /// Writes a file that another node has named.
-    pub(crate) fn create(&self, key: &str) -> Result<StagedWriter> {
-        Ok(self.writer(self.confined(key)?, PART_BYTES_MIN as usize))
-    }
-
-    fn writer(&self, path: StorePath, part_bytes: usize) -> StagedWriter {
-        StagedWriter {
-            store: Arc::clone(&self.lake),
-            path,
-            part_bytes,
-            part: Vec::new(),
-            multipart: None,
-        }
+    pub(crate) fn create(&self, key: &str) -> Result<Upload> {
+        Ok(Upload::new(Arc::clone(&self.lake), self.confined(key)?))
     }
 
     fn confined(&self, key: &str) -> Result<StorePath> {
@@ -99,7 +87,7 @@ pub struct Staging {
     node: String,
     process: String,
     next: AtomicU64,
-    part_bytes: usize,
+    bytes_max: u64,
 }
 
 impl Staging {
@@ -113,7 +101,6 @@ impl Staging {
         (node, process): (NodeId, u64),
         bytes_max: u64,
     ) -> Result<Self> {
-        let part_bytes = bytes_max.div_ceil(PARTS_MAX).max(PART_BYTES_MIN);
         Ok(Self {
             files: StagedFiles::new(lake, stores)?,
             runtime: Handle::current(),
@@ -122,13 +109,13 @@ impl Staging {
             node: format!("{}-", node.0),
             process: format!("{}-{process:x}", node.0),
             next: AtomicU64::default(),
-            part_bytes: usize::try_from(part_bytes).unwrap_or(usize::MAX),
+            bytes_max,
         })
     }
 
     /// A new file.
-    pub(crate) fn create(&self) -> StagedWriter {
-        self.files.writer(self.next_key(), self.part_bytes)
+    pub(crate) fn create(&self) -> Upload {
+        Upload::with_bytes_max(Arc::clone(&self.store), self.next_key(), self.bytes_max)
     }
 
     pub(super) fn next_key(&self) -> StorePath {
@@ -204,62 +191,4 @@ fn sweep_local(directory: &Path, is_stale: &dyn Fn(&str, i64) -> bool) -> io::Re
         }
     }
     Ok(())
-}
-
-/// Writes one staged file. Unlike the store's buffered writer, it can be aborted after its last part has failed.
-#[derive(Debug)]
-pub(super) struct StagedWriter {
-    store: Arc<dyn ObjectStore>,
-    pub(super) path: StorePath,
-    part_bytes: usize,
-    part: Vec<u8>,
-    multipart: Option<Box<dyn MultipartUpload>>,
-}
-
-impl StagedWriter {
-    pub(super) async fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
-        while let Some((head, rest)) = bytes.split_at_checked(self.part_bytes - self.part.len()) {
-            self.part.extend_from_slice(head);
-            self.send().await.map_err(|e| storage(&self.path, e))?;
-            bytes = rest;
-        }
-        self.part.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    pub(super) async fn finish(&mut self) -> Result<()> {
-        if self.multipart.is_some() && !self.part.is_empty() {
-            self.send().await.map_err(|e| storage(&self.path, e))?;
-        }
-        let done = match &mut self.multipart {
-            Some(multipart) => multipart.complete().await,
-            None => {
-                let payload = std::mem::take(&mut self.part).into();
-                self.store
-                    .put_opts(&self.path, payload, PutMode::Overwrite.into())
-                    .await
-            }
-        };
-        done.map(drop).map_err(|e| storage(&self.path, e))
-    }
-
-    pub(super) async fn abort(&mut self) -> Result<()> {
-        match &mut self.multipart {
-            Some(multipart) => multipart.abort().await.map_err(|e| storage(&self.path, e)),
-            None => Ok(()),
-        }
-    }
-
-    async fn send(&mut self) -> object_store::Result<()> {
-        let part = std::mem::take(&mut self.part);
-        let multipart = match &mut self.multipart {
-            Some(multipart) => multipart,
-            slot => slot.insert(
-                self.store
-                    .put_multipart_opts(&self.path, Default::default())
-                    .await?,
-            ),
-        };
-        multipart.put_part(part.into()).await
-    }
 }

@@ -12,7 +12,7 @@ use tidegate_change::{Error, Result};
 use tidegate_decode::StreamLayout;
 
 use super::SpoolDirectory;
-use super::staging::{STAGED_SOURCE, StagedWriter, Staging};
+use super::staging::{STAGED_SOURCE, Staging};
 
 /// The size up to which an upload stays in the spool, which costs no requests.
 const SPOOLED_BYTES_MAX: u64 = 1 << 30;
@@ -50,7 +50,7 @@ enum Location {
 #[derive(Debug)]
 enum Output {
     Spool(BufWriter<File>),
-    Lake(Box<StagedWriter>, Arc<Staging>),
+    Lake(Box<tidegate_delta::Upload>, Arc<Staging>),
 }
 
 fn write_failed(error: io::Error) -> Error {
@@ -164,7 +164,7 @@ impl State {
             Some(staging) => {
                 let writer = staging.create();
                 (
-                    Location::Lake(writer.path.clone()),
+                    Location::Lake(writer.path().clone()),
                     Output::Lake(Box::new(writer), Arc::clone(staging)),
                 )
             }
@@ -206,12 +206,14 @@ impl State {
         }
     }
 
-    /// A writer that fails is kept, so that it is aborted with the upload.
+    /// A writer that fails is kept, so that closing it again fails too.
     fn close(&mut self) -> Result<()> {
         match &mut self.output {
             None => {}
             Some(Output::Spool(writer)) => writer.flush().map_err(write_failed)?,
-            Some(Output::Lake(writer, staging)) => staging.runtime.block_on(writer.finish())?,
+            Some(Output::Lake(writer, staging)) => {
+                staging.runtime.block_on(writer.finish())?;
+            }
         }
         self.output = None;
         Ok(())

@@ -162,7 +162,7 @@ impl<'a> Writer<'a> {
             parquet: ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(&schema), options)
                 .map_err(failed)?,
             schema,
-            upload: Upload::new(root, path)?,
+            upload: Upload::in_table(root, path)?,
             rows: 0,
         })
     }
