@@ -1,15 +1,13 @@
 //! A stream of rows with its schema.
 
 use std::fmt;
-use std::io::Seek;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-use arrow::ipc::reader::StreamReader;
-use arrow::ipc::writer::StreamWriter;
 use futures::stream::{BoxStream, Stream, StreamExt, TryStreamExt};
-use tidegate_change::{Code, Error, Result};
+use tidegate_change::temp_rows::TempRowsWriter;
+use tidegate_change::{Error, Result};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -93,30 +91,12 @@ impl Rows {
     /// # Errors
     /// `IO`, or an error of reading.
     pub async fn buffered_on_disk(mut self) -> Result<Self> {
-        let Some(first) = self.next_batch().await? else {
-            return Ok(Self::empty(self.schema));
-        };
-        let io = |e| Error::io("a temporary file", e);
-        let failed =
-            |e| Error::new(Code::Io, "failed to buffer rows in a temporary file").with_source(e);
-        let mut file = tempfile::tempfile().map_err(io)?;
-        let mut writer =
-            StreamWriter::try_new_buffered(&file, first.schema_ref()).map_err(failed)?;
-        writer.write(&first).map_err(failed)?;
+        let mut writer = TempRowsWriter::unnamed(&std::env::temp_dir());
         while let Some(batch) = self.next_batch().await? {
-            writer.write(&batch).map_err(failed)?;
+            writer.write(&batch)?;
         }
-        writer
-            .finish()
-            .and_then(|()| writer.flush())
-            .map_err(failed)?;
-        drop(writer);
-        file.rewind().map_err(io)?;
-        let reader = StreamReader::try_new_buffered(file, None).map_err(failed)?;
-        Ok(Self::new(
-            self.schema,
-            futures::stream::iter(reader).map_err(failed),
-        ))
+        let batches = futures::stream::iter(writer.into_reader()?);
+        Ok(Self::new(self.schema, batches))
     }
 
     /// The first rows, as many; reading stops there.

@@ -1,6 +1,5 @@
 //! Turns a change feed into the events of a target table.
 
-use std::io::Seek;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -8,24 +7,23 @@ use arrow::array::{AsArray, BooleanArray, RecordBatch, StringArray};
 use arrow::compute::{filter_record_batch, not};
 use arrow::datatypes::Schema;
 use arrow::error::ArrowError;
-use arrow::ipc::reader::StreamReader;
-use arrow::ipc::writer::StreamWriter;
 use futures::TryStreamExt;
 use tidegate_change::spec::TableMode;
+use tidegate_change::temp_rows::TempRowsWriter;
 use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_delta::cdc::CHANGE_TYPE;
 use tidegate_delta::feed::{COMMIT_TIMESTAMP, COMMIT_VERSION};
 use tidegate_query::Rows;
+use tidegate_stream::staging::{StagedRows, failed};
 
-use super::duplicates::Balance;
-use super::origin::Origin;
-use crate::staging::{StagedRows, failed};
+use crate::duplicates::Balance;
+use crate::origin::Origin;
 
 /// The change types that remove a row.
-pub(super) const REMOVALS: [&str; 2] = ["delete", "update_preimage"];
+pub(crate) const REMOVALS: [&str; 2] = ["delete", "update_preimage"];
 
 /// Drops the feed's columns, except those that a flat table keeps by renaming them.
-pub(super) fn without_feed_columns(rows: Rows, spec: &TableSpec) -> Result<Rows> {
+pub(crate) fn without_feed_columns(rows: Rows, spec: &TableSpec) -> Result<Rows> {
     let is_kept = |name: &String| {
         ![CHANGE_TYPE, COMMIT_VERSION, COMMIT_TIMESTAMP].contains(&name.as_str())
             || spec.source.columns.contains_key(name)
@@ -41,7 +39,7 @@ pub(super) fn without_feed_columns(rows: Rows, spec: &TableSpec) -> Result<Rows>
 }
 
 /// Fails at the first change that a flat table would mistake for an insert.
-pub(super) fn inserts_only(rows: Rows) -> Rows {
+pub(crate) fn inserts_only(rows: Rows) -> Rows {
     let schema = Arc::clone(rows.schema());
     let checked = rows.into_stream().and_then(|batch| async move {
         if has_type(&batch, &["insert"])?.false_count() == 0 {
@@ -62,7 +60,7 @@ pub(super) fn inserts_only(rows: Rows) -> Rows {
 ///
 /// A delete or pre-image is dropped if its key still has a row after its version. A pre-image that remains belongs
 /// to a key change, and becomes a delete.
-pub(super) async fn stage_net(
+pub(crate) async fn stage_net(
     mut rows: Rows,
     spec: &TableSpec,
     (origin, last): (&Origin, u64),
@@ -75,12 +73,11 @@ pub(super) async fn stage_net(
         keys.len() < spec.keys.len() || (!origin.keys.is_empty() && origin.keys.iter().all(is_key));
     let mut balance = Balance::new(Arc::clone(&schema), keys, directory);
     let mut staged = StagedRows::create(&schema, directory)?;
-    let mut file = tempfile::tempfile_in(directory).map_err(failed)?;
-    let mut removals = StreamWriter::try_new_buffered(&file, &schema).map_err(failed)?;
+    let mut removals = TempRowsWriter::unnamed(directory);
     while let Some(batch) = rows.next_batch().await? {
         let is_removal = has_type(&batch, &REMOVALS)?;
         let removed = filter_record_batch(&batch, &is_removal).map_err(failed)?;
-        removals.write(&removed).map_err(failed)?;
+        removals.write(&removed)?;
         let upserts = not(&is_removal)
             .and_then(|mask| filter_record_batch(&batch, &mask))
             .map_err(failed)?;
@@ -88,12 +85,7 @@ pub(super) async fn stage_net(
         balance.count(&upserts, false).map_err(failed)?;
         staged.write(&upserts)?;
     }
-    removals
-        .into_inner()
-        .map_err(failed)?
-        .into_inner()
-        .map_err(|e| failed(e.into_error()))?;
-    file.rewind().map_err(failed)?;
+    let removals = removals.into_reader()?;
     if !is_unique {
         balance.find_remaining(origin, last).await?;
     }
@@ -102,8 +94,8 @@ pub(super) async fn stage_net(
         .stage_survivors(&verdict, (origin, last), &mut staged)
         .await?;
     let mut start = 0;
-    for batch in StreamReader::try_new_buffered(file, None).map_err(failed)? {
-        let batch = batch.map_err(failed)?;
+    for batch in removals {
+        let batch = batch?;
         let are_gone = verdict.are_gone.slice(start, batch.num_rows());
         start += batch.num_rows();
         let deleted = deletes(&batch, &are_gone.into()).map_err(failed)?;
@@ -143,7 +135,7 @@ fn deletes(removals: &RecordBatch, are_gone: &BooleanArray) -> Result<RecordBatc
     RecordBatch::try_new(schema, columns)
 }
 
-pub(super) fn has_type(batch: &RecordBatch, types: &[&str]) -> Result<BooleanArray> {
+pub(crate) fn has_type(batch: &RecordBatch, types: &[&str]) -> Result<BooleanArray> {
     let column = batch
         .column_by_name(CHANGE_TYPE)
         .and_then(|column| column.as_string_opt::<i32>());

@@ -10,24 +10,21 @@ use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use tidegate_apply::{SourceFile, SourceInput};
-use tidegate_change::{Code, Error, Result};
+pub use tidegate_change::temp_rows::failed;
+use tidegate_change::{Error, Result};
 use tidegate_decode::FileFormat;
 use tidegate_query::Rows;
 
 const ROW_GROUP_BYTES: usize = 8 << 20;
 
-pub(crate) struct StagedRows {
+pub struct StagedRows {
     path: PathBuf,
     writer: ArrowWriter<File>,
     rows: u64,
 }
 
-pub(crate) fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {
-    Error::new(Code::Io, "failed to stage rows in a temporary file").with_source(error)
-}
-
 impl StagedRows {
-    pub(crate) fn create(schema: &SchemaRef, directory: &Path) -> Result<Self> {
+    pub fn create(schema: &SchemaRef, directory: &Path) -> Result<Self> {
         let path = directory.join("rows.parquet");
         let file = File::create(&path).map_err(|e| Error::io(path.display(), e))?;
         let properties = WriterProperties::builder()
@@ -44,7 +41,7 @@ impl StagedRows {
         })
     }
 
-    pub(crate) fn write(&mut self, batch: &RecordBatch) -> Result<()> {
+    pub fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         self.rows += batch.num_rows() as u64;
         self.writer.write(batch).map_err(failed)?;
         if self.writer.in_progress_size() >= ROW_GROUP_BYTES {
@@ -54,7 +51,7 @@ impl StagedRows {
     }
 
     /// The file and its number of rows. Append tables identify rows by `name`, so it must be unique.
-    pub(crate) fn finish(self, name: &str) -> Result<(SourceFile, u64)> {
+    pub fn finish(self, name: &str) -> Result<(SourceFile, u64)> {
         self.writer.close().map_err(failed)?;
         let input = SourceInput::Path(self.path);
         Ok((
@@ -65,11 +62,7 @@ impl StagedRows {
 }
 
 /// Stages all rows of a stream.
-pub(crate) async fn stage(
-    mut rows: Rows,
-    name: &str,
-    directory: &Path,
-) -> Result<(SourceFile, u64)> {
+pub async fn stage(mut rows: Rows, name: &str, directory: &Path) -> Result<(SourceFile, u64)> {
     let mut staged = StagedRows::create(rows.schema(), directory)?;
     while let Some(batch) = rows.next_batch().await? {
         staged.write(&batch)?;
@@ -78,11 +71,7 @@ pub(crate) async fn stage(
 }
 
 /// Input that no other process modifies.
-pub(crate) fn source_file(
-    name: &str,
-    input: SourceInput,
-    format: Option<FileFormat>,
-) -> SourceFile {
+pub fn source_file(name: &str, input: SourceInput, format: Option<FileFormat>) -> SourceFile {
     SourceFile {
         name: name.to_owned(),
         input,

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use arrow::array::{RecordBatch, new_null_array};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use tidegate_change::source::SourceOperation;
+use tidegate_change::temp_rows::failed;
 use tidegate_change::text::Failure;
 use tidegate_change::{Code, Error, Result, capture};
 
 use super::controls::Controls;
-use super::staged::{Staged, StagedWriter, failed};
+use super::staged::{Staged, StagedWriter};
 use crate::{Cell, Layout, Lsn, Values};
 
 /// A record batch ends at about this size. Each table of a spool holds one in memory.

@@ -10,11 +10,11 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use arrow::row::{RowConverter, SortField};
 use tidegate_change::source::SourceOperation::{Delete, Truncate};
+use tidegate_change::temp_rows::failed;
 use tidegate_change::{Error, Result, capture};
 use tokio::task::yield_now;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::staged::failed;
 use crate::{Staged, StagedWriter};
 
 /// Most keys that are tracked for one comparison, which take about 70 MB.
