@@ -11,12 +11,13 @@
 //! - [`store`]: what is asked of object stores beyond their interface.
 //! - [`yaml`]: reading what users write, and [`json_schema`]: describing it.
 //!
-//! Nothing here does I/O. Sources: the rules R-… are those of the project's semantics, quoted by id.
+//! Only [`temp_rows`] does I/O. Sources: the rules R-… are those of the project's semantics, quoted by id.
 
 pub mod cache_budget;
 pub mod capture;
 pub mod clock;
 mod codes;
+pub mod ddl_tokens;
 pub mod digits;
 mod error;
 pub mod hidden;
@@ -27,6 +28,7 @@ pub mod key;
 pub mod leaf_types;
 pub mod mutants;
 pub mod outcome;
+pub mod pipeline;
 pub mod position;
 pub mod row_digest;
 mod secret;
@@ -37,6 +39,7 @@ pub mod source;
 pub mod spec;
 pub mod spelling;
 pub mod store;
+pub mod temp_rows;
 pub mod text;
 pub mod types;
 pub mod variant;

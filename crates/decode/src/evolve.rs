@@ -7,7 +7,6 @@ mod definition;
 mod fills;
 pub(crate) mod memory;
 mod statement;
-mod tokens;
 mod warnings;
 
 use tidegate_change::spec::layout::ResolvedColumn;

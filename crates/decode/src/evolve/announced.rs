@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tidegate_change::ddl_tokens::Dialect;
 use tidegate_change::spec::ColumnChange;
 
 use super::definition::{Fill, Retyped};
-use super::statement::{self, TableChange};
+use super::statement::{self, Effects, TableChange};
 use crate::findings::FoundAt;
 use crate::names::same_name;
 use crate::plan::DecodePlan;
@@ -80,7 +81,7 @@ impl Announcements {
         let Some(record) = DdlRecord::find(&levels) else {
             return;
         };
-        let effects = statement::effects(record.sql);
+        let effects = record.effects();
         let (is_snapshot, time_ms) = (record.is_snapshot(), record.time().and_then(Value::as_i64));
         let table_change = |change, origin| AnnouncedTable {
             change,
@@ -135,7 +136,7 @@ impl Announcements {
 pub fn compact_ddl(line: &str) -> Option<String> {
     let levels = levels(line);
     let record = DdlRecord::find(&levels).filter(|own| !own.is_snapshot())?;
-    let effects = statement::effects(record.sql);
+    let effects = record.effects();
     if effects.columns.is_empty() && effects.tables.is_empty() && effects.retyped.is_empty() {
         return None;
     }
@@ -175,6 +176,15 @@ impl<'a> DdlRecord<'a> {
             source,
             routed: is_routed.then(|| table.unwrap_or_default()),
         })
+    }
+
+    /// No record has the session's `sql_mode`, and only Debezium's name the kind of database.
+    fn effects(&self) -> Effects {
+        let dialect = match self.text("connector") {
+            Some("oracle") => Dialect::Oracle,
+            _ => Dialect::Unknown,
+        };
+        statement::effects(self.sql, dialect)
     }
 
     /// A snapshot describes each table by dropping and creating it.

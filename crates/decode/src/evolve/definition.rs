@@ -3,9 +3,8 @@
 use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tidegate_change::ddl_tokens::{Cursor, Token};
 use tidegate_change::json;
-
-use super::tokens::{Token, Tokens};
 
 /// Types that every connector sends as a plain number, and as text. Some send `tinyint(1)` as a boolean.
 const INTEGERS: [&str; 5] = ["smallint", "mediumint", "int", "integer", "bigint"];
@@ -36,8 +35,8 @@ pub(super) struct Retyped(Family);
 
 impl Retyped {
     /// Reads what follows a column's name. None for a type that neither rounds nor converts.
-    pub(super) fn of(definition: Tokens<'_>) -> Option<Self> {
-        let starts = |words: &str| { definition }.take(words);
+    pub(super) fn of(definition: Cursor<'_>) -> Option<Self> {
+        let starts = |words: &str| { definition }.take_phrase(words);
         let rounding = [
             "decimal",
             "numeric",
@@ -80,8 +79,8 @@ pub(super) struct Fill {
 
 impl Fill {
     /// Reads what follows a column's name. None if existing rows get NULL.
-    pub(super) fn of(definition: Tokens<'_>) -> Option<Self> {
-        let starts = |words: &str| { definition }.take(words);
+    pub(super) fn of(definition: Cursor<'_>) -> Option<Self> {
+        let starts = |words: &str| { definition }.take_phrase(words);
         let has = |words: &str| { definition }.skip_past(words);
         let family = if INTEGERS.into_iter().any(starts) && !(starts("bigint") && has("unsigned")) {
             Family::Integer
@@ -94,7 +93,7 @@ impl Fill {
         let literal = if starts("serial") || has("auto_increment") || has("as") {
             None
         } else if rest.skip_past("default") {
-            rest.take("on null");
+            rest.take_phrase("on null");
             if rest.take("null") {
                 return None;
             }
@@ -142,18 +141,17 @@ impl Fill {
 }
 
 /// A string, number or boolean that no operator follows.
-fn literal(mut tokens: Tokens<'_>) -> Option<String> {
-    let sign = if tokens.take_mark('-') { "-" } else { "" };
-    let is_digits = |word: &str| word.bytes().all(|byte| byte.is_ascii_digit());
+fn literal(mut tokens: Cursor<'_>) -> Option<String> {
+    let sign = if tokens.take_symbol('-') { "-" } else { "" };
     let (text, rest) = match tokens.0 {
-        [Token::Text(text) | Token::Quoted(text), rest @ ..] => (text.clone(), rest),
+        [Token::Literal(Some(text)) | Token::Quoted(text), rest @ ..] => (text.clone(), rest),
         [
-            Token::Word(whole),
-            Token::Mark('.'),
-            Token::Word(part),
+            Token::Number(whole),
+            Token::Symbol('.'),
+            Token::Number(part) | Token::Word(part),
             rest @ ..,
-        ] if is_digits(whole) => (format!("{whole}.{part}"), rest),
-        [Token::Word(word), rest @ ..] if is_digits(word) => (word.clone(), rest),
+        ] => (format!("{whole}.{part}"), rest),
+        [Token::Number(number), rest @ ..] => (number.clone(), rest),
         [Token::Word(word), rest @ ..] => {
             let value: bool = word.to_ascii_lowercase().parse().ok()?;
             (u8::from(value).to_string(), rest)
@@ -161,15 +159,15 @@ fn literal(mut tokens: Tokens<'_>) -> Option<String> {
         _ => return None,
     };
     // Whether a backslash escapes depends on the database and its settings.
-    let is_whole = matches!(rest, [] | [Token::Word(_) | Token::Mark(')'), ..]);
+    let is_whole = matches!(rest, [] | [Token::Word(_) | Token::Symbol(')'), ..]);
     (is_whole && !text.contains('\\')).then(|| format!("{sign}{text}"))
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use tidegate_change::ddl_tokens::{Dialect, split};
 
-    use super::super::tokens::tokenize;
     use super::*;
 
     #[test]
@@ -183,13 +181,15 @@ mod tests {
             ("double DEFAULT -1.5", Float64, Some(Some(json!(-1.5)))),
             ("bool DEFAULT FALSE", Boolean, Some(Some(json!(false)))),
             ("char(4) DEFAULT 'it''s'", Utf8, Some(Some(json!("it's")))),
+            ("char(4) DEFAULT 'é'", Utf8, Some(Some(json!("é")))),
+            ("char(4) DEFAULT \"a\"", Utf8, Some(Some(json!("a")))),
             ("char(4) DEFAULT 'a\\nb'", Utf8, Some(None)),
             ("decimal(5,2) DEFAULT 1.5", Utf8, Some(None)),
             ("int DEFAULT 1 + 1", Int64, Some(None)),
             ("int AS (a * 2)", Int64, Some(None)),
             ("datetime DEFAULT CURRENT_TIMESTAMP", Int64, Some(None)),
         ] {
-            let fill = Fill::of(Tokens(&tokenize(definition)));
+            let fill = Fill::of(Cursor(&split(definition, Dialect::Unknown)));
             let value = fill.map(|fill| fill.value(&data_type));
             assert_eq!(value, expected, "{definition}");
         }

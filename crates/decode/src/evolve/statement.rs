@@ -1,10 +1,10 @@
 //! What a DDL statement of MySQL, MariaDB or Oracle does to columns and rows.
 
 use serde::{Deserialize, Serialize};
+use tidegate_change::ddl_tokens::{self, Cursor, Dialect, Token};
 use tidegate_change::spec::{ChangeKind, ColumnChange};
 
 use super::definition::{Fill, Retyped};
-use super::tokens::{Token, Tokens, split_list, tokenize};
 
 /// Words after `DROP` that start something other than a column.
 const NOT_COLUMNS: [&str; 15] = [
@@ -54,29 +54,29 @@ pub(super) struct Effects {
     pub retyped: Vec<(String, Retyped)>,
 }
 
-pub(super) fn effects(sql: &str) -> Effects {
+pub(super) fn effects(sql: &str, dialect: Dialect) -> Effects {
     let mut effects = Effects::default();
-    for tokens in tokenize(sql).split(|token| *token == Token::Mark(';')) {
-        effects.add_statement(Tokens(tokens));
+    for tokens in ddl_tokens::split(sql, dialect).split(|token| *token == Token::Symbol(';')) {
+        effects.add_statement(Cursor(tokens));
     }
     effects
 }
 
 impl Effects {
-    fn add_statement(&mut self, mut tokens: Tokens<'_>) -> Option<()> {
-        if tokens.take("set statement") {
+    fn add_statement(&mut self, mut tokens: Cursor<'_>) -> Option<()> {
+        if tokens.take_phrase("set statement") {
             tokens.skip_past("for");
         }
         if tokens.take("alter") {
             return self.add_alter(tokens);
         }
-        if tokens.take("drop database") || tokens.take("drop schema") {
-            tokens.take("if exists");
-            self.add_table(TableChange::Dropped, &[tokens.name()?, "*"]);
+        if tokens.take_phrase("drop database") || tokens.take_phrase("drop schema") {
+            tokens.take_phrase("if exists");
+            self.add_table(TableChange::Dropped, &[tokens.name_or_number()?, "*"]);
             return Some(());
         }
         let drops = ["drop table", "drop tables", "create or replace table"];
-        let change = if drops.iter().any(|words| tokens.take(words)) {
+        let change = if drops.iter().any(|words| tokens.take_phrase(words)) {
             TableChange::Dropped
         } else if tokens.take("rename") {
             TableChange::Renamed
@@ -85,8 +85,8 @@ impl Effects {
         };
         tokens.take("table");
         tokens.take("tables");
-        tokens.take("if exists");
-        for mut item in split_list(tokens) {
+        tokens.take_phrase("if exists");
+        for mut item in tokens.list() {
             self.add_table(change, &item.qualified_name()?);
             if change == TableChange::Renamed && item.skip_past("to") {
                 self.add_table(change, &item.qualified_name()?);
@@ -95,17 +95,17 @@ impl Effects {
         Some(())
     }
 
-    fn add_alter(&mut self, mut tokens: Tokens<'_>) -> Option<()> {
+    fn add_alter(&mut self, mut tokens: Cursor<'_>) -> Option<()> {
         tokens.take("online");
         tokens.take("ignore");
         tokens.take("table").then_some(())?;
-        tokens.take("if exists");
+        tokens.take_phrase("if exists");
         let table = tokens.qualified_name()?;
         tokens.take("nowait");
         if tokens.take("wait") {
-            tokens.name()?;
+            tokens.name_or_number()?;
         }
-        for clause in split_list(tokens) {
+        for clause in tokens.list() {
             if self.add_key(clause) {
                 self.add_table(TableChange::Key, &table);
                 continue;
@@ -122,19 +122,23 @@ impl Effects {
     }
 
     /// Whether a clause drops or adds the primary key.
-    fn add_key(&mut self, mut clause: Tokens<'_>) -> bool {
-        let is_added = clause.take("add primary key")
-            || (clause.take("add constraint") && clause.skip_past("primary key"));
+    fn add_key(&mut self, mut clause: Cursor<'_>) -> bool {
+        let is_added = clause.take_phrase("add primary key")
+            || (clause.take_phrase("add constraint") && clause.skip_past("primary key"));
         if is_added {
-            let names = clause.items().into_iter().filter_map(|mut own| own.name());
+            let names = clause
+                .items()
+                .into_iter()
+                .filter_map(|mut own| own.name_or_number());
             self.key.extend(names.map(str::to_owned));
         }
-        is_added || clause.take("drop primary key")
+        is_added || clause.take_phrase("drop primary key")
     }
 
-    fn add_retyped(&mut self, mut clause: Tokens<'_>) {
-        if clause.take("modify column") || clause.take("modify") {
-            let retyped = |mut own: Tokens<'_>| Some((own.name()?.to_owned(), Retyped::of(own)?));
+    fn add_retyped(&mut self, mut clause: Cursor<'_>) {
+        if clause.take_phrase("modify column") || clause.take("modify") {
+            let retyped =
+                |mut own: Cursor<'_>| Some((own.name_or_number()?.to_owned(), Retyped::of(own)?));
             self.retyped
                 .extend(clause.items().into_iter().filter_map(retyped));
         }
@@ -147,7 +151,7 @@ impl Effects {
 }
 
 /// What a clause does to its table, and the other table that it does the same to.
-fn table_change(mut clause: Tokens<'_>) -> Option<(TableChange, Option<Vec<&str>>)> {
+fn table_change(mut clause: Cursor<'_>) -> Option<(TableChange, Option<Vec<&str>>)> {
     if clause.take("rename") {
         let parts = [
             "column",
@@ -179,21 +183,21 @@ fn table_change(mut clause: Tokens<'_>) -> Option<(TableChange, Option<Vec<&str>
     moves_rows.then(|| (TableChange::Partitions, other.flatten()))
 }
 
-fn changes_of(mut clause: Tokens<'_>) -> Option<Vec<ColumnClause>> {
-    let is_rename = clause.take("rename column");
-    if is_rename || clause.take("change column") || clause.take("change") {
-        clause.take("if exists");
-        let from = clause.name()?;
+fn changes_of(mut clause: Cursor<'_>) -> Option<Vec<ColumnClause>> {
+    let is_rename = clause.take_phrase("rename column");
+    if is_rename || clause.take_phrase("change column") || clause.take("change") {
+        clause.take_phrase("if exists");
+        let from = clause.name_or_number()?;
         (!is_rename || clause.take("to")).then_some(())?;
-        let to = clause.name()?;
+        let to = clause.name_or_number()?;
         let change = ColumnChange::new(from, Some(to));
         return (!from.eq_ignore_ascii_case(to)).then(|| vec![(change, None)]);
     }
     let kind = if clause.take("add") {
         ChangeKind::Added
-    } else if clause.take("drop unused") {
+    } else if clause.take_phrase("drop unused") {
         return None;
-    } else if clause.take("drop") || clause.take("set unused") {
+    } else if clause.take("drop") || clause.take_phrase("set unused") {
         ChangeKind::Dropped
     } else {
         return None;
@@ -201,12 +205,12 @@ fn changes_of(mut clause: Tokens<'_>) -> Option<Vec<ColumnClause>> {
     if !clause.take("column") && NOT_COLUMNS.iter().any(|word| clause.take(word)) {
         return None;
     }
-    clause.take("if exists");
-    clause.take("if not exists");
-    let change = |mut item: Tokens<'_>| {
+    clause.take_phrase("if exists");
+    clause.take_phrase("if not exists");
+    let change = |mut item: Cursor<'_>| {
         let change = ColumnChange {
             kind: kind.clone(),
-            ..ColumnChange::new(item.name()?, None)
+            ..ColumnChange::new(item.name_or_number()?, None)
         };
         Some((change, Fill::of(item).filter(|_| kind == ChangeKind::Added)))
     };
@@ -223,7 +227,7 @@ mod tests {
             None if change.kind == ChangeKind::Added => format!("+{}", change.name),
             None => format!("-{}", change.name),
         };
-        let effects = effects(sql);
+        let effects = effects(sql, Dialect::Unknown);
         let tables = effects.tables.iter();
         let tables = tables.map(|(change, name)| format!("{change:?}:{}", name.join(".")));
         let texts: Vec<_> = effects.columns.iter().map(text).chain(tables).collect();
@@ -239,6 +243,8 @@ mod tests {
                 "a`>b -key +c",
             ),
             (r#"ALTER TABLE "S"."T" DROP (A, "b");"#, "-A -b"),
+            ("ALTER TABLE t --x\nDROP COLUMN order#", "-order#"),
+            ("ALTER TABLE t WAIT 5 DROP a", "-a"),
             ("ALTER TABLE t SET UNUSED COLUMN a", "-a"),
             ("ALTER TABLE t ADD (a NUMBER(5,2), b DATE)", "+a +b"),
             ("ALTER TABLE t DROP COLUMN IF EXISTS a", "-a"),
@@ -261,6 +267,20 @@ mod tests {
                 "ALTER TABLE t EXCHANGE PARTITION p WITH TABLE u",
                 "Partitions:t Partitions:u",
             ),
+        ] {
+            assert_eq!(changes(sql), expected, "{sql}");
+        }
+    }
+
+    /// The server executes these comments (the MySQL manual, "Comments"), and `mysqldump` writes them.
+    #[test]
+    fn executable_comments_are_part_of_the_statement() {
+        for (sql, expected) in [
+            ("/*!40000 DROP DATABASE IF EXISTS `d`*/", "Dropped:d.*"),
+            ("ALTER TABLE t ADD a int /*!80000 , DROP b */", "+a -b"),
+            ("ALTER TABLE t /*M!100500 RENAME COLUMN a TO b */", "a>b"),
+            ("DROP /*!40005 TEMPORARY */ TABLE IF EXISTS `t`", ""),
+            ("/*!40000 ALTER TABLE `t` DISABLE KEYS */", ""),
         ] {
             assert_eq!(changes(sql), expected, "{sql}");
         }

@@ -6,7 +6,6 @@ pub(crate) mod preflight;
 pub(crate) mod references;
 pub(crate) mod shape;
 pub(crate) mod statement;
-mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_capture::{Reference, source_name};
+use tidegate_change::ddl_tokens::{self, Cursor, Dialect, Token};
 use tidegate_change::{Code, Result};
 
 use super::shape::{Shape, is_same_name};
-use super::tokens::{self, Token};
 use super::{Name, Table, by_table, describe};
 use crate::wire::{Connection, cell, identifier, literal};
 
@@ -128,12 +128,12 @@ fn watches(id: &Id, keys: &BTreeMap<Id, Vec<ForeignKey>>) -> Vec<Watch> {
 
 /// The rules on delete and on update of each foreign key in a `CREATE TABLE`, by the key's name.
 fn stated_rules(sql: &str) -> BTreeMap<String, [String; 2]> {
-    let tokens = tokens::split(sql, 0);
+    let tokens = ddl_tokens::split(sql, Dialect::MySql { sql_mode: 0 });
     let body = tokens
         .splitn(2, |token| *token == Token::Symbol('('))
         .nth(1)
         .unwrap_or_default();
-    let key = |clause: &[Token]| {
+    let key = |Cursor(clause): Cursor<'_>| {
         let rule = |event: &str| {
             let start = clause
                 .windows(2)
@@ -152,7 +152,7 @@ fn stated_rules(sql: &str) -> BTreeMap<String, [String; 2]> {
             _ => None,
         }
     };
-    tokens::list(body).into_iter().filter_map(key).collect()
+    Cursor(body).list().into_iter().filter_map(key).collect()
 }
 
 /// The rules of some tables' foreign keys. MariaDB shows them in `information_schema` only to those who may write.

@@ -1,9 +1,10 @@
 //! Finds what a logged statement does to tables. Whatever is not known to be harmless causes a new copy.
 
+use tidegate_change::ddl_tokens::{self, Cursor, Dialect, Token};
+
 use tidegate_capture::Lsn;
 
 use super::shape::Shape;
-use super::tokens::{self, Cursor, Token};
 
 const INDEXES: &str = "INDEX KEY UNIQUE FULLTEXT SPATIAL CONSTRAINT FOREIGN CHECK";
 /// Starts of `ALTER TABLE` clauses that change no value.
@@ -131,7 +132,10 @@ pub(crate) struct Statement<'a> {
 
 impl Statement<'_> {
     pub(crate) fn effects(&self) -> Vec<(Scope, Action)> {
-        let tokens = tokens::split(&String::from_utf8_lossy(self.sql), self.sql_mode);
+        let dialect = Dialect::MySql {
+            sql_mode: self.sql_mode,
+        };
+        let tokens = ddl_tokens::split(&String::from_utf8_lossy(self.sql), dialect);
         let unknown = || {
             self.named(
                 &tokens,
@@ -247,7 +251,7 @@ impl Statement<'_> {
     fn table(&self, cursor: &mut Cursor<'_>) -> Option<Scope> {
         let first = cursor.name()?;
         Some(match cursor.take_symbol('.') {
-            true => Scope::Table(first, cursor.qualified_name()?),
+            true => Scope::Table(first, cursor.name_or_number()?.to_owned()),
             false => Scope::Table(self.database.to_owned(), first),
         })
     }
@@ -269,7 +273,7 @@ impl Statement<'_> {
         }
         let action = Action::Recopy("ALTER TABLE changed its key, name, partitions or storage");
         let (mut effects, mut is_known) = (Vec::new(), true);
-        for clause in tokens::list(cursor.0) {
+        for Cursor(clause) in cursor.list() {
             is_known &= read_clause(Cursor(clause), &mut edits).is_some();
             // These also change the table that they name.
             if clause
@@ -351,7 +355,9 @@ fn stated_default(definition: Cursor<'_>) -> Stated {
             Token::Number(part),
             rest @ ..,
         ] if is_end(rest) => Stated::Number(format!("{sign}{whole}.{part}")),
-        [Token::Literal(Some(text)), rest @ ..] if sign.is_empty() && is_end(rest) => {
+        [Token::Literal(Some(text)), rest @ ..]
+            if sign.is_empty() && text.is_ascii() && is_end(rest) =>
+        {
             Stated::Text(text.clone())
         }
         [word, ..] if word.is("NULL") => Stated::Nothing,
@@ -384,11 +390,7 @@ fn read_clause(mut cursor: Cursor<'_>, edits: &mut Vec<Edit>) -> Option<()> {
         if !cursor.take(INDEXES) && !cursor.take("PARTITION") {
             cursor.take("COLUMN");
             (!cursor.take("IF")).then_some(())?;
-            let definitions = match cursor.take_symbol('(') {
-                true => tokens::list(cursor.0),
-                false => vec![cursor.0],
-            };
-            for mut definition in definitions.into_iter().map(Cursor) {
+            for mut definition in cursor.items() {
                 if !definition.take(INDEXES) {
                     let name = definition.name()?;
                     edits.push(Edit::Add(name.clone(), stated_default(definition)));
