@@ -1,5 +1,7 @@
 //! Just enough of Rust's syntax to check the style of the sources: code without comments and literals,
-//! function lengths, and where tests begin.
+//! imports, and where tests begin.
+
+use std::collections::BTreeSet;
 
 /// The code of a file with comments and literals blanked out; lines keep their numbers.
 #[must_use]
@@ -81,45 +83,31 @@ fn quoted_bytes(text: &str, start: usize, quote: char) -> usize {
     text.len()
 }
 
-/// A function: its name, the line that it starts on (from 1), and its lines.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Function {
-    /// Name.
-    pub name: String,
-    /// First line of the signature.
-    pub line: usize,
-    /// Lines of code of the body, with its braces.
-    pub lines: usize,
-}
-
-/// The functions with a body of blanked code (see [`code_of`]), nested ones included.
+/// The names that follow a prefix such as `crate::` in blanked code (see [`code_of`]), also in a group of imports.
 #[must_use]
-pub fn functions(code: &str) -> Vec<Function> {
-    let mut found = Vec::new();
-    for (at, _) in code.match_indices("fn ") {
-        let before = code.get(..at).and_then(|before| before.chars().last());
-        if before.is_some_and(|c| c.is_alphanumeric() || c == '_') {
+pub fn first_segments(code: &str, prefix: &str) -> BTreeSet<String> {
+    let name_at = |text: &str| -> String {
+        let characters = text.trim_start().chars();
+        characters
+            .take_while(|c| c.is_alphanumeric() || *c == '_')
+            .collect()
+    };
+    let mut names = BTreeSet::new();
+    for rest in code.split(prefix).skip(1) {
+        names.insert(name_at(rest));
+        if !rest.starts_with('{') {
             continue;
         }
-        let signature = code.get(at + 3..).unwrap_or("");
-        let name: String = signature
-            .chars()
-            .take_while(|c| c.is_alphanumeric() || *c == '_')
-            .collect();
-        let body = signature
-            .find(['{', ';'])
-            .filter(|at| signature[*at..].starts_with('{'));
-        if let (false, Some(body)) = (name.is_empty(), body) {
-            let line = code[..at].matches('\n').count() + 1;
-            let inside = &signature[body..block_end(signature, body)];
-            let lines = inside
-                .lines()
-                .filter(|line| !line.trim().is_empty())
-                .count();
-            found.push(Function { name, line, lines });
+        let mut depth = 0;
+        for (at, c) in rest[..block_end(rest, 0)].char_indices() {
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            if depth == 1 && matches!(c, '{' | ',') {
+                names.insert(name_at(&rest[at + 1..]));
+            }
         }
     }
-    found
+    names.remove("");
+    names
 }
 
 /// Position behind the block that opens at `open`.
@@ -191,17 +179,10 @@ mod tests {
     }
 
     #[test]
-    fn functions_have_their_length() {
-        let found = functions(&code_of(SOURCE));
-        assert_eq!(
-            found[0],
-            Function {
-                name: "one".into(),
-                line: 1,
-                lines: 3
-            }
-        );
-        assert_eq!(found.len(), 2);
+    fn first_segments_are_found_in_paths_and_groups() {
+        let code = "use crate::{a, b::{x, y}, c::z};\nfn f() { crate::d::e(); }\n";
+        let found = Vec::from_iter(first_segments(code, "crate::"));
+        assert_eq!(found, ["a", "b", "c", "d"]);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Where things lie: the repository, its packages, the binary, and the Python with the other readers.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
@@ -96,6 +97,21 @@ pub fn cargo_metadata() -> Result<&'static Value> {
     ]))?;
     let parsed = serde_json::from_str(&text)?;
     Ok(METADATA.get_or_init(|| parsed))
+}
+
+/// Each third-party package that a selection of `cargo tree` builds, with its features.
+///
+/// # Errors
+/// When cargo fails.
+pub fn built_features(selection: &[&str]) -> Result<BTreeSet<String>> {
+    let format = ["--locked", "--prefix=none", "--format={p} {f}"];
+    let tree = output_of(cargo().arg("tree").args(format).args(selection))?;
+    let packages = tree
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with("tidegate-"));
+    Ok(packages
+        .map(|line| line.trim_end_matches(" (*)").to_owned())
+        .collect())
 }
 
 /// Files that git tracks or would track, relative to the root.

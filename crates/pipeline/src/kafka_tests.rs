@@ -9,7 +9,7 @@ use rdkafka::mocking::MockCluster;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use serde_json::json;
-use tidegate_server::{Embedded, OpenOptions};
+use tidegate_engine::{Embedded, OpenOptions};
 
 use crate::{Host, PipelineSpec, run_once};
 

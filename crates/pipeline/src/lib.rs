@@ -1,57 +1,49 @@
 //! Pipelines: continuous ingestion from Kafka, PostgreSQL, MySQL, directories and Delta tables into many tables.
 //!
-//! - `spec` parses the pipeline file, and `routing` finds the table of a record.
-//! - `kafka`, `database`, `files` and `delta` are the sources. Each cuts batches and hands them to a `session`, which
-//!   creates tables and commits rows together with source positions, under a fenced epoch.
-//! - `log` drives sources that are ordered logs, such as `kafka`, and `seek` moves positions in them.
-//! - `polling` reads a database without its log, and `verify` compares tables with it.
-//! - `checkpoint` is the pipeline's own progress, and `history` its events. `status`, `report` and `local` present
-//!   them.
-//! - `parts` divides the checkpoint by table, and `versions` reads the versions of the last complete batch from it.
-//! - `node` places and runs stored pipelines on a cluster, and `watch` measures their lag while they are paused.
+//! This crate lists the sources, and runs them on the core, [`tidegate_stream`]. A module imports only those above it in
+//! this list:
+//!
+//! - `spec` is the pipeline file with the list of sources.
+//! - `saved` reads the status, the file and the versions that a pipeline has saved.
+//! - `commands` runs, stores, moves and drops pipelines.
+//! - `node` places and runs stored pipelines on a cluster.
 
-mod activity;
-mod checkpoint;
-mod database;
-mod definition;
-mod delta;
-mod discover;
-mod files;
-mod foreground;
-mod history;
-mod host;
-mod kafka;
-mod local;
-mod log;
-mod manage;
+mod commands;
+#[cfg(test)]
+mod kafka_tests;
 mod node;
-mod parts;
-mod polling;
-mod report;
-mod routing;
-mod run;
-mod seek;
-mod session;
+mod saved;
 mod spec;
-mod staging;
-mod status;
-mod verify;
-mod versions;
-mod warnings;
-mod watch;
 
-pub use activity::Activity;
-pub use database::{RECOPY, read_range};
-pub use delta::ExternalTable;
-pub use discover::discover;
-pub use host::{Host, ROW_NUMBER, TransformInput, Transformer};
-pub use local::{local_definition, local_events, local_pipelines};
-pub use manage::{create, create_caught_up, names, remove, stored_names};
+use std::path::PathBuf;
+
+use futures::future::BoxFuture;
+use tempfile::TempPath;
+use tidegate_change::Result;
+
+pub use commands::discover::discover;
+pub use commands::manage::{create, create_caught_up, names, remove, stored_names};
+pub use commands::run::{run, run_once};
+pub use commands::seek::seek;
+pub use commands::warnings::{acknowledge, add_table_warnings};
 pub use node::install;
-pub use report::{Failure, Report, TableReport};
-pub use run::{Event, Observer, RunOptions, run, run_once};
-pub use seek::seek;
-pub use spec::{MirrorFile, PipelineSpec, Relocated, resolve_path};
-pub use verify::{Mirrored, Verified, Verifier};
-pub use versions::{local_versions, wait_for_local};
-pub use warnings::{acknowledge, add_table_warnings};
+pub use saved::local::{local_definition, local_events, local_pipelines};
+pub use saved::table_inputs;
+pub use saved::versions::{local_versions, wait_for_local};
+pub use spec::{MirrorFile, PipelineSpec};
+pub use tidegate_source_database::{Mirrored, RECOPY, Verified, Verifier};
+pub use tidegate_source_delta::ExternalTable;
+pub use tidegate_stream::host::{Host, ROW_NUMBER, TransformInput, Transformer};
+pub use tidegate_stream::run::{
+    Activity, Event, Failure, Observer, Report, RunOptions, TableReport,
+};
+pub use tidegate_stream::spec::{Relocated, resolve_path};
+
+/// Reads a range of a database on a worker, as a [`tidegate_engine::RangeReader`].
+#[must_use]
+pub fn read_range(
+    request: String,
+    directory: PathBuf,
+) -> BoxFuture<'static, Result<(Option<TempPath>, String)>> {
+    tidegate_source_database::read_range(request, directory, spec::parse)
+}

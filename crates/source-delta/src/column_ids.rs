@@ -7,11 +7,11 @@ use delta_kernel::schema::{DataType, StructField, StructType};
 use delta_kernel::table_features::ColumnMappingMode;
 use tidegate_change::types;
 
-use super::columns::ColumnChanges;
+use crate::columns::ColumnChanges;
 
 const MAX_COLUMN_ID: &str = "delta.columnMapping.maxColumnId";
 
-pub(super) fn compare(before: &Snapshot, after: &Snapshot) -> ColumnChanges {
+pub(crate) fn compare(before: &Snapshot, after: &Snapshot) -> ColumnChanges {
     let [old_mode, new_mode] =
         [before, after].map(|own| own.table_configuration().column_mapping_mode());
     let has_ids = old_mode != ColumnMappingMode::None && new_mode != ColumnMappingMode::None;

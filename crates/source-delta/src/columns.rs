@@ -5,24 +5,23 @@ use std::collections::BTreeMap;
 use arrow::datatypes::Schema;
 use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SchemaEvolution, TableMode};
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, types};
-
-use crate::session::Session;
+use tidegate_stream::session::Session;
 
 /// What one version did to the source's columns.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct ColumnChanges {
-    pub(super) dropped: Vec<String>,
+pub(crate) struct ColumnChanges {
+    pub(crate) dropped: Vec<String>,
     /// New names by old name.
-    pub(super) renamed: BTreeMap<String, String>,
-    pub(super) added: Vec<String>,
+    pub(crate) renamed: BTreeMap<String, String>,
+    pub(crate) added: Vec<String>,
     /// Columns whose values changed in a way that no alter reproduces.
-    pub(super) diverged: Vec<String>,
+    pub(crate) diverged: Vec<String>,
     /// Columns whose new type may not hold their earlier values.
-    pub(super) retyped: Vec<String>,
+    pub(crate) retyped: Vec<String>,
 }
 
 impl ColumnChanges {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
@@ -39,7 +38,7 @@ impl ColumnChanges {
 }
 
 /// Alters a target before it gets the version's rows, which have `schema`. A retry repeats nothing.
-pub(super) async fn follow(
+pub(crate) async fn follow(
     session: &mut Session,
     table: &str,
     mut changes: ColumnChanges,

@@ -15,16 +15,16 @@ use arrow::datatypes::{DataType, Int64Type, SchemaRef};
 use arrow::error::ArrowError;
 use tidegate_change::Result;
 use tidegate_delta::feed::COMMIT_VERSION;
+use tidegate_stream::staging::{StagedRows, failed};
 
-use super::origin::{KeyScan, Origin};
-use super::tally::{Entry, Kind, Tally, row_hashes};
-use crate::staging::{StagedRows, failed};
+use crate::origin::{KeyScan, Origin};
+use crate::tally::{Entry, Kind, Tally, row_hashes};
 
 /// The size of the filter of deleted keys, which keeps most of the source's other keys out of the tally.
 const FILTER_BITS: usize = 1 << 24;
 
 /// The rows that a range of versions added and removed.
-pub(super) struct Balance {
+pub(crate) struct Balance {
     schema: SchemaRef,
     /// The positions of the key columns in `schema`.
     keys: Vec<usize>,
@@ -37,15 +37,15 @@ pub(super) struct Balance {
 }
 
 /// What became of the removed rows' keys.
-pub(super) struct Verdict {
+pub(crate) struct Verdict {
     /// For each removed row in the order of counting, whether its version left its key without rows.
-    pub(super) are_gone: BooleanBuffer,
+    pub(crate) are_gone: BooleanBuffer,
     /// The keys with rows that outlived their last delete.
     survivors: HashSet<u128>,
 }
 
 impl Balance {
-    pub(super) fn new(schema: SchemaRef, keys: Vec<usize>, directory: &Path) -> Self {
+    pub(crate) fn new(schema: SchemaRef, keys: Vec<usize>, directory: &Path) -> Self {
         Self {
             schema,
             keys,
@@ -57,7 +57,7 @@ impl Balance {
     }
 
     /// Counts feed rows that all add a row, or all remove one.
-    pub(super) fn count(
+    pub(crate) fn count(
         &mut self,
         batch: &RecordBatch,
         is_removal: bool,
@@ -82,7 +82,7 @@ impl Balance {
     }
 
     /// Reads the source's keys as of the last version, if the range deleted any.
-    pub(super) async fn find_remaining(&mut self, origin: &Origin, last: u64) -> Result<()> {
+    pub(crate) async fn find_remaining(&mut self, origin: &Origin, last: u64) -> Result<()> {
         let deleted = self.decide()?;
         if deleted.are_gone.count_set_bits() == 0 {
             return Ok(());
@@ -109,7 +109,7 @@ impl Balance {
         Ok(())
     }
 
-    pub(super) fn decide(&self) -> Result<Verdict> {
+    pub(crate) fn decide(&self) -> Result<Verdict> {
         let mut are_gone = BooleanBufferBuilder::new(self.removals_count);
         are_gone.append_n(self.removals_count, false);
         let mut survivors = HashSet::new();
@@ -130,7 +130,7 @@ impl Balance {
     }
 
     /// Stages the rows that outlived their key's last delete, which may have removed the target's row.
-    pub(super) async fn stage_survivors(
+    pub(crate) async fn stage_survivors(
         &self,
         verdict: &Verdict,
         (origin, last): (&Origin, u64),

@@ -31,7 +31,7 @@ use url::Url;
 type Batches = BoxStream<'static, KernelResult<Box<dyn EngineData>>>;
 
 #[derive(Clone)]
-pub(super) struct SourceEngine {
+pub(crate) struct SourceEngine {
     default: Arc<dyn Engine>,
     store: Arc<dyn ObjectStore>,
     executor: Arc<TokioBackgroundExecutor>,
@@ -40,7 +40,7 @@ pub(super) struct SourceEngine {
 }
 
 impl SourceEngine {
-    pub(super) fn new(store: Arc<dyn ObjectStore>) -> Self {
+    pub(crate) fn new(store: Arc<dyn ObjectStore>) -> Self {
         let executor = Arc::new(TokioBackgroundExecutor::new());
         let default = DefaultEngineBuilder::new(Arc::clone(&store))
             .with_task_executor(Arc::clone(&executor))
@@ -53,7 +53,7 @@ impl SourceEngine {
         }
     }
 
-    pub(super) fn take_warnings(&self) -> Vec<Warning> {
+    pub(crate) fn take_warnings(&self) -> Vec<Warning> {
         Vec::from_iter(
             self.warning
                 .lock()

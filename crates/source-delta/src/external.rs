@@ -3,11 +3,10 @@
 use std::fmt;
 
 use tidegate_change::Result;
+use tidegate_engine::{HostNode, RemoteStores, Sink};
 use tidegate_query::Rows;
-use tidegate_server::extension::NodeHandle;
-use tidegate_server::{RemoteStores, Sink};
 
-use super::foreign::Foreign;
+use crate::foreign::Foreign;
 
 /// One version of any Delta table.
 #[derive(Clone)]
@@ -26,7 +25,7 @@ impl ExternalTable {
     ///
     /// # Errors
     /// `PERMISSION_DENIED` outside of them, and those of [`Self::anywhere`].
-    pub async fn confined(location: &str, node: &NodeHandle) -> Result<Self> {
+    pub async fn confined(location: &str, node: &dyn HostNode) -> Result<Self> {
         let sink = Sink::node(node);
         let opened = Foreign::open(location, &sink.options().stores, Some(&sink));
         opened.await.map(Self)

@@ -20,29 +20,29 @@ use tidegate_change::{Code, Error, Result, TableVersion, Warning};
 use tidegate_delta::cdc::{CHANGE_TYPE, change_type};
 use tidegate_delta::feed::{COMMIT_TIMESTAMP, COMMIT_VERSION};
 use tidegate_delta::names;
+use tidegate_engine::stores::Address;
+use tidegate_engine::{RemoteStores, Sink};
 use tidegate_query::Rows;
-use tidegate_server::stores::Address;
-use tidegate_server::{RemoteStores, Sink};
+use tidegate_stream::host::blocking;
+use tidegate_stream::spec::local_path;
 use url::Url;
 
-use super::columns::ColumnChanges;
-use super::engine::SourceEngine;
-use super::origin::{KeyScan, sets_metadata};
-use super::{column_ids, variant};
-use crate::files::local_path;
-use crate::host::blocking;
+use crate::columns::ColumnChanges;
+use crate::engine::SourceEngine;
+use crate::origin::{KeyScan, sets_metadata};
+use crate::{column_ids, variant};
 
 /// The table as the kernel sees it. Its store is rooted at the table, so that absolute paths in the log cannot
 /// reach other files of the store. The scheme makes the kernel sort listings.
 const ROOT: &str = "file:///";
 
 #[derive(Clone)]
-pub(super) struct Foreign {
-    pub(super) engine: Arc<SourceEngine>,
+pub(crate) struct Foreign {
+    pub(crate) engine: Arc<SourceEngine>,
     snapshot: Arc<Snapshot>,
 }
 
-pub(super) fn failed(error: KernelError) -> Error {
+pub(crate) fn failed(error: KernelError) -> Error {
     let (code, message) = match error {
         KernelError::Backtraced { source, .. } => return failed(*source),
         KernelError::EmptyLog => (Code::TableNotFound, "no Delta table found"),
@@ -73,7 +73,7 @@ fn is_missing(error: &(dyn std::error::Error + 'static)) -> bool {
 
 impl Foreign {
     /// A sink confines the location to its sources.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         location: &str,
         stores: &RemoteStores,
         sink: Option<&Sink>,
@@ -101,7 +101,7 @@ impl Foreign {
     }
 
     /// Loads the log from scratch, which also detects a recreated table.
-    pub(super) async fn latest(self) -> Result<Self> {
+    pub(crate) async fn latest(self) -> Result<Self> {
         Self::load(self.engine).await
     }
 
@@ -115,7 +115,7 @@ impl Foreign {
         .await
     }
 
-    pub(super) fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         self.snapshot
             .table_configuration()
             .metadata()
@@ -123,7 +123,7 @@ impl Foreign {
             .to_owned()
     }
 
-    pub(super) async fn id_at(&self, version: u64) -> Result<String> {
+    pub(crate) async fn id_at(&self, version: u64) -> Result<String> {
         self.with(move |own| {
             Ok(Self {
                 snapshot: own.at(version)?,
@@ -134,11 +134,11 @@ impl Foreign {
         .await
     }
 
-    pub(super) fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.snapshot.version()
     }
 
-    pub(super) async fn with<T: Send + 'static>(
+    pub(crate) async fn with<T: Send + 'static>(
         &self,
         work: impl FnOnce(Self) -> KernelResult<T> + Send + 'static,
     ) -> Result<T> {
@@ -150,18 +150,18 @@ impl Foreign {
         self.snapshot.table_root().clone()
     }
 
-    pub(super) async fn time_ms(&self, version: u64) -> Result<i64> {
+    pub(crate) async fn time_ms(&self, version: u64) -> Result<i64> {
         self.with(move |own| own.at(version)?.get_timestamp(own.engine.as_ref()))
             .await
     }
 
-    pub(super) fn at(&self, version: u64) -> KernelResult<Arc<Snapshot>> {
+    pub(crate) fn at(&self, version: u64) -> KernelResult<Arc<Snapshot>> {
         Snapshot::builder_for(self.root())
             .at_version(version)
             .build(self.engine.as_ref())
     }
 
-    pub(super) async fn column_changes(&self, version: u64) -> Result<ColumnChanges> {
+    pub(crate) async fn column_changes(&self, version: u64) -> Result<ColumnChanges> {
         self.with(move |own| {
             if own.last_unaltered(version - 1, version)? == version {
                 return Ok(ColumnChanges::default());
@@ -172,11 +172,11 @@ impl Foreign {
         .await
     }
 
-    pub(super) fn take_warnings(&self) -> Vec<Warning> {
+    pub(crate) fn take_warnings(&self) -> Vec<Warning> {
         self.engine.take_warnings()
     }
 
-    pub(super) async fn rows_at(&self, version: u64, scan: KeyScan) -> Result<Rows> {
+    pub(crate) async fn rows_at(&self, version: u64, scan: KeyScan) -> Result<Rows> {
         let mut earlier = self.clone();
         if version != self.version() {
             earlier.snapshot = self.with(move |own| own.at(version)).await?;
@@ -184,7 +184,7 @@ impl Foreign {
         earlier.snapshot(Some(scan)).await
     }
 
-    pub(super) async fn snapshot(&self, scan: Option<KeyScan>) -> Result<Rows> {
+    pub(crate) async fn snapshot(&self, scan: Option<KeyScan>) -> Result<Rows> {
         let (version, time_ms) = (self.version(), self.time_ms(self.version()).await?);
         let mut declared = self.snapshot.schema();
         let predicate = scan
@@ -212,7 +212,7 @@ impl Foreign {
     }
 
     /// The commit file of a version, unless it has expired.
-    pub(super) async fn commit(&self, version: u64) -> Result<Option<bytes::Bytes>> {
+    pub(crate) async fn commit(&self, version: u64) -> Result<Option<bytes::Bytes>> {
         self.with(move |own| {
             let file = own.root().join(&names::commit(TableVersion(version)))?;
             let mut read = own
@@ -244,7 +244,7 @@ impl Foreign {
     }
 
     /// The kernel reads no range across a schema change, even one that is undone, so the range ends before it.
-    pub(super) async fn changes(
+    pub(crate) async fn changes(
         &self,
         first: u64,
         last: u64,
@@ -276,7 +276,7 @@ impl Foreign {
 }
 
 /// A table's columns, followed by those of a change feed.
-pub(super) fn feed_schema(declared: &StructType) -> Result<Schema> {
+pub(crate) fn feed_schema(declared: &StructType) -> Result<Schema> {
     let mut fields = arrow_schema(declared)?.fields().to_vec();
     let feed = [
         (CHANGE_TYPE, DataType::Utf8),
@@ -288,7 +288,7 @@ pub(super) fn feed_schema(declared: &StructType) -> Result<Schema> {
 }
 
 /// The columns of [`feed_schema`] for rows that a version inserted or deleted.
-pub(super) fn as_changes(
+pub(crate) fn as_changes(
     rows: RecordBatch,
     change: &str,
     version: u64,
@@ -325,14 +325,14 @@ fn within_bounds(scan: &KeyScan, schema: &StructType) -> Option<Arc<Predicate>> 
     Some(Arc::new(range))
 }
 
-pub(super) fn arrow_schema(schema: &StructType) -> Result<Schema> {
+pub(crate) fn arrow_schema(schema: &StructType) -> Result<Schema> {
     schema
         .try_into_arrow()
         .map_err(|e: ArrowError| failed(e.into()))
 }
 
 /// Runs a blocking scan on its own thread, with backpressure. `declared` has the Delta types of its first columns.
-pub(super) fn produce<F>(scanned: Schema, declared: &StructType, scan: F) -> Result<Rows>
+pub(crate) fn produce<F>(scanned: Schema, declared: &StructType, scan: F) -> Result<Rows>
 where
     F: FnOnce(&dyn Fn(&[ArrayRef]) -> KernelResult<()>) -> KernelResult<()> + Send + 'static,
 {

@@ -8,15 +8,15 @@ use tidegate_change::spec::{SourceFormat, TableMode};
 use tidegate_change::{Counters, TableSpec, Warning, WarningCode};
 use tidegate_query::Rows;
 
-use super::events::{REMOVALS, has_type};
+use crate::events::{REMOVALS, has_type};
 
 /// The rows that a feed added, less those that it removed.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Growth(Arc<AtomicI64>);
+pub(crate) struct Growth(Arc<AtomicI64>);
 
 impl Growth {
     /// None unless the table should have one row for each of the source's.
-    pub(super) fn of_mirror(spec: &TableSpec) -> Option<Self> {
+    pub(crate) fn of_mirror(spec: &TableSpec) -> Option<Self> {
         let is_mirror = spec.mode == TableMode::Cdc
             && spec.source.format == SourceFormat::Delta
             && spec.sequence_by.is_none()
@@ -29,7 +29,7 @@ impl Growth {
     }
 
     /// Counts the rows as they are read.
-    pub(super) fn count(&self, rows: Rows) -> Rows {
+    pub(crate) fn count(&self, rows: Rows) -> Rows {
         let (schema, total) = (Arc::clone(rows.schema()), Arc::clone(&self.0));
         let counted = rows.into_stream().and_then(move |batch| {
             let removals = has_type(&batch, &REMOVALS).map(|is_removal| {
@@ -42,7 +42,7 @@ impl Growth {
     }
 
     /// A warning if the table's counters, before and after the batch, show less growth.
-    pub(super) fn warning(&self, before: &Counters, after: &Counters) -> Option<Warning> {
+    pub(crate) fn warning(&self, before: &Counters, after: &Counters) -> Option<Warning> {
         // Quarantined events and ties have warnings of their own.
         let explained = |own: &Counters| {
             (own.inserted + own.quarantined + own.ties).cast_signed() - own.deleted.cast_signed()

@@ -11,6 +11,7 @@ mod foreign;
 mod growth;
 mod origin;
 mod own;
+mod progress;
 mod tally;
 mod variant;
 
@@ -18,24 +19,27 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::stream;
 use tidegate_apply::SourceFile;
 use tidegate_change::spec::{SourceFormat, TableMode};
 use tidegate_change::{Code, Error, Result};
 use tidegate_delta::cdc::CHANGE_TYPE;
+use tidegate_engine::statements::ViewCounts;
 use tidegate_query::Rows;
-use tidegate_server::statements::ViewCounts;
+use tidegate_stream::checkpoint::{Checkpoint, Lag, Progress};
+use tidegate_stream::host::{Host, TransformInput};
+use tidegate_stream::session::{Delivery, Session};
+use tidegate_stream::source::{Inventory, Source};
+use tidegate_stream::spec::{Content, Section, StreamSpec, invalid, is_location};
+use tidegate_stream::staging::stage;
 
 pub use external::ExternalTable;
-pub(crate) use origin::is_location;
+pub use progress::feed_position;
 
-use crate::checkpoint::Lag;
-use crate::discover::Inventory;
-use crate::host::{Host, TransformInput};
-use crate::session::{Delivery, Session};
-use crate::staging::stage;
 use growth::Growth;
 use origin::Origin;
+use progress::DeltaProgress;
 
 /// Prefix of the position that holds the next version; the source's id in the version before it follows.
 const NEXT_VERSION: &str = "delta/";
@@ -43,6 +47,66 @@ const NEXT_VERSION: &str = "delta/";
 const VERSIONS_MAX: u64 = 256;
 const RELOAD_HINT: &str = "drop the target table to reload it from the source's snapshot; \
     the source needs a retention longer than any pause and, if it is given by name, its change feed";
+
+/// A Delta table, by name or by location.
+#[derive(Debug)]
+pub struct DeltaSource(pub String);
+
+impl Section for DeltaSource {
+    fn content(&self) -> Content {
+        Content::Table
+    }
+
+    fn describe(&self) -> String {
+        format!("delta {}", self.0)
+    }
+
+    fn validate(&self, format: SourceFormat) -> Result<()> {
+        match format {
+            SourceFormat::Delta | SourceFormat::Flat => Ok(()),
+            _ => Err(invalid(format!(
+                "source.format: expected delta or flat for a Delta table, found {format}"
+            ))),
+        }
+    }
+
+    fn locations(&self) -> &[String] {
+        if is_location(&self.0) {
+            std::slice::from_ref(&self.0)
+        } else {
+            &[]
+        }
+    }
+}
+
+impl Source for DeltaSource {
+    fn progress() -> Option<Box<dyn Progress>> {
+        Some(Box::<DeltaProgress>::default())
+    }
+
+    fn run(&self, mut session: Session) -> BoxFuture<'_, (Session, Result<()>)> {
+        Box::pin(async move {
+            let outcome = run(&mut session, &self.0).await;
+            (session, outcome)
+        })
+    }
+
+    fn discover<'a>(
+        &'a self,
+        host: &'a Host,
+        _: &'a StreamSpec,
+    ) -> BoxFuture<'a, Result<Inventory>> {
+        Box::pin(inventory(host, &self.0))
+    }
+
+    fn measure<'a>(
+        &'a self,
+        session: &'a mut Session,
+        _: &'a mut Checkpoint,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(measure(session, &self.0))
+    }
+}
 
 /// One table's share of a batch.
 struct Step {
@@ -63,7 +127,7 @@ fn source_name(source: &str) -> &str {
         .unwrap_or(source)
 }
 
-pub(crate) async fn inventory(host: &Host, source: &str) -> Result<Inventory> {
+async fn inventory(host: &Host, source: &str) -> Result<Inventory> {
     let mut inventory = Inventory::default();
     inventory.add(
         source_name(source),
@@ -73,7 +137,7 @@ pub(crate) async fn inventory(host: &Host, source: &str) -> Result<Inventory> {
     Ok(inventory)
 }
 
-pub(crate) async fn run(session: &mut Session, source: &str) -> Result<()> {
+async fn run(session: &mut Session, source: &str) -> Result<()> {
     let mut earlier = None;
     loop {
         let next = session.host.elapsed() + session.spec.trigger.interval;
@@ -94,7 +158,7 @@ pub(crate) async fn run(session: &mut Session, source: &str) -> Result<()> {
 /// Commits one batch. Returns whether any table advanced.
 async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result<bool> {
     for table in session.refresh().await? {
-        session.progress(&table).feed = None;
+        progress::of_table(session, &table).feed = None;
     }
     let tables = session.route(source_name(source));
     let (mut deliveries, mut steps) = (BTreeMap::new(), BTreeMap::new());
@@ -143,7 +207,7 @@ async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result
             step.filter(|(.., is_empty)| *is_empty || committed.contains(table))
         {
             session.succeed(table);
-            session.progress(table).feed = Some((origin.id.clone(), next));
+            progress::of_table(session, table).feed = Some((origin.id.clone(), next));
             has_advanced = true;
         }
         let events = step.filter(|(next, ..)| *next > origin.version);
@@ -155,10 +219,10 @@ async fn advance(session: &mut Session, origin: &Origin, source: &str) -> Result
 }
 
 /// Sets each table's lag, without writing anything.
-pub(crate) async fn measure(session: &mut Session, source: &str) -> Result<()> {
+async fn measure(session: &mut Session, source: &str) -> Result<()> {
     let origin = Origin::open(&session.host, source, None).await?;
     for table in session.refresh().await? {
-        session.progress(&table).feed = None;
+        progress::of_table(session, &table).feed = None;
     }
     for table in session.route(source_name(source)) {
         set_lag(session, &origin, &table, None).await;
@@ -203,15 +267,14 @@ fn last_position(session: &Session, table: &str) -> Option<(u64, String)> {
 /// The first version that a table has not applied; none if it needs the snapshot.
 fn next_version(session: &mut Session, origin: &Origin, table: &str) -> Option<u64> {
     let stored = last_position(session, table).map(|(next, _)| next);
-    let skipped = session
-        .progress(table)
+    let skipped = progress::of_table(session, table)
         .feed
         .as_ref()
         .filter(|(id, _)| *id == origin.id)
         .map(|(_, next)| *next);
     stored
         .max(skipped)
-        .or(session.spec.starting_version)
+        .or(session.spec.reading.starting_version)
         .map(|next| origin.resume_at(next))
 }
 
@@ -220,7 +283,7 @@ async fn continues(session: &mut Session, origin: &Origin, table: &str) -> Resul
     let Some((next, id)) = last_position(session, table) else {
         return Ok(true);
     };
-    let passed = session.progress(table).feed.as_ref();
+    let passed = progress::of_table(session, table).feed.as_ref();
     let is_known = id == origin.id || passed.is_some_and(|(id, _)| *id == origin.id);
     Ok(next <= origin.version + 1
         && (is_known || origin.id_at(next.saturating_sub(1)).await? == id))
@@ -255,7 +318,8 @@ async fn read(session: &mut Session, origin: &Origin, table: &str) -> Result<Opt
     if first > Some(origin.version) {
         return Ok(None);
     }
-    let (mut rows, last) = rows_from(origin, first, session.spec.skip_change_commits).await?;
+    let (mut rows, last) =
+        rows_from(origin, first, session.spec.reading.skip_change_commits).await?;
     // A snapshot says nothing about growth if the table has rows from elsewhere.
     let is_comparable = first.is_some() || session.stored(table).is_none();
     session.ensure_table(table, &origin.keys).await?;

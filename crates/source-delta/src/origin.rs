@@ -10,18 +10,19 @@ use tidegate_change::{Result, TableVersion, Warning};
 use tidegate_delta::actions::{Action, parse_commit};
 use tidegate_delta::names;
 use tidegate_query::Rows;
+use tidegate_stream::host::Host;
+use tidegate_stream::spec::is_location;
 
-use super::columns::ColumnChanges;
-use super::foreign::Foreign;
-use super::own::Own;
-use crate::host::Host;
+use crate::columns::ColumnChanges;
+use crate::foreign::Foreign;
+use crate::own::Own;
 
 /// The latest version of the source table.
-pub(super) struct Origin {
-    pub(super) id: String,
-    pub(super) version: u64,
+pub(crate) struct Origin {
+    pub(crate) id: String,
+    pub(crate) version: u64,
     /// The columns that identify a row, if known.
-    pub(super) keys: Vec<String>,
+    pub(crate) keys: Vec<String>,
     erasures: Erasures,
     /// The directory for temporary files.
     scratch: PathBuf,
@@ -34,21 +35,16 @@ enum Table {
 }
 
 /// The rows to read when looking for keys. More may be returned.
-pub(super) struct KeyScan {
-    pub(super) keys: Vec<String>,
-    pub(super) is_keys_only: bool,
+pub(crate) struct KeyScan {
+    pub(crate) keys: Vec<String>,
+    pub(crate) is_keys_only: bool,
     /// The least and the greatest wanted value of the first key column.
-    pub(super) bounds: Option<(i64, i64)>,
-}
-
-/// Table names have no slash.
-pub(crate) fn is_location(source: &str) -> bool {
-    source.contains('/')
+    pub(crate) bounds: Option<(i64, i64)>,
 }
 
 impl Origin {
     /// Opens the latest version, reusing the connections of an earlier one.
-    pub(super) async fn open(host: &Host, source: &str, earlier: Option<Self>) -> Result<Self> {
+    pub(crate) async fn open(host: &Host, source: &str, earlier: Option<Self>) -> Result<Self> {
         let is_directory = || {
             host.is_embedded
                 && std::path::Path::new(source).join("_delta_log").is_dir()
@@ -92,7 +88,7 @@ impl Origin {
     }
 
     /// The table's id in a version. delta-rs replaces the id in a merge that adds a column.
-    pub(super) async fn id_at(&self, version: u64) -> Result<String> {
+    pub(crate) async fn id_at(&self, version: u64) -> Result<String> {
         match &self.table {
             Table::Foreign(foreign) if version < self.version => foreign.id_at(version).await,
             _ => Ok(self.id.clone()),
@@ -100,12 +96,12 @@ impl Origin {
     }
 
     /// The next version to read instead of `next`, which an erasure may have deleted because it changes no row.
-    pub(super) fn resume_at(&self, next: u64) -> u64 {
+    pub(crate) fn resume_at(&self, next: u64) -> u64 {
         self.erasures.resume_at(next)
     }
 
     /// All rows, as inserts of the latest version.
-    pub(super) async fn snapshot(&self) -> Result<Rows> {
+    pub(crate) async fn snapshot(&self) -> Result<Rows> {
         match &self.table {
             Table::Own(own) => own.snapshot(),
             Table::Foreign(foreign) => foreign.snapshot(None).await,
@@ -113,7 +109,7 @@ impl Origin {
     }
 
     /// Rows of a version, as its inserts.
-    pub(super) async fn rows_at(&self, version: u64, scan: KeyScan) -> Result<Rows> {
+    pub(crate) async fn rows_at(&self, version: u64, scan: KeyScan) -> Result<Rows> {
         match &self.table {
             Table::Own(own) => own.rows_at(version).await,
             Table::Foreign(foreign) => foreign.rows_at(version, scan).await,
@@ -121,7 +117,7 @@ impl Origin {
     }
 
     /// Takes the warnings about the files that were read.
-    pub(super) fn take_warnings(&self) -> Vec<Warning> {
+    pub(crate) fn take_warnings(&self) -> Vec<Warning> {
         match &self.table {
             Table::Own(_) => Vec::new(),
             Table::Foreign(foreign) => foreign.take_warnings(),
@@ -129,7 +125,7 @@ impl Origin {
     }
 
     /// The changes of these versions or of their first few, with the last version that is included.
-    pub(super) async fn changes(&self, versions: RangeInclusive<u64>) -> Result<(Rows, u64)> {
+    pub(crate) async fn changes(&self, versions: RangeInclusive<u64>) -> Result<(Rows, u64)> {
         let (first, last) = versions.into_inner();
         match &self.table {
             Table::Own(own) => own.changes(first, last).await,
@@ -138,7 +134,7 @@ impl Origin {
     }
 
     /// Like [`Self::changes`], but versions that update or delete rows contribute none.
-    pub(super) async fn appends(&self, versions: RangeInclusive<u64>) -> Result<(Rows, u64)> {
+    pub(crate) async fn appends(&self, versions: RangeInclusive<u64>) -> Result<(Rows, u64)> {
         let (first, last) = versions.into_inner();
         let ((is_skipped, _), mut end) = (self.classify(first).await?, first);
         while end < last && self.classify(end + 1).await? == (is_skipped, false) {
@@ -166,7 +162,7 @@ impl Origin {
     }
 
     /// What a version after the first did to the columns.
-    pub(super) async fn column_changes(&self, version: u64) -> Result<ColumnChanges> {
+    pub(crate) async fn column_changes(&self, version: u64) -> Result<ColumnChanges> {
         match &self.table {
             Table::Own(own) => own.column_changes(version).await,
             Table::Foreign(foreign) => foreign.column_changes(version).await,
@@ -174,7 +170,7 @@ impl Origin {
     }
 
     /// When a version was committed, if its log entry can still be read.
-    pub(super) async fn time_ms(&self, version: u64) -> Option<i64> {
+    pub(crate) async fn time_ms(&self, version: u64) -> Option<i64> {
         match &self.table {
             Table::Own(Own { log, .. }) => {
                 log.read_commit(TableVersion(version))
@@ -189,7 +185,7 @@ impl Origin {
 }
 
 /// Whether a commit file may change the schema, the properties or the protocol.
-pub(super) fn sets_metadata(commit: &[u8]) -> bool {
+pub(crate) fn sets_metadata(commit: &[u8]) -> bool {
     let has = |action: &[u8]| memchr::memmem::find(commit, action).is_some();
     has(b"\"metaData\"") || has(b"\"protocol\"")
 }

@@ -9,20 +9,20 @@ use tidegate_delta::feed::{self, VersionRange};
 use tidegate_delta::{DeltaLog, TableSnapshot};
 use tidegate_query::Rows;
 
-use super::columns::ColumnChanges;
-use super::origin::sets_metadata;
+use crate::columns::ColumnChanges;
+use crate::origin::sets_metadata;
 
-pub(super) struct Own {
-    pub(super) log: DeltaLog,
-    pub(super) latest: Arc<TableSnapshot>,
+pub(crate) struct Own {
+    pub(crate) log: DeltaLog,
+    pub(crate) latest: Arc<TableSnapshot>,
 }
 
 impl Own {
-    pub(super) fn snapshot(&self) -> Result<Rows> {
+    pub(crate) fn snapshot(&self) -> Result<Rows> {
         Ok(rows(feed::inserts(&self.log, &self.latest)?))
     }
 
-    pub(super) async fn rows_at(&self, version: u64) -> Result<Rows> {
+    pub(crate) async fn rows_at(&self, version: u64) -> Result<Rows> {
         match version == self.latest.version.0 {
             true => self.snapshot(),
             false => Ok(rows(feed::inserts(&self.log, &self.at(version).await?)?)),
@@ -30,7 +30,7 @@ impl Own {
     }
 
     /// If the table ever renamed or dropped a column, the range ends before the next schema, and is read in its own.
-    pub(super) async fn changes(&self, first: u64, mut last: u64) -> Result<(Rows, u64)> {
+    pub(crate) async fn changes(&self, first: u64, mut last: u64) -> Result<(Rows, u64)> {
         let mut earlier = None;
         if !history(&self.latest)?.is_empty() {
             for version in first + 1..=last {
@@ -51,7 +51,7 @@ impl Own {
         Ok((rows(feed::changes(&self.log, snapshot, range).await?), last))
     }
 
-    pub(super) async fn column_changes(&self, version: u64) -> Result<ColumnChanges> {
+    pub(crate) async fn column_changes(&self, version: u64) -> Result<ColumnChanges> {
         let mut changes = ColumnChanges::default();
         if !self.is_altered(version).await? {
             return Ok(changes);

@@ -16,7 +16,7 @@ const ENTRY_BYTES: usize = 32;
 const BLOCK_BYTES: usize = 32 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Added,
     /// With the number of the removed row.
     Removed(usize),
@@ -26,14 +26,14 @@ pub(super) enum Kind {
 
 /// One row of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Entry {
-    pub(super) key: u128,
-    pub(super) version: i64,
-    pub(super) kind: Kind,
+pub(crate) struct Entry {
+    pub(crate) key: u128,
+    pub(crate) version: i64,
+    pub(crate) kind: Kind,
 }
 
 impl Entry {
-    pub(super) fn remaining(key: u128) -> Self {
+    pub(crate) fn remaining(key: u128) -> Self {
         Self {
             key,
             version: i64::MAX,
@@ -74,14 +74,14 @@ struct Bucket {
     unwritten: Vec<u8>,
 }
 
-pub(super) struct Tally {
+pub(crate) struct Tally {
     directory: PathBuf,
     file: Option<File>,
     buckets: Vec<Bucket>,
 }
 
 impl Tally {
-    pub(super) fn new(directory: &Path) -> Self {
+    pub(crate) fn new(directory: &Path) -> Self {
         Self {
             directory: directory.to_owned(),
             file: None,
@@ -89,7 +89,7 @@ impl Tally {
         }
     }
 
-    pub(super) fn push(&mut self, entry: Entry) -> io::Result<()> {
+    pub(crate) fn push(&mut self, entry: Entry) -> io::Result<()> {
         let bucket = &mut self.buckets[(entry.key >> 64) as usize % BUCKETS];
         entry.encode(&mut bucket.unwritten);
         if bucket.unwritten.len() < BLOCK_BYTES {
@@ -106,7 +106,7 @@ impl Tally {
     }
 
     /// Visits the entries of each key, ordered by version.
-    pub(super) fn for_each_key(&self, mut visit: impl FnMut(&[Entry])) -> io::Result<()> {
+    pub(crate) fn for_each_key(&self, mut visit: impl FnMut(&[Entry])) -> io::Result<()> {
         let mut block = vec![0; BLOCK_BYTES];
         for bucket in &self.buckets {
             let mut entries: Vec<_> = decoded(&bucket.unwritten).collect();
@@ -123,7 +123,7 @@ impl Tally {
 }
 
 /// The hash of each row, as the key of its entry.
-pub(super) fn row_hashes(columns: &[ArrayRef]) -> Result<Vec<u128>, ArrowError> {
+pub(crate) fn row_hashes(columns: &[ArrayRef]) -> Result<Vec<u128>, ArrowError> {
     let fields = columns
         .iter()
         .map(|column| SortField::new(column.data_type().clone()));

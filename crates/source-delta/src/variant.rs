@@ -15,7 +15,7 @@ use tidegate_change::text::{binary, number, time};
 const DEPTH_MAX: usize = 500;
 
 /// The field of a column after [`as_text`].
-pub(super) fn text_field(field: &Field, declared: &DeltaType) -> Result<FieldRef, ArrowError> {
+pub(crate) fn text_field(field: &Field, declared: &DeltaType) -> Result<FieldRef, ArrowError> {
     let empty = as_text(&new_empty_array(field.data_type()), declared)?;
     Ok(retyped(field, empty.data_type()))
 }
@@ -25,7 +25,7 @@ fn retyped(field: &Field, data_type: &DataType) -> FieldRef {
 }
 
 /// A column with all its variants, at any depth, replaced by JSON text.
-pub(super) fn as_text(column: &ArrayRef, declared: &DeltaType) -> Result<ArrayRef, ArrowError> {
+pub(crate) fn as_text(column: &ArrayRef, declared: &DeltaType) -> Result<ArrayRef, ArrowError> {
     Ok(match (declared, column.data_type()) {
         (DeltaType::Variant(_), DataType::Struct(_)) => texts(column.as_struct())?,
         (DeltaType::Struct(members), DataType::Struct(_)) => {

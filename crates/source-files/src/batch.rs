@@ -5,22 +5,22 @@ use std::path::Path;
 
 use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
+use tidegate_stream::host::{backoff, blocking};
+use tidegate_stream::routing::DumpedTombstones;
+use tidegate_stream::run::{Event, Failure};
+use tidegate_stream::session::Delivery;
 
-use super::dms_layout::{is_mixed, qualify};
-use super::split::{Part, split};
-use super::{FileSource, LEDGER, Pending, ending};
-use crate::host::{backoff, blocking};
-use crate::report::Failure;
-use crate::routing::{DumpedTombstones, warn_of_waiting};
-use crate::run::Event;
-use crate::session::Delivery;
+use crate::dms_layout::{is_mixed, qualify};
+use crate::progress;
+use crate::split::{Part, split};
+use crate::{FileReader, LEDGER, Pending, ending};
 
 /// A batch takes no further file once it has this many bytes.
 const BATCH_BYTES: u64 = 1 << 30;
 
-impl FileSource<'_> {
+impl FileReader<'_> {
     /// Applies the next ready files. Returns false if there were none.
-    pub(super) async fn apply_batch(&mut self, ready: &HashSet<String>) -> Result<bool> {
+    pub(crate) async fn apply_batch(&mut self, ready: &HashSet<String>) -> Result<bool> {
         self.release_tombstones();
         let mut files = std::mem::take(&mut self.pending);
         // Decided once, so that no table's retry begins in the middle of the batch.
@@ -59,7 +59,7 @@ impl FileSource<'_> {
 
     /// Has the files read again whose tombstones waited for a topic that now has a table.
     fn release_tombstones(&mut self) {
-        let known = &self.session.checkpoint.dumped_topics;
+        let known = &progress::of(self.session).dumped_topics;
         self.waiting_topics
             .retain(|topic| !known.contains_key(topic));
         for pending in &mut self.pending {
@@ -92,7 +92,7 @@ impl FileSource<'_> {
     fn open(&self, pending: &Pending) -> Result<SourceFile> {
         let file = pending
             .file
-            .open(&self.session.host, self.session.spec.file_format)?;
+            .open(&self.session.host, self.session.spec.reading.file_format)?;
         if is_mixed(&self.session.spec, &file.name) {
             file.prefetch();
         }
@@ -148,14 +148,14 @@ impl FileSource<'_> {
             }
         }
         buffer.shrink_to(reserved - memory);
-        let known = &self.session.checkpoint.dumped_topics;
+        let known = &progress::of(self.session).dumped_topics;
         let is_released = self
             .waiting_topics
             .iter()
             .any(|topic| known.contains_key(topic));
         unrouted.retain(|topic, _| !known.contains_key(topic));
         for (topic, file) in unrouted {
-            warn_of_waiting(self.session, &topic, &file).await?;
+            self.session.warn_of_waiting(&topic, &file).await?;
         }
         // Tombstones must not follow the later changes of their topic, so the batch is planned again.
         if is_released {
@@ -222,7 +222,7 @@ impl FileSource<'_> {
     }
 
     /// Commits deliveries, and adds their segments to the ledgers.
-    pub(super) async fn commit(&mut self, deliveries: BTreeMap<String, Delivery>) -> Result<()> {
+    pub(crate) async fn commit(&mut self, deliveries: BTreeMap<String, Delivery>) -> Result<()> {
         for table in self.session.commit(deliveries).await? {
             if let Some((ledger, (_, segment))) =
                 self.ledgers.get_mut(&table).zip(self.staged.remove(&table))
@@ -255,7 +255,8 @@ impl FileSource<'_> {
             return Ok(BTreeMap::from([(pending.file.directory(), part)]));
         }
         let (budget, scratch) = (*memory, scratch.to_owned());
-        let mut tombstones = DumpedTombstones::new(self.session.checkpoint.dumped_topics.clone());
+        let mut tombstones =
+            DumpedTombstones::new(progress::of(self.session).dumped_topics.clone());
         let (host, stop) = (&self.session.host, &self.session.options.stop);
         let turn = stop.guard(host.staging_turn()).await?;
         let (parts, tombstones) = blocking(move || {
@@ -264,7 +265,7 @@ impl FileSource<'_> {
         })
         .await?;
         drop(turn);
-        self.session.checkpoint.dumped_topics = tombstones.topics;
+        progress::of_mut(self.session).dumped_topics = tombstones.topics;
         self.waiting_topics
             .extend(tombstones.waiting.iter().cloned());
         pending.waiting_topics = tombstones.waiting;
@@ -307,7 +308,7 @@ impl FileSource<'_> {
     }
 
     /// Writes the ledger segment that the table's commit will refer to, and returns its number.
-    pub(super) async fn record(
+    pub(crate) async fn record(
         &mut self,
         table: &str,
         keys: &[String],

@@ -5,18 +5,21 @@ use std::path::Path;
 
 use tidegate_change::spec::SourceFormat;
 use tidegate_decode::{FileFormat, is_change_file, is_load_file, is_transaction_file};
+use tidegate_stream::routing::names_its_table;
+use tidegate_stream::spec::StreamSpec;
 
-use super::listing::{Landed, table_directories};
-use super::split::Part;
-use crate::routing::names_its_table;
-use crate::spec::PipelineSpec;
+use crate::listing::{Landed, table_directories};
+use crate::split::Part;
 
 /// Whether a file's records name their tables, so that it must be read before it can be routed.
-pub(super) fn is_mixed(spec: &PipelineSpec, file: &str) -> bool {
+pub(crate) fn is_mixed(spec: &StreamSpec, file: &str) -> bool {
     if spec.format != SourceFormat::Dms {
         return names_its_table(spec.format);
     }
-    let format = spec.file_format.or_else(|| FileFormat::from_name(file));
+    let format = spec
+        .reading
+        .file_format
+        .or_else(|| FileFormat::from_name(file));
     is_transaction_file(file) || !matches!(format, Some(FileFormat::Csv | FileFormat::Parquet))
 }
 
@@ -24,7 +27,7 @@ pub(super) fn is_mixed(spec: &PipelineSpec, file: &str) -> bool {
 ///
 /// Such a path could also be `schema/table/LOAD1.csv`. Change files are never in a partition, and the tables of a
 /// source are equally deep. Where no other file decides it, a `match` with one part for each directory does.
-pub(super) fn flatten_partitions(spec: &PipelineSpec, files: &mut [Landed]) {
+pub(crate) fn flatten_partitions(spec: &StreamSpec, files: &mut [Landed]) {
     if spec.format != SourceFormat::Dms {
         return;
     }
@@ -70,8 +73,8 @@ fn parent(directories: &[String]) -> Option<&[String]> {
 
 /// Names the tables of a transaction file like their directories. If the source is above the bucket folder, those
 /// start with the directories above `CdcPath`.
-pub(super) fn qualify(
-    spec: &PipelineSpec,
+pub(crate) fn qualify(
+    spec: &StreamSpec,
     file: &str,
     parts: BTreeMap<String, Part>,
 ) -> BTreeMap<String, Part> {

@@ -5,19 +5,19 @@ use std::ops::Range;
 use futures::{StreamExt, stream};
 use serde::de::IgnoredAny;
 use tidegate_change::{Result, Warning, WarningCode};
+use tidegate_stream::host::Host;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Pending;
-use super::ledger::Ledger;
-use super::listing::Landed;
-use crate::host::Host;
+use crate::Pending;
+use crate::ledger::Ledger;
+use crate::listing::Landed;
 
 /// Bytes at the end of a local file and of an object that are checked for a partial record.
 const TAIL_BYTES: (u64, u64) = (1 << 20, 64 << 10);
 /// Bytes by which a later version of a file is recognized as a continuation.
 const SEAM_BYTES: u64 = 64;
 /// Precedes a file's name in the ledger entries about its ending.
-pub(super) const OPEN_LINE: &str = "\topen\t";
+pub(crate) const OPEN_LINE: &str = "\topen\t";
 const CONCURRENT_READS: usize = 16;
 /// Formats in which a partial record fails to decode.
 const SELF_DELIMITING: [&str; 7] = [
@@ -25,7 +25,7 @@ const SELF_DELIMITING: [&str; 7] = [
 ];
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Ending {
+pub(crate) enum Ending {
     Complete,
     /// Parquet without its footer, or JSON in the middle of a record.
     Truncated,
@@ -34,7 +34,7 @@ pub(super) enum Ending {
 }
 
 /// Reads the endings that are not known yet. A file that cannot be read reports its error when it is applied.
-pub(super) async fn inspect(host: &Host, files: Vec<&mut Pending>) {
+pub(crate) async fn inspect(host: &Host, files: Vec<&mut Pending>) {
     let mut reads = Vec::new();
     for pending in files.into_iter().filter(|own| own.ending.is_none()) {
         reads.push(async move { pending.ending = read(host, &pending.file).await.ok() });
@@ -44,7 +44,7 @@ pub(super) async fn inspect(host: &Host, files: Vec<&mut Pending>) {
 }
 
 /// Whether a cut through a file of this name could go unnoticed.
-pub(super) fn may_be_csv(name: &str) -> bool {
+pub(crate) fn may_be_csv(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     !SELF_DELIMITING.iter().any(|suffix| name.ends_with(suffix))
 }
@@ -90,7 +90,7 @@ fn prefix(file: &Landed) -> String {
 }
 
 /// The ledger entries for a file's ending, and a warning if the file continues a line that was already applied.
-pub(super) async fn compare(
+pub(crate) async fn compare(
     host: &Host,
     ledger: Option<&Ledger>,
     pending: &Pending,

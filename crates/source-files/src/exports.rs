@@ -7,13 +7,13 @@ use arrow::datatypes::DataType;
 use tidegate_change::spec::TableMode;
 use tidegate_change::{Code, Digest, Error, Result, Snapshot, Warning, WarningCode};
 use tidegate_decode::FileFormat;
+use tidegate_stream::host::blocking;
+use tidegate_stream::routing::names_its_table;
+use tidegate_stream::session::Delivery;
+use tidegate_stream::spec::{Export, ExportNames, Target};
 
-use super::listing::Landed;
-use super::{FileSource, LEDGER, Pending, suspicions};
-use crate::host::blocking;
-use crate::routing::names_its_table;
-use crate::session::Delivery;
-use crate::spec::{Export, ExportNames, Target};
+use crate::listing::Landed;
+use crate::{FileReader, LEDGER, Pending, suspicions};
 
 /// The position that holds the rank of a table's latest export.
 const LATEST: &str = "export";
@@ -30,9 +30,9 @@ impl Grouping {
     }
 }
 
-impl FileSource<'_> {
+impl FileReader<'_> {
     /// Applies the next export of each snapshot table. Returns false if there was none.
-    pub(super) async fn apply_exports(&mut self, ready: &HashSet<String>) -> Result<bool> {
+    pub(crate) async fn apply_exports(&mut self, ready: &HashSet<String>) -> Result<bool> {
         if names_its_table(self.session.spec.format) {
             return Ok(false);
         }
@@ -64,7 +64,7 @@ impl FileSource<'_> {
     }
 
     /// Removes the empty files, except those that belong to a full export.
-    pub(super) async fn without_empty(&mut self, mut files: Vec<Landed>) -> Vec<Landed> {
+    pub(crate) async fn without_empty(&mut self, mut files: Vec<Landed>) -> Vec<Landed> {
         let mut groupings = BTreeMap::new();
         let is_part =
             |file: &Landed| file.bytes == 0 && FileFormat::from_name(&file.name).is_some();
@@ -87,8 +87,9 @@ impl FileSource<'_> {
     }
 
     /// Warns of completed exports without a data file. They may be empty or incomplete, so they delete nothing.
-    pub(super) async fn suspect_empty_exports(&mut self) -> Result<()> {
-        let settle_ms = i64::try_from(self.session.spec.settle.as_millis()).unwrap_or(i64::MAX);
+    pub(crate) async fn suspect_empty_exports(&mut self) -> Result<()> {
+        let settle_ms =
+            i64::try_from(self.session.spec.reading.settle.as_millis()).unwrap_or(i64::MAX);
         for marker in std::mem::take(&mut self.lone_markers) {
             let age_ms = self.session.host.now_ms() - marker.modified_ms;
             // An upload in name order sends the marker first.
@@ -126,7 +127,7 @@ impl FileSource<'_> {
     }
 
     /// Whether a directory feeds a snapshot table.
-    pub(super) async fn has_exports(&mut self, source: &str) -> bool {
+    pub(crate) async fn has_exports(&mut self, source: &str) -> bool {
         !self.groupings(source).await.is_empty()
     }
 
@@ -298,7 +299,7 @@ impl FileSource<'_> {
         // An empty file may still be written, and is then a late part.
         let written = parts.clone().filter(|file| file.bytes > 0);
         entries.push(format!("{prefix}{}", parts_of(written)));
-        let (host, format) = (&self.session.host, self.session.spec.file_format);
+        let (host, format) = (&self.session.host, self.session.spec.reading.file_format);
         let files = parts
             .map(|file| file.open(host, format))
             .collect::<Result<_>>()?;
@@ -331,6 +332,7 @@ impl FileSource<'_> {
             let format = self
                 .session
                 .spec
+                .reading
                 .file_format
                 .or_else(|| FileFormat::from_name(&file.name));
             !matches!(format, Some(FileFormat::Csv | FileFormat::JsonLines))

@@ -15,7 +15,7 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_delta::TableRoot;
 use tidegate_delta::error::storage;
 
-use super::ending::OPEN_LINE;
+use crate::ending::OPEN_LINE;
 
 /// Segment numbers rise by a random step below this, so that competing owners choose different ones.
 const STEP_MAX: u64 = 1 << 24;
@@ -25,20 +25,20 @@ const GARBAGE_MIN: usize = 128;
 const HEADS_KEPT: usize = 8;
 
 /// Identifies a file by its name, which starts its entries.
-pub(super) fn name_hash(text: &str) -> u64 {
+pub(crate) fn name_hash(text: &str) -> u64 {
     let name = text.split('\t').next().unwrap_or(text);
     xxhash_rust::xxh3::xxh3_64(name.as_bytes())
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Segment {
-    pub(super) number: i64,
+pub(crate) struct Segment {
+    pub(crate) number: i64,
     previous: Option<i64>,
     entries: Vec<Arc<str>>,
 }
 
 #[derive(Debug)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     root: TableRoot,
     directory: String,
     /// Oldest first.
@@ -51,7 +51,7 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) async fn load(
+    pub(crate) async fn load(
         root: TableRoot,
         directory: String,
         head: Option<i64>,
@@ -95,23 +95,23 @@ impl Ledger {
         format!("{}/{number}.files", self.directory)
     }
 
-    pub(super) fn head(&self) -> Option<i64> {
+    pub(crate) fn head(&self) -> Option<i64> {
         self.chain.last().map(|segment| segment.number)
     }
 
-    pub(super) fn contains(&self, entry: &str) -> bool {
+    pub(crate) fn contains(&self, entry: &str) -> bool {
         self.entries.contains(entry)
     }
 
     /// What follows the prefix in the greatest entry that has it. The prefix ends with a tab.
-    pub(super) fn last_with_prefix(&self, prefix: &str) -> Option<&str> {
+    pub(crate) fn last_with_prefix(&self, prefix: &str) -> Option<&str> {
         let from = (Bound::Included(prefix), Bound::Unbounded);
         let entries = self.entries.range::<str, _>(from);
         entries.map_while(|entry| entry.strip_prefix(prefix)).last()
     }
 
     /// Adds the entries of files that were skipped without a commit.
-    pub(super) fn defer(&mut self, added: Vec<String>) {
+    pub(crate) fn defer(&mut self, added: Vec<String>) {
         for entry in added.into_iter().map(Arc::<str>::from) {
             self.entries.insert(Arc::clone(&entry));
             self.deferred.push(entry);
@@ -119,7 +119,7 @@ impl Ledger {
     }
 
     /// Notes which files the whole source has now, by their [`name_hash`].
-    pub(super) fn note_listed(&mut self, names: &HashSet<u64>) {
+    pub(crate) fn note_listed(&mut self, names: &HashSet<u64>) {
         let is_archived = |entry: &&Arc<str>| {
             let own = entry.strip_prefix(OPEN_LINE).unwrap_or(entry);
             !own.starts_with('\t') && !names.contains(&name_hash(own))
@@ -130,7 +130,7 @@ impl Ledger {
     }
 
     /// Deletes the segments that no head has needed since a time.
-    pub(super) async fn sweep(&self, since_ms: i64) -> Result<()> {
+    pub(crate) async fn sweep(&self, since_ms: i64) -> Result<()> {
         let (store, directory) = (self.root.store(), self.root.location(&self.directory)?);
         let (mut listing, mut old) = (store.list(Some(&directory)), Vec::new());
         while let Some(meta) = listing
@@ -173,7 +173,7 @@ impl Ledger {
     }
 
     /// Writes the segment that adds these entries.
-    pub(super) async fn stage(&self, added: Vec<String>, random: u64) -> Result<Segment> {
+    pub(crate) async fn stage(&self, added: Vec<String>, random: u64) -> Result<Segment> {
         let mut entries: Vec<Arc<str>> = added.into_iter().map(Arc::from).collect();
         entries.extend(self.deferred.iter().cloned());
         let mut chain = self.chain.iter().rev().peekable();
@@ -206,7 +206,7 @@ impl Ledger {
     }
 
     /// Adds a segment whose number was committed.
-    pub(super) fn accept(&mut self, segment: Segment) {
+    pub(crate) fn accept(&mut self, segment: Segment) {
         self.chain
             .retain(|kept| Some(kept.number) <= segment.previous);
         if segment.previous.is_none() {

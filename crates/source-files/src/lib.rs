@@ -9,6 +9,8 @@ mod ending;
 mod exports;
 mod ledger;
 mod listing;
+mod progress;
+mod source;
 mod split;
 mod survey;
 mod suspicions;
@@ -19,18 +21,17 @@ use std::time::Duration;
 
 use tidegate_change::Result;
 use tidegate_delta::names::PRIVATE_DIRECTORY;
+use tidegate_stream::checkpoint::Lag;
+use tidegate_stream::host::{Host, blocking};
+use tidegate_stream::routing::{DumpedTombstones, TopicTables};
+use tidegate_stream::run::{Event, Failure};
+use tidegate_stream::session::Session;
+use tidegate_stream::source::Inventory;
+use tidegate_stream::spec::StreamSpec;
 use xxhash_rust::xxh3::xxh3_128;
 
-pub(crate) use listing::local_path;
+pub use source::FileSource;
 
-use crate::checkpoint::Lag;
-use crate::discover::Inventory;
-use crate::host::{Host, blocking};
-use crate::report::Failure;
-use crate::routing::{DumpedTombstones, TopicTables};
-use crate::run::Event;
-use crate::session::Session;
-use crate::spec::PipelineSpec;
 use dms_layout::is_mixed;
 use ending::Ending;
 use ledger::{Ledger, Segment};
@@ -61,7 +62,7 @@ struct Pending {
     waiting_topics: BTreeSet<String>,
 }
 
-struct FileSource<'a> {
+struct FileReader<'a> {
     session: &'a mut Session,
 
     ledgers: BTreeMap<String, Ledger>,
@@ -90,15 +91,15 @@ async fn load_scanned(session: &Session) -> Result<Ledger> {
     Ledger::load(
         root,
         session.spec.name().to_owned(),
-        session.checkpoint.ledger,
+        progress::of(session).ledger,
     )
     .await
 }
 
 pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
     let (host, once) = (session.host.clone(), session.options.once);
-    let (interval, settle) = (session.spec.trigger.interval, session.spec.settle);
-    let mut source = FileSource::new(session).await?;
+    let (interval, settle) = (session.spec.trigger.interval, session.spec.reading.settle);
+    let mut source = FileReader::new(session).await?;
     let mut may_wait = once;
     loop {
         let next = host.elapsed() + interval;
@@ -135,7 +136,7 @@ pub(crate) async fn run(session: &mut Session, paths: &[String]) -> Result<()> {
 
 /// Sets each table's lag, without writing anything.
 pub(crate) async fn measure(session: &mut Session, paths: &[String]) -> Result<()> {
-    let mut source = FileSource::new(session).await?;
+    let mut source = FileReader::new(session).await?;
     source.refresh().await?;
     let listed = listing::list(&source.session.host, &source.session.spec, paths).await?;
     source.observe_all(listed.files).await;
@@ -145,7 +146,7 @@ pub(crate) async fn measure(session: &mut Session, paths: &[String]) -> Result<(
 /// The source tables of all files.
 pub(crate) async fn inventory(
     host: &Host,
-    spec: &PipelineSpec,
+    spec: &StreamSpec,
     paths: &[String],
 ) -> Result<Inventory> {
     let mut inventory = Inventory::default();
@@ -158,7 +159,10 @@ pub(crate) async fn inventory(
             inventory.add(&landed.directory(), Vec::new(), None);
             continue;
         }
-        let (file, scratch) = (landed.open(host, spec.file_format)?, host.scratch()?);
+        let (file, scratch) = (
+            landed.open(host, spec.reading.file_format)?,
+            host.scratch()?,
+        );
         let (mut buffer, _turn) = (host.read_buffer(), host.staging_turn().await?);
         let (format, memory) = (spec.format, buffer.reserve_available());
         let mut tombstones = DumpedTombstones::new(topics);
@@ -175,7 +179,7 @@ pub(crate) async fn inventory(
     Ok(inventory)
 }
 
-impl<'a> FileSource<'a> {
+impl<'a> FileReader<'a> {
     async fn new(session: &'a mut Session) -> Result<Self> {
         Ok(Self {
             scanned: load_scanned(session).await?,
@@ -199,7 +203,7 @@ impl<'a> FileSource<'a> {
             self.ledgers.retain(|table, _| !rewound.contains(table));
             self.done.clear();
             self.watch = None;
-            self.session.checkpoint.ledger = None;
+            progress::of_mut(self.session).ledger = None;
             self.scanned = load_scanned(self.session).await?;
         }
         Ok(())
@@ -288,7 +292,7 @@ impl<'a> FileSource<'a> {
 
     /// The ids of the pending files that are completely written.
     async fn ready(&mut self) -> HashSet<String> {
-        let (settle, once) = (self.session.spec.settle, self.session.options.once);
+        let (settle, once) = (self.session.spec.reading.settle, self.session.options.once);
         let mut ready = HashSet::new();
         let mut files = std::mem::take(&mut self.pending);
         let ages: Vec<_> = files.iter().map(|pending| self.age(pending)).collect();
@@ -363,7 +367,7 @@ impl<'a> FileSource<'a> {
         if !finished.is_empty() {
             let random = self.session.host.sink.options().random.next_u64();
             let segment = self.scanned.stage(finished, random).await?;
-            self.session.checkpoint.ledger = Some(segment.number);
+            progress::of_mut(self.session).ledger = Some(segment.number);
             self.scanned.accept(segment);
         }
         self.session.save().await

@@ -14,11 +14,10 @@ use tidegate_apply::{FileStamp, ObjectVersion, SourceFile, SourceInput};
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::{FileFormat, is_data_file};
 use tidegate_delta::error::storage;
-use tidegate_server::stores::{Address, ListedObject};
-
-use crate::host::{Host, blocking};
-use crate::spec::PipelineSpec;
-use crate::staging::source_file;
+use tidegate_engine::stores::{Address, ListedObject};
+use tidegate_stream::host::{Host, blocking};
+use tidegate_stream::spec::{StreamSpec, local_path};
+use tidegate_stream::staging::source_file;
 
 /// Suffixes that uploaders give to files in progress.
 const TEMPORARY: [&str; 8] = [
@@ -31,17 +30,17 @@ const TEMPORARY: [&str; 8] = [
     ".crdownload",
     "._copying_",
 ];
-pub(super) const DEPTH_MAX: usize = 32;
+pub(crate) const DEPTH_MAX: usize = 32;
 
 /// One version of a file.
 #[derive(Clone, Debug)]
-pub(super) struct Landed {
+pub(crate) struct Landed {
     /// The path below the source.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// Changes whenever the content may have changed.
-    pub(super) stamp: String,
-    pub(super) bytes: u64,
-    pub(super) modified_ms: i64,
+    pub(crate) stamp: String,
+    pub(crate) bytes: u64,
+    pub(crate) modified_ms: i64,
     location: Location,
 }
 
@@ -52,13 +51,13 @@ enum Location {
 }
 
 /// What the sources hold, each source in name order.
-pub(super) struct Listing {
-    pub(super) files: Vec<Landed>,
+pub(crate) struct Listing {
+    pub(crate) files: Vec<Landed>,
     /// The `_SUCCESS` files with which Spark and Hadoop end a directory.
-    pub(super) markers: Vec<Landed>,
+    pub(crate) markers: Vec<Landed>,
 }
 
-pub(super) async fn list(host: &Host, spec: &PipelineSpec, sources: &[String]) -> Result<Listing> {
+pub(crate) async fn list(host: &Host, spec: &StreamSpec, sources: &[String]) -> Result<Listing> {
     let mut files = Vec::new();
     for source in sources {
         if Address::is_one(source) {
@@ -81,6 +80,7 @@ pub(super) async fn list(host: &Host, spec: &PipelineSpec, sources: &[String]) -
     }
     // A file below the pipeline's own path has one name, however the command line refers to it.
     if let Some(base) = spec
+        .reading
         .base
         .as_deref()
         .filter(|base| sources.iter().any(|source| source != base))
@@ -105,11 +105,7 @@ fn is_marker(name: &str) -> bool {
     directory.is_some_and(|directory| is_data_file(&format!("{directory}/file")))
 }
 
-pub(crate) fn local_path(source: &str) -> &Path {
-    Path::new(source.strip_prefix("file://").unwrap_or(source))
-}
-
-pub(super) fn is_temporary(name: &str) -> bool {
+pub(crate) fn is_temporary(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     TEMPORARY.iter().any(|suffix| name.ends_with(suffix))
 }
@@ -142,7 +138,7 @@ fn list_local(root: &Path) -> Result<Vec<Landed>> {
 }
 
 /// Returns a file, or adds a directory's entries to `open`: those that may hold data, and those that `is_wanted` accepts.
-pub(super) fn visit(
+pub(crate) fn visit(
     path: &Path,
     name: String,
     open: &mut Vec<(PathBuf, String)>,
@@ -180,7 +176,7 @@ fn locate(host: &Host, version: &ObjectVersion) -> Result<(Arc<dyn ObjectStore>,
 }
 
 /// The directories of a file's path, without date and Hive partitions.
-pub(super) fn table_directories(file: &Path) -> Vec<String> {
+pub(crate) fn table_directories(file: &Path) -> Vec<String> {
     let is_partition = |part: &str| {
         part.contains('=')
             || part
@@ -219,7 +215,7 @@ impl Landed {
     }
 
     /// An object below a source.
-    pub(super) fn of_meta(source: String, name: String, meta: ObjectMeta) -> Self {
+    pub(crate) fn of_meta(source: String, name: String, meta: ObjectMeta) -> Self {
         Self::object(ListedObject {
             name,
             modified_ms: meta.last_modified.timestamp_millis(),
@@ -233,7 +229,7 @@ impl Landed {
     }
 
     /// The file as it is now, unless it is gone.
-    pub(super) async fn current(self, host: &Host) -> Result<Option<Self>> {
+    pub(crate) async fn current(self, host: &Host) -> Result<Option<Self>> {
         match self.location {
             Location::Local(path, _) => match FileStamp::of(&path) {
                 Ok(stamp) => Ok(stamp.map(|stamp| Self::local(&path, self.name, stamp))),
@@ -252,12 +248,12 @@ impl Landed {
     }
 
     /// Identifies this version of the file.
-    pub(super) fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         format!("{}\t{}", self.name, self.stamp)
     }
 
     /// Its path, or its key in the bucket.
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         match &self.location {
             Location::Local(path, _) => path.as_path(),
             Location::Object(version) => Path::new(&version.key),
@@ -287,7 +283,7 @@ impl Landed {
     }
 
     /// The source table: the directories below the source or, if there are none, the one that holds the file.
-    pub(super) fn directory(&self) -> String {
+    pub(crate) fn directory(&self) -> String {
         let below = table_directories(Path::new(&self.name));
         if below.is_empty() {
             return table_directories(self.path())
@@ -297,12 +293,12 @@ impl Landed {
         below.join(".")
     }
 
-    pub(super) fn is_local(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         matches!(self.location, Location::Local(..))
     }
 
     /// Some bytes of the file as it is now.
-    pub(super) async fn read_range(&self, host: &Host, range: Range<u64>) -> Result<Bytes> {
+    pub(crate) async fn read_range(&self, host: &Host, range: Range<u64>) -> Result<Bytes> {
         match &self.location {
             Location::Local(path, _) => {
                 let path = host.sink.source_path(path)?;
@@ -321,7 +317,7 @@ impl Landed {
     }
 
     /// Identifies the content, so that a file that was only touched or copied again is not applied twice.
-    pub(super) fn digest(&self) -> Result<String> {
+    pub(crate) fn digest(&self) -> Result<String> {
         let Location::Local(path, _) = &self.location else {
             return Ok(self.stamp.clone());
         };
@@ -331,7 +327,7 @@ impl Landed {
     }
 
     /// The file as input to a batch. Reading fails if it has changed since it was listed.
-    pub(super) fn open(&self, host: &Host, format: Option<FileFormat>) -> Result<SourceFile> {
+    pub(crate) fn open(&self, host: &Host, format: Option<FileFormat>) -> Result<SourceFile> {
         let (input, stamp) = match &self.location {
             // A symbolic link may lead out of the allowed directories.
             Location::Local(path, stamp) => (

@@ -9,19 +9,20 @@ use tidegate_apply::{SourceFile, SourceInput};
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Error, Result};
 use tidegate_decode::{FileFormat, Input, is_transaction_file, json_lines, transaction_records};
-
-use crate::routing::{DumpedTombstones, Route, Router, altered_table, key_columns, routed_members};
-use crate::staging::source_file;
+use tidegate_stream::routing::{
+    DumpedTombstones, Route, Router, altered_table, key_columns, routed_members,
+};
+use tidegate_stream::staging::source_file;
 
 /// Records of a table that are searched for its key columns.
 const KEY_SAMPLES: u64 = 16;
 
 /// The records of one source table in a file.
 #[derive(Clone, Debug)]
-pub(super) struct Part {
-    pub(super) file: SourceFile,
-    pub(super) keys: Vec<String>,
-    pub(super) records: Option<u64>,
+pub(crate) struct Part {
+    pub(crate) file: SourceFile,
+    pub(crate) keys: Vec<String>,
+    pub(crate) records: Option<u64>,
 }
 
 #[derive(Default)]
@@ -57,7 +58,7 @@ impl Buffer {
 /// The parts of a file by source table. The empty name holds invalid records, whose table is unknown.
 ///
 /// At most `memory` bytes stay in memory; the rest is written to `scratch`.
-pub(super) fn split(
+pub(crate) fn split(
     file: &SourceFile,
     format: SourceFormat,
     memory: usize,

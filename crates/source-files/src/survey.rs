@@ -9,10 +9,10 @@ use tidegate_change::spec::SourceFormat;
 use tidegate_decode::is_load_file;
 use tidegate_delta::DeltaLog;
 
-use super::ledger::name_hash;
-use super::listing::{self, Landed, Listing};
-use super::watch::Watch;
-use super::{FileSource, suspicions};
+use crate::ledger::name_hash;
+use crate::listing::{self, Landed, Listing};
+use crate::watch::Watch;
+use crate::{FileReader, suspicions};
 
 /// With more unsettled files than this, a full listing is cheaper than asking for each.
 const UNSETTLED_MAX: usize = 1000;
@@ -22,9 +22,9 @@ const CONCURRENT_CHECKS: usize = 16;
 /// The time between sweeps of ledger segments, and the margin for the store's clock.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
-impl FileSource<'_> {
+impl FileReader<'_> {
     /// Updates the pending files, and saves progress.
-    pub(super) async fn survey(&mut self, paths: &[String]) -> Result<()> {
+    pub(crate) async fn survey(&mut self, paths: &[String]) -> Result<()> {
         if let Some(files) = self.list_recent().await? {
             self.observe(files);
             return self.save_progress().await;
@@ -34,6 +34,7 @@ impl FileSource<'_> {
         let Listing { files, markers } = listing::list(host, spec, paths).await?;
         // Other sources on the command line say nothing about the files that they leave out.
         let whole = spec
+            .reading
             .base
             .as_ref()
             .filter(|base| paths == std::slice::from_ref(*base));

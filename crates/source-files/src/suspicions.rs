@@ -4,11 +4,11 @@ use std::collections::{BTreeSet, HashSet};
 
 use tidegate_change::{Result, Warning, WarningCode};
 
-use super::listing::Landed;
-use super::{FileSource, Pending};
+use crate::listing::Landed;
+use crate::{FileReader, Pending};
 
 /// A warning if the parts of one export have different times of day after their date, which has eight digits.
-pub(super) fn of_times(version: &str, parts: &[&str]) -> Option<Warning> {
+pub(crate) fn of_times(version: &str, parts: &[&str]) -> Option<Warning> {
     let date: String = version
         .chars()
         .filter(char::is_ascii_digit)
@@ -46,7 +46,7 @@ fn time_after(name: &str, date: &str) -> Option<String> {
 }
 
 /// A warning if an export without a scope lacks a partition directory of the previous one.
-pub(super) fn of_partitions(previous: &[&str], parts: &[&str]) -> Option<Warning> {
+pub(crate) fn of_partitions(previous: &[&str], parts: &[&str]) -> Option<Warning> {
     let present: BTreeSet<_> = parts.iter().flat_map(|name| partitions(name)).collect();
     let mut earlier = previous.iter().flat_map(|name| partitions(name));
     let lacking = earlier.find(|own| !present.contains(own))?;
@@ -66,7 +66,7 @@ fn partitions(name: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The markers whose directories have no data file at any depth.
-pub(super) fn lone_markers(mut markers: Vec<Landed>, files: &[Landed]) -> Vec<Landed> {
+pub(crate) fn lone_markers(mut markers: Vec<Landed>, files: &[Landed]) -> Vec<Landed> {
     if markers.is_empty() {
         return markers;
     }
@@ -81,9 +81,9 @@ pub(super) fn lone_markers(mut markers: Vec<Landed>, files: &[Landed]) -> Vec<La
     markers
 }
 
-impl FileSource<'_> {
+impl FileReader<'_> {
     /// A warning if the table has applied the same file one directory higher, as before it was archived.
-    pub(super) fn suspect_move(&self, table: &str, pending: &Pending) -> Option<Warning> {
+    pub(crate) fn suspect_move(&self, table: &str, pending: &Pending) -> Option<Warning> {
         let (ledger, digest) = (self.ledgers.get(table)?, pending.digest.as_ref()?);
         let parts: Vec<_> = pending.file.name.split('/').collect();
         let is_origin = |at: usize| {
@@ -97,7 +97,7 @@ impl FileSource<'_> {
     }
 
     /// Warns of empty DMS load files that had rows when they were applied.
-    pub(super) async fn suspect_reloads(&mut self, emptied: Vec<Landed>) -> Result<()> {
+    pub(crate) async fn suspect_reloads(&mut self, emptied: Vec<Landed>) -> Result<()> {
         for file in emptied {
             let (prefix, entry) = (
                 format!("{}\t\t", file.name),

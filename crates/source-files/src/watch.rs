@@ -12,11 +12,12 @@ use object_store::path::Path as StorePath;
 use tidegate_change::{Error, Result};
 use tidegate_decode::is_data_file;
 use tidegate_delta::error::storage;
-use tidegate_server::stores::Address;
+use tidegate_engine::stores::Address;
+use tidegate_stream::host::{Host, blocking};
+use tidegate_stream::spec::local_path;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::listing::{DEPTH_MAX, Landed, is_temporary, local_path, visit};
-use crate::host::{Host, blocking};
+use crate::listing::{DEPTH_MAX, Landed, is_temporary, visit};
 
 /// Objects in one response of a listing.
 const PAGE_FILES: usize = 1000;
@@ -30,9 +31,9 @@ const CONCURRENT_LISTS: usize = 16;
 /// Covers the granularity of a file system's times.
 const MARGIN_MS: i64 = 2000;
 
-pub(super) struct Watch {
+pub(crate) struct Watch {
     /// When the next full listing is due.
-    pub(super) until: Duration,
+    pub(crate) until: Duration,
     places: Places,
 }
 
@@ -94,7 +95,7 @@ fn tails_of(files: &[Landed]) -> BTreeMap<String, (i64, String)> {
 
 impl Watch {
     /// Continues a full listing that began at `started_ms`. None if listing again is as cheap.
-    pub(super) fn after(
+    pub(crate) fn after(
         host: &Host,
         source: &str,
         files: &[Landed],
@@ -119,7 +120,7 @@ impl Watch {
     }
 
     /// Files that may have arrived since the last call.
-    pub(super) async fn recent(&mut self, host: &Host) -> Result<Vec<Landed>> {
+    pub(crate) async fn recent(&mut self, host: &Host) -> Result<Vec<Landed>> {
         match &mut self.places {
             Places::Directories(directories) => {
                 let (mut taken, now_ms) = (std::mem::take(directories), host.now_ms());

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use rdkafka::ClientConfig;
+use rdkafka::error::KafkaError;
+use rdkafka::types::RDKafkaConfRes;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use tidegate_change::Result;
-use tidegate_server::config::SecretPlace;
+use tidegate_engine::config::SecretPlace;
+use tidegate_stream::spec::{invalid, is_secret, pattern};
 use url::Url;
-
-use super::{PipelineSpec, invalid, pattern};
 
 /// Properties that exactly-once delivery depends on, or that load code or run commands.
 const RESERVED: [&str; 13] = [
@@ -30,7 +32,7 @@ const RESERVED: [&str; 13] = [
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct KafkaSpec {
+pub struct KafkaSpec {
     /// Bootstrap servers, as `HOST:PORT`.
     pub(crate) brokers: Vec<String>,
     /// Names or glob patterns.
@@ -42,7 +44,7 @@ pub(crate) struct KafkaSpec {
     #[serde(default)]
     pub(crate) properties: BTreeMap<String, Value>,
     /// The schema registry: a URL, or a mapping that also has credentials.
-    #[schemars(with = "Option<super::schema::Registry>")]
+    #[schemars(with = "Option<Registry>")]
     pub(crate) schema_registry: Option<RegistrySpec>,
 }
 
@@ -93,6 +95,15 @@ pub(crate) struct RegistrySpec {
     pub(crate) ca_certificate: Option<String>,
 }
 
+/// The two forms of `schema_registry`.
+#[derive(JsonSchema)]
+#[schemars(untagged)]
+#[expect(dead_code, reason = "`RegistrySpec` parses both forms")]
+enum Registry {
+    Url(String),
+    Mapping(RegistrySpec),
+}
+
 impl<'de> Deserialize<'de> for RegistrySpec {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let value = match Value::deserialize(deserializer)? {
@@ -120,36 +131,8 @@ impl RegistrySpec {
     }
 }
 
-/// Whether the value of a Kafka property is a secret.
-pub(crate) fn is_secret(property: &str) -> bool {
-    [
-        "password",
-        "secret",
-        "passphrase",
-        "key.pem",
-        "jaas.config",
-        "oauthbearer.config",
-        "user.info",
-    ]
-    .iter()
-    .any(|word| property.contains(word))
-}
-
-/// The value of a reference, or the text itself if it is not one.
-pub(crate) fn resolve(text: &str) -> Result<String> {
-    SecretPlace::parse(text).map_or_else(|_| Ok(text.to_owned()), |place| place.read())
-}
-
-impl PipelineSpec {
-    /// Whether an invalid record fails a table that has no `on_invalid` of its own.
-    pub(crate) fn fails_on_invalid(&self) -> bool {
-        let policy = self.defaults.get("on_invalid").and_then(Value::as_str);
-        policy.is_none_or(|policy| policy == "fail")
-    }
-}
-
 impl KafkaSpec {
-    pub(super) fn validate(&self) -> Result<()> {
+    pub(crate) fn validate(&self) -> Result<()> {
         if self.brokers.is_empty() || self.topics.is_empty() {
             return Err(invalid(
                 "source.kafka: expected at least one broker and one topic",
@@ -180,10 +163,34 @@ impl KafkaSpec {
                 ))
                 .with_hint("secrets must not be written in a pipeline file"));
             }
-            crate::kafka::check_property(name, (!is_reference).then_some(value))?;
+            check_property(name, (!is_reference).then_some(value))?;
         }
         self.schema_registry
             .iter()
             .try_for_each(|registry| registry.base_url().map(drop))
+    }
+}
+
+/// The value of a property, as librdkafka takes it.
+pub(crate) fn text_of(value: &Value) -> String {
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// Checks a property's name, and its value unless that is a reference.
+fn check_property(name: &str, value: Option<&Value>) -> Result<()> {
+    match ClientConfig::new()
+        .set(name, value.map(text_of).unwrap_or_default())
+        .create_native_config()
+    {
+        Err(KafkaError::ClientConfig(RDKafkaConfRes::RD_KAFKA_CONF_UNKNOWN, ..)) => {
+            Err(invalid(format!("unknown Kafka property {name}"))
+                .with_hint("use librdkafka's property names"))
+        }
+        Err(KafkaError::ClientConfig(_, reason, ..)) if value.is_some() => {
+            Err(invalid(format!("Kafka property {name}: {reason}")))
+        }
+        _ => Ok(()),
     }
 }

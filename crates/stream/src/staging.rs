@@ -10,13 +10,15 @@ use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use tidegate_apply::{SourceFile, SourceInput};
-pub use tidegate_change::temp_rows::failed;
 use tidegate_change::{Error, Result};
 use tidegate_decode::FileFormat;
 use tidegate_query::Rows;
 
+pub use tidegate_change::temp_rows::failed;
+
 const ROW_GROUP_BYTES: usize = 8 << 20;
 
+#[derive(Debug)]
 pub struct StagedRows {
     path: PathBuf,
     writer: ArrowWriter<File>,

@@ -127,6 +127,18 @@ fn no_second_version_comes_in_unnoticed() -> Result<()> {
 }
 
 #[test]
+fn the_tests_reuse_every_dependency_of_the_demo() -> Result<()> {
+    let demo = workspace::built_features(&["--workspace", "--edges=normal,build"])?;
+    let tests = workspace::built_features(&["--workspace", "--edges=normal,build,dev"])?;
+    let rebuilt: Vec<_> = demo.difference(&tests).collect();
+    ensure!(
+        !demo.is_empty() && rebuilt.is_empty(),
+        "tests add features to {rebuilt:?}; enable them in tests/features/Cargo.toml too"
+    );
+    Ok(())
+}
+
+#[test]
 fn every_licence_is_free() -> Result<()> {
     for package in packages()? {
         let licence = text(package, "license");

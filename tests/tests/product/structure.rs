@@ -5,12 +5,11 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
-use tidegate_tests::rust_source::{code_of, functions, test_modules, without_tests};
+use tidegate_tests::rust_source::{code_of, first_segments, test_modules, without_tests};
 use tidegate_tests::workspace;
 
-/// Most lines of a source file, of a function, of docs/architecture.md.
+/// Most lines of a source file, and of docs/architecture.md. Clippy limits functions.
 const FILE_LINES_MAX: usize = 800;
-const FUNCTION_LINES_MAX: usize = 70;
 const ARCHITECTURE_LINES_MAX: usize = 400;
 
 /// Names that say nothing of what is inside.
@@ -113,7 +112,7 @@ fn crate_edges() -> Result<BTreeMap<String, BTreeSet<String>>> {
             .unwrap_or_default();
         let Some(own) = name
             .strip_prefix("tidegate-")
-            .filter(|own| !matches!(*own, "tests" | "benches"))
+            .filter(|own| !matches!(*own, "tests" | "benches" | "features"))
         else {
             continue;
         };
@@ -216,6 +215,64 @@ fn crate_edges_are_those_of_the_architecture() -> Result<()> {
     fail_on(&problems)
 }
 
+/// The crates whose top-level modules form layers.
+const LAYERED_CRATES: [&str; 7] = [
+    "apply",
+    "engine",
+    "pipeline",
+    "server",
+    "source-database",
+    "source-kafka",
+    "stream",
+];
+
+/// For each top-level module of a crate, the others that its product code names.
+fn module_imports(name: &str, sources: &[(String, String)]) -> BTreeMap<String, BTreeSet<String>> {
+    let root = format!("crates/{name}/src/");
+    let mut imports = BTreeMap::<String, BTreeSet<String>>::new();
+    for (path, text) in sources {
+        let Some(relative) = path.strip_prefix(&root) else {
+            continue;
+        };
+        if relative == "lib.rs" || relative.contains("test") {
+            continue;
+        }
+        let module = relative.split(['/', '.']).next().unwrap_or(relative);
+        let code = without_tests(&code_of(text));
+        // In a module's first file, `super` is the root of the crate.
+        let is_first_file = !relative.contains('/') || relative == format!("{module}/mod.rs");
+        let mut named = first_segments(&code, "crate::");
+        if is_first_file {
+            named.extend(first_segments(&code, "super::"));
+        }
+        named.remove(module);
+        imports.entry(module.to_owned()).or_default().extend(named);
+    }
+    imports
+}
+
+#[test]
+fn no_import_cycle_spans_several_folders() -> Result<()> {
+    let sources = rust_sources()?;
+    let mut problems = Vec::new();
+    for name in LAYERED_CRATES {
+        let mut left = module_imports(name, &sources);
+        ensure!(left.len() > 1, "crate {name} has no modules");
+        // Removing the modules that import none of the others leaves the cycles, and what is above them.
+        while let Some(lowest) = left
+            .iter()
+            .find(|(_, named)| named.iter().all(|other| !left.contains_key(other)))
+            .map(|(module, _)| module.clone())
+        {
+            left.remove(&lowest);
+        }
+        if !left.is_empty() {
+            problems.push(format!("{name} has an import cycle among {left:?}"));
+        }
+    }
+    fail_on(&problems)
+}
+
 #[test]
 fn files_are_short() -> Result<()> {
     let mut lengths = Vec::new();
@@ -242,20 +299,6 @@ fn files_are_short() -> Result<()> {
     let architecture = std::fs::read_to_string(workspace::root().join("docs/architecture.md"))?;
     if architecture.lines().count() > ARCHITECTURE_LINES_MAX {
         problems.push("docs/architecture.md is too long".to_owned());
-    }
-    fail_on(&problems)
-}
-
-#[test]
-fn functions_are_short() -> Result<()> {
-    let mut problems = Vec::new();
-    for (path, text) in rust_sources()? {
-        for function in functions(&code_of(&text)) {
-            if function.lines > FUNCTION_LINES_MAX {
-                let (name, line, lines) = (function.name, function.line, function.lines);
-                problems.push(format!("{path}:{line}: {name} has {lines} lines"));
-            }
-        }
     }
     fail_on(&problems)
 }

@@ -4,8 +4,8 @@
 //! copied jointly, and committed as one batch.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
+pub use tidegate_change::pipeline::{member_name, members_of, split_member};
 use tidegate_change::{Code, Error, Result};
 
 use super::driver::Driver;
@@ -13,32 +13,6 @@ use super::source::{Database, SourceTable, Tracking};
 use super::state::Mirror;
 use super::target::Target;
 use crate::Chunk;
-
-/// No table has it in its name.
-const SEPARATOR: char = '@';
-
-/// The name of the mirror of one source in a merged table.
-#[must_use]
-pub fn member_name(table: &str, source: &str) -> String {
-    format!("{table}{SEPARATOR}{source}")
-}
-
-/// The table of a mirror, and its source if it is a member.
-#[must_use]
-pub fn split_member(name: &str) -> (&str, Option<&str>) {
-    let parts = name.split_once(SEPARATOR);
-    parts.map_or((name, None), |(table, source)| (table, Some(source)))
-}
-
-/// The entries of a table's members.
-pub fn members_of<'a, V>(
-    map: &'a BTreeMap<String, V>,
-    table: &str,
-) -> impl Iterator<Item = (&'a String, &'a V)> + use<'a, V> {
-    let prefix = member_name(table, "");
-    let later = map.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
-    later.take_while(move |(name, _)| name.starts_with(&prefix))
-}
 
 impl<D: Database> Driver<'_, D> {
     /// Tells the merged tables the columns of their sources. Returns those with columns that no source has any more.

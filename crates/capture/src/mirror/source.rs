@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use std::path::Path;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tidegate_change::{Error, Result, Warning};
 
 use super::state::{Capture, Mirror};
@@ -144,8 +145,13 @@ pub trait TableCopy: Send {
     async fn close(self: Box<Self>);
 }
 
+/// A mirror, and its source table if that exists.
+type MirrorWithSource<'a, T, S> = (Mirror<T>, Option<&'a S>);
+
+/// The changes of a mirror, and those of them that wait for [`Database::look_up`].
+type Translated<L> = (Changes, Option<L>);
+
 /// A connection for queries, and a stream of the log with its latest spool.
-#[async_trait]
 pub trait Database: Send + Sync + Sized {
     /// The tables that it is mirrored to.
     type Target: Target;
@@ -178,23 +184,27 @@ pub trait Database: Send + Sync + Sized {
     fn capture_mut(target: &mut Self::Target) -> &mut Capture<Self::Log, Self::Tracking>;
 
     /// Checks the database, and starts the stream at the earliest position that is needed.
-    async fn open(
-        target: &mut Self::Target,
+    fn open<'a>(
+        target: &'a mut Self::Target,
         address: Self::Address,
-        directory: &Path,
-    ) -> Result<Self>;
+        directory: &'a Path,
+    ) -> BoxFuture<'a, Result<Self>>;
 
     /// Restarts the stream at a table's position, or at the pipeline's.
-    async fn seek(&mut self, target: &mut Self::Target, position: Lsn) -> Result<()>;
+    fn seek<'a>(
+        &'a mut self,
+        target: &'a mut Self::Target,
+        position: Lsn,
+    ) -> BoxFuture<'a, Result<()>>;
 
     /// Ends its sessions.
-    async fn close(self) -> Result<()>;
+    fn close(self) -> BoxFuture<'static, Result<()>>;
 
     /// Whether queries still work.
-    async fn is_usable(&mut self) -> bool;
+    fn is_usable(&mut self) -> BoxFuture<'_, bool>;
 
     /// The end of the log. The stream passes it even if the database is idle.
-    async fn mark(&mut self) -> Result<Lsn>;
+    fn mark(&mut self) -> BoxFuture<'_, Result<Lsn>>;
 
     /// The end of the log when the catalog was last read.
     fn end(log: &Self::Log) -> Lsn;
@@ -203,76 +213,83 @@ pub trait Database: Send + Sync + Sized {
     fn position(&self) -> Lsn;
 
     /// Waits until the spool is full, has reached `until`, or the stream has failed.
-    async fn ready(&mut self, until: Option<Lsn>);
+    fn ready(&mut self, until: Option<Lsn>) -> BoxFuture<'_, ()>;
 
     /// Takes what has arrived as the latest spool.
-    async fn cut(&mut self) -> Result<Span>;
+    fn cut(&mut self) -> BoxFuture<'_, Result<Span>>;
 
     /// The keys of the tables whose rows the latest spool changes; none if it may change any table.
     fn touched(&self) -> Option<BTreeSet<u64>>;
     /// Notes the latest spool in the checkpoint, before any table commits it.
-    async fn record(&mut self, target: &mut Self::Target) -> Result<()>;
+    fn record<'a>(&'a mut self, target: &'a mut Self::Target) -> BoxFuture<'a, Result<()>>;
 
     /// Reads the latest spool, once, into the changes of each mirror. Each comes with its source, if that exists.
-    async fn translate(
-        &mut self,
-        target: &Self::Target,
-        mirrors: Vec<(Mirror<Self::Tracking>, Option<&Self::Table>)>,
-    ) -> Result<Vec<(Changes, Option<Self::Lookups>)>>;
+    fn translate<'a>(
+        &'a mut self,
+        target: &'a Self::Target,
+        mirrors: Vec<MirrorWithSource<'a, Self::Tracking, Self::Table>>,
+    ) -> BoxFuture<'a, Result<Vec<Translated<Self::Lookups>>>>;
 
     /// Completes changes from the database. Returns false if a row was gone.
-    async fn look_up(
-        &mut self,
+    fn look_up<'a>(
+        &'a mut self,
         lookups: Self::Lookups,
-        source: &Self::Table,
-        changes: &mut Changes,
-    ) -> Result<bool>;
+        source: &'a Self::Table,
+        changes: &'a mut Changes,
+    ) -> BoxFuture<'a, Result<bool>>;
 
     /// Lets the server remove the log before a position.
     fn confirm(&self, _position: Lsn) {}
 
     /// Checks that the log still has what is needed, and describes the tables that the pipeline selects.
-    async fn read_tables(&mut self, target: &mut Self::Target) -> Result<Vec<Self::Table>>;
+    fn read_tables<'a>(
+        &'a mut self,
+        target: &'a mut Self::Target,
+    ) -> BoxFuture<'a, Result<Vec<Self::Table>>>;
 
     /// Describes those of some tables that still exist, as far as [`SourceTable::has_shape_of`] needs.
-    async fn describe(
-        &mut self,
-        target: &Self::Target,
-        tables: &[&Self::Table],
-    ) -> Result<Vec<Self::Table>>;
+    fn describe<'a>(
+        &'a mut self,
+        target: &'a Self::Target,
+        tables: &'a [&'a Self::Table],
+    ) -> BoxFuture<'a, Result<Vec<Self::Table>>>;
 
     /// Fits a source to the settings and the key of a target table.
-    async fn adapt(target: &Self::Target, table: &str, source: Self::Table) -> Result<Self::Table>;
+    fn adapt<'a>(
+        target: &'a Self::Target,
+        table: &'a str,
+        source: Self::Table,
+    ) -> BoxFuture<'a, Result<Self::Table>>;
 
     /// Compares a mirror with its source and the latest spool, and updates what it tracks.
-    async fn follow(
-        &mut self,
-        mirror: &mut Mirror<Self::Tracking>,
-        source: &Self::Table,
-    ) -> Result<Followed>;
+    fn follow<'a>(
+        &'a mut self,
+        mirror: &'a mut Mirror<Self::Tracking>,
+        source: &'a Self::Table,
+    ) -> BoxFuture<'a, Result<Followed>>;
 
     /// Makes the log carry a table's changes. Returns false if it already did.
-    async fn publish(&mut self, _source: &Self::Table) -> Result<bool> {
-        Ok(false)
+    fn publish<'a>(&'a mut self, _source: &'a Self::Table) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move { Ok(false) })
     }
 
     /// A barrier passes once the transactions that wrote before [`Self::publish`] have ended.
-    async fn raise_barrier(&mut self) -> Result<u64> {
-        Ok(0)
+    fn raise_barrier(&mut self) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move { Ok(0) })
     }
 
     /// Every barrier below the result has passed.
-    async fn horizon(&mut self) -> Result<u64> {
-        Ok(u64::MAX)
+    fn horizon(&mut self) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move { Ok(u64::MAX) })
     }
 
     /// Describes the transactions that a barrier waits for.
-    async fn blockers(&mut self, _barrier: u64) -> Result<String> {
-        Ok(String::new())
+    fn blockers(&mut self, _barrier: u64) -> BoxFuture<'_, Result<String>> {
+        Box::pin(async move { Ok(String::new()) })
     }
 
     /// Whether queries see every transaction that was streamed. It may wait a moment.
-    async fn is_visible(&mut self) -> Result<bool>;
+    fn is_visible(&mut self) -> BoxFuture<'_, Result<bool>>;
 
     /// About how many bytes the checkpoint needs to track a source.
     fn tracked_bytes(source: &Self::Table) -> usize;
@@ -280,25 +297,27 @@ pub trait Database: Send + Sync + Sized {
     fn track(&self, source: &Self::Table) -> Self::Tracking;
 
     /// Starts reading. The snapshot of an exact copy is noted in `tracking`, so that the stream skips what it has.
-    async fn copy(
-        &mut self,
+    fn copy<'a>(
+        &'a mut self,
         source: Self::Table,
         plan: CopyPlan,
-        tracking: &mut Self::Tracking,
-    ) -> Result<Box<dyn TableCopy>>;
+        tracking: &'a mut Self::Tracking,
+    ) -> BoxFuture<'a, Result<Box<dyn TableCopy>>>;
 
     /// Reads the rows with some values, of a table that has [`SourceTable::references`]. None if a value has no literal.
-    async fn read_rows(
-        &mut self,
-        _source: &Self::Table,
+    fn read_rows<'a>(
+        &'a mut self,
+        _source: &'a Self::Table,
         _plan: CopyPlan,
-        _wanted: &[RowsWith],
-    ) -> Result<Option<Vec<Staged>>> {
-        Err(Error::internal(
-            "the database logs the actions of foreign keys",
-        ))
+        _wanted: &'a [RowsWith],
+    ) -> BoxFuture<'a, Result<Option<Vec<Staged>>>> {
+        Box::pin(async move {
+            Err(Error::internal(
+                "the database logs the actions of foreign keys",
+            ))
+        })
     }
 
     /// Whether a schema change waits for a lock on the table. All later queries wait behind it.
-    async fn is_awaited(&mut self, tracking: &Self::Tracking) -> Result<bool>;
+    fn is_awaited<'a>(&'a mut self, tracking: &'a Self::Tracking) -> BoxFuture<'a, Result<bool>>;
 }

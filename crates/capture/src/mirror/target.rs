@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use async_trait::async_trait;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
+pub use tidegate_change::pipeline::Lag;
 use tidegate_change::{Error, Result, Warning, WarningCode};
 
 use crate::{CopyPlan, Layout, Lsn, Ranges, RemoteFile, Staged};
@@ -28,27 +27,6 @@ pub struct Options {
     pub compare_interval: Duration,
     /// A single run compares each such table up to this size, even if it seems idle.
     pub once_rows_max: u64,
-}
-
-/// How far a table is behind its source.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Lag {
-    /// Offsets, files or versions that are not committed.
-    pub pending: u64,
-    /// The events in them, if known.
-    pub events: Option<u64>,
-    /// When the oldest of them was produced.
-    pub since_ms: Option<i64>,
-}
-
-impl Lag {
-    /// That of a table that has every change.
-    pub const NONE: Self = Self {
-        pending: 0,
-        events: Some(0),
-        since_ms: None,
-    };
 }
 
 /// What has happened to the tables since the last refresh.
@@ -160,7 +138,6 @@ pub struct Delivery {
 pub type Comparer = Box<dyn FnOnce(Vec<Staged>) -> BoxFuture<'static, Result<Vec<Staged>>> + Send>;
 
 /// The tables of a pipeline, and its checkpoint. A `table` may be a [member](super::member_name) of a merged one.
-#[async_trait]
 pub trait Target: Send + Sync {
     /// How it runs.
     fn options(&self) -> Options;
@@ -181,9 +158,9 @@ pub trait Target: Send + Sync {
     fn scratch(&self) -> Result<TempDir>;
 
     /// Reads the tables' positions.
-    async fn refresh(&mut self) -> Result<Refreshed>;
+    fn refresh(&mut self) -> BoxFuture<'_, Result<Refreshed>>;
     /// Saves the checkpoint.
-    async fn save(&mut self) -> Result<()>;
+    fn save(&mut self) -> BoxFuture<'_, Result<()>>;
     /// Records the tables' versions if they agree, or else why not. Returns whether that changed the checkpoint.
     fn note_level(&mut self, level: Level) -> bool;
     /// Checks that the checkpoint has room for a new table, which with other new ones needs so many bytes.
@@ -195,10 +172,14 @@ pub trait Target: Send + Sync {
     fn report(&mut self, news: News<'_>);
 
     /// Keeps a warning with a table.
-    async fn warn(&mut self, table: &str, warning: Warning) -> Result<()>;
+    fn warn<'a>(&'a mut self, table: &'a str, warning: Warning) -> BoxFuture<'a, Result<()>>;
 
     /// Removes a table's warnings whose cause has ended.
-    async fn withdraw(&mut self, table: &str, codes: &[WarningCode]) -> Result<()>;
+    fn withdraw<'a>(
+        &'a mut self,
+        table: &'a str,
+        codes: &'a [WarningCode],
+    ) -> BoxFuture<'a, Result<()>>;
 
     /// The tables that follow the log, in order.
     fn tables(&self) -> Vec<String>;
@@ -252,57 +233,72 @@ pub trait Target: Send + Sync {
     }
 
     /// What an existing table's settings allow.
-    async fn profile(&self, table: &str) -> Result<Profile>;
+    fn profile<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<Profile>>;
 
     /// Creates or alters a table for a new copy. `is_indexed` if an index of the source has the key.
-    async fn prepare(&mut self, table: &str, layout: &Layout, is_indexed: bool)
-    -> Result<Prepared>;
+    fn prepare<'a>(
+        &'a mut self,
+        table: &'a str,
+        layout: &'a Layout,
+        is_indexed: bool,
+    ) -> BoxFuture<'a, Result<Prepared>>;
 
     /// Returns the work of giving a table other columns, which may rewrite it.
-    async fn alter(
-        &mut self,
-        table: &str,
+    fn alter<'a>(
+        &'a mut self,
+        table: &'a str,
         alteration: Alteration,
-    ) -> Result<BoxFuture<'static, Result<Altered>>>;
+    ) -> BoxFuture<'a, Result<BoxFuture<'static, Result<Altered>>>>;
 
     /// Notes the columns of all members of a merged table.
-    async fn describe_members(&mut self, table: &str, layouts: BTreeMap<String, Layout>) -> Merged;
+    fn describe_members<'a>(
+        &'a mut self,
+        table: &'a str,
+        layouts: BTreeMap<String, Layout>,
+    ) -> BoxFuture<'a, Merged>;
 
     /// Removes the columns of a merged table that none of its members has.
-    async fn remove_unused_columns(&mut self, table: &str) -> Result<()>;
+    fn remove_unused_columns<'a>(&'a mut self, table: &'a str) -> BoxFuture<'a, Result<()>>;
 
     /// Applies a table's settings to logged changes, or to copied rows.
-    async fn convert(
-        &self,
-        table: &str,
-        layout: &Layout,
+    fn convert<'a>(
+        &'a self,
+        table: &'a str,
+        layout: &'a Layout,
         file: Staged,
         is_logged: bool,
-    ) -> Result<Option<Staged>>;
+    ) -> BoxFuture<'a, Result<Option<Staged>>>;
 
     /// Some of the source's columns in the live rows of a table; none if it lacks one. Rows outside `ranges` may be left out.
-    async fn stored_rows(
-        &self,
-        table: &str,
-        columns: &[String],
-        ranges: Option<&Ranges>,
-    ) -> Result<Option<BoxStream<'static, Result<RecordBatch>>>>;
+    fn stored_rows<'a>(
+        &'a self,
+        table: &'a str,
+        columns: &'a [String],
+        ranges: Option<&'a Ranges>,
+    ) -> BoxFuture<'a, Result<Option<BoxStream<'static, Result<RecordBatch>>>>>;
 
     /// Compares with the current version of a table, within the ranges of the plan if it has any.
-    async fn comparer(&self, table: &str, layout: &Layout, plan: &CopyPlan) -> Result<Comparer>;
+    fn comparer<'a>(
+        &'a self,
+        table: &'a str,
+        layout: &'a Layout,
+        plan: &'a CopyPlan,
+    ) -> BoxFuture<'a, Result<Comparer>>;
 
     /// Commits to all tables at once. Returns those that committed; the failures of the others are recorded.
-    async fn commit(&mut self, deliveries: BTreeMap<String, Delivery>) -> Result<BTreeSet<String>>;
+    fn commit(
+        &mut self,
+        deliveries: BTreeMap<String, Delivery>,
+    ) -> BoxFuture<'_, Result<BTreeSet<String>>>;
 }
 
 /// Other work of the pipeline, which takes its steps between two batches.
-#[async_trait]
 pub trait Background<T>: Send + Sync {
     /// Returns whether the checkpoint may have changed.
-    async fn step(&mut self, target: &mut T) -> Result<bool>;
+    fn step<'a>(&'a mut self, target: &'a mut T) -> BoxFuture<'a, Result<bool>>;
 
     /// Waits until a step has something to do.
-    async fn ready(&self, now: Duration);
+    fn ready(&self, now: Duration) -> BoxFuture<'_, ()>;
 
     /// Whether a single run may end.
     fn has_caught_up(&self, target: &T) -> bool;

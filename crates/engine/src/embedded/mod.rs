@@ -35,8 +35,8 @@ use tidegate_cluster::{
 use tidegate_delta::store::StepHook;
 use tidegate_expression::check_conditions;
 
-use crate::embedded::checkpoints::CheckpointReader;
 use crate::config::RAFT_DIRECTORY;
+use crate::embedded::checkpoints::CheckpointReader;
 use crate::embedded::upkeep::Upkeep;
 use crate::embedded::upkeep::optimize::Scheduling;
 use crate::lake::Lake;

@@ -2,48 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use futures::FutureExt;
 use tidegate_change::spec::SOURCE_TABLE;
 use tidegate_change::spec::alter::alter;
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::Reader;
 use tidegate_rpc::v1;
-use tidegate_server::Reader;
+use tidegate_stream::host::Host;
+use tidegate_stream::routing::names_its_table;
+use tidegate_stream::run::Failure;
+use tidegate_stream::spec::Target;
 
-use crate::host::Host;
-use crate::report::Failure;
-use crate::routing::names_its_table;
-use crate::spec::{PipelineSpec, Source, Target};
-use crate::{database, delta, files, kafka};
-
-/// Key columns and number of records by source table. The empty name counts invalid records.
-#[derive(Debug, Default)]
-pub(crate) struct Inventory(BTreeMap<String, (Vec<String>, Option<u64>)>);
-
-impl Inventory {
-    pub(crate) fn add(&mut self, source: &str, keys: Vec<String>, records: Option<u64>) {
-        if crate::routing::altered_table(source).is_some() {
-            return;
-        }
-        let (known, count) = self.0.entry(source.to_owned()).or_default();
-        if known.is_empty() {
-            *known = keys;
-        }
-        *count = records.map(|records| records + count.unwrap_or(0));
-    }
-}
+use crate::spec::{PipelineSpec, source_of};
 
 /// Lists the source's tables with their targets, and checks the spec of each target.
 ///
 /// # Errors
 /// An error of the source. Errors of single targets are in the result.
 pub async fn discover(host: &Host, spec: &PipelineSpec) -> Result<Vec<v1::PipelineRoute>> {
-    let inventory = match &spec.source {
-        Source::Unspecified => return Err(Source::missing()),
-        Source::Kafka(source) => kafka::inventory(host, spec, source).boxed(),
-        Source::Database(source) => database::inventory(host, spec, source).boxed(),
-        Source::Files(paths) => files::inventory(host, spec, paths).boxed(),
-        Source::Delta(table) => delta::inventory(host, table).boxed(),
-    };
+    let inventory = source_of(spec).discover(host, spec);
     let reader = host.sink.tables().reader();
     let (mut routes, mut derived) = (Vec::new(), BTreeMap::new());
     let inventory = inventory.await?.0;

@@ -1,17 +1,19 @@
 //! Creates and drops stored pipelines.
 
-use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::metadata::{PipelineChange, PipelineEventKind as Kind};
-use tidegate_server::stores::Address;
+use tidegate_change::{Code, Result};
+use tidegate_cluster::metadata::{PipelineChange, PipelineEventKind as Kind, PipelineRecord};
+use tidegate_engine::stores::Address;
+use tidegate_stream::checkpoint::published;
+use tidegate_stream::host::Host;
+use tidegate_stream::run::Report;
+use tidegate_stream::source::Cleanup;
+use tidegate_stream::spec::{Content, StreamSpec, Unspecified, local_path};
+use tidegate_stream::status;
+use tidegate_stream::status::history;
 
-use crate::database::Release;
-use crate::delta::is_location;
-use crate::files::local_path;
-use crate::host::Host;
-use crate::report::{Failure, Report};
-use crate::run::run_once;
-use crate::spec::{PipelineSpec, Source};
-use crate::{history, local, status};
+use super::run::run_once;
+use crate::saved::{local, parse_head};
+use crate::spec::{KINDS, PipelineSpec};
 
 /// Stores a pipeline, which the cluster then runs continuously. `by` names the client.
 ///
@@ -54,21 +56,6 @@ pub(crate) async fn set_paused(
     let event = history::requested(host.now_ms(), kind, text, by);
     let change = PipelineChange::SetPaused(is_paused).with(vec![event]);
     host.sink.change(name, change).await.map(drop)
-}
-
-/// Shows a stored pipeline as failed, for an error that cannot be saved in its checkpoint.
-pub(crate) async fn report_failure(host: &Host, name: &str, epoch: u64, error: &Error) {
-    let failure = Failure::from(error);
-    let record = host.sink.local_state().pipelines.get(name).cloned();
-    let known = record.and_then(|record| record.failure.as_deref().map(Failure::from));
-    if known.is_some_and(|known| history::is_repeat(&known, &failure)) {
-        return;
-    }
-    let event = Box::new(history::error(host.now_ms(), None, &failure));
-    let change = PipelineChange::Fail { epoch, event };
-    if let Err(error) = host.sink.change(name, change).await {
-        tracing::warn!(pipeline = name, %error, "failed to save the pipeline's status");
-    }
 }
 
 /// Processes the input that is new, then stores the pipeline in place of any of the same name.
@@ -131,24 +118,36 @@ pub fn stored_names(host: &Host) -> Vec<String> {
 pub async fn remove(host: &Host, name: &str) -> Result<()> {
     host.reject_foreground(name)?;
     let record = host.sink.state().await?.pipelines.get(name).cloned();
-    let release = Box::pin(Release::prepare(host, name, &record.unwrap_or_default())).await?;
+    let cleanups = prepare_release(host, name, &record.unwrap_or_default()).await?;
     host.sink.change(name, PipelineChange::Drop).await?;
-    local::withdraw(host.sink.tables().directory(), name)?;
-    match release {
-        Some(release) => Box::pin(release.finish(name)).await,
-        None => Ok(()),
+    published::withdraw(host.sink.tables().directory(), name)?;
+    for cleanup in cleanups {
+        cleanup.await?;
     }
+    Ok(())
+}
+
+/// Asks every kind of source what it must remove once the pipeline is dropped.
+async fn prepare_release(host: &Host, name: &str, record: &PipelineRecord) -> Result<Vec<Cleanup>> {
+    // An unreadable checkpoint must not prevent the drop.
+    let Ok(head) = parse_head(&record.checkpoint) else {
+        return Ok(Vec::new());
+    };
+    // A source that needs the file reports that it is missing.
+    let spec = local::spec_of(host, name, record).ok();
+    let mut cleanups = Vec::new();
+    for kind in &KINDS {
+        cleanups.extend((kind.release)(host, name, &head, spec.as_ref()).await?);
+    }
+    Ok(cleanups)
 }
 
 /// Rejects a source that may not be read, before anything about it is stored. It need not exist yet.
-pub(crate) fn check_source(host: &Host, spec: &PipelineSpec) -> Result<()> {
-    let locations = match &spec.source {
-        Source::Unspecified => return Err(Source::missing()),
-        Source::Files(paths) => paths.as_slice(),
-        Source::Delta(table) if is_location(table) => std::slice::from_ref(table),
-        Source::Delta(_) | Source::Kafka(_) | Source::Database(_) => &[],
-    };
-    for location in locations {
+pub(crate) fn check_source(host: &Host, spec: &StreamSpec) -> Result<()> {
+    if spec.source.content() == Content::Unspecified {
+        return Err(Unspecified::error());
+    }
+    for location in spec.source.locations() {
         if Address::is_one(location)
             || (location.contains("://") && !location.starts_with("file://"))
         {

@@ -1,60 +1,15 @@
 //! Runs a pipeline until it has caught up or is stopped, restarting its source after transient errors.
 
-use std::fmt;
-use std::sync::Arc;
-
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tidegate_change::{BatchResult, Code, Digest, Kind, Result};
-use tidegate_cluster::Cancellation;
+use tidegate_change::{Code, Kind, Result};
+use tidegate_stream::host::{Host, backoff};
+use tidegate_stream::run::{Event, Failure, Report, RunOptions};
+use tidegate_stream::session::Session;
+use tidegate_stream::spec::StreamSpec;
 
-use crate::activity::Activity;
-use crate::host::{Host, backoff};
-use crate::report::{Failure, Report};
-use crate::session::Session;
-use crate::spec::{PipelineSpec, Source};
-use crate::{database, delta, files, kafka, local};
-
-/// Progress of a run.
-#[derive(Clone, Copy, Debug)]
-pub enum Event<'a> {
-    /// One batch was committed to these tables.
-    Committed(&'a [BatchResult]),
-    /// A table or the source failed, and the run continues.
-    Failed(&'a Failure),
-    /// Input was left for later.
-    Notice(&'a str),
-    /// A step of a long operation, such as a copy.
-    Progress(&'a str),
-    /// A lasting warning was raised outside a batch.
-    Warned(&'a str),
-}
-
-/// Receives the progress of a run.
-pub type Observer = Arc<dyn Fn(Event<'_>) + Send + Sync>;
-
-/// How to run a pipeline.
-#[derive(Clone, Default)]
-pub struct RunOptions {
-    /// Stop after the input that exists at the start.
-    pub once: bool,
-    /// Stops the run after the current batch.
-    pub stop: Cancellation,
-    /// Receives progress. Without it, failures are logged.
-    pub observer: Option<Observer>,
-    /// Digest of the stored definition, for a pipeline that the cluster runs. It retries after any error.
-    pub definition: Option<Digest>,
-    /// Counts the triggers and the time of the batches.
-    pub activity: Activity,
-}
-
-impl fmt::Debug for RunOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RunOptions")
-            .field("once", &self.once)
-            .finish_non_exhaustive()
-    }
-}
+use crate::saved::local;
+use crate::spec::{PipelineSpec, empty_checkpoint, source_of};
 
 /// Processes the input that is new, then returns.
 ///
@@ -83,7 +38,7 @@ pub fn run(
     options: RunOptions,
 ) -> BoxFuture<'static, Result<Report>> {
     let (sink, is_command) = (host.sink.clone(), options.definition.is_none());
-    let running = own(host.clone(), spec.clone(), options).boxed();
+    let running = own(host.clone(), StreamSpec::clone(spec), options).boxed();
     async move {
         let report = running.await;
         if is_command {
@@ -96,9 +51,9 @@ pub fn run(
     .boxed()
 }
 
-async fn own(mut host: Host, spec: PipelineSpec, options: RunOptions) -> Result<Report> {
+async fn own(mut host: Host, spec: StreamSpec, options: RunOptions) -> Result<Report> {
     if options.definition.is_none() {
-        crate::manage::check_source(&host, &spec)?;
+        super::manage::check_source(&host, &spec)?;
     }
     if options.once {
         host.reject_foreground(spec.name())?;
@@ -106,17 +61,12 @@ async fn own(mut host: Host, spec: PipelineSpec, options: RunOptions) -> Result<
         host.sink.maintain_in_background()?;
     }
     let _running = local::mark_running(&host, &spec)?;
-    let source = spec.source.clone();
-    let mut session = Session::claim(host, spec.clone(), options.clone()).await?;
+    let mut session =
+        Session::claim(host, spec.clone(), options.clone(), empty_checkpoint()).await?;
     let mut failures = 0;
     loop {
-        let outcome = match &source {
-            Source::Unspecified => Err(Source::missing()),
-            Source::Kafka(spec) => kafka::run(&mut session, spec).boxed().await,
-            Source::Database(spec) => database::run(&mut session, spec).boxed().await,
-            Source::Files(paths) => files::run(&mut session, paths).boxed().await,
-            Source::Delta(table) => delta::run(&mut session, table).boxed().await,
-        };
+        let outcome;
+        (session, outcome) = source_of(&spec).run(session).await;
         let Err(error) = outcome else { break };
         match error.code() {
             Code::Cancelled if !options.once => break,

@@ -3,14 +3,14 @@
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineChange, PipelineRecord};
 use tidegate_rpc::v1;
+use tidegate_source_database::RECOPY;
+use tidegate_stream::host::Host;
+use tidegate_stream::run::RunOptions;
+use tidegate_stream::session::Session;
+use tidegate_stream::spec::StreamSpec;
 
-use crate::database::{self, RECOPY};
-use crate::host::Host;
-use crate::kafka::Kafka;
-use crate::run::RunOptions;
-use crate::session::Session;
-use crate::spec::{PipelineSpec, Source};
-use crate::{history, local, log};
+use crate::saved::local;
+use crate::spec::{self, empty_checkpoint, source_of};
 
 /// Moves the positions of a pipeline's tables in its source, and returns the moves. `by` names the client.
 ///
@@ -26,35 +26,38 @@ pub async fn seek(
     let _turn = host.foreground_turn(name).await;
     let known = record(host, name).await?;
     let spec = spec_of(host, request, &known)?;
-    // None for a database, whose only move is a new copy.
-    let kafka = match &spec.source {
-        Source::Database(_) => None,
-        _ if request.to == RECOPY => {
-            let message = format!("pipeline {name}: only a database source can be copied again");
-            return Err(Error::new(Code::Unsupported, message));
-        }
-        Source::Kafka(kafka) => Some(Kafka::connect(host, &spec, kafka)?),
-        _ => {
-            let message = format!("pipeline {name}: only a Kafka source has positions to move");
-            return Err(Error::new(Code::Unsupported, message));
-        }
-    };
-    let kafka = kafka.as_ref();
+    if request.to == RECOPY && !spec.reads_database() {
+        let message = format!("pipeline {name}: only a database source can be copied again");
+        return Err(Error::new(Code::Unsupported, message));
+    }
+    let source = source_of(&spec);
     // Planned first, so that an invalid request disturbs nothing.
     let plan = v1::SeekPipelineRequest {
         dry_run: true,
         ..request.clone()
     };
-    let mut session = Session::of(host.clone(), spec.clone(), RunOptions::default(), &known)?;
+    let mut session = Session::of(
+        host.clone(),
+        spec.clone(),
+        RunOptions::default(),
+        empty_checkpoint(),
+        &known,
+    )?;
     session.is_read_only = true;
-    let moves = Box::pin(execute(&mut session, kafka, &plan, by)).await?;
+    let moves = source.seek(&mut session, &plan, by).await?;
     if request.dry_run {
         return Ok(moves);
     }
     if known.definition.is_none() {
         let _running = local::mark_running(host, &spec)?;
-        let mut session = Session::claim(host.clone(), spec, RunOptions::default()).await?;
-        return Box::pin(execute(&mut session, kafka, request, by)).await;
+        let mut session = Session::claim(
+            host.clone(),
+            spec.clone(),
+            RunOptions::default(),
+            empty_checkpoint(),
+        )
+        .await?;
+        return source.seek(&mut session, request, by).await;
     }
     // Pausing fences the owner, and leaves an epoch that nobody else holds.
     host.sink
@@ -66,8 +69,14 @@ pub async fn seek(
             let message = format!("pipeline {name}: it was changed during the seek");
             return Err(Error::new(Code::Fenced, message));
         }
-        let mut session = Session::of(host.clone(), spec, RunOptions::default(), &paused)?;
-        execute(&mut session, kafka, request, by).await
+        let mut session = Session::of(
+            host.clone(),
+            spec.clone(),
+            RunOptions::default(),
+            empty_checkpoint(),
+            &paused,
+        )?;
+        source.seek(&mut session, request, by).await
     };
     let moved = Box::pin(moved).await;
     // An operator may have paused it meanwhile.
@@ -76,22 +85,6 @@ pub async fn seek(
     let resume = PipelineChange::SetPaused(is_paused);
     let resumed = host.sink.change(name, resume).await;
     moved.and_then(|moves| resumed.map(|_| moves))
-}
-
-async fn execute(
-    session: &mut Session,
-    kafka: Option<&Kafka>,
-    request: &v1::SeekPipelineRequest,
-    by: Option<&str>,
-) -> Result<Vec<v1::PipelineMove>> {
-    let Some(kafka) = kafka else {
-        let moves = database::recopy(session, request, by)?;
-        return session.save().await.map(|()| moves);
-    };
-    let moves = Box::pin(log::seek(session, kafka, request)).await?;
-    session.note(history::seek(session.host.now_ms(), request, &moves, by));
-    session.save_events().await?;
-    Ok(moves)
 }
 
 async fn record(host: &Host, name: &str) -> Result<PipelineRecord> {
@@ -104,10 +97,10 @@ fn spec_of(
     host: &Host,
     request: &v1::SeekPipelineRequest,
     record: &PipelineRecord,
-) -> Result<PipelineSpec> {
+) -> Result<StreamSpec> {
     let name = &request.name;
     let spec = match (&record.definition, &request.spec) {
-        (Some(text), None) | (None, Some(text)) => PipelineSpec::from_yaml(text)?,
+        (Some(text), None) | (None, Some(text)) => spec::parse(text)?,
         (Some(_), Some(_)) => {
             let message = format!("pipeline {name}: it is stored in the cluster");
             let error = Error::new(Code::InvalidArgument, message);

@@ -4,11 +4,12 @@ use tidegate_change::{Code, Error, LastingWarning, LastingWarnings, Result};
 use tidegate_cluster::metadata::{PartChanges, PipelineChange, PipelineRecord};
 use tidegate_rpc::v1;
 use tidegate_rpc::warning::convert_warnings;
+use tidegate_stream::checkpoint::published::StatusFiles;
+use tidegate_stream::host::Host;
+use tidegate_stream::run::Failure;
+use tidegate_stream::status;
 
-use crate::checkpoint::Checkpoint;
-use crate::host::Host;
-use crate::local::StatusFiles;
-use crate::status;
+use crate::saved::parse_head;
 
 /// A new owner can claim the pipeline between the fence and the save.
 const TRIES_MAX: usize = 8;
@@ -31,7 +32,7 @@ pub async fn acknowledge(host: &Host, name: &str, codes: &[String]) -> Result<Ve
 
 async fn try_acknowledge(host: &Host, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
     let known = record(host, name).await?;
-    let mut warnings = Checkpoint::parse(&known.checkpoint)?.warnings;
+    let mut warnings = parse_head(&known.checkpoint)?.warnings;
     if warnings.acknowledge(codes).is_empty() {
         return Ok(Vec::new());
     }
@@ -46,7 +47,7 @@ async fn try_acknowledge(host: &Host, name: &str, codes: &[String]) -> Result<Ve
         let message = format!("pipeline {name}: it has a new owner");
         return Err(Error::new(Code::Fenced, message));
     }
-    let mut checkpoint = Checkpoint::parse(&fenced.checkpoint)?;
+    let mut checkpoint = parse_head(&fenced.checkpoint)?;
     let acknowledged = checkpoint.warnings.acknowledge(codes);
     let save = match fenced.parts.saved().is_empty() {
         true => PipelineChange::Save {
@@ -76,6 +77,6 @@ pub fn add_table_warnings(table: &mut v1::PipelineTable, warnings: Result<Lastin
     match warnings {
         Ok(warnings) => table.warnings = convert_warnings(warnings.into_vec()),
         Err(error) if error.code() == Code::TableNotFound || table.error.is_some() => {}
-        Err(error) => table.error = Some(crate::Failure::from(&error).into()),
+        Err(error) => table.error = Some(Failure::from(&error).into()),
     }
 }

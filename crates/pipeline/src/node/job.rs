@@ -6,13 +6,15 @@ use std::time::Duration;
 use tidegate_change::{Code, Error, Kind, Result};
 use tidegate_cluster::metadata::{NodeId, PipelineChange, PipelineRecord};
 use tidegate_server::extension::NodeHandle;
+use tidegate_stream::host::{Host, backoff, sleep};
+use tidegate_stream::run::{Failure, RunOptions};
+use tidegate_stream::status;
+use tidegate_stream::status::history;
 use tokio::task::JoinHandle;
 
-use crate::host::{Host, backoff, sleep};
-use crate::report::Failure;
-use crate::run::{RunOptions, run};
+use crate::commands::run::run;
+use crate::commands::watch;
 use crate::spec::PipelineSpec;
-use crate::{history, manage, watch};
 
 /// How long a stopped job may take to finish its batch. Then it is abandoned, and the next claim fences it.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -141,7 +143,7 @@ impl Task {
         let backing_off = async {
             // An election is no failure of the pipeline, which stays `starting`.
             if let Some(epoch) = self.epoch().filter(|_| error.kind() != Kind::Unavailable) {
-                manage::report_failure(&self.host, &self.name, epoch, &error).await;
+                status::report_failure(&self.host, &self.name, epoch, &error).await;
             }
             sleep(backoff(2)).await;
             Ok(())

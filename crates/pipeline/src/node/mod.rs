@@ -5,7 +5,6 @@
 //! and the console, with the `samples` of past lag and the `setup` of mirrors.
 
 mod job;
-mod messages;
 mod monitor;
 mod placer;
 mod presence;
@@ -19,8 +18,8 @@ use std::sync::Arc;
 use tidegate_change::Result;
 use tidegate_rpc::v1::pipeline_service_server::PipelineServiceServer;
 use tidegate_server::extension::{Extensions, NodeHandle};
+use tidegate_stream::host::Host;
 
-use crate::host::Host;
 use monitor::Monitor;
 use service::PipelineApi;
 

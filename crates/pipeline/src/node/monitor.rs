@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tidegate_change::{LastingWarning, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineRecord, State};
 use tidegate_rpc::time::timestamp_ms;
@@ -14,13 +14,15 @@ use tidegate_server::extension::{
     LagSample, MirrorCheck, MirrorRequest, PipelineEventView, PipelineMonitor, PipelineTableView,
     PipelineView,
 };
+use tidegate_stream::host::{Host, sleep};
+use tidegate_stream::run::Failure;
+use tidegate_stream::status::{Status, listed, not_found};
 
 use super::samples::Samples;
 use super::setup;
-use crate::host::{Host, sleep};
-use crate::report::Failure;
-use crate::status::{Status, listed, not_found};
-use crate::{definition, manage, warnings};
+use crate::commands::{manage, warnings};
+use crate::saved;
+use crate::saved::definition;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// A sample parses all checkpoints, so the interval is added again for each such amount of them.
@@ -60,7 +62,7 @@ impl Monitor {
         let mut earlier = std::mem::take(&mut *samples);
         for (name, record) in listed(&self.host, &state) {
             // `pipelines` reports a record that cannot be parsed.
-            let Ok(status) = Status::of_record(&self.host, name, record) else {
+            let Ok(status) = saved::status_of(&self.host, name, record) else {
                 continue;
             };
             let mut earlier = earlier.remove(name).unwrap_or_default();
@@ -132,38 +134,41 @@ fn view(host: &Host, status: &Status<'_>, now_ms: i64) -> PipelineView {
     }
 }
 
-#[async_trait]
 impl PipelineMonitor for Monitor {
-    async fn pipelines(&self) -> Result<Vec<PipelineView>> {
-        let (state, now_ms) = (self.host.sink.local_state(), self.host.now_ms());
-        listed(&self.host, &state)
-            .map(|(name, record)| {
-                Ok(view(
-                    &self.host,
-                    &Status::of_record(&self.host, name, record)?,
-                    now_ms,
-                ))
-            })
-            .collect()
+    fn pipelines(&self) -> BoxFuture<'_, Result<Vec<PipelineView>>> {
+        Box::pin(async move {
+            let (state, now_ms) = (self.host.sink.local_state(), self.host.now_ms());
+            listed(&self.host, &state)
+                .map(|(name, record)| {
+                    Ok(view(
+                        &self.host,
+                        &saved::status_of(&self.host, name, record)?,
+                        now_ms,
+                    ))
+                })
+                .collect()
+        })
     }
 
-    async fn events(&self, name: &str) -> Result<Vec<PipelineEventView>> {
-        let view = |event: PipelineEvent| PipelineEventView {
-            time_ms: event.time_ms,
-            kind: event.kind.name().to_owned(),
-            table: event.table,
-            message: event.message,
-            code: event.code,
-            hint: event.hint,
-            by: event.by,
-            node: event.node.map(|node| node.to_string()),
-        };
-        let record = self.record(name)?;
-        Ok(record.history.events().iter().cloned().map(view).collect())
+    fn events<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<PipelineEventView>>> {
+        Box::pin(async move {
+            let view = |event: PipelineEvent| PipelineEventView {
+                time_ms: event.time_ms,
+                kind: event.kind.name().to_owned(),
+                table: event.table,
+                message: event.message,
+                code: event.code,
+                hint: event.hint,
+                by: event.by,
+                node: event.node.map(|node| node.to_string()),
+            };
+            let record = self.record(name)?;
+            Ok(record.history.events().iter().cloned().map(view).collect())
+        })
     }
 
-    async fn definition(&self, name: &str) -> Result<serde_json::Value> {
-        definition::of_record(&self.host, name, &*self.record(name)?)
+    fn definition<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<serde_json::Value>> {
+        Box::pin(async move { definition::of_record(&self.host, name, &*self.record(name)?) })
     }
 
     fn lag_history(&self, name: &str) -> BTreeMap<String, Vec<LagSample>> {
@@ -174,19 +179,35 @@ impl PipelineMonitor for Monitor {
             .collect()
     }
 
-    async fn set_paused(&self, name: &str, is_paused: bool, by: &str) -> Result<()> {
-        manage::set_paused(&self.host, name, is_paused, Some(by)).await
+    fn set_paused<'a>(
+        &'a self,
+        name: &'a str,
+        is_paused: bool,
+        by: &'a str,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(manage::set_paused(&self.host, name, is_paused, Some(by)))
     }
 
-    async fn acknowledge(&self, name: &str, codes: &[String]) -> Result<Vec<LastingWarning>> {
-        warnings::acknowledge(&self.host, name, codes).await
+    fn acknowledge<'a>(
+        &'a self,
+        name: &'a str,
+        codes: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<LastingWarning>>> {
+        Box::pin(warnings::acknowledge(&self.host, name, codes))
     }
 
-    async fn check_mirror(&self, request: &MirrorRequest) -> Result<MirrorCheck> {
-        Box::pin(setup::check(&self.host, request)).await
+    fn check_mirror<'a>(
+        &'a self,
+        request: &'a MirrorRequest,
+    ) -> BoxFuture<'a, Result<MirrorCheck>> {
+        Box::pin(setup::check(&self.host, request))
     }
 
-    async fn start_mirror(&self, request: &MirrorRequest, by: &str) -> Result<String> {
-        Box::pin(setup::start(&self.host, request, by)).await
+    fn start_mirror<'a>(
+        &'a self,
+        request: &'a MirrorRequest,
+        by: &'a str,
+    ) -> BoxFuture<'a, Result<String>> {
+        Box::pin(setup::start(&self.host, request, by))
     }
 }

@@ -12,10 +12,9 @@ use tidegate_cluster::metadata::{
 };
 use tidegate_cluster::placement::{Availability, PipelineDemand, pipeline_moves};
 use tidegate_server::extension::NodeHandle;
-
-use crate::host::{Host, sleep};
-use crate::parts::table_names;
-use crate::status::stored;
+use tidegate_stream::checkpoint::parts::table_names;
+use tidegate_stream::host::{Host, sleep};
+use tidegate_stream::status::stored;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often loads and targets are compared while nodes and pipelines stay the same.

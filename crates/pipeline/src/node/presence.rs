@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use tidegate_cluster::metadata::{Absence, Presence};
 use tidegate_server::extension::NodeHandle;
-
-use crate::host::{Host, sleep};
+use tidegate_stream::host::{Host, sleep};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 

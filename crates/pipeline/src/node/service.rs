@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use tidegate_change::{Code, Error, LastingWarnings, Result};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PipelineRecord, State};
@@ -12,15 +11,21 @@ use tidegate_rpc::v1::pipeline_service_server::PipelineService;
 use tidegate_rpc::warning::convert_warnings;
 use tidegate_server::access::Caller;
 use tidegate_server::extension::NodeHandle;
+use tidegate_server::grpc_methods;
+use tidegate_stream::host::Host;
+use tidegate_stream::run::{Failure, RunOptions};
+use tidegate_stream::status;
+use tidegate_stream::status::history;
 use tonic::{Request, Response, Status};
 
-use crate::checkpoint::Checkpoint;
-use crate::host::Host;
-use crate::report::Failure;
-use crate::run::{RunOptions, run};
+use crate::commands::discover::discover;
+use crate::commands::run::run;
+use crate::commands::seek::seek;
+use crate::commands::{manage, warnings};
+use crate::saved;
+use crate::saved::versions::{Saved, failing, source_position};
+use crate::saved::{definition, local, parse_head};
 use crate::spec::PipelineSpec;
-use crate::versions::{Saved, failing, source_position};
-use crate::{definition, discover, history, local, manage, status, warnings};
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -49,9 +54,7 @@ impl PipelineApi {
     fn listed(&self, state: &State) -> Result<Vec<v1::Pipeline>> {
         let now_ms = self.host.now_ms();
         status::listed(&self.host, state)
-            .map(|(name, record)| {
-                Ok(status::Status::of_record(&self.host, name, record)?.summary(now_ms))
-            })
+            .map(|(name, record)| Ok(saved::status_of(&self.host, name, record)?.summary(now_ms)))
             .collect()
     }
 
@@ -62,7 +65,7 @@ impl PipelineApi {
 
     async fn status(&self, name: &str) -> Result<v1::Pipeline> {
         let record = self.record(name).await?;
-        Ok(status::Status::of_record(&self.host, name, &record)?.detailed(self.host.now_ms()))
+        Ok(saved::status_of(&self.host, name, &record)?.detailed(self.host.now_ms()))
     }
 
     async fn versions(
@@ -78,7 +81,7 @@ impl PipelineApi {
             .map(|own| failing(&Failure::from(own)));
         let saved = Saved {
             name,
-            head: Checkpoint::parse(&record.checkpoint)?,
+            head: parse_head(&record.checkpoint)?,
             parts: record.parts.saved(),
             idle: failure.or_else(|| record.is_paused.then(|| "it is paused".to_owned())),
         };
@@ -96,8 +99,7 @@ impl PipelineApi {
     }
 }
 
-#[async_trait]
-impl PipelineService for PipelineApi {
+impl PipelineApi {
     async fn create_pipeline(
         &self,
         request: Request<v1::CreatePipelineRequest>,
@@ -214,7 +216,7 @@ impl PipelineService for PipelineApi {
     ) -> Reply<v1::SeekPipelineResponse> {
         let by = client(&request);
         let (node, host, request) = (self.node.clone(), self.host.clone(), request.into_inner());
-        let work = async move { Box::pin(crate::seek(&host, &request, by.as_deref())).await };
+        let work = async move { Box::pin(seek(&host, &request, by.as_deref())).await };
         // In its own task, so that a caller who disconnects does not leave the pipeline paused.
         let moves = tokio::spawn(async move { node.run(work).await }).await;
         let moves =
@@ -262,5 +264,25 @@ impl PipelineService for PipelineApi {
                 .await
                 .map(|routes| v1::DiscoverPipelineResponse { routes }),
         )
+    }
+}
+
+impl PipelineService for PipelineApi {
+    grpc_methods! {
+        PipelineApi:
+        fn create_pipeline(v1::CreatePipelineRequest) -> v1::Pipeline;
+        fn list_pipelines(v1::ListPipelinesRequest) -> v1::ListPipelinesResponse;
+        fn get_pipeline(v1::GetPipelineRequest) -> v1::Pipeline;
+        fn list_pipeline_events(v1::ListPipelineEventsRequest) -> v1::ListPipelineEventsResponse;
+        fn get_pipeline_definition(v1::GetPipelineDefinitionRequest) -> v1::GetPipelineDefinitionResponse;
+        fn get_pipeline_versions(v1::GetPipelineVersionsRequest) -> v1::PipelineVersions;
+        fn get_source_position(v1::GetSourcePositionRequest) -> v1::GetSourcePositionResponse;
+        fn acknowledge_pipeline_warnings(v1::AcknowledgePipelineWarningsRequest) -> v1::AcknowledgePipelineWarningsResponse;
+        fn pause_pipeline(v1::PausePipelineRequest) -> v1::Pipeline;
+        fn resume_pipeline(v1::ResumePipelineRequest) -> v1::Pipeline;
+        fn seek_pipeline(v1::SeekPipelineRequest) -> v1::SeekPipelineResponse;
+        fn drop_pipeline(v1::DropPipelineRequest) -> v1::DropPipelineResponse;
+        fn run_pipeline(v1::RunPipelineRequest) -> v1::RunPipelineResponse;
+        fn discover_pipeline(v1::DiscoverPipelineRequest) -> v1::DiscoverPipelineResponse;
     }
 }

@@ -5,11 +5,13 @@ use tidegate_change::{Code, Error, Kind, Result};
 use tidegate_rpc::v1::PipelineRoute;
 use tidegate_server::config::SecretPlace;
 use tidegate_server::extension::{MirrorCheck, MirrorObstacle, MirrorRequest, MirrorTable};
+use tidegate_stream::host::Host;
+use tidegate_stream::run::Failure;
+use tidegate_stream::spec::invalid;
 
-use crate::host::Host;
-use crate::report::Failure;
-use crate::spec::{MirrorFile, PipelineSpec, invalid};
-use crate::{discover, manage};
+use crate::commands::discover::discover;
+use crate::commands::manage;
+use crate::spec::{MirrorFile, PipelineSpec};
 
 /// Longer than a table's name can be in either database.
 const NO_NAME_CHARACTERS: usize = 65;

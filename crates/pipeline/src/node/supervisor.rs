@@ -8,10 +8,10 @@ use std::time::Duration;
 use tidegate_change::Result;
 use tidegate_cluster::metadata::{Absence, PipelineChange, Presence};
 use tidegate_server::extension::NodeHandle;
+use tidegate_stream::host::{Host, sleep};
 
 use super::job::Job;
 use super::presence;
-use crate::host::{Host, sleep};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a node that shuts down waits for the cluster, which may be shutting down too.

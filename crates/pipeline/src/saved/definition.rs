@@ -4,11 +4,10 @@ use serde_json::Value;
 use tidegate_capture::Address;
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::PipelineRecord;
-use tidegate_server::config::SecretPlace;
+use tidegate_engine::config::SecretPlace;
+use tidegate_stream::host::Host;
+use tidegate_stream::spec::is_secret;
 use url::Url;
-
-use crate::host::Host;
-use crate::spec::is_secret;
 
 const MASK: &str = "REDACTED";
 

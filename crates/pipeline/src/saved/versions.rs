@@ -3,40 +3,24 @@
 use std::path::Path;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tidegate_change::clock::{Clock, SystemClock};
-use tidegate_change::{Code, Error, Result, TableVersion};
-use tidegate_cluster::metadata::TableId;
+use tidegate_change::{Code, Error, Result};
+use tidegate_engine::Reader;
 use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
-use tidegate_server::Reader;
+use tidegate_stream::checkpoint::parts::Parts;
+use tidegate_stream::checkpoint::{Checkpoint, published};
+use tidegate_stream::host::sleep;
+use tidegate_stream::run::Failure;
+use tidegate_stream::spec::StreamSpec;
 
-use crate::checkpoint::Checkpoint;
-use crate::host::sleep;
-use crate::parts::Parts;
-use crate::report::Failure;
-use crate::spec::{PipelineSpec, Source};
-use crate::{database, local};
+use super::local;
+use super::parse_head;
+use crate::spec::{PipelineSpec, source_of};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The wait between two readings of a large status file is at least this many times as long as one.
 const REST_FACTOR: u32 = 5;
-
-/// A batch that all tables completed.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Completed {
-    /// Its end in the log of a database, as a number and in the database's notation.
-    pub(crate) position: Option<(i64, String)>,
-    pub(crate) time_ms: i64,
-}
-
-/// A table after that batch.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct CompletedTable {
-    pub(crate) id: TableId,
-    pub(crate) version: TableVersion,
-    pub(crate) is_exact: bool,
-}
 
 /// A checkpoint, of which only the head has been parsed.
 pub(crate) struct Saved<'a> {
@@ -120,15 +104,9 @@ pub(crate) fn failing(error: &Failure) -> String {
 }
 
 /// The end of the log in a pipeline's database. `head` is that of its checkpoint.
-pub(crate) async fn source_position(spec: &PipelineSpec, head: &str) -> Result<i64> {
-    let Source::Database(source) = &spec.source else {
-        return Err(no_log(spec.name()));
-    };
-    let reached = Checkpoint::parse(head)?.mysql.position.map(|own| own.0);
-    let mut reader = database::Reader::open(&source.address()?).await?;
-    let position = reader.position(false, reached).await;
-    reader.close().await;
-    position
+pub(crate) async fn source_position(spec: &StreamSpec, head: &str) -> Result<i64> {
+    let position = source_of(spec).log_end(&parse_head(head)?).await?;
+    position.ok_or_else(|| no_log(spec.name()))
 }
 
 /// The versions of a pipeline in a local data directory, unless they are before `min_position`. Takes no lock.
@@ -142,11 +120,11 @@ pub fn local_versions(
     min_position: Option<i64>,
 ) -> Result<v1::PipelineVersions> {
     local::require_known(data, name)?;
-    let is_stopped = min_position.is_some() && !local::is_running(data, name)?;
-    let (head, parts) = local::read_checkpoint(data, name)?;
+    let is_stopped = min_position.is_some() && !published::is_running(data, name)?;
+    let (head, parts) = published::read_checkpoint(data, name)?;
     let saved = Saved {
         name,
-        head: Checkpoint::parse(&head)?,
+        head: parse_head(&head)?,
         parts: &parts,
         idle: is_stopped.then(|| "it is not running".to_owned()),
     };
@@ -164,7 +142,7 @@ pub async fn wait_for_local(
     timeout: Duration,
 ) -> Result<v1::PipelineVersions> {
     let spec = PipelineSpec::from_yaml(&local::local_definition(data, name)?.to_string())?;
-    let (head, _) = local::read_checkpoint(data, name)?;
+    let (head, _) = published::read_checkpoint(data, name)?;
     let position = Box::pin(source_position(&spec, &head)).await?;
     let now = || Duration::from_nanos(SystemClock.monotonic_ns());
     let start = now();

@@ -1,3 +1,5 @@
+use tidegate_stream::spec::Target;
+
 use super::*;
 
 fn spec(source: &str, tables: &str) -> Result<PipelineSpec> {
@@ -65,7 +67,7 @@ fn a_kept_name_with_unknown_sources_belongs_to_the_source_without_another_table(
     let source = "{postgres: {url: 'env:URL'}}";
     let spec = spec(source, "[{match: 'public.*', name: 'shop.{table}'}]").unwrap();
     let tables = ["shop.__", "shop.u5ba2u6237"].map(|name| (name.to_owned(), Default::default()));
-    let spec = spec.keeping_names(tables);
+    let spec = PipelineSpec(spec.0.keeping_names(tables));
     assert_eq!(names(&spec, "public.订单"), ["shop.__"]);
     assert_eq!(names(&spec, "public.客户"), ["shop.u5ba2u6237"]);
 }

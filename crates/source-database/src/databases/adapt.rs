@@ -3,11 +3,10 @@
 use tidegate_capture::mirror::split_member;
 use tidegate_change::Result;
 use tidegate_change::spec::SOURCE_TABLE;
+use tidegate_stream::session::Session;
+use tidegate_stream::spec::Target;
 
-use crate::session::Session;
-use crate::spec::Target;
-
-pub(super) trait Adapt: Sized {
+pub(crate) trait Adapt: Sized {
     fn has_key(&self) -> bool;
 
     /// Gives it the target's `keys`, or else a unique index as its key, which is the `stored` one if possible. Fails if

@@ -20,12 +20,13 @@ use tidegate_capture::{
 };
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::format::Feature;
+use tidegate_stream::host::Host;
+use tidegate_stream::session::Session;
+use tidegate_stream::spec::StreamSpec;
 use tokio::sync::Semaphore;
 
-use super::reader::{Reader, Selection};
-use crate::host::Host;
-use crate::session::Session;
-use crate::spec::{PipelineSpec, Source};
+use crate::rows::{Reader, Selection};
+use crate::spec::{DatabaseSettings, DatabaseSpec};
 
 /// A smaller table is read in less time than it takes to divide it.
 const ROWS_MIN: u64 = 5 * FIRST_ROWS as u64;
@@ -58,15 +59,17 @@ fn json(value: &impl Serialize) -> Result<String> {
         .map_err(|e| Error::internal("failed to describe a copied range").with_source(e))
 }
 
-/// Reads a range of a database on a worker, as a [`tidegate_server::RangeReader`].
+/// Reads a range of a database on a worker. `parse_spec` parses the pipeline file in the request.
 #[must_use]
 pub fn read_range(
     request: String,
     directory: PathBuf,
+    parse_spec: fn(&str) -> Result<StreamSpec>,
 ) -> BoxFuture<'static, Result<(Option<TempPath>, String)>> {
     let reading = async move {
         let mut request: Request = parse(&request)?;
-        let Source::Database(source) = PipelineSpec::from_yaml(&request.pipeline)?.source else {
+        let spec = parse_spec(&request.pipeline)?;
+        let Some(source) = spec.section::<DatabaseSpec>() else {
             return Err(Error::internal("a copy has no database"));
         };
         request.plan.directory = directory;

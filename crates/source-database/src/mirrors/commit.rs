@@ -8,13 +8,14 @@ use tidegate_capture::Staged;
 use tidegate_capture::mirror::{self, split_member};
 use tidegate_change::{Code, Error, Kind, Result};
 use tidegate_decode::FileFormat;
-use tidegate_server::StagedRange;
+use tidegate_engine::StagedRange;
+use tidegate_stream::host::blocking;
+use tidegate_stream::session::Delivery;
+use tidegate_stream::staging::source_file;
 
-use super::MemberEvents;
-use crate::database::target;
-use crate::host::blocking;
-use crate::session::{Delivery, Session};
-use crate::staging::source_file;
+use super::MirrorSession;
+use crate::rows::MemberEvents;
+use crate::target;
 
 /// What a table receives, by the name of each mirror.
 type Shares = Vec<(String, Arc<mirror::Delivery>)>;
@@ -24,9 +25,9 @@ fn arrow_file(name: &str, file: &Staged) -> SourceFile {
     source_file(name, input, Some(FileFormat::Arrow))
 }
 
-impl Session {
+impl MirrorSession {
     /// Returns the mirrors that committed. The failures of the others are recorded.
-    pub(in crate::database) async fn commit_mirrors(
+    pub(super) async fn commit_mirrors(
         &mut self,
         delivered: BTreeMap<String, mirror::Delivery>,
     ) -> Result<BTreeSet<String>> {
@@ -122,7 +123,9 @@ impl Session {
         let joint = self.joint_layout(table, shares)?;
         if let Some(union) = &joint {
             let has_events = shares.iter().any(|(_, own)| !own.files.is_empty());
-            let is_append = self.target(table).is_some_and(crate::spec::Target::appends);
+            let is_append = self
+                .target(table)
+                .is_some_and(tidegate_stream::spec::Target::appends);
             if is_append || target::needs_replacement(self, table, union).await? {
                 let replacement = target::end_atomic_copy(self, table, union, has_events).await?;
                 delivery.replacement = replacement.map(Box::new);

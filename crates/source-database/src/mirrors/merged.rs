@@ -3,13 +3,6 @@
 //! The table has the columns of all its sources, and a row has NULL in those that its source lacks. So a column is
 //! added with the first source that has it, and removed after the last. A change that gives stored rows other values
 //! copies that source again.
-//!
-//! - `union` decides the table's columns, and `member_events` converts the events of a source.
-//! - `commit` makes one batch of them.
-
-mod commit;
-mod member_events;
-mod union;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,20 +16,20 @@ use tidegate_change::spec::{SOURCE_TABLE, ScdType, TableMode};
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, types};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::limits::OFFSETS_MAX;
+use tidegate_stream::run::Failure;
+use tidegate_stream::spec::invalid;
 
-pub(crate) use member_events::MemberEvents;
-
-use super::corrections::Stored;
-use super::target::{self, listed::Listed};
-use crate::report::Failure;
-use crate::session::Session;
-use crate::spec::invalid;
+use super::MirrorSession;
+use crate::progress;
+use crate::progress::{HasDatabase, HasDatabaseTable};
+use crate::rows::{Stored, union};
+use crate::target::{self, listed::Listed};
 
 /// The sources of a merged table, as of the last reading of the catalog.
 #[derive(Default)]
-pub(crate) struct Members {
+pub(super) struct Members {
     /// By member: the columns of its source, and those that are left after the table's transform.
-    layouts: BTreeMap<String, (Layout, Layout)>,
+    pub(super) layouts: BTreeMap<String, (Layout, Layout)>,
     union: Option<Layout>,
     /// Those of the members that are behind.
     lags: BTreeMap<String, Lag>,
@@ -95,14 +88,14 @@ fn check_member(layout: &Layout, key: &[String]) -> Result<()> {
         .with_hint("it is copied when all sources have the same key; or set `keys` to columns that all of them have"))
 }
 
-impl Session {
+impl MirrorSession {
     /// Decides whether a table with so many sources merges them. An existing one does not begin to by accident.
     pub(super) fn decide_merge(&mut self, table: &str, sources: usize) -> bool {
         let (Some(target), stored) = (self.target(table), self.stored(table)) else {
             return false;
         };
         let progress = self.checkpoint.tables.get(table);
-        let known = progress.and_then(|own| own.merged);
+        let known = progress.and_then(|own| own.database().merged);
         // A table outlives its pipeline.
         let is_inherited = progress.is_none_or(|own| own.settings.is_none())
             && self.stored_sources(table).next().is_some();
@@ -114,7 +107,7 @@ impl Session {
         };
         let version = stored.map_or(0, |own| own.next_version().0.cast_signed());
         if merges != known.is_some() {
-            self.progress(table).merged = merges.then_some(version);
+            self.progress(table).database_mut().merged = merges.then_some(version);
             self.merged.remove(table);
             for name in self
                 .failed_members(table)
@@ -128,8 +121,7 @@ impl Session {
     }
 
     pub(super) fn is_merged(&self, table: &str) -> bool {
-        let progress = self.checkpoint.tables.get(table);
-        progress.is_some_and(|own| own.merged.is_some())
+        progress::is_merged(&self.checkpoint, table)
     }
 
     /// The names of the mirrors that a table is to have.
@@ -138,7 +130,7 @@ impl Session {
             .checkpoint
             .tables
             .get(&table)
-            .filter(|own| own.merged.is_some())
+            .filter(|own| own.database().merged.is_some())
         {
             Some(own) => own
                 .sources
@@ -155,7 +147,11 @@ impl Session {
         let (table, Some(source)) = split_member(mirror) else {
             return name.to_owned();
         };
-        let stream = self.checkpoint.tables.get(table).and_then(|own| own.merged);
+        let stream = self
+            .checkpoint
+            .tables
+            .get(table)
+            .and_then(|own| own.database().merged);
         let kind = name.rsplit('/').next().unwrap_or(name);
         format!("database/{}/{source}/{kind}", stream.unwrap_or(0))
     }
@@ -177,7 +173,7 @@ impl Session {
         self.progress(table).lag = total;
     }
 
-    fn members(&self, table: &str) -> Result<(&Members, &Layout)> {
+    pub(super) fn members(&self, table: &str) -> Result<(&Members, &Layout)> {
         let members = self.merged.get(table);
         let found = members.and_then(|own| Some((own, own.union.as_ref()?)));
         found.ok_or_else(|| Error::internal("a merged table has no known source"))
@@ -330,7 +326,7 @@ impl Session {
         let stored = Stored::open(&self.host, table).await?;
         let spec = stored.resolved.spec.clone();
         self.check_admits(&spec, source)?;
-        let has_rows = match crate::spec::is_merged(&spec) {
+        let has_rows = match tidegate_stream::spec::is_merged(&spec) {
             true => has_rows(&stored.of_source(Some(source))).await?,
             false => true,
         };
@@ -338,7 +334,7 @@ impl Session {
         let mut warnings = Vec::new();
         let is_joint = doubles || !target::grow(self, table, &union, &mut warnings).await?;
         if is_joint && self.is_first_joint(table) {
-            if crate::spec::is_merged(&spec) {
+            if tidegate_stream::spec::is_merged(&spec) {
                 self.check_joint_copy(table).await?;
             }
             target::begin_atomic_copy(self, table, &union).await?;
@@ -358,7 +354,10 @@ impl Session {
 
     /// Whether no other member is waiting to replace the table, which is announced once.
     fn is_first_joint(&self, table: &str) -> bool {
-        let (postgres, mysql) = (&self.checkpoint.postgres, &self.checkpoint.mysql);
+        let (postgres, mysql) = (
+            &self.checkpoint.database().postgres,
+            &self.checkpoint.database().mysql,
+        );
         !postgres.is_replacing(table) && !mysql.is_replacing(table)
     }
 

@@ -1,12 +1,19 @@
 //! A pipeline's session as the target of a mirror.
+//!
+//! - `merged` keeps several source tables in one target, and `commit` makes one batch of them.
+//! - `entering` reads the values that the log lacks of a row that enters a filter.
+
+mod commit;
+mod entering;
+mod merged;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::Schema;
-use async_trait::async_trait;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
@@ -19,18 +26,46 @@ use tidegate_capture::{CopyPlan, Layout, Ranges, Staged};
 use tidegate_change::spec::{OnInvalid, OnTruncate, OnUnrepresentable, ScdType, TableMode};
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
+use tidegate_stream::checkpoint::parts;
+use tidegate_stream::run::Event;
+use tidegate_stream::session::Session;
+use tidegate_stream::staging::failed;
 
-use super::corrections::{Corrector, Stored};
-use super::merged::{MemberEvents, is_of_source, of_source};
-use super::transform::Transform;
-use super::{events, target};
-use crate::parts;
-use crate::run::Event;
-use crate::session::Session;
-use crate::staging::failed;
-use crate::verify::filter_of;
+use self::merged::{Members, is_of_source, of_source};
+use crate::progress::HasDatabase;
+use crate::rows::{Corrector, MemberEvents, Stored, Transform, events, filter_of};
+use crate::spec::DatabaseSettings;
+use crate::target;
 
-impl Session {
+/// A session, with what a mirror keeps only while it runs.
+pub(crate) struct MirrorSession {
+    pub(crate) session: Session,
+    /// The sources of each table that merges several.
+    merged: BTreeMap<String, Members>,
+}
+
+impl Deref for MirrorSession {
+    type Target = Session;
+
+    fn deref(&self) -> &Session {
+        &self.session
+    }
+}
+
+impl DerefMut for MirrorSession {
+    fn deref_mut(&mut self) -> &mut Session {
+        &mut self.session
+    }
+}
+
+impl MirrorSession {
+    pub(crate) fn new(session: Session) -> Self {
+        Self {
+            session,
+            merged: BTreeMap::new(),
+        }
+    }
+
     /// A table's transform, for a source with these columns.
     async fn transform(&self, table: &str, layout: &Layout) -> Result<Option<Transform>> {
         match self.target(table) {
@@ -47,7 +82,10 @@ impl Session {
 
     /// The mirrors of some tables.
     fn mirrors_of(&self, tables: impl IntoIterator<Item = String>) -> BTreeSet<String> {
-        let (postgres, mysql) = (&self.checkpoint.postgres, &self.checkpoint.mysql);
+        let (postgres, mysql) = (
+            &self.checkpoint.database().postgres,
+            &self.checkpoint.database().mysql,
+        );
         let names = |table: String| [postgres.mirror_names(&table), mysql.mirror_names(&table)];
         tables.into_iter().flat_map(names).flatten().collect()
     }
@@ -70,8 +108,7 @@ impl Session {
     }
 }
 
-#[async_trait]
-impl mirror::Target for Session {
+impl mirror::Target for MirrorSession {
     fn options(&self) -> Options {
         let (trigger, compare) = (self.spec.trigger, self.spec.compare());
         Options {
@@ -107,17 +144,25 @@ impl mirror::Target for Session {
         self.host.scratch()
     }
 
-    async fn refresh(&mut self) -> Result<Refreshed> {
-        let rewound = Self::refresh(self).await?;
-        let changed = std::mem::take(&mut self.checked);
-        Ok(Refreshed {
-            rewound: self.mirrors_of(rewound),
-            changed: self.mirrors_of(changed),
+    fn refresh(&mut self) -> BoxFuture<'_, Result<Refreshed>> {
+        Box::pin(async move {
+            let rewound = self.session.refresh().await?;
+            let changed = std::mem::take(&mut self.checked);
+            Ok(Refreshed {
+                rewound: self.mirrors_of(rewound),
+                changed: self.mirrors_of(changed),
+            })
         })
     }
 
     fn note_level(&mut self, level: Level) -> bool {
-        Self::note_level(self, level)
+        let mysql = &self.checkpoint.database().mysql;
+        let position = match level {
+            Level::Reached(at) if mysql.is_unused() => Ok((at.0, at.to_string())),
+            Level::Reached(at) => Ok((at.0, mysql.log.bookmark(at).text())),
+            Level::Blocked(reason) => Err(reason),
+        };
+        self.session.note_position(position)
     }
 
     /// A table that exists has been admitted before.
@@ -128,8 +173,8 @@ impl mirror::Target for Session {
         }
     }
 
-    async fn save(&mut self) -> Result<()> {
-        Self::save(self).await
+    fn save(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.session.save())
     }
 
     fn report(&mut self, news: News<'_>) {
@@ -152,22 +197,32 @@ impl mirror::Target for Session {
         }
     }
 
-    async fn warn(&mut self, name: &str, warning: Warning) -> Result<()> {
-        match split_member(name) {
-            (table, Some(source)) => {
-                Self::warn(self, Some(table), of_source(source, warning)).await
+    fn warn<'a>(&'a mut self, name: &'a str, warning: Warning) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            match split_member(name) {
+                (table, Some(source)) => {
+                    self.session
+                        .warn(Some(table), of_source(source, warning))
+                        .await
+                }
+                (table, None) => self.session.warn(Some(table), warning).await,
             }
-            (table, None) => Self::warn(self, Some(table), warning).await,
-        }
+        })
     }
 
-    async fn withdraw(&mut self, name: &str, codes: &[WarningCode]) -> Result<()> {
-        let (table, source) = split_member(name);
-        let has_ended = |warning: &Warning| {
-            codes.iter().any(|code| warning.is(*code))
-                && source.is_none_or(|own| is_of_source(own, warning))
-        };
-        Box::pin(self.host.sink.tables().withdraw(table, has_ended)).await
+    fn withdraw<'a>(
+        &'a mut self,
+        name: &'a str,
+        codes: &'a [WarningCode],
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (table, source) = split_member(name);
+            let has_ended = |warning: &Warning| {
+                codes.iter().any(|code| warning.is(*code))
+                    && source.is_none_or(|own| is_of_source(own, warning))
+            };
+            Box::pin(self.host.sink.tables().withdraw(table, has_ended)).await
+        })
     }
 
     fn tables(&self) -> Vec<String> {
@@ -199,16 +254,16 @@ impl mirror::Target for Session {
     }
 
     fn route(&mut self, sources: &[String]) -> BTreeMap<String, Vec<usize>> {
-        self.forget_sources_except(
+        self.session.forget_sources_except(
             &sources
                 .iter()
                 .cloned()
-                .chain(self.polled_sources())
+                .chain(self.session.polled_sources())
                 .collect(),
         );
         let mut routes = BTreeMap::<_, Vec<_>>::new();
         for (position, source) in sources.iter().enumerate() {
-            for table in Self::route(self, source) {
+            for table in self.session.route(source) {
                 routes.entry(table).or_default().push(position);
             }
         }
@@ -227,19 +282,19 @@ impl mirror::Target for Session {
     }
 
     fn is_due(&self, table: &str) -> bool {
-        Self::is_due(self, table)
+        self.session.is_due(table)
     }
 
     fn has_failed(&self, table: &str) -> bool {
-        Self::has_failed(self, table)
+        self.session.has_failed(table)
     }
 
     fn fail(&mut self, table: &str, error: &Error) {
-        Self::fail(self, table, error);
+        self.session.fail(table, error);
     }
 
     fn succeed(&mut self, table: &str) {
-        Self::succeed(self, table);
+        self.session.succeed(table);
     }
 
     fn lag(&self, name: &str) -> Lag {
@@ -262,11 +317,8 @@ impl mirror::Target for Session {
     }
 
     fn position(&self, mirror: &str, name: &str) -> Option<i64> {
-        Self::position(
-            self,
-            split_member(mirror).0,
-            &self.position_name(mirror, name),
-        )
+        self.session
+            .position(split_member(mirror).0, &self.position_name(mirror, name))
     }
 
     fn next_version(&self, name: &str) -> i64 {
@@ -280,7 +332,7 @@ impl mirror::Target for Session {
 
     fn reads_source(&self, name: &str, changes: &Staged) -> bool {
         let target = self.target(split_member(name).0);
-        target.is_some_and(|own| own.filter.is_some()) && super::filter::lacks_values(changes)
+        target.is_some_and(|own| own.filter.is_some()) && entering::lacks_values(changes)
     }
 
     fn has_transform(&self, name: &str) -> bool {
@@ -292,181 +344,213 @@ impl mirror::Target for Session {
             .is_some_and(|own| own.transform.is_none() && !own.appends())
     }
 
-    async fn profile(&self, name: &str) -> Result<Profile> {
-        let (table, _) = split_member(name);
-        let (_, spec) = self.host.sink.latest(table).await?;
-        let target = self
-            .target(table)
-            .ok_or_else(|| Error::internal("unknown target table"))?;
-        let appends = spec.mode == TableMode::Append;
-        Ok(Profile {
-            is_faithful: !appends && target.filter.is_none() && filter_of(&spec, target).is_none(),
-            filters_rows: target.transform.is_some()
-                || !spec.expectations.is_empty()
-                || spec.apply_as_deletes.is_some()
-                || spec.on_invalid == OnInvalid::Quarantine
-                || spec.on_unrepresentable == OnUnrepresentable::Quarantine,
-            can_compare: !appends && target.on_truncate != OnTruncate::Ignore,
-            keeps_history: spec.stored_as_scd_type == ScdType::Two || spec.is_soft_delete(),
+    fn profile<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Profile>> {
+        Box::pin(async move {
+            let (table, _) = split_member(name);
+            let (_, spec) = self.host.sink.latest(table).await?;
+            let target = self
+                .target(table)
+                .ok_or_else(|| Error::internal("unknown target table"))?;
+            let appends = spec.mode == TableMode::Append;
+            Ok(Profile {
+                is_faithful: !appends
+                    && target.filter.is_none()
+                    && filter_of(&spec, target).is_none(),
+                filters_rows: target.transform.is_some()
+                    || !spec.expectations.is_empty()
+                    || spec.apply_as_deletes.is_some()
+                    || spec.on_invalid == OnInvalid::Quarantine
+                    || spec.on_unrepresentable == OnUnrepresentable::Quarantine,
+                can_compare: !appends && target.on_truncate != OnTruncate::Ignore,
+                keeps_history: spec.stored_as_scd_type == ScdType::Two || spec.is_soft_delete(),
+            })
         })
     }
 
-    async fn prepare(&mut self, name: &str, layout: &Layout, is_indexed: bool) -> Result<Prepared> {
-        let (table, source) = split_member(name);
-        let prepared = match source {
-            Some(source) => Box::pin(self.prepare_member(table, source)).await?,
-            None => Box::pin(self.prepare_table(table, layout)).await?,
-        };
-        let chosen = self
-            .target(table)
-            .map(crate::spec::Target::source_keys)
-            .transpose()?;
-        if chosen.is_some_and(|keys| !keys.is_empty()) && !is_indexed {
-            let message = "`keys` is not the source's primary key; unless a unique index covers it, rows that share a \
-                key overwrite each other, which `tidegate pipeline verify` reports";
-            Self::warn(
-                self,
-                Some(table),
-                Warning::new(WarningCode::UncheckedKey, message),
-            )
-            .await?;
-        }
-        Ok(prepared)
+    fn prepare<'a>(
+        &'a mut self,
+        name: &'a str,
+        layout: &'a Layout,
+        is_indexed: bool,
+    ) -> BoxFuture<'a, Result<Prepared>> {
+        Box::pin(async move {
+            let (table, source) = split_member(name);
+            let prepared = match source {
+                Some(source) => Box::pin(self.prepare_member(table, source)).await?,
+                None => Box::pin(self.prepare_table(table, layout)).await?,
+            };
+            let chosen = self
+                .target(table)
+                .map(tidegate_stream::spec::Target::source_keys)
+                .transpose()?;
+            if chosen.is_some_and(|keys| !keys.is_empty()) && !is_indexed {
+                let message = "`keys` is not the source's primary key; unless a unique index covers it, rows that share a \
+                    key overwrite each other, which `tidegate pipeline verify` reports";
+                self.session
+                    .warn(
+                        Some(table),
+                        Warning::new(WarningCode::UncheckedKey, message),
+                    )
+                    .await?;
+            }
+            Ok(prepared)
+        })
     }
 
-    async fn alter(
-        &mut self,
-        name: &str,
+    fn alter<'a>(
+        &'a mut self,
+        name: &'a str,
         alteration: Alteration,
-    ) -> Result<BoxFuture<'static, Result<Altered>>> {
-        if let (table, Some(_)) = split_member(name) {
-            let altered = Box::pin(self.alter_member(table, alteration)).await;
-            return Ok(std::future::ready(altered).boxed());
-        }
-        self.ensure_table(name, &alteration.layout.keys()).await?;
-        target::listed::note_alter(self, name, &alteration).await?;
-        let (sink, table) = (self.host.sink.clone(), name.to_owned());
-        let excluded = target::listed::exclusions(self, name)?;
-        Ok(async move { target::alter(&sink, &table, &alteration, &excluded).await }.boxed())
+    ) -> BoxFuture<'a, Result<BoxFuture<'static, Result<Altered>>>> {
+        Box::pin(async move {
+            if let (table, Some(_)) = split_member(name) {
+                let altered = Box::pin(self.alter_member(table, alteration)).await;
+                return Ok(std::future::ready(altered).boxed());
+            }
+            self.ensure_table(name, &alteration.layout.keys()).await?;
+            target::listed::note_alter(self, name, &alteration).await?;
+            let (sink, table) = (self.host.sink.clone(), name.to_owned());
+            let excluded = target::listed::exclusions(self, name)?;
+            Ok(async move { target::alter(&sink, &table, &alteration, &excluded).await }.boxed())
+        })
     }
 
-    async fn describe_members(&mut self, table: &str, layouts: BTreeMap<String, Layout>) -> Merged {
-        Box::pin(self.note_members(table, layouts)).await
+    fn describe_members<'a>(
+        &'a mut self,
+        table: &'a str,
+        layouts: BTreeMap<String, Layout>,
+    ) -> BoxFuture<'a, Merged> {
+        Box::pin(self.note_members(table, layouts))
     }
 
-    async fn remove_unused_columns(&mut self, table: &str) -> Result<()> {
-        self.ensure_table(table, &[]).await?;
-        Box::pin(self.drop_unused_columns(table)).await
+    fn remove_unused_columns<'a>(&'a mut self, table: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.ensure_table(table, &[]).await?;
+            Box::pin(self.drop_unused_columns(table)).await
+        })
     }
 
     /// Applies the settings that the table itself cannot: `on_truncate: fail`, `transform` and `mode: append`.
-    async fn convert(
-        &self,
-        name: &str,
-        layout: &Layout,
+    fn convert<'a>(
+        &'a self,
+        name: &'a str,
+        layout: &'a Layout,
         file: Staged,
         is_logged: bool,
-    ) -> Result<Option<Staged>> {
-        let (table, source) = split_member(name);
-        let Some(target) = self.target(table) else {
-            return Ok(Some(file));
-        };
-        if is_logged
-            && target.on_truncate == OnTruncate::Fail
-            && events::has_truncate(&file).await?
-        {
-            let name = self.spec.name();
-            let source = source
-                .map(|own| format!(" --source {own}"))
+    ) -> BoxFuture<'a, Result<Option<Staged>>> {
+        Box::pin(async move {
+            let (table, source) = split_member(name);
+            let Some(target) = self.target(table) else {
+                return Ok(Some(file));
+            };
+            if is_logged
+                && target.on_truncate == OnTruncate::Fail
+                && events::has_truncate(&file).await?
+            {
+                let name = self.spec.name();
+                let source = source
+                    .map(|own| format!(" --source {own}"))
+                    .unwrap_or_default();
+                return Err(Error::new(Code::TruncateRefused, "the source table was truncated").with_hint(format!(
+                    "to accept that, run `tidegate pipeline recopy {name} --table {table}{source}`; to keep the rows, set on_truncate: ignore"
+                )));
+            }
+            let directory = file
+                .path
+                .parent()
+                .map(std::path::Path::to_owned)
                 .unwrap_or_default();
-            return Err(Error::new(Code::TruncateRefused, "the source table was truncated").with_hint(format!(
-                "to accept that, run `tidegate pipeline recopy {name} --table {table}{source}`; to keep the rows, set on_truncate: ignore"
-            )));
-        }
-        let directory = file
-            .path
-            .parent()
-            .map(std::path::Path::to_owned)
-            .unwrap_or_default();
-        let file = Box::pin(self.complete_entering(name, layout, file)).await?;
-        let file = match self.transform(table, layout).await? {
-            Some(transform) => {
-                transform
-                    .apply(&file, is_logged && !target.appends(), &directory)
-                    .await?
-            }
-            None => Some(file),
-        };
-        match file {
-            Some(file) if target.appends() => {
-                events::without_old_keys(&file, layout, &directory).await
-            }
-            file => Ok(file),
-        }
-    }
-
-    async fn stored_rows(
-        &self,
-        name: &str,
-        columns: &[String],
-        ranges: Option<&Ranges>,
-    ) -> Result<Option<BoxStream<'static, Result<RecordBatch>>>> {
-        let (table, source) = split_member(name);
-        let stored = Stored::open(&self.host, table).await?.of_source(source);
-        if columns
-            .iter()
-            .any(|own| self.has_other_type(name, &stored, own))
-        {
-            return Ok(None);
-        }
-        let (spec, kept) = (&stored.resolved.spec, stored.resolved.layout()?.columns);
-        let names: Vec<String> = columns
-            .iter()
-            .map(|name| target::renamed(spec, name).to_owned())
-            .collect();
-        if !names
-            .iter()
-            .all(|name| kept.iter().any(|column| column.name == *name))
-        {
-            return Ok(None);
-        }
-        let rows = stored.rows(names, ranges)?;
-        let fields = rows.schema().fields().iter().zip(columns);
-        let schema = Arc::new(Schema::new(Vec::from_iter(
-            fields.map(|(field, name)| (**field).clone().with_name(name)),
-        )));
-        let rename = move |batch: Result<RecordBatch>| {
-            RecordBatch::try_new(Arc::clone(&schema), batch?.columns().to_vec()).map_err(failed)
-        };
-        Ok(Some(rows.into_stream().map(rename).boxed()))
-    }
-
-    async fn comparer(&self, name: &str, layout: &Layout, plan: &CopyPlan) -> Result<Comparer> {
-        let (table, source) = split_member(name);
-        let (transform, directory) = (self.transform(table, layout).await?, plan.directory.clone());
-        let stored = Stored::open(&self.host, table).await?.of_source(source);
-        let received = transform.as_ref().map_or(layout, |own| &own.output);
-        let member = source.map(|own| MemberEvents::of(own, received, &stored.resolved));
-        let received = member.as_ref().map_or(received, |own| &own.layout);
-        let corrector = Corrector::new(&self.host, stored, received, plan.clone());
-        let compare = move |mut files: Vec<Staged>| async move {
-            if let Some(transform) = transform {
-                for file in std::mem::take(&mut files) {
-                    files.extend(transform.apply(&file, false, &directory).await?);
+            let file = Box::pin(self.complete_entering(name, layout, file)).await?;
+            let file = match self.transform(table, layout).await? {
+                Some(transform) => {
+                    transform
+                        .apply(&file, is_logged && !target.appends(), &directory)
+                        .await?
                 }
+                None => Some(file),
+            };
+            match file {
+                Some(file) if target.appends() => {
+                    events::without_old_keys(&file, layout, &directory).await
+                }
+                file => Ok(file),
             }
-            if let Some(member) = member {
-                files = member.convert_files(files).await?;
-            }
-            Ok(corrector.run(files).await?.0)
-        };
-        Ok(Box::new(move |files| compare(files).boxed()))
+        })
     }
 
-    async fn commit(
+    fn stored_rows<'a>(
+        &'a self,
+        name: &'a str,
+        columns: &'a [String],
+        ranges: Option<&'a Ranges>,
+    ) -> BoxFuture<'a, Result<Option<BoxStream<'static, Result<RecordBatch>>>>> {
+        Box::pin(async move {
+            let (table, source) = split_member(name);
+            let stored = Stored::open(&self.host, table).await?.of_source(source);
+            if columns
+                .iter()
+                .any(|own| self.has_other_type(name, &stored, own))
+            {
+                return Ok(None);
+            }
+            let (spec, kept) = (&stored.resolved.spec, stored.resolved.layout()?.columns);
+            let names: Vec<String> = columns
+                .iter()
+                .map(|name| target::renamed(spec, name).to_owned())
+                .collect();
+            if !names
+                .iter()
+                .all(|name| kept.iter().any(|column| column.name == *name))
+            {
+                return Ok(None);
+            }
+            let rows = stored.rows(names, ranges)?;
+            let fields = rows.schema().fields().iter().zip(columns);
+            let schema = Arc::new(Schema::new(Vec::from_iter(
+                fields.map(|(field, name)| (**field).clone().with_name(name)),
+            )));
+            let rename = move |batch: Result<RecordBatch>| {
+                RecordBatch::try_new(Arc::clone(&schema), batch?.columns().to_vec()).map_err(failed)
+            };
+            Ok(Some(rows.into_stream().map(rename).boxed()))
+        })
+    }
+
+    fn comparer<'a>(
+        &'a self,
+        name: &'a str,
+        layout: &'a Layout,
+        plan: &'a CopyPlan,
+    ) -> BoxFuture<'a, Result<Comparer>> {
+        Box::pin(async move {
+            let (table, source) = split_member(name);
+            let (transform, directory) =
+                (self.transform(table, layout).await?, plan.directory.clone());
+            let stored = Stored::open(&self.host, table).await?.of_source(source);
+            let received = transform.as_ref().map_or(layout, |own| &own.output);
+            let member = source.map(|own| MemberEvents::of(own, received, &stored.resolved));
+            let received = member.as_ref().map_or(received, |own| &own.layout);
+            let corrector = Corrector::new(&self.host, stored, received, plan.clone());
+            let compare = move |mut files: Vec<Staged>| async move {
+                if let Some(transform) = transform {
+                    for file in std::mem::take(&mut files) {
+                        files.extend(transform.apply(&file, false, &directory).await?);
+                    }
+                }
+                if let Some(member) = member {
+                    files = member.convert_files(files).await?;
+                }
+                Ok(corrector.run(files).await?.0)
+            };
+            let comparer: Comparer = Box::new(move |files| compare(files).boxed());
+            Ok(comparer)
+        })
+    }
+
+    fn commit(
         &mut self,
         delivered: BTreeMap<String, mirror::Delivery>,
-    ) -> Result<BTreeSet<String>> {
-        Box::pin(self.commit_mirrors(delivered)).await
+    ) -> BoxFuture<'_, Result<BTreeSet<String>>> {
+        Box::pin(self.commit_mirrors(delivered))
     }
 }

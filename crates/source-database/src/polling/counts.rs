@@ -7,11 +7,10 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tidegate_change::Result;
+use tidegate_stream::host::Host;
 
 use super::Source;
-use crate::database::Stored;
-use crate::host::Host;
-use crate::verify::filter_of;
+use crate::rows::{Stored, filter_of};
 
 /// A count delays its poll, so a table with more estimated rows has none.
 const ROWS_MAX: u64 = 10_000_000;

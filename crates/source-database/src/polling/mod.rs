@@ -11,43 +11,15 @@ mod reads;
 mod reconcile;
 mod watermark;
 
-use serde::{Deserialize, Serialize};
 use tidegate_capture::Layout;
 use tidegate_change::Result;
+use tidegate_stream::host::Host;
+use tidegate_stream::spec::{PollSpec, Target};
 
 pub(crate) use poller::Poller;
 
-use crate::database::{Relation, Transform};
-use crate::host::Host;
-use crate::spec::{PollSpec, Target};
-use watermark::{Column, Watermark};
-
-/// What the checkpoint holds about a polled table. If it is lost, the table is compared with its source.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Polled {
-    /// [`Source::fingerprint`] when the first read began.
-    fingerprint: u64,
-    watermark: Option<Watermark>,
-    /// Set while a new table is loaded in key ranges.
-    copy: Option<CopyProgress>,
-    /// The database's time before the latest comparison or the copy. None if one is due.
-    compared: Option<i64>,
-    /// The database's time before the latest read. None until all rows have been read once.
-    pub(crate) position: Option<i64>,
-    /// Whether the table was warned that a replica hides its primary's transactions.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    has_replica_warning: bool,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-struct CopyProgress {
-    cursor: Option<Vec<String>>,
-    rows: u64,
-    /// The database's time before the first chunk.
-    began: i64,
-}
+use crate::rows::{Relation, Transform};
+use watermark::Column;
 
 /// The source of a polled table, as of the last reading of the catalog.
 #[derive(Debug)]
@@ -59,12 +31,6 @@ pub(crate) struct Source {
     transform: Option<Transform>,
     /// Identifies the columns and the settings that decide the table's rows.
     fingerprint: u64,
-}
-
-impl Polled {
-    pub(crate) fn request_comparison(&mut self) {
-        self.compared = None;
-    }
 }
 
 impl Source {

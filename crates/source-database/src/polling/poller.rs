@@ -10,22 +10,25 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tidegate_apply::SourceInput;
 use tidegate_capture::Address;
-use tidegate_capture::mirror::{Target as _, missing_source};
+use tidegate_capture::mirror::missing_source;
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
 use tidegate_decode::FileFormat;
+use tidegate_stream::checkpoint::Lag;
+use tidegate_stream::host::sleep;
+use tidegate_stream::run::Event;
+use tidegate_stream::session::{Delivery, Session};
+use tidegate_stream::staging::source_file;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::Source;
 use super::counts::{self, Count};
 use super::reads::{Kind, Outcome, Pool, Read};
 use super::watermark::micros;
-use super::{CopyProgress, Polled, Source};
-use crate::checkpoint::Lag;
-use crate::database::{Clock, Reader, target};
-use crate::host::sleep;
-use crate::run::Event;
-use crate::session::{Delivery, Session};
-use crate::staging::source_file;
+use crate::progress::HasDatabaseTable;
+use crate::progress::polled::{CopyProgress, Polled, Watermark};
+use crate::rows::{Clock, Reader};
+use crate::target;
 
 const CATALOG_INTERVAL: Duration = Duration::from_secs(5);
 /// MySQL refreshes its list of transactions only after 100 ms without a query of it.
@@ -78,7 +81,13 @@ pub(crate) struct Poller {
 }
 
 fn state<'a>(session: &'a Session, table: &str) -> Option<&'a Polled> {
-    session.checkpoint.tables.get(table)?.poll.as_ref()
+    session
+        .checkpoint
+        .tables
+        .get(table)?
+        .database()
+        .poll
+        .as_ref()
 }
 
 /// Records an error as one table's, unless it ends the run.
@@ -131,7 +140,7 @@ async fn warn_of_replica(session: &mut Session, table: &str) -> Result<()> {
             Warning::new(WarningCode::TransactionsHidden, message),
         )
         .await?;
-    if let Some(polled) = &mut session.progress(table).poll {
+    if let Some(polled) = &mut session.progress(table).database_mut().poll {
         polled.has_replica_warning = true;
     }
     Ok(())
@@ -303,7 +312,7 @@ impl Poller {
             if catalog.relations.contains_key(&name) {
                 continue;
             }
-            if let Some(polled) = session.progress(&name).poll.take() {
+            if let Some(polled) = session.progress(&name).database_mut().poll.take() {
                 let warning = missing_source("its source", polled.position.is_some());
                 session.warn(Some(&name), warning).await?;
             }
@@ -321,6 +330,7 @@ impl Poller {
             };
             session
                 .progress(&name)
+                .database_mut()
                 .poll
                 .take_if(|own| own.fingerprint != source.fingerprint);
             let table = match earlier
@@ -386,7 +396,7 @@ impl Poller {
             began: clock.now,
             ..CopyProgress::default()
         };
-        session.progress(name).poll = Some(Polled {
+        session.progress(name).database_mut().poll = Some(Polled {
             fingerprint: source.fingerprint,
             copy: (!existed && source.relation.has_ranges).then_some(copy),
             ..Polled::default()
@@ -507,7 +517,12 @@ impl Poller {
             self.finish(session, &name, extent, outcome);
             if !was_read && is_read(session) {
                 session
-                    .withdraw(&name, &[WarningCode::SourceTableMissing])
+                    .host
+                    .sink
+                    .tables()
+                    .withdraw(&name, |warning: &Warning| {
+                        warning.is(WarningCode::SourceTableMissing)
+                    })
                     .await?;
             }
         }
@@ -535,7 +550,9 @@ impl Poller {
             // A poll that is still running would clear the error of a failed comparison.
             table.running.remove(&Extent::Poll);
         }
-        let Some((outcome, polled)) = outcome.zip(session.progress(name).poll.as_mut()) else {
+        let Some((outcome, polled)) =
+            outcome.zip(session.progress(name).database_mut().poll.as_mut())
+        else {
             return;
         };
         polled.watermark = outcome.watermark.or(polled.watermark);
@@ -558,10 +575,7 @@ impl Poller {
         } else if extent == Extent::Full {
             table.count_due = now + counts::rest_after_read(duration);
             (polled.compared, polled.position) = (Some(began), polled.position.max(Some(began)));
-            polled
-                .watermark
-                .iter_mut()
-                .for_each(super::Watermark::forget_zone);
+            polled.watermark.iter_mut().for_each(Watermark::forget_zone);
         } else {
             polled.position = Some(began);
             polled.compared.take_if(|_| outcome.needs_comparison);

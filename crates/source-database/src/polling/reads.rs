@@ -11,15 +11,14 @@ use arrow::row::{RowConverter, SortField};
 use futures::TryStreamExt;
 use tidegate_capture::{Address, CopyPlan, Lsn, Staged, StagedWriter};
 use tidegate_change::{Error, Result};
+use tidegate_stream::host::Host;
+use tidegate_stream::staging::failed;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc};
 
 use super::Source;
 use super::counts::{self, Count};
-use super::watermark::Watermark;
-use crate::database::events;
-use crate::database::{Clock, Reader};
-use crate::host::Host;
-use crate::staging::failed;
+use crate::progress::polled::Watermark;
+use crate::rows::{Clock, Reader, events};
 
 const CONNECTIONS_MAX: usize = 4;
 /// Reads of whole tables leave the other connections to polls.

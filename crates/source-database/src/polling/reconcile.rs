@@ -5,10 +5,11 @@ use std::sync::Arc;
 use tidegate_capture::Staged;
 use tidegate_change::{Code, Error, Result};
 use tidegate_query::compare::Comparison;
+use tidegate_stream::spec::is_plain;
 
 use super::reads::{Outcome, Read};
-use super::watermark::Watermark;
-use crate::database::{Corrector, Stored, target};
+use crate::progress::polled::Watermark;
+use crate::rows::{Corrector, Stored};
 
 impl Read {
     pub(super) async fn compare(&self) -> Result<Outcome> {
@@ -58,7 +59,7 @@ impl Read {
             .spec(None, &self.source.layout().keys())?
             .max_delete_fraction;
         let limit = limit.or_else(|| corrector.spec().max_delete_fraction);
-        let keeps_rows = !target::is_plain(corrector.spec());
+        let keeps_rows = !is_plain(corrector.spec());
         if limit.is_none() && !keeps_rows {
             return Ok(files);
         }

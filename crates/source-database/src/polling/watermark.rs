@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use arrow::datatypes::DataType;
-use serde::{Deserialize, Serialize};
 use tidegate_capture::Dialect;
 use tidegate_change::Result;
 use tidegate_change::text::time::{DAY_US, write_date, write_timestamp};
+use tidegate_stream::spec::{PollSpec, invalid};
 
-use crate::database::{Clock, Reader, Relation};
-use crate::spec::{PollSpec, invalid};
+use crate::progress::polled::{Sample, Watermark};
+use crate::rows::{Clock, Reader, Relation};
 
 const SECOND_US: i64 = 1_000_000;
 /// No time zone is further behind UTC.
@@ -37,27 +37,6 @@ pub(super) struct Column {
     /// Both are quoted for SQL.
     table: String,
     name: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Sample {
-    value: Option<i64>,
-    /// For a counter: when it was taken.
-    time: Option<i64>,
-    /// The highest id of the transactions that it waits for.
-    writer: Option<i64>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Watermark {
-    /// The next poll reads from here, inclusive. None reads all values.
-    from: Option<i64>,
-    pending: Option<Sample>,
-    /// For a local timestamp: its zone is at most this far behind UTC.
-    zone_offset: Option<i64>,
-    /// Whether `from` is a first sample that still waits. Only a comparison finds the commits below it.
-    is_provisional: bool,
 }
 
 pub(super) fn micros(duration: Duration) -> i64 {

@@ -1,17 +1,16 @@
 //! Which columns of a table are compared with its source, and whether it can be compared at all.
 
 use std::sync::Arc;
-use tidegate_capture::Layout;
 
 use futures::StreamExt;
 use tidegate_apply::Masks;
+use tidegate_capture::Layout;
 use tidegate_change::spec::{
     OnInvalid, OnTruncate, OnUnrepresentable, OnViolation, ResolvedSpec, ScdType, TableMode,
 };
 use tidegate_change::{Code, Error, Result, TableSpec};
 use tidegate_query::Rows;
-
-use crate::spec::Target;
+use tidegate_stream::spec::Target;
 
 /// The stored columns that come from the source, keys first.
 #[derive(Debug, Default)]

@@ -15,12 +15,12 @@ use tidegate_change::{Result, TableSpec, capture, types};
 use tidegate_delta::{TableRoot, TableSnapshot};
 use tidegate_query::compare::{Comparison, Correction, Join, live_filter};
 use tidegate_query::{QueryMemory, ReadOptions, Rows};
+use tidegate_stream::host::Host;
+use tidegate_stream::staging::failed;
 
 use super::events;
-use super::target::renamed;
-use crate::host::Host;
-use crate::staging::failed;
-use crate::verify::{Columns, explain_duplicate};
+use super::renamed;
+use super::{Columns, explain_duplicate};
 
 /// The latest version of a table.
 pub(crate) struct Stored {
@@ -77,7 +77,7 @@ impl Stored {
     }
 
     /// Its live rows, without the files that are outside the ranges.
-    pub(super) fn rows(&self, columns: Vec<String>, ranges: Option<&Ranges>) -> Result<Rows> {
+    pub(crate) fn rows(&self, columns: Vec<String>, ranges: Option<&Ranges>) -> Result<Rows> {
         let within = ranges.map(|ranges| {
             let name = renamed(&self.resolved.spec, &ranges.column);
             let known = self.resolved.column(name).map(|own| own.column.data_type());
@@ -145,7 +145,7 @@ impl Corrector {
                     .with_hint("do not mask a column that references another table"),
             );
         }
-        let source = crate::verify::masked(source, masks.as_ref());
+        let source = super::masked(source, masks.as_ref());
         let (mut stored, compared) = (columns.stored, columns.source.len());
         // Deletes need the row ids of a table without a key.
         stored.extend(self.spec().keys.iter().filter(|_| !layout.has_key).cloned());

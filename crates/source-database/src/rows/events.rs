@@ -10,8 +10,7 @@ use futures::{StreamExt, TryStreamExt};
 use tidegate_capture::{EventFile, Layout, Staged, StagedWriter};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::{Error, Result, capture};
-
-use crate::staging::failed;
+use tidegate_stream::staging::failed;
 
 /// The columns of a source's events.
 pub(crate) fn schema(layout: &Layout) -> SchemaRef {
@@ -31,14 +30,14 @@ pub(crate) fn read_all(files: Arc<Vec<Staged>>) -> BoxStream<'static, Result<Rec
 }
 
 /// A control column of text.
-pub(super) fn control<'a>(events: &'a RecordBatch, name: &str) -> Result<&'a StringArray> {
+pub(crate) fn control<'a>(events: &'a RecordBatch, name: &str) -> Result<&'a StringArray> {
     let column = events
         .column_by_name(name)
         .and_then(|own| own.as_string_opt());
     column.ok_or_else(|| Error::internal(format!("events lack the column {name}")))
 }
 
-pub(super) async fn has_truncate(file: &Staged) -> Result<bool> {
+pub(crate) async fn has_truncate(file: &Staged) -> Result<bool> {
     let (mut batches, truncate) = (read(file), capture::letter(SourceOperation::Truncate));
     while let Some(events) = batches.try_next().await? {
         if control(&events, capture::OPERATION)?
@@ -52,7 +51,7 @@ pub(super) async fn has_truncate(file: &Staged) -> Result<bool> {
 }
 
 /// The events for a table without a key, which has no use for the previous values of the source's key.
-pub(super) async fn without_old_keys(
+pub(crate) async fn without_old_keys(
     file: &Staged,
     layout: &Layout,
     directory: &Path,

@@ -9,12 +9,12 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use tidegate_capture::{Layout, Staged, StagedWriter};
 use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
 use tidegate_change::{Code, Error, Result, capture, types};
+use tidegate_stream::host::blocking;
+use tidegate_stream::staging::failed;
 
+use super::events;
+use super::renamed;
 use super::union::with_source;
-use crate::database::events;
-use crate::database::target::renamed;
-use crate::host::blocking;
-use crate::staging::failed;
 
 #[derive(Clone, Debug)]
 pub(crate) struct MemberEvents {
@@ -26,7 +26,7 @@ pub(crate) struct MemberEvents {
 
 impl MemberEvents {
     /// `type_of` gives the table's type for a field, if it has the field.
-    pub(super) fn new(
+    pub(crate) fn new(
         source: &str,
         layout: &Layout,
         type_of: impl Fn(&str) -> Option<DataType>,
@@ -94,7 +94,7 @@ impl MemberEvents {
         .await
     }
 
-    pub(super) fn convert_file(&self, file: &Staged) -> Result<Option<Staged>> {
+    pub(crate) fn convert_file(&self, file: &Staged) -> Result<Option<Staged>> {
         let mut output = StagedWriter::new(file.path.parent().unwrap_or_else(|| Path::new(".")));
         for events in file.batches() {
             output.write(&self.convert(&events?)?)?;

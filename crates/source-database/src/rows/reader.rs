@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 use tidegate_capture::mirror::member_name;
 use tidegate_capture::{Address, Chunk, CopyPlan, Dialect, Layout, Lsn, Staged};
 use tidegate_change::{Code, Error, Result};
+use tidegate_stream::spec::{StreamSpec, Target};
 use {tidegate_mysql as mysql, tidegate_postgres as postgres};
 
-use crate::spec::{PipelineSpec, Target};
+use crate::spec::DatabaseSettings;
 
 #[derive(Debug)]
 pub(crate) enum Reader {
@@ -24,7 +25,7 @@ enum Table {
 
 /// What a read needs to know about a table.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Selection {
+pub(crate) enum Selection {
     Postgres(postgres::Selection),
     Mysql(mysql::Shape),
 }
@@ -153,7 +154,7 @@ impl Reader {
     /// Describes the sources of the wanted targets. Views are selected only by entries that poll.
     pub(crate) async fn catalog(
         &mut self,
-        spec: &PipelineSpec,
+        spec: &StreamSpec,
         is_wanted: impl Fn(&Target) -> bool,
         are_merged: bool,
     ) -> Result<Catalog> {
@@ -234,7 +235,7 @@ impl Reader {
         self.select(selection, plan).await
     }
 
-    pub(super) async fn select(self, selection: Selection, plan: CopyPlan) -> Result<Scan> {
+    pub(crate) async fn select(self, selection: Selection, plan: CopyPlan) -> Result<Scan> {
         Ok(match (self, selection) {
             (Self::Postgres(own), Selection::Postgres(table)) => {
                 Scan::Postgres(postgres::TableCopy::on(own, table, plan).await?.into())
@@ -247,7 +248,7 @@ impl Reader {
     }
 
     /// The key of the row that is so many rows after a key; none if there are fewer.
-    pub(super) async fn key_after(
+    pub(crate) async fn key_after(
         &mut self,
         selection: &Selection,
         key: Option<&Vec<String>>,
@@ -265,12 +266,12 @@ impl Reader {
     }
 
     /// Whether [`Self::key_after`] can read every key.
-    pub(super) fn can_divide(&self) -> bool {
+    pub(crate) fn can_divide(&self) -> bool {
         !matches!(self, Self::Postgres(own) if own.may_fail_to_convert())
     }
 
     /// Text that tells the server and the database from any other, such as a replica.
-    pub(super) async fn server(&mut self) -> Result<String> {
+    pub(crate) async fn server(&mut self) -> Result<String> {
         let rows = match self {
             Self::Postgres(own) => own.query(POSTGRES_SERVER).await?,
             Self::Mysql(own) => own.query(MYSQL_SERVER).await?,

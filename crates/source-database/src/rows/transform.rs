@@ -15,14 +15,14 @@ use futures::{TryStreamExt, stream};
 use tidegate_capture::{Layout, Staged, StagedWriter};
 use tidegate_change::source::SourceOperation;
 use tidegate_change::{Error, Result, capture};
+use tidegate_engine::statements::ViewCounts;
 use tidegate_query::Rows;
-use tidegate_server::statements::ViewCounts;
+use tidegate_stream::host::{Host, ROW_NUMBER, TransformInput};
+use tidegate_stream::spec::{Target, invalid};
+use tidegate_stream::staging::failed;
 
 use super::events::{self, control};
 use super::filter::RowFilter;
-use crate::host::{Host, ROW_NUMBER, TransformInput};
-use crate::spec::{Target, invalid};
-use crate::staging::failed;
 
 /// The query runs once for about this many bytes of events.
 const GROUP_BYTES: usize = 16 << 20;

@@ -5,7 +5,7 @@ use tidegate_capture::Layout;
 use tidegate_change::spec::{ResolvedSpec, SOURCE_TABLE};
 use tidegate_change::{Result, types};
 
-use crate::database::target::renamed;
+use super::renamed;
 
 /// The narrowest type that holds the values of both, or else a string.
 fn common_type(one: &DataType, other: &DataType) -> DataType {
@@ -36,7 +36,7 @@ fn common_type(one: &DataType, other: &DataType) -> DataType {
 }
 
 /// Adds the source's name to a layout, as its last column and the first of its key.
-pub(super) fn with_source(mut layout: Layout) -> Layout {
+pub(crate) fn with_source(mut layout: Layout) -> Layout {
     layout.key_positions.insert(0, layout.fields.len());
     layout
         .fields
@@ -45,7 +45,7 @@ pub(super) fn with_source(mut layout: Layout) -> Layout {
 }
 
 /// The layout with the columns of all sources, which must have the same key. None without sources.
-pub(super) fn union<'a>(mut layouts: impl Iterator<Item = &'a Layout>) -> Option<Layout> {
+pub(crate) fn union<'a>(mut layouts: impl Iterator<Item = &'a Layout>) -> Option<Layout> {
     let mut all = layouts.next()?.clone();
     for field in layouts.flat_map(|layout| &layout.fields) {
         match all.fields.iter_mut().find(|own| own.name() == field.name()) {
@@ -57,7 +57,7 @@ pub(super) fn union<'a>(mut layouts: impl Iterator<Item = &'a Layout>) -> Option
 }
 
 /// Keeps each stored type that holds the sources' values, because the rows of an absent source may need it.
-pub(super) fn keep_wider_types(union: &mut Layout, stored: &ResolvedSpec) -> Result<()> {
+pub(crate) fn keep_wider_types(union: &mut Layout, stored: &ResolvedSpec) -> Result<()> {
     for field in &mut union.fields {
         if let Some(known) = stored.column(renamed(&stored.spec, field.name())) {
             let known = known.column.data_type()?;

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tidegate_capture::Address;
 use tidegate_capture::mirror::Background as Steps;
 use tidegate_change::Result;
+use tidegate_stream::session::Session;
 
+use crate::mirrors::MirrorSession;
 use crate::polling::Poller;
-use crate::session::Session;
+use crate::progress::{HasDatabase, HasDatabaseTable};
 use crate::verify::Schedule;
 
 pub(super) struct Background {
@@ -19,11 +21,10 @@ pub(super) struct Background {
 impl Background {
     pub(super) async fn open(session: &mut Session, address: &Address) -> Result<Self> {
         for table in session.refresh().await? {
-            session.checkpoint.postgres.reset(Some(&table));
-            session.checkpoint.mysql.reset(Some(&table));
+            session.checkpoint.database_mut().reset(Some(&table));
         }
         for table in session.logged_tables() {
-            session.progress(&table).poll = None;
+            session.progress(&table).database_mut().poll = None;
         }
         let poller = match session.spec.polls() {
             true => Some(Box::pin(Poller::open(session, address)).await?),
@@ -34,10 +35,10 @@ impl Background {
     }
 
     /// Runs the pipeline for as long as all its tables are polled. Returns whether a single run is complete.
-    pub(super) async fn run_without_log(&mut self, session: &mut Session) -> Result<bool> {
+    pub(super) async fn run_without_log(&mut self, session: &mut MirrorSession) -> Result<bool> {
         while self.poller.as_ref().is_some_and(|own| !own.needs_log) {
             if session.polled_tables().is_empty() {
-                return Err(super::no_match());
+                return Err(crate::databases::no_match());
             }
             session.refresh().await?;
             self.step(session).await?;
@@ -61,26 +62,29 @@ impl Background {
     }
 }
 
-#[async_trait]
-impl Steps<Session> for Background {
+impl Steps<MirrorSession> for Background {
     /// Call it after [`Session::refresh`]. Returns whether the checkpoint may have changed.
-    async fn step(&mut self, session: &mut Session) -> Result<bool> {
-        let has_polled = match &mut self.poller {
-            Some(poller) => Box::pin(poller.step(session)).await?,
-            None => false,
-        };
-        Ok(self.schedule.as_mut().is_some_and(|own| own.step(session)) || has_polled)
+    fn step<'a>(&'a mut self, session: &'a mut MirrorSession) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let has_polled = match &mut self.poller {
+                Some(poller) => Box::pin(poller.step(session)).await?,
+                None => false,
+            };
+            Ok(self.schedule.as_mut().is_some_and(|own| own.step(session)) || has_polled)
+        })
     }
 
     /// Waits until a poll needs a step.
-    async fn ready(&self, now: Duration) {
-        match &self.poller {
-            Some(poller) => poller.ready(now).await,
-            None => std::future::pending().await,
-        }
+    fn ready(&self, now: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            match &self.poller {
+                Some(poller) => poller.ready(now).await,
+                None => std::future::pending().await,
+            }
+        })
     }
 
-    fn has_caught_up(&self, session: &Session) -> bool {
+    fn has_caught_up(&self, session: &MirrorSession) -> bool {
         self.poller
             .as_ref()
             .is_none_or(|own| own.has_caught_up(session))

@@ -1,97 +1,126 @@
-//! A database as a source: each table is copied while one replication stream keeps all of them current.
+//! A database behind the interface of a source.
 //!
-//! The loop is [`tidegate_capture::mirror`].
-//!
-//! - `postgres` and `mysql` are its databases, and `adapt` gives their tables the keys of the targets.
-//! - `session` is its target: `target` alters the tables, and `corrections` compares them with their source.
-//! - `divided` has the workers of a cluster read the key ranges of a copy.
-//! - `merged` keeps several source tables in one target.
-//! - `transform` applies the query of a table entry, to files that `events` reads and writes.
-//! - `filter` is its `filter`, and reads the values that the log lacks of a row that enters it.
-//! - `background` adds polls and scheduled comparisons, which use `reader`.
-//! - `rds` signs the tokens of IAM authentication.
+//! `background` adds polls and scheduled comparisons to the loop of the mirror, and `release` removes a replication slot.
 
-mod adapt;
 mod background;
-mod corrections;
-mod divided;
-pub(crate) mod events;
-mod filter;
-mod merged;
-pub(crate) mod mysql;
-pub(crate) mod postgres;
-mod rds;
-mod reader;
 mod release;
-mod session;
-pub(crate) mod target;
-mod transform;
 
-use tidegate_capture::mirror::{self, Database, SourceTable, member_name, split_member};
+use futures::future::BoxFuture;
+use tidegate_capture::mirror::{self, Capture, Database, SourceTable, member_name, split_member};
 use tidegate_capture::{Address, Dialect};
 use tidegate_change::{Code, Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_rpc::v1;
+use tidegate_stream::checkpoint::{Checkpoint, Progress};
+use tidegate_stream::host::Host;
+use tidegate_stream::session::Session;
+use tidegate_stream::source::{Cleanup, Inventory, Source, update_lag};
+use tidegate_stream::spec::StreamSpec;
+use tidegate_stream::status::history;
 
-pub(crate) use corrections::{Corrector, Stored, row_filter};
-pub use divided::read_range;
-pub(crate) use filter::RowFilter;
-pub(crate) use merged::{MemberEvents, Members};
-pub(crate) use rds::RdsTokens;
-pub(crate) use reader::{Clock, Reader, Relation};
-pub(crate) use release::Release;
-pub(crate) use transform::Transform;
-
-use self::adapt::Adapt;
 use self::background::Background;
-use self::mysql::Mysql;
-use self::postgres::Postgres;
-use crate::checkpoint::Checkpoint;
-use crate::discover::Inventory;
-use crate::history;
-use crate::host::Host;
-use crate::session::Session;
-use crate::spec::{DatabaseSpec, PipelineSpec, invalid};
-use crate::{parts, polling};
+use self::release::Release;
+use crate::databases::adapt::Adapt;
+use crate::databases::check_room;
+use crate::databases::mysql::{self, Mysql};
+use crate::databases::postgres::{self, Postgres};
+use crate::mirrors::MirrorSession;
+use crate::polling;
+use crate::progress::{DatabaseProgress, HasDatabase, HasDatabaseTable, read_only_checkpoint};
+use crate::rows::{Reader, Transform};
+use crate::spec::DatabaseSpec;
 
 /// The target of a seek that copies tables again.
 pub const RECOPY: &str = "copy";
 
-/// About what the checkpoint holds for a mirrored table, apart from names and its source's definition.
-const PROGRESS_BYTES: usize = 550;
+impl Source for DatabaseSpec {
+    fn progress() -> Option<Box<dyn Progress>> {
+        Some(Box::<DatabaseProgress>::default())
+    }
 
-fn no_match() -> Error {
-    invalid("no entry in `tables` matches a table of the database")
-        .with_hint("`match` applies to schema.table, as in public.orders or public.*; in MySQL, to database.table")
-}
+    fn run(&self, session: Session) -> BoxFuture<'_, (Session, Result<()>)> {
+        Box::pin(async move {
+            let mut mirror = MirrorSession::new(session);
+            let outcome = run(&mut mirror, self).await;
+            (mirror.session, outcome)
+        })
+    }
 
-/// Checks that the state of the cluster has room for a mirror of all these tables.
-fn check_room<D: Database>(host: &Host, spec: &PipelineSpec, sources: &[D::Table]) -> Result<()> {
-    let bytes = |source: &D::Table| {
-        let (name, tracked) = (source.name(), D::tracked_bytes(source));
-        let targets = spec.targets(&name).into_iter();
-        let sizes = targets.map(|own| tracked + PROGRESS_BYTES + own.name.len() + 2 * name.len());
-        sizes.sum::<usize>()
-    };
-    let (state, bytes) = (host.sink.local_state(), sources.iter().map(bytes).sum());
-    parts::check_room(&state, Some(spec.name()), bytes)
+    fn discover<'a>(
+        &'a self,
+        host: &'a Host,
+        spec: &'a StreamSpec,
+    ) -> BoxFuture<'a, Result<Inventory>> {
+        Box::pin(inventory(host, spec, self))
+    }
+
+    fn measure<'a>(
+        &'a self,
+        session: &'a mut Session,
+        updated: &'a mut Checkpoint,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            measure(session, self).await?;
+            update_log(
+                updated.database_mut(),
+                session.checkpoint.database(),
+                session.host.now_ms(),
+            );
+            Ok(())
+        })
+    }
+
+    /// The only move of a database is a new copy.
+    fn seek<'a>(
+        &'a self,
+        session: &'a mut Session,
+        request: &'a v1::SeekPipelineRequest,
+        by: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Vec<v1::PipelineMove>>> {
+        Box::pin(async move {
+            let moves = recopy(session, request, by)?;
+            session.save().await.map(|()| moves)
+        })
+    }
+
+    fn log_end<'a>(&'a self, head: &'a Checkpoint) -> BoxFuture<'a, Result<Option<i64>>> {
+        Box::pin(async move {
+            let reached = head.database().mysql.position.map(|position| position.0);
+            let mut reader = Reader::open(&self.address()?).await?;
+            let position = reader.position(false, reached).await;
+            reader.close().await;
+            position.map(Some)
+        })
+    }
+
+    fn release<'a>(
+        host: &'a Host,
+        name: &'a str,
+        head: &'a Checkpoint,
+        spec: Option<&'a StreamSpec>,
+    ) -> BoxFuture<'a, Result<Option<Cleanup>>> {
+        Box::pin(async move {
+            let release = Release::prepare(host, name, head, spec).await?;
+            Ok(release.map(|release| -> Cleanup { Box::pin(release.finish(name.to_owned())) }))
+        })
+    }
 }
 
 /// Mirrors the database until the run is stopped or, in a single run, has caught up.
-pub(crate) async fn run(session: &mut Session, source: &DatabaseSpec) -> Result<()> {
+async fn run(session: &mut MirrorSession, source: &DatabaseSpec) -> Result<()> {
     let address = source.address()?;
     let outcome = Box::pin(run_at(session, address.clone())).await;
     address.wait_for_sessions().await;
     outcome
 }
 
-async fn run_at(session: &mut Session, address: Address) -> Result<()> {
+async fn run_at(session: &mut MirrorSession, address: Address) -> Result<()> {
     let name = session.spec.name().to_owned();
-    let has_log = session
-        .checkpoint
+    let database = session.checkpoint.database();
+    let has_log = database
         .postgres
         .position
-        .or(session.checkpoint.mysql.position)
+        .or(database.mysql.position)
         .is_some();
     if !has_log && session.spec.polls() {
         postgres::remove_unused_slot(session, &address).await?;
@@ -115,13 +144,9 @@ async fn run_at(session: &mut Session, address: Address) -> Result<()> {
 }
 
 /// Checks the database, and lists its tables.
-pub(crate) async fn inventory(
-    host: &Host,
-    spec: &PipelineSpec,
-    source: &DatabaseSpec,
-) -> Result<Inventory> {
+async fn inventory(host: &Host, spec: &StreamSpec, source: &DatabaseSpec) -> Result<Inventory> {
     let record = host.sink.state().await?.pipelines.get(spec.name()).cloned();
-    let checkpoint = Checkpoint::of(&record.unwrap_or_default())?;
+    let checkpoint = read_only_checkpoint().with_record(&record.unwrap_or_default())?;
     let spec = &spec.clone().keeping_names(checkpoint.created_tables());
     let address = source.address()?;
     let mut inventory = Inventory::default();
@@ -158,7 +183,7 @@ pub(crate) async fn inventory(
     }
     match source.dialect {
         Dialect::Postgres => {
-            let found = postgres::survey(&address, spec, &checkpoint.postgres).await?;
+            let found = postgres::survey(&address, spec, &checkpoint.database().postgres).await?;
             check_room::<Postgres>(host, spec, &found.0)?;
             list(host, spec, found, inventory).await
         }
@@ -173,7 +198,7 @@ pub(crate) async fn inventory(
 /// Adds the tables that follow the log, after checking their settings, and those that are not selected.
 async fn list(
     host: &Host,
-    spec: &PipelineSpec,
+    spec: &StreamSpec,
     (selected, others): (Vec<impl SourceTable + Adapt>, Vec<String>),
     mut inventory: Inventory,
 ) -> Result<Inventory> {
@@ -200,32 +225,48 @@ async fn list(
 }
 
 /// Measures the log and each table's lag, without reading the stream.
-pub(crate) async fn measure(session: &mut Session, source: &DatabaseSpec) -> Result<()> {
+async fn measure(session: &mut Session, source: &DatabaseSpec) -> Result<()> {
     let checkpoint = &mut session.checkpoint;
     // What a poll would find is not known.
     for table in checkpoint
         .tables
         .values_mut()
-        .filter(|own| own.poll.is_some())
+        .filter(|own| own.database().poll.is_some())
     {
         (table.lag.pending, table.lag.events) = (table.lag.pending.max(1), None);
     }
     match source.dialect {
-        Dialect::Postgres if checkpoint.postgres.position.is_some() => {
-            postgres::measure(&source.address()?, &mut checkpoint.postgres).await?;
-            set_lags::<Postgres>(session);
+        Dialect::Postgres if checkpoint.database().postgres.position.is_some() => {
+            postgres::measure(&source.address()?, &mut checkpoint.database_mut().postgres).await?;
+            set_lags::<Postgres>(checkpoint, |database| &mut database.postgres);
         }
-        Dialect::Mysql if checkpoint.mysql.position.is_some() => {
-            mysql::measure(&source.address()?, &mut checkpoint.mysql).await?;
-            set_lags::<Mysql>(session);
+        Dialect::Mysql if checkpoint.database().mysql.position.is_some() => {
+            mysql::measure(&source.address()?, &mut checkpoint.database_mut().mysql).await?;
+            set_lags::<Mysql>(checkpoint, |database| &mut database.mysql);
         }
         Dialect::Postgres | Dialect::Mysql => {}
     }
     Ok(())
 }
 
-fn set_lags<D: Database<Target = Session>>(session: &mut Session) {
-    let capture = D::capture(session);
+/// Copies what a measurement found about the log, and the lag of the idle tables.
+fn update_log(updated: &mut DatabaseProgress, measured: &DatabaseProgress, now_ms: i64) {
+    updated.postgres.log.retention = measured.postgres.log.retention;
+    for (known, lag) in [
+        (&mut updated.postgres.idle_lag, measured.postgres.idle_lag),
+        (&mut updated.mysql.idle_lag, measured.mysql.idle_lag),
+    ] {
+        if let Some((known, lag)) = known.as_mut().zip(lag) {
+            update_lag(known, lag, now_ms);
+        }
+    }
+}
+
+fn set_lags<D: Database>(
+    checkpoint: &mut Checkpoint,
+    capture_of: impl Fn(&mut DatabaseProgress) -> &mut Capture<D::Log, D::Tracking>,
+) {
+    let capture = capture_of(checkpoint.database_mut());
     let copied = capture.tables.iter().filter(|(_, own)| !own.is_copying());
     let lags =
         copied.map(|(name, own)| (name.clone(), D::distance(own.next, D::end(&capture.log))));
@@ -233,11 +274,11 @@ fn set_lags<D: Database<Target = Session>>(session: &mut Session) {
     // A merged table has the lag of its slowest member.
     lags.sort_by_key(|(_, pending)| *pending);
     for (name, pending) in lags {
-        if let Some(table) = session.checkpoint.tables.get_mut(split_member(&name).0) {
+        if let Some(table) = checkpoint.tables.get_mut(split_member(&name).0) {
             (table.lag.pending, table.lag.events) = (pending, None);
         }
     }
-    let capture = D::capture_mut(session);
+    let capture = capture_of(checkpoint.database_mut());
     let pending = D::distance(capture.position.unwrap_or_default(), D::end(&capture.log));
     if let Some(lag) = &mut capture.idle_lag {
         (lag.pending, lag.events) = (pending, None);
@@ -246,7 +287,7 @@ fn set_lags<D: Database<Target = Session>>(session: &mut Session) {
 
 /// Marks one table or one source to be copied again, or all of them together with the stream. The request's `topic`
 /// is the source.
-pub(crate) fn recopy(
+fn recopy(
     session: &mut Session,
     request: &v1::SeekPipelineRequest,
     by: Option<&str>,
@@ -270,12 +311,16 @@ pub(crate) fn recopy(
         {
             continue;
         }
-        (progress.poll, progress.verification) = (None, None);
-        let member = source.filter(|_| progress.merged.is_some());
+        progress.database_mut().poll = None;
+        progress.database_mut().verification = None;
+        let member = source.filter(|_| progress.database().merged.is_some());
         let mirror = member.map_or_else(|| own.clone(), |source| member_name(own, source));
-        checkpoint.postgres.reset(Some(&mirror));
-        checkpoint.mysql.reset(Some(&mirror));
+        checkpoint
+            .by_source
+            .get_mut::<DatabaseProgress>()
+            .reset(Some(&mirror));
         if let Some((stream, (_, stored))) = progress
+            .database_mut()
             .merged
             .as_mut()
             .filter(|_| is_all)
@@ -283,7 +328,7 @@ pub(crate) fn recopy(
         {
             *stream = stored.next_version().0.cast_signed();
         }
-        let count = progress.merged.map_or(1, |_| usize::MAX);
+        let count = progress.database().merged.map_or(1, |_| usize::MAX);
         let sources = progress
             .sources
             .iter()
@@ -297,8 +342,7 @@ pub(crate) fn recopy(
     if is_all {
         // A new stream may have other positions.
         checkpoint.completed = None;
-        checkpoint.postgres.reset(None);
-        checkpoint.mysql.reset(None);
+        checkpoint.database_mut().reset(None);
     } else if moves.is_empty() {
         let source = source.map(|own| format!("with source {own}"));
         let wanted = Vec::from_iter(table.cloned().into_iter().chain(source)).join(" ");

@@ -2,13 +2,13 @@
 
 use tidegate_capture::Dialect;
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::metadata::PipelineRecord;
 use tidegate_postgres::{Connection, Slot};
+use tidegate_stream::checkpoint::Checkpoint;
+use tidegate_stream::host::Host;
+use tidegate_stream::spec::StreamSpec;
 
-use crate::checkpoint::Checkpoint;
-use crate::host::Host;
-use crate::local;
-use crate::spec::Source;
+use crate::progress::HasDatabase;
+use crate::spec::DatabaseSpec;
 
 /// The slot of a pipeline that is about to be dropped, and a connection to its database.
 pub(crate) struct Release {
@@ -21,18 +21,18 @@ impl Release {
     pub(crate) async fn prepare(
         host: &Host,
         name: &str,
-        record: &PipelineRecord,
+        head: &Checkpoint,
+        spec: Option<&StreamSpec>,
     ) -> Result<Option<Self>> {
-        // An unreadable checkpoint must not prevent the drop.
-        let slot = Checkpoint::parse(&record.checkpoint).map(|own| own.postgres.log.slot);
-        let Some(slot) = slot.ok().filter(|slot| !slot.name.is_empty()) else {
+        let slot = head.database().postgres.log.slot.clone();
+        if slot.name.is_empty() {
             return Ok(None);
-        };
+        }
         let is_secret_missing =
             |e: &Error| matches!(e.code(), Code::InvalidArgument | Code::InvalidSpec);
-        let source = local::spec_of(host, name, record).map(|spec| spec.source);
+        let source = spec.and_then(StreamSpec::section::<DatabaseSpec>);
         let connection = match source {
-            Ok(Source::Database(source)) if source.dialect == Dialect::Postgres => {
+            Some(source) if source.dialect == Dialect::Postgres => {
                 async { Connection::open(&source.address()?).await }.await
             }
             _ => Err(Error::new(Code::NotFound, "its database is not known")),
@@ -48,7 +48,7 @@ impl Release {
     }
 
     /// Removes the slot and its own publications.
-    pub(crate) async fn finish(self, name: &str) -> Result<()> {
+    pub(crate) async fn finish(self, name: String) -> Result<()> {
         let Self { slot, connection } = self;
         let removed = async {
             let mut connection = connection?;

@@ -1,6 +1,8 @@
-//! The `source.postgres` and `source.mysql` sections, and the pipeline file that `tidegate mirror` stands for.
+//! The `source.postgres` and `source.mysql` sections.
 
-use std::collections::BTreeMap;
+mod rds;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU8;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,21 +10,21 @@ use std::time::Duration;
 use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::{Value, json};
 use tidegate_capture::{Address, Dialect, Host, Login, Secrets};
-use tidegate_change::spec::{OnTruncate, SourceFormat, TableMode};
-use tidegate_change::{Result, TableSpec, capture, types};
-use tidegate_server::CatalogKind;
-use tidegate_server::config::SecretPlace;
+use tidegate_change::spec::{OnTruncate, ResolvedSpec, SourceFormat, TableMode};
+use tidegate_change::{Code, Error, Result, TableSpec, capture, types};
+use tidegate_engine::config::SecretPlace;
+use tidegate_stream::spec::{
+    Content, Section, StreamSpec, Target, duration, invalid, pattern, resolve,
+};
 
-use super::{PipelineSpec, Source, Target, invalid, resolve};
-use crate::database::RdsTokens;
+use rds::RdsTokens;
 
 const COPY_CONNECTIONS: usize = 4;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct DatabaseSection {
+pub struct DatabaseSection {
     /// `env:NAME` or `file:PATH` with the URL, or a URL without a password.
     url: String,
     /// `env:NAME` or `file:PATH` with the password.
@@ -43,7 +45,7 @@ pub(super) struct DatabaseSection {
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct CompareSpec {
     /// The time between comparisons.
-    #[serde(with = "super::duration")]
+    #[serde(with = "duration")]
     #[schemars(with = "String")]
     pub(crate) interval: Duration,
     /// The most rows of a table that every run with `--once` compares.
@@ -70,8 +72,9 @@ fn decimal(name: &str) -> Option<(u8, u8)> {
         .then_some((precision, scale))
 }
 
+/// A PostgreSQL, MySQL or MariaDB database.
 #[derive(Clone, Debug)]
-pub(crate) struct DatabaseSpec {
+pub struct DatabaseSpec {
     pub(crate) dialect: Dialect,
     /// A reference, or a URL without a password.
     url: String,
@@ -86,8 +89,10 @@ pub(crate) struct DatabaseSpec {
 }
 
 impl DatabaseSection {
-    pub(super) fn into_source(self, dialect: Dialect) -> (Source, SourceFormat) {
-        let spec = DatabaseSpec {
+    /// The source, for a section that was found under the name of this dialect.
+    #[must_use]
+    pub fn into_source(self, dialect: Dialect) -> DatabaseSpec {
+        DatabaseSpec {
             dialect,
             url: self.url,
             password: self.password,
@@ -96,13 +101,18 @@ impl DatabaseSection {
             copy_connections: self.copy_connections,
             numeric: self.numeric,
             given: None,
-        };
-        (Source::Database(Box::new(spec)), SourceFormat::Postgres)
+        }
     }
 }
 
 impl DatabaseSpec {
-    pub(super) fn validate(&self) -> Result<()> {
+    /// The source with an address from the command line, whose password stays in memory.
+    #[must_use]
+    pub fn with_address(self, given: Option<Address>) -> Self {
+        Self { given, ..self }
+    }
+
+    fn check_settings(&self) -> Result<()> {
         if self.dialect == Dialect::Mysql
             && (self.compare.is_some() || self.publication.is_some() || !self.numeric.is_empty())
         {
@@ -111,7 +121,7 @@ impl DatabaseSpec {
             ));
         }
         for (columns, name) in &self.numeric {
-            super::pattern(columns)?;
+            pattern(columns)?;
             if name != "string" && decimal(name).is_none() {
                 let message = format!(
                     "source.postgres.numeric: expected string, or decimal(P,S) with up to 38 digits, found {name}"
@@ -136,13 +146,6 @@ impl DatabaseSpec {
             return Err(invalid(message).with_hint(format!("write source.{found}")));
         }
         Ok(address)
-    }
-
-    pub(super) fn describe(&self) -> String {
-        match Address::parse(&self.url) {
-            Ok(address) => format!("{} {address}", self.dialect.word()),
-            Err(_) => format!("{} {}", self.dialect.word(), self.url),
-        }
     }
 
     /// The address for one run. Its login is read again for each connection.
@@ -177,209 +180,139 @@ impl Secrets for DatabaseSpec {
     }
 }
 
-/// Rejects table settings that contradict what the database supplies.
-pub(super) fn check_table(spec: &TableSpec, target: &Target) -> Result<()> {
-    let mut metadata = spec.source.metadata_columns.keys();
-    let is_known = |field: &String| capture::METADATA.iter().any(|(own, _)| own == field);
-    let settings = [
-        (
-            spec.schema.is_some(),
-            "schema",
-            "columns come from the database; select them with column_list or except_column_list",
-        ),
-        (
-            spec.sequence_by.is_some(),
-            "sequence_by",
-            "the database's log orders the changes",
-        ),
-        (
-            spec.mode == TableMode::Append && target.poll.is_some(),
-            "mode: append with poll",
-            "polls read rows more than once; use mode: insert_only, or stored_as_scd_type: 2 to keep every change",
-        ),
-        (
-            spec.source.format != SourceFormat::Postgres,
-            "source.format",
-            "remove it",
-        ),
-        (
-            target.on_truncate != OnTruncate::Apply && target.poll.is_some(),
-            "on_truncate with poll",
-            "a poll cannot tell a truncate from deletes; set max_delete_fraction or delete_mode: soft",
-        ),
-        (
-            spec.max_delete_fraction.is_some() && target.poll.is_none(),
-            "max_delete_fraction without poll",
-            "it limits the deletes that a comparison finds",
-        ),
-        (
-            !metadata.all(is_known),
-            "this metadata column",
-            "use op, lsn, commit_time or txid",
-        ),
-    ];
-    match settings.iter().find(|(is_set, ..)| *is_set) {
-        Some((_, name, hint)) => Err(invalid(format!(
-            "tables: {name} cannot be used with a database source"
-        ))
-        .with_hint(*hint)),
-        None => Ok(()),
+impl Section for DatabaseSpec {
+    fn content(&self) -> Content {
+        Content::Database
     }
-}
 
-/// The pipeline that mirrors a database.
-#[derive(Debug)]
-pub struct MirrorFile {
-    /// The pipeline file, which has no password.
-    pub text: String,
-    /// The URL, if it had a password.
-    given: Option<Address>,
-}
-
-impl MirrorFile {
-    /// `url` may be a reference. The name defaults to the database's.
-    ///
-    /// # Errors
-    /// `INVALID_SPEC`.
-    pub fn new(
-        url: &str,
-        name: Option<&str>,
-        publication: Option<&str>,
-        patterns: &[String],
-    ) -> Result<Self> {
-        let is_reference = SecretPlace::parse(url).is_ok();
-        let address = Address::parse(&resolve(url)?)?;
-        let (dialect, database) = (address.dialect, address.database().to_owned());
-        if database.is_empty() {
-            return Err(invalid("invalid database URL: expected a database")
-                .with_hint("write mysql://USER@HOST:PORT/DATABASE"));
+    fn describe(&self) -> String {
+        match Address::parse(&self.url) {
+            Ok(address) => format!("{} {address}", self.dialect.word()),
+            Err(_) => format!("{} {}", self.dialect.word(), self.url),
         }
-        let home = match dialect {
-            Dialect::Postgres => "public".to_owned(),
-            Dialect::Mysql => database.replace('.', "_"),
+    }
+
+    fn validate(&self, format: SourceFormat) -> Result<()> {
+        if format != SourceFormat::Postgres {
+            return Err(invalid(
+                "source.format cannot be used with a database source",
+            ));
+        }
+        self.check_settings()
+    }
+
+    fn check_table(&self, spec: &TableSpec, target: &Target) -> Result<()> {
+        let mut metadata = spec.source.metadata_columns.keys();
+        let is_known = |field: &String| capture::METADATA.iter().any(|(own, _)| own == field);
+        let settings = [
+            (
+                spec.schema.is_some(),
+                "schema",
+                "columns come from the database; select them with column_list or except_column_list",
+            ),
+            (
+                spec.sequence_by.is_some(),
+                "sequence_by",
+                "the database's log orders the changes",
+            ),
+            (
+                spec.mode == TableMode::Append && target.poll.is_some(),
+                "mode: append with poll",
+                "polls read rows more than once; use mode: insert_only, or stored_as_scd_type: 2 to keep every change",
+            ),
+            (
+                spec.source.format != SourceFormat::Postgres,
+                "source.format",
+                "remove it",
+            ),
+            (
+                target.on_truncate != OnTruncate::Apply && target.poll.is_some(),
+                "on_truncate with poll",
+                "a poll cannot tell a truncate from deletes; set max_delete_fraction or delete_mode: soft",
+            ),
+            (
+                spec.max_delete_fraction.is_some() && target.poll.is_none(),
+                "max_delete_fraction without poll",
+                "it limits the deletes that a comparison finds",
+            ),
+            (
+                !metadata.all(is_known),
+                "this metadata column",
+                "use op, lsn, commit_time or txid",
+            ),
+        ];
+        match settings.iter().find(|(is_set, ..)| *is_set) {
+            Some((_, name, hint)) => Err(invalid(format!(
+                "tables: {name} cannot be used with a database source"
+            ))
+            .with_hint(*hint)),
+            None => Ok(()),
+        }
+    }
+
+    /// Explains a rejected alter of a mirror's table, if the table hides columns that the pipeline file does not name.
+    fn explain_alter(&self, error: Error, stored: &ResolvedSpec, spec: &TableSpec) -> Error {
+        let hidden = |spec: &TableSpec| {
+            let names = spec
+                .except_column_list
+                .iter()
+                .flatten()
+                .chain(spec.mask.keys());
+            BTreeSet::from_iter(names.cloned())
         };
-        let plain = |text: &str| text.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-        let name = name.map_or_else(|| plain(&database), str::to_owned);
-        let url = json!(if is_reference {
-            url
-        } else {
-            address.public_url()
-        });
-        let mut text = format!(
-            "name: {}\nsource:\n  {}:\n    url: {url}\n",
-            json!(name),
-            dialect.word()
-        );
-        let given = (!is_reference && address.has_secret()).then_some(address);
-        if given.is_some() {
-            text += &format!("    password: env:{}\n", dialect.password_variable());
+        let missing = Vec::from_iter(&hidden(&stored.spec) - &hidden(spec)).join(", ");
+        if missing.is_empty()
+            || spec.source.format != SourceFormat::Postgres
+            || error.code() != Code::InvalidAlter
+        {
+            return error;
         }
-        if let Some(publication) = publication {
-            text += &format!("    publication: {}\n", json!(publication));
-        }
-        text += "tables:\n";
-        for pattern in patterns {
-            let (pattern, schema) = match pattern.split_once('.') {
-                None => (format!("{home}.{pattern}"), ""),
-                Some((schema, _)) if schema == home => (pattern.clone(), ""),
-                Some(_) => (pattern.clone(), ".{schema}"),
-            };
-            let table = Value::from(format!("{}{schema}.{{table}}", plain(&name)));
-            text += &format!("  - {{match: {}, name: {table}}}\n", json!(pattern));
-        }
-        PipelineSpec::from_yaml(&text)?;
-        Ok(Self { text, given })
-    }
-
-    /// Adds the settings that register its tables in catalogs, each given as `KIND:NAME`.
-    ///
-    /// # Errors
-    /// `INVALID_SPEC`.
-    pub fn registered_in(mut self, catalogs: &[String]) -> Result<Self> {
-        let mut defaults = BTreeMap::new();
-        for catalog in catalogs {
-            let place = |kind: CatalogKind| {
-                Some((kind, catalog.strip_prefix(kind.word())?.strip_prefix(':')?))
-            };
-            let (kind, place) = CatalogKind::ALL.into_iter().find_map(place).ok_or_else(|| {
-                invalid(format!("--catalog: expected unity:CATALOG, iceberg:WAREHOUSE or glue:DATABASE, found {catalog}"))
-            })?;
-            defaults.extend(kind.is_iceberg().then_some(("iceberg", Value::Bool(true))));
-            if defaults.insert(kind.field(), place.into()).is_some() {
-                return Err(invalid(format!(
-                    "--catalog: {} is given twice",
-                    kind.word()
-                )));
-            }
-        }
-        if !defaults.is_empty() {
-            let fields = Vec::from_iter(
-                defaults
-                    .iter()
-                    .map(|(name, value)| format!("{name}: {value}")),
-            );
-            self.text += &format!("defaults: {{{}}}\n", fields.join(", "));
-            PipelineSpec::from_yaml(&self.text)?;
-        }
-        Ok(self)
-    }
-
-    /// Whether [`Self::text`] lacks a password that the URL had.
-    #[must_use]
-    pub fn has_password(&self) -> bool {
-        self.given.is_some()
-    }
-
-    /// The spec, which keeps the password in memory.
-    ///
-    /// # Errors
-    /// As for [`PipelineSpec::from_yaml`].
-    pub fn spec(&self) -> Result<PipelineSpec> {
-        let mut spec = PipelineSpec::from_yaml(&self.text)?;
-        if let Source::Database(source) = &mut spec.source {
-            source.given.clone_from(&self.given);
-        }
-        Ok(spec)
+        error.with_hint(format!(
+        "the table also hides {missing}, perhaps since a rename; add that to `except_column_list` or `mask`, or use a new table"
+    ))
     }
 }
 
-impl PipelineSpec {
-    pub(crate) fn compare(&self) -> CompareSpec {
-        match &self.source {
-            Source::Database(source) => source.compare.unwrap_or_default(),
-            _ => CompareSpec::default(),
-        }
-    }
+/// The settings of a pipeline's database. Another source has the defaults.
+pub(crate) trait DatabaseSettings {
+    fn compare(&self) -> CompareSpec;
 
     /// Most tables that are read at once, and most ranges of them that workers read at once.
-    pub(crate) fn copy_connections(&self) -> usize {
-        match &self.source {
-            Source::Database(source) => source
-                .copy_connections
-                .map_or(COPY_CONNECTIONS, |own| own.get().into()),
-            _ => COPY_CONNECTIONS,
-        }
-    }
+    fn copy_connections(&self) -> usize;
 
     /// The PostgreSQL publication that the file names.
-    pub(crate) fn publication(&self) -> Option<&str> {
-        match &self.source {
-            Source::Database(source) => source.publication.as_deref(),
-            _ => None,
-        }
-    }
+    fn publication(&self) -> Option<&str>;
 
     /// Gives a table's `numeric` columns without a precision their types; the longest pattern wins. Returns the
     /// columns that no pattern matches.
-    pub(crate) fn choose_decimals(&self, table: &mut tidegate_postgres::Table) -> Vec<String> {
-        let (Source::Database(source), name) = (&self.source, table.shape.source()) else {
+    fn choose_decimals(&self, table: &mut tidegate_postgres::Table) -> Vec<String>;
+}
+
+impl DatabaseSettings for StreamSpec {
+    fn compare(&self) -> CompareSpec {
+        let source = self.section::<DatabaseSpec>();
+        source.and_then(|source| source.compare).unwrap_or_default()
+    }
+
+    fn copy_connections(&self) -> usize {
+        let source = self.section::<DatabaseSpec>();
+        let connections = source.and_then(|source| source.copy_connections);
+        connections.map_or(COPY_CONNECTIONS, |count| count.get().into())
+    }
+
+    fn publication(&self) -> Option<&str> {
+        self.section::<DatabaseSpec>()?.publication.as_deref()
+    }
+
+    fn choose_decimals(&self, table: &mut tidegate_postgres::Table) -> Vec<String> {
+        let Some(source) = self.section::<DatabaseSpec>() else {
             return Vec::new();
         };
+        let name = table.shape.source();
         let setting = |column: &str| {
             let full = format!("{name}.{column}").to_lowercase();
-            let matches = |pattern: &str| {
-                super::pattern(&pattern.to_lowercase()).is_ok_and(|glob| glob.is_match(&full))
-            };
+            let matches =
+                |text: &str| pattern(&text.to_lowercase()).is_ok_and(|glob| glob.is_match(&full));
             let found = source
                 .numeric
                 .iter()
@@ -395,10 +328,14 @@ impl PipelineSpec {
             .map(|column| format!("{name}.{column}"))
             .collect()
     }
+}
 
-    /// Whether the source is a database, whose settings and grants can be checked.
-    #[must_use]
-    pub fn reads_database(&self) -> bool {
-        matches!(self.source, Source::Database(_))
-    }
+/// The address of a pipeline's database.
+pub(crate) fn address(spec: &StreamSpec) -> Result<Address> {
+    let Some(source) = spec.section::<DatabaseSpec>() else {
+        let message = format!("pipeline {}: its source is not a database", spec.name());
+        return Err(Error::new(Code::Unsupported, message)
+            .with_hint("`tidegate verify TABLE --against DUMP` compares a table with a dump"));
+    };
+    source.address()
 }

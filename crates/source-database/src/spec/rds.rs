@@ -8,7 +8,7 @@ use ring::{digest, hmac};
 use tidegate_capture::{Address, Host, Login, Secrets};
 use tidegate_change::clock::{Clock, SystemClock};
 use tidegate_change::{Code, Error, Result};
-use tidegate_server::RemoteStores;
+use tidegate_engine::RemoteStores;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')

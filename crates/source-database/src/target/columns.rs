@@ -8,13 +8,13 @@ use tidegate_capture::{Layout, json_value};
 use tidegate_change::spec::{ColumnSpec, RETIRED, ResolvedSpec, SchemaEvolution, TableMode};
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, types};
 use tidegate_decode::is_added_by_batch;
-use tidegate_server::Sink;
+use tidegate_engine::Sink;
+use tidegate_stream::session::Session;
+use tidegate_stream::spec::{invalid, is_merged};
 
 use super::{
     NewColumns, check_writer, columns_of, fixed_change, is_excluded, is_plain, is_widened, renamed,
 };
-use crate::session::Session;
-use crate::spec::{invalid, is_merged};
 
 /// Follows a change without a copy. `excluded` is the pipeline file's `except_column_list`.
 pub(crate) async fn alter(

@@ -5,26 +5,21 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
 use tidegate_capture::Layout;
 use tidegate_capture::mirror::Alteration;
-use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SOURCE_TABLE, SourceFormat};
-use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode};
+use tidegate_change::spec::{ColumnSpec, ResolvedSpec, SOURCE_TABLE};
+use tidegate_change::{Error, Result, TableSpec, Warning, WarningCode};
+use tidegate_stream::session::Session;
+use tidegate_stream::spec::invalid;
 
 use super::{columns_of, renamed};
-use crate::session::Session;
-use crate::spec::invalid;
+use crate::progress;
+use crate::progress::{HasDatabaseTable, Seen};
 
 const SETTINGS: [&str; 3] = ["except_column_list", "mask", "column_list"];
 const EXCLUDED: usize = 0;
 const MASKED: usize = 1;
 const SELECTED: usize = 2;
-
-/// How many of a source's columns each of [`SETTINGS`] names, and the positions of the excluded or masked ones.
-///
-/// It is serialized as a tuple to keep the checkpoint small, since there is one entry per tenant.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Seen(usize, usize, usize, #[serde(default)] Vec<usize>);
 
 /// The lowercase names in each of [`SETTINGS`], in the pipeline file or in the table.
 pub(crate) struct Listed<'a> {
@@ -148,7 +143,7 @@ impl<'a> Listed<'a> {
             return Ok(());
         }
         let (source, columns) = (&layout.source, columns_of(layout, &self.settings)?);
-        let sources = &session.progress(table).listed;
+        let sources = &session.progress(table).database().listed;
         // A new source is compared with the others, or else with the table.
         let before = sources.get(source).or_else(|| sources.values().max());
         let before = before.cloned().unwrap_or_else(|| {
@@ -175,13 +170,17 @@ impl<'a> Listed<'a> {
             session.warn(Some(table), warning).await?;
         }
         let now = self.seen(&columns);
-        session.progress(table).listed.insert(source.clone(), now);
+        session
+            .progress(table)
+            .database_mut()
+            .listed
+            .insert(source.clone(), now);
         Ok(())
     }
 }
 
 /// Gives a replacing spec the names that a table's settings have followed, because the pipeline file has the first ones.
-pub(super) fn carry_over(stored: &ResolvedSpec, spec: &mut TableSpec, is_same_file: bool) {
+pub(crate) fn carry_over(stored: &ResolvedSpec, spec: &mut TableSpec, is_same_file: bool) {
     let masks = stored.masks();
     for name in stored.columns.iter().map(|own| &own.column.name) {
         let is_listed = spec.mask.keys().any(|own| own.eq_ignore_ascii_case(name));
@@ -212,35 +211,13 @@ pub(crate) fn exclusions(session: &Session, table: &str) -> Result<Vec<String>> 
     Ok(settings.except_column_list.unwrap_or_default())
 }
 
-/// Explains a rejected alter of a mirror's table, if the table hides columns that the pipeline file does not name.
-pub(crate) fn explain(error: Error, stored: &ResolvedSpec, spec: &TableSpec) -> Error {
-    let hidden = |spec: &TableSpec| {
-        let names = spec
-            .except_column_list
-            .iter()
-            .flatten()
-            .chain(spec.mask.keys());
-        BTreeSet::from_iter(names.cloned())
-    };
-    let missing = Vec::from_iter(&hidden(&stored.spec) - &hidden(spec)).join(", ");
-    if missing.is_empty()
-        || spec.source.format != SourceFormat::Postgres
-        || error.code() != Code::InvalidAlter
-    {
-        return error;
-    }
-    error.with_hint(format!(
-        "the table also hides {missing}, perhaps since a rename; add that to `except_column_list` or `mask`, or use a new table"
-    ))
-}
-
 /// As [`Listed::admit`], unless the table is merged.
-pub(super) async fn admit_only_source(
+pub(crate) async fn admit_only_source(
     session: &mut Session,
     table: &str,
     layout: &Layout,
 ) -> Result<()> {
-    if session.is_merged(table) || session.stored(table).is_none() {
+    if progress::is_merged(&session.checkpoint, table) || session.stored(table).is_none() {
         return Ok(());
     }
     let stored = session.host.sink.resolved(table).await?;
@@ -267,7 +244,11 @@ pub(crate) async fn note_alter(
     }
     if !listed.is_empty() {
         let now = listed.seen(&columns_of(&layout, &listed.settings)?);
-        session.progress(table).listed.insert(layout.source, now);
+        session
+            .progress(table)
+            .database_mut()
+            .listed
+            .insert(layout.source, now);
     }
     Ok(())
 }

@@ -10,16 +10,19 @@ use std::collections::BTreeMap;
 use tidegate_capture::Layout;
 use tidegate_capture::mirror::Prepared;
 use tidegate_change::spec::{
-    ColumnSpec, OnTruncate, RETIRED, ResolvedSpec, SOURCE_TABLE, ScdType, SchemaEvolution,
-    SourceFormat, TableMode,
+    ColumnSpec, RETIRED, ResolvedSpec, SOURCE_TABLE, ScdType, SchemaEvolution, SourceFormat,
+    TableMode,
 };
 use tidegate_change::{Code, Error, Result, TableSpec, Warning, WarningCode, types};
 use tidegate_cluster::metadata::PIPELINE_PREFIX;
+use tidegate_stream::session::Session;
+use tidegate_stream::spec::{invalid, is_merged, is_plain};
 
-pub(super) use self::columns::{alter, drop_columns, grow, unused_columns};
+pub(crate) use self::columns::{alter, drop_columns, grow, unused_columns};
+
 use self::columns::{can_become, check_evolution, check_names, reconcile};
-use crate::session::Session;
-use crate::spec::{invalid, is_merged};
+
+pub(crate) use crate::rows::renamed;
 
 /// When a table gets the columns that it lacks.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,14 +30,6 @@ enum NewColumns {
     Now,
     /// The next batch has all rows and adds the columns itself, so that no version has them without values.
     WithRows,
-}
-
-/// Whether a table holds nothing but the source's current rows.
-pub(crate) fn is_plain(spec: &TableSpec) -> bool {
-    spec.stored_as_scd_type == ScdType::One
-        && !spec.is_soft_delete()
-        && spec.mode != TableMode::InsertOnly
-        && spec.truncate_policy() != OnTruncate::Ignore
 }
 
 /// Whether a wider type alters a table. That enables a feature that some readers lack, so a table that a copy can
@@ -46,13 +41,13 @@ fn is_widened(spec: &TableSpec) -> bool {
 }
 
 /// Whether a later event can change a stored row.
-pub(super) fn updates_rows(spec: &TableSpec) -> bool {
+pub(crate) fn updates_rows(spec: &TableSpec) -> bool {
     spec.stored_as_scd_type != ScdType::Zero
         && !matches!(spec.mode, TableMode::InsertOnly | TableMode::Append)
 }
 
 /// How a table takes a copy that is committed in chunks. `has_rows` if it may have older rows of the source.
-pub(super) fn prepared(spec: &TableSpec, has_rows: bool) -> Prepared {
+pub(crate) fn prepared(spec: &TableSpec, has_rows: bool) -> Prepared {
     Prepared {
         // The other modes never raise the sequence of a stored row, so the copy's truncate would remove it.
         replaces: has_rows && spec.mode == TableMode::Cdc,
@@ -62,13 +57,9 @@ pub(super) fn prepared(spec: &TableSpec, has_rows: bool) -> Prepared {
     }
 }
 
-pub(super) fn history_gap() -> Warning {
+pub(crate) fn history_gap() -> Warning {
     let message = "the table is copied again, so changes that it had not received yet are merged and dated at the copy";
     Warning::new(WarningCode::HistoryGap, message)
-}
-
-pub(super) fn renamed<'a>(spec: &'a TableSpec, name: &'a str) -> &'a str {
-    spec.source.columns.get(name).map_or(name, String::as_str)
 }
 
 /// The source's columns under the target's names.

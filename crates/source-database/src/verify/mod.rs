@@ -4,10 +4,8 @@
 //! behind, so it is compared again after the pipeline has passed them, without the keys that changed meanwhile. The
 //! change feed omits a change that was undone in the same batch, so a key must differ in every one of several rounds.
 //!
-//! - `columns` decides what can be compared.
-//! - `schedule` runs comparisons within a pipeline, and records their results.
+//! `schedule` runs comparisons within a pipeline, and records their results.
 
-mod columns;
 mod schedule;
 
 use std::collections::{BTreeSet, HashSet};
@@ -25,14 +23,17 @@ use tidegate_query::compare::{Comparison, Difference, Join};
 use tidegate_query::{QueryMemory, Rows};
 use tidegate_rpc::flight::{ChangesTicket, ReadTicket, Ticket};
 use tidegate_rpc::v1;
+use tidegate_stream::host::sleep;
+use tidegate_stream::run::Failure;
+use tidegate_stream::spec::{StreamSpec, Target, is_merged};
 
-pub(crate) use columns::{Columns, explain_duplicate, filter_of, masked};
-pub(crate) use schedule::{Schedule, Verification};
+pub(crate) use schedule::Schedule;
 
-use crate::database::{MemberEvents, Reader, Relation, events, row_filter};
-use crate::host::sleep;
-use crate::report::Failure;
-use crate::spec::{PipelineSpec, Source, Target, is_merged};
+use crate::rows::{
+    Columns, MemberEvents, Reader, Relation, RowFilter, events, explain_duplicate, filter_of,
+    masked, row_filter,
+};
+use crate::spec::address;
 
 const ROUNDS: usize = 3;
 /// A round with more differences than this is final.
@@ -91,7 +92,7 @@ impl Verified {
 /// Compares tables with the database, over its own connections.
 pub struct Verifier<'a> {
     /// The pipeline file.
-    pub spec: &'a PipelineSpec,
+    pub spec: &'a StreamSpec,
     /// The pipeline's tables.
     pub mirrored: &'a dyn Mirrored,
     /// The memory for sorting. More rows spill to disk.
@@ -117,16 +118,6 @@ fn confirm(comparison: &mut Comparison, earlier: &Comparison) {
     let counts = ["missing", "extra", "different"]
         .map(|kind| kinds().filter(|own| *own == kind).count() as u64);
     [comparison.missing, comparison.extra, comparison.different] = counts;
-}
-
-/// The address of a pipeline's database.
-pub(crate) fn address(spec: &PipelineSpec) -> Result<Address> {
-    let Source::Database(source) = &spec.source else {
-        let message = format!("pipeline {}: its source is not a database", spec.name());
-        return Err(Error::new(Code::Unsupported, message)
-            .with_hint("`tidegate verify TABLE --against DUMP` compares a table with a dump"));
-    };
-    source.address()
 }
 
 impl Verifier<'_> {
@@ -300,7 +291,7 @@ impl Verifier<'_> {
             Columns::of(&resolved, &layout)?,
             tidegate_apply::Masks::of(&resolved)?,
         );
-        let filter = crate::database::RowFilter::of(target, &relation.layout)?;
+        let filter = RowFilter::of(target, &relation.layout)?;
         let (files, goal) = self.export(address, relation, target).await?;
         let files = Arc::new(match member {
             Some(member) => member.convert_files(files).await?,

@@ -4,46 +4,25 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::FutureExt;
-use serde::{Deserialize, Serialize};
 use tidegate_capture::mirror::member_name;
 use tidegate_change::spec::ResolvedSpec;
 use tidegate_change::{Error, Result};
 use tidegate_cluster::metadata::{PipelineEvent, PipelineEventKind};
 use tidegate_query::Rows;
 use tidegate_rpc::flight::Ticket;
-use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
+use tidegate_stream::host::Host;
+use tidegate_stream::run::Event;
+use tidegate_stream::session::Session;
+use tidegate_stream::spec::{StreamSpec, Target};
+use tidegate_stream::status::{Status, not_found};
 use tokio::task::JoinSet;
 
 use super::{Mirrored, Verified, Verifier};
-use crate::host::Host;
-use crate::run::Event;
-use crate::session::Session;
-use crate::spec::{PipelineSpec, Target};
-use crate::status::{Status, not_found};
+use crate::progress::{self, HasDatabaseTable, Verification};
 
 /// A comparison that failed, or led to a repair, is repeated after this long, unless the interval is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15 * 60);
-
-/// The result of a table's latest scheduled comparison.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Verification {
-    time_ms: i64,
-    status: String,
-    differences: u64,
-    reason: Option<String>,
-}
-
-impl From<Verification> for v1::PipelineVerification {
-    fn from(own: Verification) -> Self {
-        Self {
-            finished_at: Some(timestamp(own.time_ms)),
-            status: own.status,
-            differences_count: own.differences,
-            reason: own.reason,
-        }
-    }
-}
 
 pub(crate) struct Schedule {
     interval: Duration,
@@ -54,7 +33,7 @@ pub(crate) struct Schedule {
 /// The pipeline that this process runs.
 struct Own {
     host: Host,
-    spec: PipelineSpec,
+    spec: StreamSpec,
 }
 
 #[async_trait]
@@ -62,7 +41,10 @@ impl Mirrored for Own {
     async fn status(&self) -> Result<v1::Pipeline> {
         let (state, name) = (self.host.sink.local_state(), self.spec.name());
         let record = state.pipelines.get(name).ok_or_else(|| not_found(name))?;
-        Ok(Status::of_record(&self.host, name, record)?.summary(self.host.now_ms()))
+        let checkpoint = progress::read_only_checkpoint().with_record(record)?;
+        let describe_source = |_: &str| Ok(self.spec.source.describe());
+        let status = Status::of_record(&self.host, name, record, checkpoint, describe_source);
+        Ok(status.summary(self.host.now_ms()))
     }
 
     async fn describe(&self, table: &str) -> Result<(i64, ResolvedSpec)> {
@@ -75,7 +57,7 @@ impl Mirrored for Own {
 
     async fn rows(&self, ticket: Ticket) -> Result<Rows> {
         let reader = self.host.sink.tables().reader();
-        Ok(tidegate_server::open_ticket(&reader, ticket).await?.rows)
+        Ok(tidegate_engine::open_ticket(&reader, ticket).await?.rows)
     }
 
     async fn run_if_stopped(&self) -> Result<()> {
@@ -93,7 +75,7 @@ impl Own {
             directory: scratch.path().to_owned(),
         };
         verifier
-            .verify_table(&super::address(&self.spec)?, &table, None)
+            .verify_table(&crate::spec::address(&self.spec)?, &table, None)
             .await
     }
 }
@@ -106,7 +88,7 @@ impl Schedule {
                 .checkpoint
                 .tables
                 .values_mut()
-                .for_each(|own| own.verification = None);
+                .for_each(|own| own.database_mut().verification = None);
             return None;
         };
         (!session.options.once).then_some(Self {
@@ -142,13 +124,16 @@ impl Schedule {
             Duration::from_millis(now_ms.abs_diff(last.time_ms)) >= self.interval.min(limit)
         };
         let due = checkpoint.tables.iter().filter(|(name, own)| {
-            own.verification.as_ref().is_none_or(is_due)
+            own.database().verification.as_ref().is_none_or(is_due)
                 && own.error.is_none()
                 && session.saved_position(name).is_some()
         });
-        if let Some((table, _)) =
-            due.min_by_key(|(_, own)| own.verification.as_ref().map(|last| last.time_ms))
-        {
+        if let Some((table, _)) = due.min_by_key(|(_, own)| {
+            own.database()
+                .verification
+                .as_ref()
+                .map(|last| last.time_ms)
+        }) {
             let own = Own {
                 host: session.host.clone(),
                 spec: session.spec.clone(),
@@ -220,7 +205,7 @@ fn record(session: &mut Session, results: Vec<Verified>) {
         message
     };
     for name in different.iter().filter(|_| repairs) {
-        session.checkpoint.request_comparison(name);
+        progress::request_comparison(&mut session.checkpoint, name);
     }
     let text = format!("table {table}: {message}");
     session.notify(match verified.status {
@@ -230,7 +215,7 @@ fn record(session: &mut Session, results: Vec<Verified>) {
     let Some(progress) = session.checkpoint.tables.get_mut(&table) else {
         return;
     };
-    progress.verification = Some(Verification {
+    progress.database_mut().verification = Some(Verification {
         time_ms: now_ms,
         status: verified.status.to_owned(),
         differences: counts.total(),

@@ -14,8 +14,8 @@ use delta_kernel::scan::state::{ScanFile, transform_to_logical};
 use delta_kernel::{Engine, FileMeta, KernelError, KernelResult};
 use tidegate_delta::schema::conform;
 
-use crate::delta::engine::SourceEngine;
-use crate::delta::foreign::Foreign;
+use crate::engine::SourceEngine;
+use crate::foreign::Foreign;
 
 pub(super) struct Files {
     engine: Arc<SourceEngine>,

@@ -11,12 +11,14 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::metadata::{Metadata, MetadataPartition, MetadataTopic};
 use rdkafka::{Offset, TopicPartitionList};
 use tidegate_change::{Code, Error, Result};
+use tidegate_stream::spec::pattern;
+
+pub(super) use crate::log::Partition;
 
 use super::client::{Client, REQUEST_TIMEOUT, Settings, topic_error};
 use super::native;
-pub(super) use crate::log::Partition;
 use crate::log::{Extent, Offsets, Ranges};
-use crate::spec::{KafkaSpec, pattern};
+use crate::spec::KafkaSpec;
 
 /// How long the topics' compaction settings are cached.
 const SETTINGS_LIFETIME: Duration = Duration::from_secs(60);
@@ -27,7 +29,7 @@ const DELETE_RETENTION_MS: i64 = 86_400_000;
 type Retentions = BTreeMap<String, Option<i64>>;
 
 /// Has its own connections, so that requests do not queue behind fetches.
-pub(super) struct Broker {
+pub(crate) struct Broker {
     client: Client,
     patterns: Vec<GlobMatcher>,
     /// With the time at which they expire.

@@ -7,12 +7,11 @@ use std::time::Duration;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
-use rdkafka::types::RDKafkaConfRes;
 use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
-use serde_json::Value;
 use tidegate_change::{Code, Error, Result};
+use tidegate_stream::spec::{invalid, is_secret, resolve};
 
-use crate::spec::{KafkaSpec, invalid, is_secret, resolve};
+use crate::spec::{KafkaSpec, text_of};
 
 /// Timeout of a request to a broker or a schema registry.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,29 +33,6 @@ const FETCH_SIZES: [&str; 5] = [
 pub(super) struct Settings {
     config: ClientConfig,
     secrets: Vec<String>,
-}
-
-fn text_of(value: &Value) -> String {
-    value
-        .as_str()
-        .map_or_else(|| value.to_string(), str::to_owned)
-}
-
-/// Checks a property's name, and its value unless that is a reference.
-pub(crate) fn check_property(name: &str, value: Option<&Value>) -> Result<()> {
-    match ClientConfig::new()
-        .set(name, value.map(text_of).unwrap_or_default())
-        .create_native_config()
-    {
-        Err(KafkaError::ClientConfig(RDKafkaConfRes::RD_KAFKA_CONF_UNKNOWN, ..)) => {
-            Err(invalid(format!("unknown Kafka property {name}"))
-                .with_hint("use librdkafka's property names"))
-        }
-        Err(KafkaError::ClientConfig(_, reason, ..)) if value.is_some() => {
-            Err(invalid(format!("Kafka property {name}: {reason}")))
-        }
-        _ => Ok(()),
-    }
 }
 
 impl Settings {

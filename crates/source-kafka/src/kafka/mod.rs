@@ -7,45 +7,37 @@ mod native;
 mod reader;
 mod records;
 mod registry;
-#[cfg(test)]
-mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use rdkafka::Offset;
 use rdkafka::consumer::CommitMode;
 use tidegate_change::Result;
+use tidegate_stream::host::{Host, blocking};
+use tidegate_stream::source::Inventory;
+use tidegate_stream::spec::StreamSpec;
 
-pub(crate) use client::check_property;
+pub(crate) use broker::Broker;
 
-use crate::discover::Inventory;
-use crate::host::{Host, blocking};
-use crate::log::{self, Assignment, Extent, Log, Offsets, Partition, Reader};
-use crate::session::Session;
-use crate::spec::{KafkaSpec, PipelineSpec, Start};
-use broker::Broker;
+use crate::log::{Assignment, Extent, Log, Offsets, Partition, Reader};
+use crate::spec::{KafkaSpec, Start};
 use client::Settings;
 use reader::KafkaReader;
 
 pub(crate) struct Kafka {
     host: Host,
-    pipeline: PipelineSpec,
+    pipeline: StreamSpec,
     spec: KafkaSpec,
     settings: Settings,
     broker: Arc<Broker>,
 }
 
-pub(crate) async fn run(session: &mut Session, spec: &KafkaSpec) -> Result<()> {
-    let kafka = Kafka::connect(&session.host, &session.spec, spec)?;
-    Box::pin(log::run(session, &kafka)).await
-}
-
 /// Reads all retained records, and counts them by source table.
 pub(crate) async fn inventory(
     host: &Host,
-    spec: &PipelineSpec,
+    spec: &StreamSpec,
     kafka: &KafkaSpec,
 ) -> Result<Inventory> {
     let kafka = Kafka::connect(host, spec, kafka)?;
@@ -87,7 +79,7 @@ pub(crate) async fn inventory(
 }
 
 impl Kafka {
-    pub(crate) fn connect(host: &Host, pipeline: &PipelineSpec, spec: &KafkaSpec) -> Result<Self> {
+    pub(crate) fn connect(host: &Host, pipeline: &StreamSpec, spec: &KafkaSpec) -> Result<Self> {
         let settings = Settings::new(pipeline.name(), spec)?;
         Ok(Self {
             host: host.clone(),
@@ -97,9 +89,20 @@ impl Kafka {
             settings,
         })
     }
+
+    /// The connection for metadata requests.
+    pub(crate) fn into_broker(self) -> Arc<Broker> {
+        self.broker
+    }
 }
 
-#[async_trait]
+/// The selected partitions and their current ranges.
+pub(crate) async fn probe(host: &Host, broker: &Arc<Broker>) -> Result<Extent> {
+    let broker = Arc::clone(broker);
+    let now = host.elapsed();
+    blocking(move || broker.extent(now)).await
+}
+
 impl Log for Kafka {
     fn name(&self) -> &'static str {
         "Kafka"
@@ -117,14 +120,19 @@ impl Log for Kafka {
         true
     }
 
-    async fn probe(&self) -> Result<Extent> {
-        let (broker, now) = (Arc::clone(&self.broker), self.host.elapsed());
-        blocking(move || broker.extent(now)).await
+    fn probe(&self) -> BoxFuture<'_, Result<Extent>> {
+        Box::pin(probe(&self.host, &self.broker))
     }
 
-    async fn offsets_at(&self, partitions: Vec<Partition>, time_ms: i64) -> Result<Offsets> {
-        let broker = Arc::clone(&self.broker);
-        blocking(move || broker.offsets(&partitions, Offset::Offset(time_ms))).await
+    fn offsets_at(
+        &self,
+        partitions: Vec<Partition>,
+        time_ms: i64,
+    ) -> BoxFuture<'_, Result<Offsets>> {
+        Box::pin(async move {
+            let broker = Arc::clone(&self.broker);
+            blocking(move || broker.offsets(&partitions, Offset::Offset(time_ms))).await
+        })
     }
 
     fn reader(&self) -> Result<Box<dyn Reader>> {
@@ -132,12 +140,14 @@ impl Log for Kafka {
         Ok(Box::new(reader))
     }
 
-    async fn acknowledge(&self, offsets: Offsets, is_last: bool) -> Result<()> {
-        let broker = Arc::clone(&self.broker);
-        let mode = match is_last {
-            true => CommitMode::Sync,
-            false => CommitMode::Async,
-        };
-        blocking(move || broker.mirror(&offsets, mode)).await
+    fn acknowledge(&self, offsets: Offsets, is_last: bool) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let broker = Arc::clone(&self.broker);
+            let mode = match is_last {
+                true => CommitMode::Sync,
+                false => CommitMode::Async,
+            };
+            blocking(move || broker.mirror(&offsets, mode)).await
+        })
     }
 }

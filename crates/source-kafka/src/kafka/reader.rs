@@ -11,17 +11,18 @@ use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::{Offset, TopicPartitionList};
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result};
-use tidegate_server::memory::ReadBuffer;
+use tidegate_engine::memory::ReadBuffer;
+use tidegate_stream::host::{Host, blocking};
+use tidegate_stream::run::Failure;
+use tidegate_stream::spec::StreamSpec;
 
 use super::broker::partition_list;
 use super::client::{Client, Settings, topic_error};
 use super::events::{self, Polled};
 use super::records::{Encoder, PartitionBuffer, Records, are_null};
-use crate::checkpoint::Anchor;
-use crate::host::{Host, blocking};
 use crate::log::{Assignments, Batch, Events, Partition, PartitionBatch, Reader, Reading};
-use crate::report::Failure;
-use crate::spec::{KafkaSpec, PipelineSpec};
+use crate::progress::Anchor;
+use crate::spec::KafkaSpec;
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 /// A read with a known end fails after this long without progress.
@@ -178,7 +179,7 @@ impl KafkaReader {
     pub(super) fn connect(
         host: &Host,
         settings: &Settings,
-        spec: &PipelineSpec,
+        spec: &StreamSpec,
         kafka: &KafkaSpec,
     ) -> Result<Self> {
         let (prefetch_bytes, prefetch) = host.prefetch();

@@ -9,14 +9,14 @@ use serde::de::IgnoredAny;
 use tidegate_change::json::write_string;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Error, Result};
+use tidegate_stream::routing::{
+    Owners, Route, Router, altered_table, is_delete, key_columns, names_its_table, routed_members,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::broker::Partition;
 use super::events::Record;
 use super::registry::{Converted, Part, Registry, convert};
-use crate::routing::{
-    Owners, Route, Router, altered_table, is_delete, key_columns, names_its_table, routed_members,
-};
 use crate::spec::KafkaSpec;
 
 /// The only header that decoding uses.

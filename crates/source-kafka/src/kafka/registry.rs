@@ -10,12 +10,13 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::AvroSchema;
-use tidegate_server::config::SecretPlace;
+use tidegate_engine::config::SecretPlace;
+use tidegate_stream::spec::{invalid, resolve};
 use tokio::runtime::Handle;
 use url::Url;
 
 use super::client::REQUEST_TIMEOUT;
-use crate::spec::{RegistrySpec, invalid, resolve};
+use crate::spec::RegistrySpec;
 
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const REFERENCES_MAX: usize = 256;

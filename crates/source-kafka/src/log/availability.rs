@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use tidegate_change::Result;
+use tidegate_stream::host::backoff;
+use tidegate_stream::run::{Event, Failure};
 
 use super::driver::Driver;
 use super::{Batch, Partition, positions};
-use crate::host::backoff;
-use crate::report::Failure;
-use crate::run::Event;
+use crate::progress::{HasLog, HasLogTable};
 
 impl Driver<'_> {
     /// Reads the log's extent. Returns false if a topic has become available, which needs a new reader.
@@ -28,7 +28,7 @@ impl Driver<'_> {
     /// Gives an unavailable topic ranges that contradict no position, so that its tables can still be rewound.
     pub(super) fn assume_ranges(&mut self) {
         for topic in self.extent.unavailable.keys() {
-            let known = self.session.checkpoint.topics.get(topic);
+            let known = self.session.checkpoint.log().topics.get(topic);
             for (number, progress) in known.into_iter().flat_map(|own| &own.partitions) {
                 let partition = Partition {
                     topic: topic.clone(),
@@ -92,7 +92,7 @@ impl Driver<'_> {
             if let Some(failure) = progress
                 .error
                 .clone()
-                .filter(|_| progress.behind.is_empty())
+                .filter(|_| progress.log().behind.is_empty())
             {
                 self.stopped.insert(table.clone(), failure);
             }

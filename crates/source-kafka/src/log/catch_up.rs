@@ -6,13 +6,15 @@ use tidegate_change::{Code, Result};
 
 use super::driver::Driver;
 use super::{Assignments, Batch, Offsets};
+use crate::progress::HasLogTable;
 
 impl Driver<'_> {
     /// The tables that are behind and may be retried now.
     pub(super) fn due(&self) -> BTreeSet<String> {
         let tables = self.session.checkpoint.tables.iter();
-        let due = tables
-            .filter(|(table, progress)| !progress.behind.is_empty() && self.session.is_due(table));
+        let due = tables.filter(|(table, progress)| {
+            !progress.log().behind.is_empty() && self.session.is_due(table)
+        });
         due.map(|(table, _)| table.clone()).collect()
     }
 
@@ -41,7 +43,7 @@ impl Driver<'_> {
                 }
             };
             let named = missed.iter().map(|(p, from)| (p.to_string(), *from));
-            self.session.progress(&table).behind = named.collect();
+            self.session.progress(&table).log_mut().behind = named.collect();
             if missed.is_empty() {
                 self.session.succeed(&table);
                 continue;
@@ -82,14 +84,17 @@ impl Driver<'_> {
     }
 
     fn behind(&mut self, tables: &BTreeSet<String>) -> Vec<BTreeMap<String, i64>> {
-        let behind = |table: &String| self.session.progress(table).behind.clone();
+        let behind = |table: &String| self.session.progress(table).log().behind.clone();
         tables.iter().map(behind).collect()
     }
 
     /// Where a table must be read from. Its own positions count, because they may be newer than the checkpoint.
     fn missed(&mut self, table: &str) -> Result<Offsets> {
         let progress = self.session.progress(table);
-        let (mut behind, reset) = (progress.behind.clone(), progress.resets.clone().pop_first());
+        let (mut behind, reset) = (
+            progress.log().behind.clone(),
+            progress.log().resets.clone().pop_first(),
+        );
         if let Some((partition, message)) = reset {
             return Err(self.needs_seek(Code::SourceReset, message, table, &partition));
         }
@@ -137,7 +142,7 @@ impl Driver<'_> {
         let mut failure = None;
         for (partition, read) in &batch.partitions {
             let (name, end) = (partition.to_string(), self.next(partition));
-            let behind = &mut self.session.progress(table).behind;
+            let behind = &mut self.session.progress(table).log_mut().behind;
             if let Some(from) = behind.remove(&name).filter(|_| read.next < end) {
                 behind.insert(name, from.max(read.next));
                 failure = failure.or(read.failure.as_ref());

@@ -4,22 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use tidegate_change::{Code, Error, Result};
+use tidegate_stream::routing::altered_table;
 
 use super::driver::Driver;
 use super::{Batch, Offsets, Partition, positions};
-use crate::checkpoint::{PartitionProgress, TopicProgress};
-use crate::routing::altered_table;
+use crate::progress::{HasLog, HasLogTable, LogTableProgress, PartitionProgress, TopicProgress};
 use crate::spec::Start;
 
 impl Driver<'_> {
     /// Adds new partitions, and restarts those whose offsets were reused. Returns false if a reader is now invalid.
     pub(super) async fn register(&mut self) -> Result<bool> {
-        let is_unknown = self.session.checkpoint.topics.is_empty();
+        let is_unknown = self.session.checkpoint.log().topics.is_empty();
         let is_first = is_unknown && self.session.positions("").is_empty();
         let topics = self.extent.topics();
         // A topic that was unavailable in the first run starts as it would have then.
         let is_unopened = |topic: &&String| {
-            let known = self.session.checkpoint.topics.get(*topic);
+            let known = self.session.checkpoint.log().topics.get(*topic);
             known.is_some_and(|own| own.is_unopened)
         };
         let opened: BTreeSet<_> = topics.iter().filter(is_unopened).cloned().collect();
@@ -49,7 +49,7 @@ impl Driver<'_> {
         for topic in topics {
             let is_unknown = is_unknown || opened.contains(&topic);
             if opened.contains(&topic) {
-                self.session.checkpoint.topics.remove(&topic);
+                self.session.checkpoint.log_mut().topics.remove(&topic);
             }
             is_valid &= self.register_topic(&topic);
             let known = self.topic_mut(&topic).partitions.len();
@@ -101,7 +101,7 @@ impl Driver<'_> {
     fn register_topic(&mut self, topic: &str) -> bool {
         let id = self.extent.ids.get(topic).copied();
         let now = self.session.host.now_ms();
-        let Some(known) = self.session.checkpoint.topics.get_mut(topic) else {
+        let Some(known) = self.session.checkpoint.log_mut().topics.get_mut(topic) else {
             let is_new = self.session.positions(&format!("{topic}/")).is_empty();
             *self.topic_mut(topic) = TopicProgress {
                 id,
@@ -229,10 +229,14 @@ impl Driver<'_> {
     pub(super) fn leave_behind(&mut self, table: &str, partition: &Partition, from: i64) {
         let current_ms = self.topic_mut(&partition.topic).current_ms;
         let progress = self.session.progress(table);
-        if progress.behind.is_empty() {
-            progress.current_ms = current_ms;
+        if progress.log().behind.is_empty() {
+            progress.log_mut().current_ms = current_ms;
         }
-        let behind = progress.behind.entry(partition.to_string()).or_insert(from);
+        let behind = progress
+            .log_mut()
+            .behind
+            .entry(partition.to_string())
+            .or_insert(from);
         *behind = from.min(*behind);
     }
 
@@ -271,7 +275,7 @@ impl Driver<'_> {
     /// Stops a table until a seek gives it a new position in the partition.
     fn stop(&mut self, table: &str, partition: &Partition, message: &str) {
         self.leave_behind(table, partition, self.earliest(partition));
-        let resets = &mut self.session.progress(table).resets;
+        let resets = &mut self.session.progress(table).log_mut().resets;
         let reset = resets.entry(partition.to_string());
         reset.or_insert_with(|| message.to_owned());
     }
@@ -319,20 +323,20 @@ impl Driver<'_> {
         let is_stored = self.session.stored(table).is_some();
         let now = self.session.host.now_ms();
         let progress = self.session.progress(table);
-        progress.current_ms = (!is_stored).then_some(now);
+        progress.log_mut().current_ms = (!is_stored).then_some(now);
         if !is_stored {
-            progress.floors.clear();
-            progress.resets.clear();
+            progress.log_mut().floors.clear();
+            progress.log_mut().resets.clear();
         }
-        let resets = &progress.resets;
-        progress.behind.retain(|name, _| resets.contains_key(name));
+        let LogTableProgress { behind, resets, .. } = progress.log_mut();
+        behind.retain(|name, _| resets.contains_key(name));
         let mut behind = BTreeMap::new();
         for partition in self.extent.ranges.keys() {
             let start = self.progress(partition).unwrap_or_default().start;
             let from = self.first_needed(table, partition, |own| own.unwrap_or(start));
             behind.extend(from.map(|from| (partition.to_string(), from)));
         }
-        self.session.progress(table).behind.extend(behind);
+        self.session.progress(table).log_mut().behind.extend(behind);
         self.session.succeed(table);
     }
 
@@ -345,7 +349,7 @@ impl Driver<'_> {
         partition: &Partition,
         from: impl Fn(Option<i64>) -> i64,
     ) -> Option<i64> {
-        let topic = self.session.checkpoint.topics.get(&partition.topic)?;
+        let topic = self.session.checkpoint.log().topics.get(&partition.topic)?;
         let needed = |source: &String| {
             let from = from(positions::offset(self.session, table, partition, source));
             let Some(spans) = &topic.spans else {

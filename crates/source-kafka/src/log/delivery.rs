@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidegate_apply::SourceInput;
 use tidegate_change::Result;
 use tidegate_decode::FileFormat;
+use tidegate_stream::routing::altered_table;
+use tidegate_stream::session::{Delivery, Session};
+use tidegate_stream::staging::source_file;
 
 use super::driver::Driver;
 use super::{Batch, Events, Offsets, Partition, PartitionBatch, positions};
-use crate::routing::altered_table;
-use crate::session::{Delivery, Session};
-use crate::staging::source_file;
+use crate::progress::{HasLog, HasLogTable};
 
 /// Most pairs of a source table and a partition for which a topic's checkpoint keeps spans.
 const SPANS_MAX: usize = 2048;
@@ -50,7 +51,7 @@ impl Driver<'_> {
         }
         let mut plan = Plan::of(self.session, batch, |_, _, _| Some(0));
         plan.deliveries
-            .retain(|table, _| self.session.progress(table).behind.is_empty());
+            .retain(|table, _| self.session.progress(table).log().behind.is_empty());
         for partition in batch.partitions.keys() {
             self.predict_sum(partition, &mut plan);
         }
@@ -60,7 +61,7 @@ impl Driver<'_> {
                 continue;
             }
             let progress = self.session.progress(&table);
-            if progress.behind.is_empty() {
+            if progress.log().behind.is_empty() {
                 progress.lag.since_ms = beginning.time_ms;
             }
             for (partition, offset) in beginning.offsets {
@@ -85,7 +86,7 @@ impl Driver<'_> {
         }
         let plan = Plan::of(self.session, batch, |session, table, partition| {
             let progress = session.checkpoint.tables.get(tables.get(table)?)?;
-            progress.behind.get(&partition.to_string()).copied()
+            progress.log().behind.get(&partition.to_string()).copied()
         });
         let mut done = self.commit(plan.deliveries).await?;
         for table in tables {
@@ -205,7 +206,7 @@ impl Driver<'_> {
     fn predict_sum(&self, partition: &Partition, plan: &mut Plan) {
         let checkpoint = &self.session.checkpoint;
         let (name, prefix) = (partition.to_string(), positions::offset_name(partition, ""));
-        let topic = checkpoint.topics.get(&partition.topic);
+        let topic = checkpoint.log().topics.get(&partition.topic);
         let is_shared = topic.is_some_and(|topic| topic.sources.len() > 1);
         let is_left_out = |(table, beginning): (&String, &Beginning)| {
             beginning.offsets.contains_key(partition) && !plan.deliveries.contains_key(table)
@@ -215,7 +216,7 @@ impl Driver<'_> {
             || checkpoint
                 .tables
                 .values()
-                .any(|t| t.behind.contains_key(&name))
+                .any(|t| t.log().behind.contains_key(&name))
         {
             return;
         }
@@ -283,7 +284,7 @@ impl Plan {
             SourceInput::Bytes(lines),
             Some(FileFormat::Records),
         ));
-        let topic = session.checkpoint.topics.get(&partition.topic);
+        let topic = session.checkpoint.log().topics.get(&partition.topic);
         if let Some(id) = topic.and_then(|topic| topic.id) {
             let name = positions::id_name(&partition.topic);
             delivery.positions.insert(name, id);
@@ -300,7 +301,7 @@ fn receivers(session: &mut Session, partition: &Partition, source: &str) -> BTre
     if !source.is_empty() {
         return session.route(source).into_iter().collect();
     }
-    let topic = session.checkpoint.topics.get(&partition.topic);
+    let topic = session.checkpoint.log().topics.get(&partition.topic);
     let sources = topic.map(|topic| topic.sources.clone()).unwrap_or_default();
     sources
         .iter()

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidegate_change::{Result, Warning};
+use tidegate_stream::run::{Event, Failure};
+use tidegate_stream::session::Session;
 
 use super::{Assignment, Assignments, Extent, Log, Offsets, Partition, Reader, Reading, lag};
-use crate::checkpoint::{PartitionProgress, TopicProgress};
-use crate::report::Failure;
-use crate::run::Event;
-use crate::session::Session;
+use crate::progress::{HasLog, PartitionProgress, TopicProgress};
 
 pub(super) struct Driver<'a> {
     pub(super) session: &'a mut Session,
@@ -153,7 +152,7 @@ impl<'a> Driver<'a> {
     }
 
     pub(super) fn progress(&self, partition: &Partition) -> Option<PartitionProgress> {
-        let topic = self.session.checkpoint.topics.get(&partition.topic)?;
+        let topic = self.session.checkpoint.log().topics.get(&partition.topic)?;
         topic.partitions.get(&partition.number).copied()
     }
 
@@ -163,7 +162,7 @@ impl<'a> Driver<'a> {
     }
 
     pub(super) fn topic_mut(&mut self, topic: &str) -> &mut TopicProgress {
-        let topics = &mut self.session.checkpoint.topics;
+        let topics = &mut self.session.checkpoint.log_mut().topics;
         topics.entry(topic.to_owned()).or_default()
     }
 
@@ -171,6 +170,7 @@ impl<'a> Driver<'a> {
     pub(super) fn sources_of(&self, table: &str, topic: &str) -> Vec<String> {
         let checkpoint = &self.session.checkpoint;
         let both = checkpoint
+            .log()
             .topics
             .get(topic)
             .zip(checkpoint.tables.get(table));
@@ -191,7 +191,7 @@ impl<'a> Driver<'a> {
 
     /// Reads a partition from an offset up to another.
     pub(super) fn assignment(&self, partition: &Partition, from: i64, to: i64) -> Assignment {
-        let topic = self.session.checkpoint.topics.get(&partition.topic);
+        let topic = self.session.checkpoint.log().topics.get(&partition.topic);
         Assignment {
             range: from..to,
             anchor: None,

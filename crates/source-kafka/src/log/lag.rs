@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use tidegate_stream::checkpoint::{Checkpoint, Lag};
+
 use super::driver::Driver;
 use super::{Batch, Extent, Offsets, Partition};
-use crate::checkpoint::{Checkpoint, Lag};
+use crate::progress::{HasLog, HasLogTable, LogProgress};
 
 impl Driver<'_> {
     /// Notes the time up to which each partition has been read.
@@ -36,12 +38,12 @@ impl Driver<'_> {
 /// The offsets below which every table has committed its records.
 pub(super) fn committed(checkpoint: &Checkpoint, extent: &Extent) -> Offsets {
     let lowest = |partition: &Partition| {
-        let topic = checkpoint.topics.get(&partition.topic)?;
+        let topic = checkpoint.log().topics.get(&partition.topic)?;
         let name = partition.to_string();
         let behind = checkpoint
             .tables
             .values()
-            .filter_map(|table| table.behind.get(&name).copied());
+            .filter_map(|table| table.log().behind.get(&name).copied());
         Some((
             partition.clone(),
             behind.fold(topic.partitions.get(&partition.number)?.next, i64::min),
@@ -56,18 +58,21 @@ pub(crate) fn measure(
     extent: &Extent,
     read_ms: &BTreeMap<Partition, i64>,
 ) {
-    for (name, topic) in &mut checkpoint.topics {
+    for (name, topic) in &mut checkpoint.log_mut().topics {
         for (partition, range) in extent.partitions(name) {
             if let Some(progress) = topic.partitions.get_mut(&partition.number) {
                 progress.end = (range.end > progress.next).then_some(range.end);
             }
         }
     }
+    let LogProgress { topics, .. } = checkpoint.by_source.get();
     for table in checkpoint.tables.values_mut() {
-        let mut since_ms = table.lag.since_ms.filter(|_| !table.behind.is_empty());
+        let mut since_ms = table
+            .lag
+            .since_ms
+            .filter(|_| !table.log().behind.is_empty());
         let mut pending = 0;
-        for (name, topic) in checkpoint
-            .topics
+        for (name, topic) in topics
             .iter()
             .filter(|(_, topic)| !topic.sources.is_disjoint(&table.sources))
         {
@@ -77,6 +82,7 @@ pub(crate) fn measure(
                     number: *number,
                 };
                 let next = *table
+                    .log()
                     .behind
                     .get(&partition.to_string())
                     .unwrap_or(&progress.next);

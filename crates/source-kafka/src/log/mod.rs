@@ -26,19 +26,18 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use tidegate_change::Result;
 use tidegate_change::spec::SourceFormat;
-use tidegate_server::memory::ReadBuffer;
+use tidegate_engine::memory::ReadBuffer;
+use tidegate_stream::run::Failure;
 
 pub(crate) use driver::run;
 pub(crate) use lag::measure as measure_lag;
 pub(crate) use seek::seek;
 
-use crate::checkpoint::Anchor;
-use crate::report::Failure;
+use crate::progress::Anchor;
 use crate::spec::Start;
 
 /// A sequence of records with rising offsets. A source with a single stream has one topic with one partition.
@@ -93,7 +92,6 @@ impl Extent {
 }
 
 /// An ordered log.
-#[async_trait]
 pub(crate) trait Log: Send + Sync {
     /// The source's name in messages.
     fn name(&self) -> &'static str;
@@ -108,16 +106,20 @@ pub(crate) trait Log: Send + Sync {
     fn has_concurrent_readers(&self) -> bool;
 
     /// The selected partitions and their current ranges.
-    async fn probe(&self) -> Result<Extent>;
+    fn probe(&self) -> BoxFuture<'_, Result<Extent>>;
 
     /// The first offset at or after a time. Partitions without such a record are left out.
-    async fn offsets_at(&self, partitions: Vec<Partition>, time_ms: i64) -> Result<Offsets>;
+    fn offsets_at(
+        &self,
+        partitions: Vec<Partition>,
+        time_ms: i64,
+    ) -> BoxFuture<'_, Result<Offsets>>;
 
     /// A reader without assignments.
     fn reader(&self) -> Result<Box<dyn Reader>>;
 
     /// Reports the offsets below which every table has committed its records. `is_last` waits for the response.
-    async fn acknowledge(&self, offsets: Offsets, is_last: bool) -> Result<()>;
+    fn acknowledge(&self, offsets: Offsets, is_last: bool) -> BoxFuture<'_, Result<()>>;
 }
 
 /// What to read from one partition.

@@ -10,8 +10,10 @@
 
 use std::collections::BTreeMap;
 
+use tidegate_stream::session::Session;
+
 use super::Partition;
-use crate::session::Session;
+use crate::progress::{HasLog, HasLogTable};
 
 /// The name of a table's position for one source table in a partition.
 pub(super) fn offset_name(partition: &Partition, source: &str) -> String {
@@ -65,7 +67,7 @@ pub(super) fn offset(
     let stored = stored.map(|value| value - base(session, table, partition));
     stored.or_else(|| {
         let progress = session.checkpoint.tables.get(table)?;
-        progress.floors.get(&partition.to_string()).copied()
+        progress.log().floors.get(&partition.to_string()).copied()
     })
 }
 
@@ -80,7 +82,12 @@ pub(super) fn topic_id(session: &Session, table: &str, topic: &str) -> Option<i6
 
 /// Whether a table's offsets refer to an earlier topic of the same name.
 pub(super) fn is_stale(session: &Session, table: &str, topic: &str) -> bool {
-    let current = session.checkpoint.topics.get(topic).and_then(|t| t.id);
+    let current = session
+        .checkpoint
+        .log()
+        .topics
+        .get(topic)
+        .and_then(|t| t.id);
     let both = topic_id(session, table, topic).zip(current);
     both.is_some_and(|(stored, current)| stored != current)
 }

@@ -10,12 +10,13 @@ use tidegate_apply::SourceInput;
 use tidegate_change::{Code, Error, Result};
 use tidegate_decode::FileFormat;
 use tidegate_rpc::v1;
+use tidegate_stream::session::{Delivery, Session};
+use tidegate_stream::staging::source_file;
 
 use super::driver::Driver;
 use super::{Log, Offsets, Partition, lag, positions};
-use crate::session::{Delivery, Session};
+use crate::progress::HasLogTable;
 use crate::spec::Start;
-use crate::staging::source_file;
 
 /// Plans the request's moves and, unless it is a dry run, makes them.
 pub(crate) async fn seek(
@@ -161,15 +162,15 @@ impl Driver<'_> {
                     format!("topic {topic} was recreated, so all its partitions must move");
                 return Err(invalid(message).with_hint("omit --partition"));
             }
-            let read = progress.behind.get(&name).copied();
+            let read = progress.log().behind.get(&name).copied();
             let read = read.unwrap_or_else(|| self.next(partition));
             let own = |source: &String| positions::offset(self.session, table, partition, source);
             let from = read.max(sources.iter().map(own).min().flatten().unwrap_or(0));
-            let from = (!progress.resets.contains_key(&name)).then_some(from);
+            let from = (!progress.log().resets.contains_key(&name)).then_some(from);
             moves.push(movement(Some(table), partition, from, Some(*to)));
         }
         // The records of a partition that no longer exists can only be given up.
-        for (name, from) in &progress.behind {
+        for (name, from) in &progress.log().behind {
             let partition = positions::parse_partition(name);
             let partition = partition.filter(|p| !self.extent.ranges.contains_key(p));
             if let Some(partition) = partition.filter(|p| is_selected(request, p)) {
@@ -202,9 +203,9 @@ impl Driver<'_> {
             };
             let name = partition.to_string();
             let progress = self.session.progress(table);
-            progress.behind.remove(&name);
-            progress.floors.remove(&name);
-            if progress.resets.remove(&name).is_some() {
+            progress.log_mut().behind.remove(&name);
+            progress.log_mut().floors.remove(&name);
+            if progress.log_mut().resets.remove(&name).is_some() {
                 reset.insert((
                     table.clone(),
                     format!("topic {}: offsets were reused", step.topic),
@@ -219,7 +220,11 @@ impl Driver<'_> {
                 let delivery = deliveries.entry(table.clone()).or_insert_with(without_rows);
                 self.add_move(delivery, table, &partition, to);
             } else {
-                self.session.progress(table).floors.insert(name, to);
+                self.session
+                    .progress(table)
+                    .log_mut()
+                    .floors
+                    .insert(name, to);
             }
         }
         self.reordered.extend(reset);

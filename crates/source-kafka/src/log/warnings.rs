@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use tidegate_change::{Code, Error, Result, Warning, WarningCode};
+use tidegate_stream::run::Failure;
 
 use super::driver::Driver;
 use super::{Partition, PartitionBatch, positions};
-use crate::report::Failure;
-use crate::routing::warn_of_waiting;
+use crate::progress::{HasLog, HasLogTable};
 
 impl Driver<'_> {
     pub(super) async fn store_warnings(&mut self) -> Result<()> {
@@ -27,7 +27,7 @@ impl Driver<'_> {
             }
         }
         for (topic, place) in std::mem::take(&mut self.waiting) {
-            warn_of_waiting(self.session, &topic, &place).await?;
+            self.session.warn_of_waiting(&topic, &place).await?;
         }
         for (table, warning) in std::mem::take(&mut self.warnings) {
             self.session.warn(table.as_deref(), warning).await?;
@@ -39,7 +39,7 @@ impl Driver<'_> {
     pub(super) fn check_topics(&mut self) -> bool {
         let (source, present) = (self.log.name(), self.extent.topics());
         let mut gone = Vec::new();
-        for (name, topic) in &mut self.session.checkpoint.topics {
+        for (name, topic) in &mut self.session.checkpoint.log_mut().topics {
             let is_gone = !present.contains(name) && !self.extent.unavailable.contains_key(name);
             if !std::mem::replace(&mut topic.is_gone, is_gone) && is_gone {
                 gone.push(name.clone());
@@ -60,7 +60,10 @@ impl Driver<'_> {
             }
         }
         let missing = self.extent.missing.clone();
-        let known = std::mem::replace(&mut self.session.checkpoint.missing_topics, missing);
+        let known = std::mem::replace(
+            &mut self.session.checkpoint.log_mut().missing_topics,
+            missing,
+        );
         for name in self.extent.missing.difference(&known) {
             let message = format!(
                 "no {source} topic matches {name}; check its spelling and the Describe permission"
@@ -91,7 +94,7 @@ impl Driver<'_> {
 
     /// For a table's first batch.
     pub(super) fn warn_of_partial_history(&mut self, table: &str) {
-        for (name, topic) in &self.session.checkpoint.topics {
+        for (name, topic) in &self.session.checkpoint.log().topics {
             if topic.is_partial && !self.sources_of(table, name).is_empty() {
                 let message = format!(
                     "topic {name} had lost its first records before the pipeline started, so older rows may be missing; snapshot the source table again"
@@ -124,12 +127,12 @@ impl Driver<'_> {
         }
         for table in self.tables_of(topic) {
             let progress = self.session.progress(&table);
-            let from = progress.behind.get(&partition.to_string());
+            let from = progress.log().behind.get(&partition.to_string());
             let is_exposed = match behind {
                 None => from.is_none(),
                 Some(tables) => {
                     tables.contains(&table)
-                        && is_late(progress.current_ms)
+                        && is_late(progress.log().current_ms)
                         && from.is_some_and(|from| *from <= hole)
                 }
             };

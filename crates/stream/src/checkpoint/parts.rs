@@ -1,18 +1,19 @@
 //! A checkpoint as it is stored: a head, and a part for each target table and each source table.
 //!
 //! A save writes the head and the parts that changed. Before protocol 6 there are no parts, and the head has everything.
+//! In each of them, the fields of the core and of all sources share one JSON object.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidegate_capture::mirror::{CapturePart, split_member};
+use serde_json::value::RawValue;
+use tidegate_change::pipeline::split_member;
 use tidegate_change::{Code, Error, Result, SharedMap};
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{PartChanges, PipelineParts, PipelineRecord, State};
 
-use crate::checkpoint::{Checkpoint, TableProgress};
-use crate::database::{mysql, postgres};
+use super::{Checkpoint, TableProgress};
 
 const TABLE_PREFIX: &str = "table/";
 const SOURCE_PREFIX: &str = "source/";
@@ -21,27 +22,90 @@ const PIECE_BYTES_MAX: usize = 1 << 20;
 /// Mirrors get no new tables beyond this. The rest of the hard limit is for the tables that they have, which may grow.
 const ADMITTED_BYTES_MAX: usize = PipelineParts::TOTAL_BYTES_MAX / 2;
 
-pub(crate) type Parts = SharedMap<String, Arc<str>>;
+pub type Parts = SharedMap<String, Arc<str>>;
 
-/// Everything about one target table, or about one member of a merged table.
+/// The part of one target table, or of one member of a merged table, without the fields that sources add to it.
 #[derive(Serialize, Deserialize)]
-struct TablePart {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    progress: Option<TableProgress>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    postgres: Option<CapturePart<postgres::Tracked>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    mysql: Option<CapturePart<mysql::Tracked>>,
+struct TablePart<'a> {
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    progress: Option<&'a RawValue>,
+}
+
+/// The tables in a head. A head has none if the checkpoint has parts.
+#[derive(Serialize, Deserialize)]
+struct HeadTables {
+    #[serde(default)]
+    tables: BTreeMap<String, Box<RawValue>>,
+}
+
+impl TableProgress {
+    fn to_json(&self) -> serde_json::Result<Box<RawValue>> {
+        let sources = self.by_source.iter().map(|source| source.to_json());
+        RawValue::from_string(join_objects(self, sources)?)
+    }
 }
 
 impl Checkpoint {
-    /// The checkpoint of a record.
-    pub(crate) fn of(record: &PipelineRecord) -> Result<Self> {
-        Self::parse(&record.checkpoint)?.with_parts(record.parts.saved())
+    /// The checkpoint of a record, with the same kinds of source as this empty one.
+    pub fn with_record(self, record: &PipelineRecord) -> Result<Self> {
+        self.with_head(&record.checkpoint)?
+            .with_parts(record.parts.saved())
+    }
+
+    /// Parses a checkpoint without its parts, with the same kinds of source as this empty one.
+    pub fn with_head(self, json: &str) -> Result<Self> {
+        if json.is_empty() {
+            return Ok(self);
+        }
+        self.parse_head(json)
+            .map_err(|e| Error::corrupt("invalid pipeline checkpoint").with_source(e))
+    }
+
+    fn parse_head(self, json: &str) -> serde_json::Result<Self> {
+        let mut head: Self = serde_json::from_str(json)?;
+        head.by_source = self.by_source;
+        for source in head.by_source.iter_mut() {
+            source.load(json)?;
+        }
+        let HeadTables { tables } = serde_json::from_str(json)?;
+        for (name, text) in tables {
+            let progress = head.parse_table(&text)?;
+            head.tables.insert(name, progress);
+        }
+        Ok(head)
+    }
+
+    fn parse_table(&self, json: &RawValue) -> serde_json::Result<TableProgress> {
+        let mut progress: TableProgress = serde_json::from_str(json.get())?;
+        progress.by_source = self.by_source.new_table();
+        for source in progress.by_source.iter_mut() {
+            source.load(json.get())?;
+        }
+        Ok(progress)
+    }
+
+    fn load_part(&mut self, table: &str, json: &str) -> serde_json::Result<()> {
+        let part: TablePart<'_> = serde_json::from_str(json)?;
+        if let Some(text) = part.progress {
+            let progress = self.parse_table(text)?;
+            self.tables.insert(table.to_owned(), progress);
+        }
+        let mut sources = self.by_source.iter_mut();
+        sources.try_for_each(|source| source.load_part(table, json))
+    }
+
+    /// Adds only the part of one table, if there is one.
+    pub fn with_table_part(self, parts: &Parts, table: &str) -> Result<Self> {
+        let name = format!("{TABLE_PREFIX}{table}");
+        let mut only = Parts::new();
+        if let Some(text) = parts.get(&name) {
+            only.insert(name, Arc::clone(text));
+        }
+        self.with_parts(&only)
     }
 
     /// Completes a head.
-    pub(crate) fn with_parts(mut self, parts: &Parts) -> Result<Self> {
+    pub fn with_parts(mut self, parts: &Parts) -> Result<Self> {
         for (name, text) in parts {
             let invalid =
                 || Error::corrupt(format!("invalid part {name} of a pipeline checkpoint"));
@@ -50,42 +114,41 @@ impl Checkpoint {
                 continue;
             }
             let table = name.strip_prefix(TABLE_PREFIX).ok_or_else(invalid)?;
-            let part: TablePart =
-                serde_json::from_str(text).map_err(|e| invalid().with_source(e))?;
-            if let Some(progress) = part.progress {
-                self.tables.insert(table.to_owned(), progress);
-            }
-            if let Some(part) = part.postgres {
-                self.postgres.add_part(table, part);
-            }
-            if let Some(part) = part.mysql {
-                self.mysql.add_part(table, part);
-            }
+            self.load_part(table, text)
+                .map_err(|e| invalid().with_source(e))?;
         }
         Ok(self)
     }
 
     /// Everything that is not in a part.
-    pub(crate) fn head_json(&self) -> Result<String> {
-        json(&Self {
+    pub fn head_json(&self) -> Result<String> {
+        let head = Self {
             sources: Arc::default(),
-            tables: SharedMap::new(),
-            postgres: self.postgres.head(),
-            mysql: self.mysql.head(),
             ..self.clone()
-        })
+        };
+        let tables = serde_json::to_string(&HeadTables {
+            tables: BTreeMap::new(),
+        });
+        let sources = self.by_source.iter().map(|source| source.head_json());
+        join_objects(&head, sources.chain([tables])).map_err(serialization_error)
     }
 
     /// The form without parts, in which each table has its own position and lag.
-    pub(crate) fn whole_json(&self) -> Result<String> {
-        let mut whole = self.clone();
-        for (table, progress) in whole.tables.iter_mut() {
-            progress.lag = self.lag(table);
+    pub fn whole_json(&self) -> Result<String> {
+        let mut tables = BTreeMap::new();
+        for (name, progress) in &self.tables {
+            let progress = TableProgress {
+                lag: self.lag(name),
+                ..progress.clone()
+            };
+            tables.insert(
+                name.clone(),
+                progress.to_json().map_err(serialization_error)?,
+            );
         }
-        whole.postgres.wake_all();
-        whole.mysql.wake_all();
-        (whole.postgres.idle_lag, whole.mysql.idle_lag) = (None, None);
-        json(&whole)
+        let tables = serde_json::to_string(&HeadTables { tables });
+        let sources = self.by_source.iter().map(|source| source.whole_json());
+        join_objects(self, sources.chain([tables])).map_err(serialization_error)
     }
 
     /// The tables that differ from an earlier checkpoint. A name may repeat.
@@ -94,13 +157,12 @@ impl Checkpoint {
         earlier: &'a Self,
     ) -> impl Iterator<Item = &'a String> {
         let tables = earlier.tables.diff(&self.tables).map(|(name, ..)| name);
-        tables
-            .chain(self.postgres.changed(&earlier.postgres))
-            .chain(self.mysql.changed(&earlier.mysql))
+        let sources = self.by_source.iter();
+        tables.chain(sources.flat_map(|source| source.changed_parts(earlier)))
     }
 
     /// The names of the parts that differ from an earlier checkpoint.
-    pub(crate) fn changed_parts(&self, earlier: &Self) -> BTreeSet<String> {
+    pub fn changed_parts(&self, earlier: &Self) -> BTreeSet<String> {
         let tables = self.changed_tables(earlier);
         let mut names: BTreeSet<_> = tables.map(|name| format!("{TABLE_PREFIX}{name}")).collect();
         if !Arc::ptr_eq(&self.sources, &earlier.sources) {
@@ -111,7 +173,7 @@ impl Checkpoint {
     }
 
     /// The current text of some parts, in pieces that each fit into one Raft entry.
-    pub(crate) fn pieces(&self, names: &BTreeSet<String>) -> Result<Vec<PartChanges>> {
+    pub fn pieces(&self, names: &BTreeSet<String>) -> Result<Vec<PartChanges>> {
         let (mut pieces, mut room) = (Vec::<PartChanges>::new(), 0);
         for name in names {
             let text = self.part(name)?;
@@ -135,38 +197,71 @@ impl Checkpoint {
             let exists = source.is_some_and(|source| self.sources.contains(source));
             return Ok(if exists { "{}" } else { "" }.to_owned());
         };
-        let part = TablePart {
-            progress: self.tables.get(table).cloned(),
-            postgres: self.postgres.part(table),
-            mysql: self.mysql.part(table),
-        };
-        match part.progress.is_some() || part.postgres.is_some() || part.mysql.is_some() {
-            true => json(&part),
-            false => Ok(String::new()),
+        self.table_part(table).map_err(serialization_error)
+    }
+
+    fn table_part(&self, table: &str) -> serde_json::Result<String> {
+        let progress = self
+            .tables
+            .get(table)
+            .map(TableProgress::to_json)
+            .transpose()?;
+        let sources = self.by_source.iter();
+        let fields: Vec<_> = sources
+            .filter_map(|source| source.part_json(table).transpose())
+            .collect();
+        if progress.is_none() && fields.is_empty() {
+            return Ok(String::new());
         }
+        let part = TablePart {
+            progress: progress.as_deref(),
+        };
+        join_objects(&part, fields)
     }
 }
 
-fn json(value: &impl Serialize) -> Result<String> {
-    serde_json::to_string(value)
-        .map_err(|e| Error::internal("failed to serialize a checkpoint").with_source(e))
+/// One JSON object with the fields of a struct and of further objects.
+///
+/// `#[serde(flatten)]` cannot do this, because it fails to read maps with numeric keys and numbers of arbitrary precision.
+fn join_objects(
+    first: &impl Serialize,
+    others: impl IntoIterator<Item = serde_json::Result<String>>,
+) -> serde_json::Result<String> {
+    let mut joined = String::from("{");
+    for object in std::iter::once(serde_json::to_string(first)).chain(others) {
+        let object = object?;
+        let fields = object
+            .strip_prefix('{')
+            .and_then(|rest| rest.strip_suffix('}'));
+        let fields = fields.ok_or_else(|| serde::ser::Error::custom("expected a JSON object"))?;
+        if !fields.is_empty() && joined.len() > 1 {
+            joined.push(',');
+        }
+        joined.push_str(fields);
+    }
+    joined.push('}');
+    Ok(joined)
+}
+
+fn serialization_error(error: serde_json::Error) -> Error {
+    Error::internal("failed to serialize a checkpoint").with_source(error)
 }
 
 /// The size of a value in a checkpoint.
-pub(crate) fn json_bytes(value: &impl Serialize) -> usize {
+pub fn json_bytes(value: &impl Serialize) -> usize {
     // The save reports a value that has no JSON form.
-    json(value).map_or(0, |text| text.len())
+    serde_json::to_string(value).map_or(0, |text| text.len())
 }
 
 /// The target tables that have a part.
-pub(crate) fn table_names(parts: &Parts) -> impl Iterator<Item = &str> {
+pub fn table_names(parts: &Parts) -> impl Iterator<Item = &str> {
     let parts = parts.iter_from(TABLE_PREFIX);
     let names = parts.map_while(|(name, _)| name.strip_prefix(TABLE_PREFIX));
     names.filter(|name| split_member(name).1.is_none())
 }
 
 /// Checks that mirrored tables of so many bytes fit beside the checkpoints of all pipelines but `replaced`.
-pub(crate) fn check_room(state: &State, replaced: Option<&str>, bytes: usize) -> Result<()> {
+pub fn check_room(state: &State, replaced: Option<&str>, bytes: usize) -> Result<()> {
     let records = state.pipelines.iter();
     let records = records.filter(|(name, _)| Some(name.as_str()) != replaced);
     let (used, limit, hint): (usize, _, _) = match Feature::PIPELINE_PARTS.is_in(state.protocol) {

@@ -8,13 +8,12 @@ use std::sync::Arc;
 use tidegate_change::{Code, Error, Result};
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::host::Host;
-use crate::manage::stored_names;
-use crate::spec::PipelineSpec;
+use super::Host;
+use crate::spec::StreamSpec;
 
 #[derive(Debug)]
-pub(crate) struct Foreground {
-    pub(crate) spec: PipelineSpec,
+pub struct Foreground {
+    pub spec: StreamSpec,
     turn: Mutex<()>,
 }
 
@@ -23,8 +22,10 @@ impl Host {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if a stored pipeline has its name.
-    pub fn with_foreground(mut self, spec: PipelineSpec) -> Result<Self> {
-        if stored_names(&self).iter().any(|own| own == spec.name()) {
+    pub fn with_foreground(mut self, spec: impl Into<StreamSpec>) -> Result<Self> {
+        let spec: StreamSpec = spec.into();
+        let record = self.sink.local_state().pipelines.get(spec.name()).cloned();
+        if record.is_some_and(|record| record.definition.is_some()) {
             let message = format!("pipeline {}: a stored pipeline has this name", spec.name());
             return Err(Error::new(Code::InvalidArgument, message)
                 .with_hint("`tidegate serve` runs the stored pipelines"));
@@ -36,19 +37,19 @@ impl Host {
         Ok(self)
     }
 
-    pub(crate) fn foreground(&self, name: &str) -> Option<&Foreground> {
+    pub fn foreground(&self, name: &str) -> Option<&Foreground> {
         self.foreground
             .as_deref()
             .filter(|own| own.spec.name() == name)
     }
 
     /// Waits for the right to claim or fence a pipeline, if it is the one in the foreground.
-    pub(crate) async fn foreground_turn(&self, name: &str) -> Option<MutexGuard<'_, ()>> {
+    pub async fn foreground_turn(&self, name: &str) -> Option<MutexGuard<'_, ()>> {
         Some(self.foreground(name)?.turn.lock().await)
     }
 
     /// Rejects an operation that would take a pipeline away from its command.
-    pub(crate) fn reject_foreground(&self, name: &str) -> Result<()> {
+    pub fn reject_foreground(&self, name: &str) -> Result<()> {
         if self.foreground(name).is_none() {
             return Ok(());
         }

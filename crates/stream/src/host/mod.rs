@@ -1,5 +1,7 @@
 //! The process that runs pipelines: its tables, its clock and its SQL engine.
 
+mod foreground;
+
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,13 +10,12 @@ use async_trait::async_trait;
 use tempfile::TempDir;
 use tidegate_apply::SourceFile;
 use tidegate_change::{Code, Error, Result};
+use tidegate_engine::memory::{ReadBuffer, StagingTurn};
+use tidegate_engine::statements::ViewCounts;
+use tidegate_engine::{Embedded, HostNode, Reader, Sink};
 use tidegate_query::Rows;
-use tidegate_server::extension::NodeHandle;
-use tidegate_server::memory::{ReadBuffer, StagingTurn};
-use tidegate_server::statements::ViewCounts;
-use tidegate_server::{Embedded, Reader, Sink};
 
-use crate::foreground::Foreground;
+pub use foreground::Foreground;
 
 /// Evaluates the `transform` of a table entry.
 #[async_trait]
@@ -46,10 +47,10 @@ pub const ROW_NUMBER: &str = "__tidegate_row";
 /// Where pipelines run.
 #[derive(Clone, Debug)]
 pub struct Host {
-    pub(crate) sink: Sink,
+    pub sink: Sink,
     /// Whether status is also written to files, for commands that cannot open the locked directory.
-    pub(crate) is_embedded: bool,
-    pub(crate) foreground: Option<Arc<Foreground>>,
+    pub is_embedded: bool,
+    pub foreground: Option<Arc<Foreground>>,
     transformer: Option<Arc<dyn Transformer>>,
 }
 
@@ -67,7 +68,7 @@ impl Host {
 
     /// A node. Paths are confined to its configured sources, unless a command hosts it.
     #[must_use]
-    pub fn node(node: &NodeHandle) -> Self {
+    pub fn node(node: &dyn HostNode) -> Self {
         if node.is_hosted() {
             return Self::embedded(Arc::clone(node.embedded()));
         }
@@ -86,7 +87,7 @@ impl Host {
         self
     }
 
-    pub(crate) async fn transform(
+    pub async fn transform(
         &self,
         sql: &str,
         input: TransformInput,
@@ -108,33 +109,33 @@ impl Host {
             .await
     }
 
-    pub(crate) fn now_ms(&self) -> i64 {
+    pub fn now_ms(&self) -> i64 {
         self.sink.options().clock.now_ms()
     }
 
     /// Time on a monotonic clock.
-    pub(crate) fn elapsed(&self) -> Duration {
+    pub fn elapsed(&self) -> Duration {
         Duration::from_nanos(self.sink.options().clock.monotonic_ns())
     }
 
     /// An empty buffer for the undecoded records of one batch.
-    pub(crate) fn read_buffer(&self) -> ReadBuffer {
+    pub fn read_buffer(&self) -> ReadBuffer {
         self.sink.tables().memory().read_buffer()
     }
 
     /// How many bytes a source's client may prefetch, and the reservation to keep while it is open.
-    pub(crate) fn prefetch(&self) -> (usize, ReadBuffer) {
+    pub fn prefetch(&self) -> (usize, ReadBuffer) {
         let readers = self.sink.local_state().pipelines.len();
         self.sink.tables().memory().prefetch(readers)
     }
 
     /// Waits until a source may be decoded into staged files. Release the turn before committing.
-    pub(crate) async fn staging_turn(&self) -> Result<StagingTurn> {
+    pub async fn staging_turn(&self) -> Result<StagingTurn> {
         self.sink.tables().memory().staging_turn().await
     }
 
     /// A temporary directory for one batch.
-    pub(crate) fn scratch(&self) -> Result<TempDir> {
+    pub fn scratch(&self) -> Result<TempDir> {
         let parent = self.sink.scratch();
         std::fs::create_dir_all(&parent)
             .and_then(|()| TempDir::with_prefix_in("pipeline-", &parent))
@@ -143,7 +144,7 @@ impl Host {
 }
 
 /// Starts blocking work now; the future yields its result.
-pub(crate) fn blocking<T, F>(work: F) -> impl Future<Output = Result<T>> + Send
+pub fn blocking<T, F>(work: F) -> impl Future<Output = Result<T>> + Send
 where
     T: Send + 'static,
     F: FnOnce() -> Result<T> + Send + 'static,
@@ -156,11 +157,11 @@ where
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is where pipelines wait")]
-pub(crate) async fn sleep(duration: Duration) {
+pub async fn sleep(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
 
 /// The delay after a number of consecutive failures: 1 s, doubling up to 16 s.
-pub(crate) fn backoff(failures: u32) -> Duration {
+pub fn backoff(failures: u32) -> Duration {
     Duration::from_secs(1 << failures.saturating_sub(1).min(4))
 }

@@ -12,12 +12,12 @@ use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use tidegate_change::spec::SourceFormat;
 
-pub(crate) use tombstones::{DumpedTombstones, Owners, TopicTables, is_delete, warn_of_waiting};
+pub use tombstones::{DumpedTombstones, Owners, TopicTables, is_delete};
 
 type Members<'a> = BTreeMap<Cow<'a, str>, &'a RawValue>;
 
 /// Whether records name their table. Other formats are routed by topic or directory.
-pub(crate) fn names_its_table(format: SourceFormat) -> bool {
+pub fn names_its_table(format: SourceFormat) -> bool {
     matches!(
         format,
         SourceFormat::Debezium
@@ -32,19 +32,19 @@ pub(crate) fn names_its_table(format: SourceFormat) -> bool {
 const SCHEMA_CHANGES: &str = "~schema changes of ";
 
 /// The source table, if `source` stands for its schema changes. They never create a table.
-pub(crate) fn altered_table(source: &str) -> Option<&str> {
+pub fn altered_table(source: &str) -> Option<&str> {
     source.strip_prefix(SCHEMA_CHANGES)
 }
 
 /// The JSON members that tell the decoder for which source table a DDL record or a tombstone was delivered.
-pub(crate) fn routed_members(source: &str) -> String {
+pub fn routed_members(source: &str) -> String {
     let table = serde_json::json!(altered_table(source).unwrap_or(source));
     format!("\"routed\":true,\"routed_table\":{table}")
 }
 
 /// Where a record belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
+pub enum Route {
     /// To the source that [`Router::table`] returns.
     Table,
     /// To each source that [`Router::altered`] returns.
@@ -58,7 +58,7 @@ pub(crate) enum Route {
 }
 
 #[derive(Debug)]
-pub(crate) struct Router {
+pub struct Router {
     format: SourceFormat,
     source: Finder<'static>,
     parts: [Finder<'static>; 3],
@@ -67,7 +67,7 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    pub(crate) fn new(format: SourceFormat) -> Self {
+    pub fn new(format: SourceFormat) -> Self {
         Self {
             format,
             source: Finder::new("\"source\":"),
@@ -78,17 +78,17 @@ impl Router {
     }
 
     /// The qualified table name of the last record that had one.
-    pub(crate) fn table(&self) -> &str {
+    pub fn table(&self) -> &str {
         &self.table
     }
 
     /// The sources of the last DDL record: one for the schema changes of each table that it names.
-    pub(crate) fn altered(&self) -> &[String] {
+    pub fn altered(&self) -> &[String] {
         &self.altered
     }
 
     /// Routes a value, or a dumped Kafka record.
-    pub(crate) fn route(&mut self, record: &[u8]) -> Route {
+    pub fn route(&mut self, record: &[u8]) -> Route {
         if self.format == SourceFormat::Debezium && self.search(record).is_some() {
             return Route::Table;
         }
@@ -243,7 +243,7 @@ fn unquoted(json: &str) -> Cow<'_, str> {
 }
 
 /// The key columns that a value or dumped record declares, in order.
-pub(crate) fn key_columns(format: SourceFormat, record: &[u8]) -> Option<Vec<String>> {
+pub fn key_columns(format: SourceFormat, record: &[u8]) -> Option<Vec<String>> {
     let json = std::str::from_utf8(record).ok()?;
     let record = members(json)?;
     let value = unquoted(wrapped(&record).unwrap_or(json));

@@ -5,24 +5,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidegate_change::{Result, Warning, WarningCode};
 
 use super::{physical_table, unquoted};
-use crate::session::Session;
 
 /// The source tables of each topic.
-pub(crate) type TopicTables = BTreeMap<String, BTreeSet<String>>;
+pub type TopicTables = BTreeMap<String, BTreeSet<String>>;
 
 /// The source tables that a tombstone may belong to.
-pub(crate) struct Owners<'a> {
-    pub(crate) tables: Vec<&'a String>,
+#[derive(Debug)]
+pub struct Owners<'a> {
+    pub tables: Vec<&'a String>,
     /// If not, each gets it without its key, and warns instead of deleting.
-    pub(crate) is_certain: bool,
+    pub is_certain: bool,
 }
 
 impl<'a> Owners<'a> {
     /// Chooses among the known tables of its topic.
-    pub(crate) fn of(key: &[u8], known: &'a BTreeSet<String>) -> Self {
+    pub fn of(key: &[u8], known: &'a BTreeSet<String>) -> Self {
         let name = physical_table(key);
         let is_named = |table: &&String| {
             name.as_ref()
@@ -40,27 +39,13 @@ impl<'a> Owners<'a> {
 }
 
 /// Whether a Debezium event, which a dump may have stored as a string, is a delete.
-pub(crate) fn is_delete(record: &[u8]) -> bool {
+pub fn is_delete(record: &[u8]) -> bool {
     memchr::memmem::find_iter(record, b"\"op").any(|at| {
         let mut rest = record[at + 3..]
             .iter()
             .filter(|byte| !b"\\ ".contains(byte));
         b"\":\"d\"".iter().all(|byte| rest.next() == Some(byte))
     })
-}
-
-/// Warns the existing tables that a topic's name suggests, while its tombstones wait for its first change.
-pub(crate) async fn warn_of_waiting(session: &mut Session, topic: &str, place: &str) -> Result<()> {
-    for target in session.spec.targets(topic) {
-        if session.stored(&target.name).is_some() {
-            let message = format!(
-                "topic {topic} has tombstones but no change that names their table, so deleted rows may remain; they are applied with its first change"
-            );
-            let warning = Warning::new(WarningCode::TombstoneSkipped, message).at(place);
-            session.warn(Some(&target.name), warning).await?;
-        }
-    }
-    Ok(())
 }
 
 /// A dumped record without its value.
@@ -76,16 +61,17 @@ struct Keyed {
 }
 
 /// Routes the tombstones of one file.
-pub(crate) struct DumpedTombstones {
+#[derive(Debug)]
+pub struct DumpedTombstones {
     finder: Finder<'static>,
     /// Including those of earlier files.
-    pub(crate) topics: TopicTables,
+    pub topics: TopicTables,
     /// The topics without a known table whose tombstones were left out.
-    pub(crate) waiting: BTreeSet<String>,
+    pub waiting: BTreeSet<String>,
 }
 
 impl DumpedTombstones {
-    pub(crate) fn new(topics: TopicTables) -> Self {
+    pub fn new(topics: TopicTables) -> Self {
         Self {
             finder: Finder::new("\"topic\":"),
             topics,
@@ -94,7 +80,7 @@ impl DumpedTombstones {
     }
 
     /// Notes the topic of a change.
-    pub(crate) fn add_change(&mut self, record: &[u8], table: &str) {
+    pub fn add_change(&mut self, record: &[u8], table: &str) {
         let Some(at) = self.finder.find(record) else {
             return;
         };
@@ -113,7 +99,7 @@ impl DumpedTombstones {
     }
 
     /// The tables that receive a null record, each with its line. One that follows its delete is redundant.
-    pub(crate) fn route(&mut self, record: &[u8], previous: &[u8]) -> Vec<(String, Vec<u8>)> {
+    pub fn route(&mut self, record: &[u8], previous: &[u8]) -> Vec<(String, Vec<u8>)> {
         let parse = |line| serde_json::from_slice::<Keyed>(line).ok();
         let Some(mut own) = parse(record).filter(|own| !own.key.is_null()) else {
             return Vec::new();

@@ -27,12 +27,12 @@ impl Activity {
     }
 
     /// The triggers that have finished, including idle and failed ones.
-    pub(crate) fn triggers(&self) -> u64 {
+    pub fn triggers(&self) -> u64 {
         self.0.triggers.load(Ordering::Relaxed)
     }
 
     /// The milliseconds that batches took since the last call.
-    pub(crate) fn take_busy_ms(&self) -> u64 {
+    pub fn take_busy_ms(&self) -> u64 {
         self.0.busy_ms.swap(0, Ordering::Relaxed)
     }
 }

@@ -4,7 +4,7 @@ use tidegate_change::{Error, Result};
 use tidegate_rpc::batch::{result_from, result_message};
 use tidegate_rpc::v1;
 
-use crate::report::{Failure, Report, TableReport};
+use crate::run::{Failure, Report, TableReport};
 
 impl From<Failure> for v1::BatchError {
     fn from(

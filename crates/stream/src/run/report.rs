@@ -95,7 +95,7 @@ impl Report {
 
 impl TableReport {
     /// A table for which nothing was committed.
-    pub(crate) fn unchanged(table: &str, state: Option<&TableState>) -> Result<Self> {
+    pub fn unchanged(table: &str, state: Option<&TableState>) -> Result<Self> {
         let version = state.and_then(|state| state.head).unwrap_or_default();
         let mut result =
             BatchResult::from_json(&json!({"table": table, "batch_id": "", "version": version}))?;
@@ -112,7 +112,7 @@ impl TableReport {
     }
 
     /// The report after one more batch.
-    pub(crate) fn after(earlier: Option<Self>, mut result: BatchResult) -> Self {
+    pub fn after(earlier: Option<Self>, mut result: BatchResult) -> Self {
         result
             .offsets
             .retain(|name, _| !name.starts_with(PIPELINE_PREFIX));

@@ -6,13 +6,12 @@ use tempfile::TempDir;
 use tidegate_apply::SourceFile;
 use tidegate_change::{BatchId, Code, Counters, Digest, Error, Result, Snapshot, TableSpec};
 use tidegate_cluster::metadata::{BatchKey, OffsetRange, PIPELINE_PREFIX, ProducerSequence};
-use tidegate_server::TableBatch;
-use tidegate_server::statements::ViewCounts;
+use tidegate_engine::TableBatch;
+use tidegate_engine::statements::ViewCounts;
 
 use super::{BATCH, Session};
 use crate::host::{TransformInput, blocking};
-use crate::report::TableReport;
-use crate::run::Event;
+use crate::run::{Event, TableReport};
 use crate::staging;
 
 /// Most tables that one Raft entry decides. A batch of more tables takes several entries.
@@ -20,26 +19,26 @@ const TABLES_MAX: usize = 1_000;
 
 /// What one table receives in a batch.
 #[derive(Debug, Default)]
-pub(crate) struct Delivery {
-    pub(crate) files: Vec<SourceFile>,
+pub struct Delivery {
+    pub files: Vec<SourceFile>,
     /// This pipeline's new positions.
-    pub(crate) positions: BTreeMap<String, i64>,
+    pub positions: BTreeMap<String, i64>,
     /// The offsets that `table describe` shows.
-    pub(crate) offsets: BTreeMap<String, i64>,
+    pub offsets: BTreeMap<String, i64>,
     /// The source's key columns, for a table that does not exist yet.
-    pub(crate) keys: Vec<String>,
+    pub keys: Vec<String>,
     /// Holds the files if they are staged rows, to which any transform was already applied.
-    pub(crate) staged: Option<TempDir>,
+    pub staged: Option<TempDir>,
     /// Whether all records are null, so that a transform would find no columns.
-    pub(crate) is_all_null: bool,
+    pub is_all_null: bool,
     /// Set if the files are a full export.
-    pub(crate) snapshot: Option<Snapshot>,
+    pub snapshot: Option<Snapshot>,
     /// The table's new definition, if the files replace all its rows.
-    pub(crate) replacement: Option<Box<TableSpec>>,
+    pub replacement: Option<Box<TableSpec>>,
     /// What the views of the transform found.
-    pub(crate) view_counts: ViewCounts,
+    pub view_counts: ViewCounts,
     /// A query that finds the rows with invalid values in the source database.
-    pub(crate) invalid_rows: Option<String>,
+    pub invalid_rows: Option<String>,
 }
 
 /// An error may not quote a row, and a line of a temporary file does not identify one.
@@ -55,7 +54,7 @@ fn locate(error: Error, delivery: Option<&Delivery>) -> Error {
 
 impl Session {
     /// Returns the tables that committed. The failures of the others are recorded.
-    pub(crate) async fn commit(
+    pub async fn commit(
         &mut self,
         deliveries: BTreeMap<String, Delivery>,
     ) -> Result<BTreeSet<String>> {
@@ -68,7 +67,7 @@ impl Session {
     }
 
     /// Returns the errors of the tables that did not commit.
-    pub(crate) async fn try_commit(
+    pub async fn try_commit(
         &mut self,
         mut deliveries: BTreeMap<String, Delivery>,
     ) -> Result<BTreeMap<String, Error>> {
@@ -119,7 +118,7 @@ impl Session {
     }
 
     /// The sums of a table's batches in this run.
-    pub(crate) fn counters(&self, table: &str) -> Counters {
+    pub fn counters(&self, table: &str) -> Counters {
         let report = self.reports.get(table);
         report.map(|own| own.result.counters).unwrap_or_default()
     }

@@ -3,46 +3,56 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidegate_capture::Lsn;
-use tidegate_capture::mirror::{Level, split_member};
 use tidegate_change::SharedMap;
+use tidegate_change::pipeline::split_member;
 use tidegate_cluster::format::Feature;
 use tidegate_cluster::metadata::{State, TableId, TableState};
 
 use super::{BATCH, Session};
-use crate::checkpoint::Checkpoint;
-use crate::versions::{Completed, CompletedTable};
+use crate::checkpoint::{Checkpoint, Completed, CompletedTable};
 
 /// The checkpoint and the tables when the versions were last recorded. Only what differs from it is visited again.
-#[derive(Default)]
 pub(super) struct Basis {
     checkpoint: Checkpoint,
     tables: SharedMap<TableId, Arc<TableState>>,
 }
 
+impl Basis {
+    pub(super) fn new(empty: &Checkpoint) -> Self {
+        Self {
+            checkpoint: empty.clone(),
+            tables: SharedMap::new(),
+        }
+    }
+}
+
+/// A position in the log of a database, as a number and in the database's notation.
+type Position = (i64, String);
+
 impl Session {
-    /// Records the versions of a mirror, or why it cannot. Returns whether that changed the checkpoint.
-    pub(crate) fn note_level(&mut self, level: Level) -> bool {
-        self.complete(match level {
-            Level::Reached(position) => Ok(Some(position)),
-            Level::Blocked(reason) => Err(reason),
-        })
+    /// Records the versions of tables that have exactly the transactions before a position, or why they differ. Returns
+    /// whether that changed the checkpoint.
+    pub fn note_position(&mut self, position: Result<Position, String>) -> bool {
+        self.complete(position.map(Some))
     }
 
     /// The same for a source without transactions, between two of its batches.
     pub(super) fn note_batch_end(&mut self) {
-        if self.checkpoint.follows_log() || self.checkpoint.error.is_some() {
+        let sources = &self.checkpoint.by_source;
+        if sources.iter().any(|source| source.has_transactions()) || self.checkpoint.error.is_some()
+        {
             return;
         }
         let obstacle = self.checkpoint.tables.iter().find_map(|(table, own)| {
-            let is_behind = (!own.behind.is_empty()).then_some("is behind the other tables");
+            let is_behind = sources.iter().any(|source| source.is_behind(own));
+            let is_behind = is_behind.then_some("is behind the other tables");
             let obstacle = own.error.as_ref().map(|_| "has an error").or(is_behind)?;
             Some(format!("table {table} {obstacle}"))
         });
         self.complete(obstacle.map_or(Ok(None), Err));
     }
 
-    fn complete(&mut self, position: Result<Option<Lsn>, String>) -> bool {
+    fn complete(&mut self, position: Result<Option<Position>, String>) -> bool {
         let state = self.host.sink.local_state();
         if !Feature::PIPELINE_VERSIONS.is_in(state.protocol) {
             return false;
@@ -54,7 +64,11 @@ impl Session {
     }
 
     /// Records all versions, or none. Returns whether any of them or the position is new.
-    fn record_versions(&mut self, state: &State, position: Option<Lsn>) -> Result<bool, String> {
+    fn record_versions(
+        &mut self,
+        state: &State,
+        position: Option<Position>,
+    ) -> Result<bool, String> {
         let written = self.basis.tables.diff(&state.tables);
         let written = written.filter_map(|(_, old, new)| Some(&new.or(old)?.name));
         let changed = self.checkpoint.changed_tables(&self.basis.checkpoint);
@@ -66,10 +80,6 @@ impl Session {
                 changes.extend((now != progress.completed).then(|| (table.to_owned(), now)));
             }
         }
-        let position = position.map(|at| match self.checkpoint.mysql.is_unused() {
-            true => (at.0, at.to_string()),
-            false => (at.0, self.checkpoint.mysql.log.bookmark(at).text()),
-        });
         let known = self.checkpoint.completed.as_ref();
         let is_new = !changes.is_empty() || known.is_none_or(|own| own.position != position);
         for (table, now) in changes {
@@ -100,11 +110,11 @@ impl Session {
         else {
             return Ok(None);
         };
-        let is_logged = checkpoint
-            .postgres
-            .is_logged(table)
-            .or_else(|| checkpoint.mysql.is_logged(table));
-        if is_logged.is_none() && progress.poll.is_none() && checkpoint.follows_log() {
+        let sources = &checkpoint.by_source;
+        if sources
+            .iter()
+            .any(|source| source.has_left(table, progress))
+        {
             return Ok(None);
         }
         let batch = |own: &TableState| {
@@ -121,7 +131,7 @@ impl Session {
             Some(version) => Ok(Some(CompletedTable {
                 id: id.clone(),
                 version,
-                is_exact: is_logged == Some(true),
+                is_exact: sources.iter().any(|source| source.is_exact(table)),
             })),
             None => Err(format!("table {table} was dropped or restored")),
         }

@@ -15,7 +15,7 @@ const BYTES_MAX: usize = 64 << 10;
 
 impl Session {
     /// Whether `source` stands for the schema changes of a selected table that has sent no rows.
-    pub(crate) fn is_early_ddl(&self, source: &str) -> bool {
+    pub fn is_early_ddl(&self, source: &str) -> bool {
         altered_table(source).is_some_and(|table| {
             !table.ends_with('*')
                 && !self.checkpoint.sources.contains(table)
@@ -24,7 +24,7 @@ impl Session {
     }
 
     /// Keeps the lines of such a source that change columns or rows.
-    pub(crate) async fn hold_ddl(&mut self, source: &str, lines: &[u8]) -> Result<()> {
+    pub async fn hold_ddl(&mut self, source: &str, lines: &[u8]) -> Result<()> {
         let Some(table) = altered_table(source) else {
             return Ok(());
         };

@@ -8,7 +8,7 @@ use tidegate_cluster::metadata::{NodeId, PipelineEvent, PipelineEventKind, Pipel
 
 use super::{BATCH, Session};
 use crate::checkpoint::Checkpoint;
-use crate::history::{self, Failures};
+use crate::status::history::{self, Failures};
 
 /// What the history knows, and what it has yet to be told.
 #[derive(Debug, Default)]
@@ -64,7 +64,7 @@ pub(super) fn claim_event(
 
 impl Session {
     /// Adds an event to the next save.
-    pub(crate) fn note(&mut self, event: PipelineEvent) {
+    pub fn note(&mut self, event: PipelineEvent) {
         self.journal.unsaved.push(event);
     }
 
@@ -140,7 +140,7 @@ impl Session {
     }
 
     /// Writes the events of a run that was stopped before its next checkpoint.
-    pub(crate) async fn save_events(&mut self) -> Result<()> {
+    pub async fn save_events(&mut self) -> Result<()> {
         self.note_schema_changes().await;
         if self.journal.unsaved.is_empty() {
             return Ok(());

@@ -15,25 +15,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_capture::mirror::{members_of, split_member};
+use tidegate_change::pipeline::{members_of, split_member};
 use tidegate_change::{Code, Error, Result, SharedMap};
 use tidegate_cluster::metadata::{
     Outcome, PIPELINE_PREFIX, PipelineChange, PipelineRecord, TableId, TableState,
 };
 
-pub(crate) use commit::Delivery;
+pub use commit::Delivery;
 
 use self::completion::Basis;
 use self::history::{Journal, claim_event};
 use self::saving::Saving;
+use crate::checkpoint::published::StatusFiles;
 use crate::checkpoint::{Checkpoint, TableProgress};
-use crate::database::Members;
 use crate::host::{Host, backoff, sleep};
-use crate::local::StatusFiles;
-use crate::manage;
-use crate::report::{Failure, Report, TableReport};
-use crate::run::{Event, RunOptions};
-use crate::spec::{PipelineSpec, Target};
+use crate::run::{Event, Failure, Report, RunOptions, TableReport};
+use crate::spec::{StreamSpec, Target};
+use crate::status;
 
 /// The position that every commit compares and advances.
 const BATCH: &str = "batch";
@@ -46,13 +44,15 @@ struct Retry {
     last: Failure,
 }
 
-pub(crate) struct Session {
-    pub(crate) host: Host,
-    pub(crate) spec: PipelineSpec,
-    pub(crate) options: RunOptions,
-    pub(crate) checkpoint: Checkpoint,
+pub struct Session {
+    pub host: Host,
+    pub spec: StreamSpec,
+    pub options: RunOptions,
+    pub checkpoint: Checkpoint,
     /// Whether it only plans, and so needs no ownership.
-    pub(crate) is_read_only: bool,
+    pub is_read_only: bool,
+    /// An empty checkpoint with all kinds of source.
+    empty: Checkpoint,
     saved: Checkpoint,
     epoch: u64,
     /// All tables, as of the last refresh.
@@ -62,14 +62,12 @@ pub(crate) struct Session {
     /// The tables that the next refresh must check, even if their state is unchanged.
     unchecked: BTreeSet<String>,
     /// The tables that refreshes have checked, until a mirror takes them.
-    pub(crate) checked: BTreeSet<String>,
+    pub checked: BTreeSet<String>,
     /// Target names by source table.
     routes: BTreeMap<String, Vec<String>>,
     targets: BTreeMap<String, Target>,
     /// Targets whose name was derived from a second source table, with that table.
     collisions: BTreeMap<String, String>,
-    /// The sources of each table that merges those of a database.
-    pub(crate) merged: BTreeMap<String, Members>,
     /// By table, or by member of a merged table.
     retries: BTreeMap<String, Retry>,
     reports: BTreeMap<String, TableReport>,
@@ -86,9 +84,23 @@ pub(crate) struct Session {
     has_saved: bool,
 }
 
+impl std::fmt::Debug for Session {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Session")
+            .field("pipeline", &self.spec.name())
+            .field("epoch", &self.epoch)
+            .finish_non_exhaustive()
+    }
+}
+
 impl Session {
-    /// Takes ownership, fencing any previous owner.
-    pub(crate) async fn claim(host: Host, spec: PipelineSpec, options: RunOptions) -> Result<Self> {
+    /// Takes ownership, fencing any previous owner. `empty` is a checkpoint with all kinds of source.
+    pub async fn claim(
+        host: Host,
+        spec: StreamSpec,
+        options: RunOptions,
+        empty: Checkpoint,
+    ) -> Result<Self> {
         let (node, definition) = (host.sink.node_id(), options.definition);
         let known = host.sink.local_state().pipelines.get(spec.name()).cloned();
         let events = Vec::from_iter(claim_event(host.now_ms(), known.as_deref(), node));
@@ -106,38 +118,40 @@ impl Session {
             epoch: epoch.number,
             ..record.map(|record| (**record).clone()).unwrap_or_default()
         };
-        Self::of(host, spec, options, &record)
+        Self::of(host, spec, options, empty, &record)
     }
 
     /// Continues the foreground pipeline after the change that fenced it.
-    pub(crate) async fn claim_again(self, spec: PipelineSpec) -> Result<Self> {
+    pub async fn claim_again(self, spec: StreamSpec) -> Result<Self> {
         let _turn = self.host.foreground_turn(spec.name()).await;
-        let mut session = Self::claim(self.host.clone(), spec, self.options).await?;
+        let mut session = Self::claim(self.host.clone(), spec, self.options, self.empty).await?;
         session.reports = self.reports;
         Ok(session)
     }
 
     /// Continues from a record's checkpoint, under its epoch.
-    pub(crate) fn of(
+    pub fn of(
         host: Host,
-        spec: PipelineSpec,
+        spec: StreamSpec,
         options: RunOptions,
+        empty: Checkpoint,
         record: &PipelineRecord,
     ) -> Result<Self> {
-        let saved = Checkpoint::of(record)?;
+        let saved = empty.clone().with_record(record)?;
         let is_new = saved.tables.values().all(|own| own.id.is_none());
         let mut session = Self {
             host,
             spec: spec.keeping_names(saved.created_tables()),
             options,
-            checkpoint: Checkpoint::default(),
+            checkpoint: empty.clone(),
             is_read_only: false,
             noticed: is_new.then(BTreeSet::new),
             journal: Journal::of(record, &saved),
             saving: Saving::of(record, &saved),
-            basis: Basis::default(),
+            basis: Basis::new(&empty),
             has_failed: false,
             has_saved: false,
+            empty,
             saved,
             epoch: record.epoch,
             stored: BTreeMap::new(),
@@ -147,7 +161,6 @@ impl Session {
             routes: BTreeMap::new(),
             targets: BTreeMap::new(),
             collisions: BTreeMap::new(),
-            merged: BTreeMap::new(),
             retries: BTreeMap::new(),
             reports: BTreeMap::new(),
             matched_sources: None,
@@ -163,15 +176,14 @@ impl Session {
             error: None,
             ..self.saved.clone()
         };
-        (self.matched_sources, self.basis) = (None, Basis::default());
+        (self.matched_sources, self.basis) = (None, Basis::new(&self.empty));
         self.routes.clear();
         self.targets.clear();
-        self.merged.clear();
     }
 
     /// Reads the tables' positions. Returns the tables that must rewind to them, because they were dropped,
     /// restored, or added to the pipeline file.
-    pub(crate) async fn refresh(&mut self) -> Result<Vec<String>> {
+    pub async fn refresh(&mut self) -> Result<Vec<String>> {
         self.options.stop.check()?;
         let state = self.host.sink.state().await?;
         let record = state.pipelines.get(self.spec.name());
@@ -205,9 +217,12 @@ impl Session {
             self.journal.unexamined.insert(table.clone());
             let id = self.stored.get(&table).map(|(id, _)| id.clone());
             let batch = self.position(&table, BATCH).unwrap_or(0);
-            let progress = self.progress(&table);
+            let progress = self.checkpoint.table_mut(&table);
             if (progress.id.is_some() && progress.id != id) || batch < progress.batch {
-                (progress.settings, progress.poll, progress.verification) = (None, None, None);
+                progress.settings = None;
+                for source in self.saved.by_source.iter() {
+                    source.rewind(progress);
+                }
                 rewound.push(table);
             }
             (progress.id, progress.batch) = (id, batch);
@@ -216,7 +231,7 @@ impl Session {
     }
 
     /// Records an error that interrupted the source, and returns to the saved checkpoint.
-    pub(crate) async fn interrupt(&mut self, error: &Error) {
+    pub async fn interrupt(&mut self, error: &Error) {
         self.roll_back();
         self.checkpoint.error = Some(error.into());
         if let Err(unsaved) = self.save().await {
@@ -224,7 +239,7 @@ impl Session {
             tracing::warn!(pipeline = name, error = %unsaved, "failed to save the pipeline's status");
             // The checkpoint is too large, but the error alone may not be.
             if unsaved.code() == Code::ResourceExhausted && self.options.definition.is_some() {
-                manage::report_failure(&self.host, name, self.epoch, error).await;
+                status::report_failure(&self.host, name, self.epoch, error).await;
             }
         }
         self.has_saved = false;
@@ -232,22 +247,22 @@ impl Session {
     }
 
     /// The checkpoint as it was last saved.
-    pub(crate) fn saved(&self) -> &Checkpoint {
+    pub fn saved(&self) -> &Checkpoint {
         &self.saved
     }
 
     /// Whether the last saved status has no pipeline error.
-    pub(crate) fn was_healthy(&self) -> bool {
+    pub fn was_healthy(&self) -> bool {
         self.saved.error.is_none()
     }
 
     /// The pipeline error in the last saved status.
-    pub(crate) fn saved_error(&self) -> Option<Failure> {
+    pub fn saved_error(&self) -> Option<Failure> {
         self.saved.error.clone()
     }
 
     /// Waits, or returns `CANCELLED` when the run is stopped.
-    pub(crate) async fn wait(&self, duration: Duration) -> Result<()> {
+    pub async fn wait(&self, duration: Duration) -> Result<()> {
         let waited = async {
             sleep(duration).await;
             Ok(())
@@ -256,36 +271,36 @@ impl Session {
     }
 
     /// The names of the target tables.
-    pub(crate) fn tables(&self) -> Vec<String> {
+    pub fn tables(&self) -> Vec<String> {
         self.targets.keys().cloned().collect()
     }
 
     /// Those of a database's targets that follow its log.
-    pub(crate) fn logged_tables(&self) -> Vec<String> {
+    pub fn logged_tables(&self) -> Vec<String> {
         let targets = self.targets.values().filter(|own| own.poll.is_none());
         targets.map(|own| own.name.clone()).collect()
     }
 
-    pub(crate) fn polled_tables(&self) -> Vec<String> {
+    pub fn polled_tables(&self) -> Vec<String> {
         let targets = self.targets.values().filter(|own| own.poll.is_some());
         targets.map(|own| own.name.clone()).collect()
     }
 
     /// How far a table had followed its source database at the last save.
-    pub(crate) fn saved_position(&self, table: &str) -> Option<i64> {
+    pub fn saved_position(&self, table: &str) -> Option<i64> {
         self.saved.source_position(table)
     }
 
-    pub(crate) fn progress(&mut self, table: &str) -> &mut TableProgress {
-        self.checkpoint.tables.get_or_default(table)
+    pub fn progress(&mut self, table: &str) -> &mut TableProgress {
+        self.checkpoint.table_mut(table)
     }
 
-    pub(crate) fn stored(&self, table: &str) -> Option<&TableState> {
+    pub fn stored(&self, table: &str) -> Option<&TableState> {
         self.stored.get(table).map(|(_, state)| state.as_ref())
     }
 
     /// The names of all tables, including those of other pipelines.
-    pub(crate) fn stored_names(&self) -> impl Iterator<Item = &str> {
+    pub fn stored_names(&self) -> impl Iterator<Item = &str> {
         self.stored.keys().map(String::as_str)
     }
 
@@ -294,7 +309,7 @@ impl Session {
     }
 
     /// A position that this pipeline committed to a table.
-    pub(crate) fn position(&self, table: &str, position: &str) -> Option<i64> {
+    pub fn position(&self, table: &str, position: &str) -> Option<i64> {
         self.stored(table)?
             .offsets
             .get(&self.offset_name(position))
@@ -302,7 +317,7 @@ impl Session {
     }
 
     /// This pipeline's positions whose names have a prefix, each with its table.
-    pub(crate) fn positions(&self, prefix: &str) -> Vec<(&str, i64)> {
+    pub fn positions(&self, prefix: &str) -> Vec<(&str, i64)> {
         let prefix = self.offset_name(prefix);
         let mut found = Vec::new();
         for (table, (_, state)) in &self.stored {
@@ -316,7 +331,7 @@ impl Session {
     }
 
     /// One table's positions whose names have a prefix, each with its name.
-    pub(crate) fn positions_of(&self, table: &str, prefix: &str) -> Vec<(&str, i64)> {
+    pub fn positions_of(&self, table: &str, prefix: &str) -> Vec<(&str, i64)> {
         let Some(state) = self.stored(table) else {
             return Vec::new();
         };
@@ -330,26 +345,26 @@ impl Session {
     }
 
     /// Whether a table may be written now. A single run does not retry.
-    pub(crate) fn is_due(&self, table: &str) -> bool {
+    pub fn is_due(&self, table: &str) -> bool {
         let retry = self.retries.get(table);
         retry.is_none_or(|own| !self.options.once && own.due <= self.host.elapsed())
     }
 
     /// Whether a table has an error. A member's error is known only to the run that met it.
-    pub(crate) fn has_failed(&self, name: &str) -> bool {
+    pub fn has_failed(&self, name: &str) -> bool {
         let progress = self.checkpoint.tables.get(name);
         self.retries.contains_key(name) || progress.is_some_and(|own| own.error.is_some())
     }
 
     /// The members of a table that have an error.
-    pub(crate) fn failed_members(&self, table: &str) -> Vec<String> {
+    pub fn failed_members(&self, table: &str) -> Vec<String> {
         members_of(&self.retries, table)
             .map(|(name, _)| name.clone())
             .collect()
     }
 
     /// Records the failure of a table or member, and schedules its retry.
-    pub(crate) fn fail(&mut self, name: &str, error: &Error) {
+    pub fn fail(&mut self, name: &str, error: &Error) {
         let ((table, source), mut failure) = (split_member(name), Failure::from(error));
         if !failure.message.starts_with(&format!("table {table}")) {
             failure.message = format!("table {table}: {}", failure.message);
@@ -369,7 +384,7 @@ impl Session {
     }
 
     /// Clears the failure of a table or member.
-    pub(crate) fn succeed(&mut self, name: &str) {
+    pub fn succeed(&mut self, name: &str) {
         self.retries.remove(name);
         self.show_failure(split_member(name).0);
     }
@@ -382,7 +397,7 @@ impl Session {
         self.progress(table).error = error;
     }
 
-    pub(crate) fn notify(&self, event: Event<'_>) {
+    pub fn notify(&self, event: Event<'_>) {
         if let Event::Committed(results) = event {
             self.options.activity.note_batch(results);
         }
@@ -399,7 +414,7 @@ impl Session {
         }
     }
 
-    pub(crate) fn report(&self) -> Result<Report> {
+    pub fn report(&self) -> Result<Report> {
         let mut tables = Vec::new();
         for (table, progress) in &self.checkpoint.tables {
             let report = match self.reports.get(table) {

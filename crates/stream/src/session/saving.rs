@@ -8,8 +8,8 @@ use tidegate_cluster::metadata::{PipelineChange, PipelineEvent, PipelineRecord};
 
 use super::Session;
 use crate::checkpoint::Checkpoint;
-use crate::history::{Failures, error_changes, failures_after, recovery};
-use crate::local::StatusFiles;
+use crate::checkpoint::published::StatusFiles;
+use crate::status::history::{Failures, error_changes, failures_after, recovery};
 
 /// Most events in one Raft entry.
 const EVENTS_MAX: usize = 250;
@@ -32,7 +32,7 @@ impl Saving {
             revision: record.parts.revision(),
             has_parts: !record.parts.saved().is_empty(),
             uncertain: BTreeSet::new(),
-            failures: crate::history::failures(saved),
+            failures: crate::status::history::failures(saved),
             files: StatusFiles::default(),
         }
     }
@@ -40,7 +40,7 @@ impl Saving {
 
 impl Session {
     /// Saves the checkpoint if it changed, or there are new events.
-    pub(crate) async fn save(&mut self) -> Result<()> {
+    pub async fn save(&mut self) -> Result<()> {
         if self.is_read_only {
             return Ok(());
         }
@@ -91,7 +91,7 @@ impl Session {
         let saving = &mut self.saving;
         saving.uncertain.extend(match saving.has_parts {
             true => saved.changed_parts(&self.saved),
-            false => saved.changed_parts(&Checkpoint::default()),
+            false => saved.changed_parts(&self.empty),
         });
         let (epoch, revision) = (self.epoch, saving.revision);
         saving.revision += 1;

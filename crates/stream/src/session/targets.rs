@@ -8,14 +8,13 @@ use tidegate_change::{Error, Result, TableSpec, Warning, WarningCode};
 use tidegate_cluster::format::Feature;
 
 use super::{Session, producer};
-use crate::database::target::listed;
 use crate::routing::{altered_table, names_its_table};
 use crate::run::Event;
-use crate::spec::{Source, Target};
+use crate::spec::{Content, Target};
 
 impl Session {
     /// The target tables of a source table.
-    pub(crate) fn route(&mut self, source: &str) -> Vec<String> {
+    pub fn route(&mut self, source: &str) -> Vec<String> {
         if let Some(altered) = altered_table(source) {
             // `database.*` stands for all tables of a database.
             let Some(database) = altered.strip_suffix('*') else {
@@ -80,7 +79,7 @@ impl Session {
     }
 
     /// Forgets the source tables that no longer exist, unless one was the only source of an existing table.
-    pub(crate) fn forget_sources_except(&mut self, live: &BTreeSet<String>) {
+    pub fn forget_sources_except(&mut self, live: &BTreeSet<String>) {
         let is_left = |table: &String| {
             let progress = self.checkpoint.tables.get(table);
             self.stored.contains_key(table)
@@ -102,7 +101,7 @@ impl Session {
     }
 
     /// Routes those of a database's tables and views that are polled, and forgets the sources that it lacks.
-    pub(crate) fn route_polled(&mut self, live: &BTreeSet<String>) {
+    pub fn route_polled(&mut self, live: &BTreeSet<String>) {
         self.forget_sources_except(live);
         for source in live {
             if self
@@ -117,7 +116,7 @@ impl Session {
     }
 
     /// The sources of the polled tables.
-    pub(crate) fn polled_sources(&self) -> impl Iterator<Item = String> {
+    pub fn polled_sources(&self) -> impl Iterator<Item = String> {
         let is_polled = |table: &String| self.target(table).is_some_and(|own| own.poll.is_some());
         let routes = self.routes.iter();
         routes
@@ -125,20 +124,20 @@ impl Session {
             .map(|(source, _)| source.clone())
     }
 
-    pub(crate) fn target(&self, table: &str) -> Option<&Target> {
+    pub fn target(&self, table: &str) -> Option<&Target> {
         self.targets.get(table)
     }
 
-    pub(crate) fn selection_of(&self, table: &str) -> u64 {
+    pub fn selection_of(&self, table: &str) -> u64 {
         self.targets.get(table).map_or(0, Target::selection)
     }
 
-    pub(crate) fn transform_of(&self, table: &str) -> Option<&str> {
+    pub fn transform_of(&self, table: &str) -> Option<&str> {
         self.targets.get(table)?.transform.as_deref()
     }
 
     /// Notes that the source dropped its own target, so that it is created again without a rewind.
-    pub(crate) fn forget_table(&mut self, table: &str) {
+    pub fn forget_table(&mut self, table: &str) {
         self.stored.remove(table);
         self.unchecked.insert(table.to_owned());
         let progress = self.progress(table);
@@ -146,12 +145,12 @@ impl Session {
     }
 
     /// Creates a target table, or alters it if its settings in the pipeline file changed.
-    pub(crate) async fn ensure_table(&mut self, table: &str, source_keys: &[String]) -> Result<()> {
+    pub async fn ensure_table(&mut self, table: &str, source_keys: &[String]) -> Result<()> {
         self.ensure_table_with(table, source_keys, Ok).await
     }
 
     /// As [`Self::ensure_table`]. `complete` adds to the spec of a new table.
-    pub(crate) async fn ensure_table_with(
+    pub async fn ensure_table_with(
         &mut self,
         table: &str,
         source_keys: &[String],
@@ -170,7 +169,7 @@ impl Session {
         if !self.stored.contains_key(table) {
             let spec = complete(target.spec(None, &self.new_keys(target, source_keys)?)?)?;
             let omissions =
-                producer::omissions(&spec, matches!(self.spec.source, Source::Kafka(_)));
+                producer::omissions(&spec, self.spec.source.content() == Content::Messages);
             Box::pin(sink.tables().create_table(spec)).await?;
             for text in omissions {
                 if self.noticed.as_mut().is_some_and(|own| own.insert(text)) {
@@ -187,7 +186,7 @@ impl Session {
             if spec != existing.spec {
                 Box::pin(sink.tables().alter_table(table, spec.clone()))
                     .await
-                    .map_err(|error| listed::explain(error, &existing, &spec))?;
+                    .map_err(|error| self.spec.source.explain_alter(error, &existing, &spec))?;
             }
         }
         let id = self.stored.get(table).map(|(id, _)| id.clone());
@@ -197,7 +196,7 @@ impl Session {
     }
 
     /// Reads a table's state before the next refresh.
-    pub(crate) async fn reread(&mut self, table: &str) -> Result<()> {
+    pub async fn reread(&mut self, table: &str) -> Result<()> {
         self.unchecked.insert(table.to_owned());
         if let Some((id, state)) = self.host.sink.state().await?.table_named(table) {
             self.stored
@@ -207,7 +206,7 @@ impl Session {
     }
 
     /// Whether a table that is created now, with so many sources, has the source in its key.
-    pub(crate) fn would_merge(&self, target: &Target, sources: usize) -> bool {
+    pub fn would_merge(&self, target: &Target, sources: usize) -> bool {
         let is_supported = Feature::MERGED_SOURCES.is_in(self.host.sink.local_state().protocol);
         target.merges(sources) && (is_supported || target.merge.is_some())
     }

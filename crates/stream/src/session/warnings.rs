@@ -11,7 +11,7 @@ use crate::run::Event;
 
 impl Session {
     /// Keeps a warning with a table, or with the pipeline if it has no table or the table does not exist yet.
-    pub(crate) async fn warn(&mut self, table: Option<&str>, mut warning: Warning) -> Result<()> {
+    pub async fn warn(&mut self, table: Option<&str>, mut warning: Warning) -> Result<()> {
         if let Some(table) = table {
             let is_writable = self
                 .stored(table)
@@ -27,6 +27,20 @@ impl Session {
         let mut checkpoint = self.saved.clone();
         checkpoint.warnings = self.checkpoint.warnings.clone();
         self.store(checkpoint).await
+    }
+
+    /// Warns the existing tables that a topic's name suggests, while its tombstones wait for its first change.
+    pub async fn warn_of_waiting(&mut self, topic: &str, place: &str) -> Result<()> {
+        for target in self.spec.targets(topic) {
+            if self.stored(&target.name).is_some() {
+                let message = format!(
+                    "topic {topic} has tombstones but no change that names their table, so deleted rows may remain; they are applied with its first change"
+                );
+                let warning = Warning::new(WarningCode::TombstoneSkipped, message).at(place);
+                self.warn(Some(&target.name), warning).await?;
+            }
+        }
+        Ok(())
     }
 
     fn record(&mut self, warning: &Warning) {

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serializer};
 
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Duration, D::Error> {
+pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
     let parsed = humantime::parse_duration(&String::deserialize(deserializer)?).ok();
     let bounded = parsed.filter(|duration| duration.as_secs() <= 7 * 86_400);
     bounded.ok_or_else(|| {
@@ -15,9 +13,6 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(
 }
 
 /// Writes the defaults in the JSON Schema.
-pub(super) fn serialize<S: Serializer>(
-    duration: &Duration,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
+pub fn serialize<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_str(&humantime::format_duration(*duration))
 }

@@ -12,7 +12,7 @@ use super::{invalid, pattern};
 
 /// The settings of a table entry.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ExportNames {
+pub struct ExportNames {
     /// `version_pattern`: what precedes and follows the version. Without it, the version is the path's first date.
     around: Option<(GlobMatcher, GlobMatcher)>,
     /// `scope_by`: partition directories whose values limit a snapshot.
@@ -21,11 +21,11 @@ pub(crate) struct ExportNames {
 
 /// One snapshot of a landing zone. They sort in the order in which they are applied.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Export {
+pub struct Export {
     /// Orders versions of any type.
-    pub(crate) rank: i64,
-    pub(crate) version: String,
-    pub(crate) scope: Option<String>,
+    pub rank: i64,
+    pub version: String,
+    pub scope: Option<String>,
 }
 
 impl ExportNames {
@@ -52,7 +52,7 @@ impl ExportNames {
     }
 
     /// The export that a file belongs to, for a table whose versions have this type.
-    pub(crate) fn export(&self, path: &str, version_type: &DataType) -> Result<Export> {
+    pub fn export(&self, path: &str, version_type: &DataType) -> Result<Export> {
         let (rank, version) = self.version(path, version_type).ok_or_else(|| {
             let expected = match self.around {
                 Some(_) => "a path that matches version_pattern",

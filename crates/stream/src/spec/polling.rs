@@ -13,19 +13,19 @@ use super::{duration, invalid};
 /// How a table is read without the database's log.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct PollSpec {
+pub struct PollSpec {
     /// The column that rises when a row changes. Without it, each trigger compares the whole table.
-    pub(crate) column: Option<String>,
+    pub column: Option<String>,
     /// How far a poll reads back, for commits that the database does not announce.
     #[serde(with = "duration")]
     #[schemars(with = "String")]
-    pub(crate) overlap: Duration,
+    pub overlap: Duration,
     /// How often the whole table is compared.
     #[serde(with = "duration")]
     #[schemars(with = "String")]
-    pub(crate) reconcile: Duration,
+    pub reconcile: Duration,
     /// Whether rows are counted in between, to compare the table as soon as their numbers differ.
-    pub(crate) count: bool,
+    pub count: bool,
 }
 
 impl Default for PollSpec {
@@ -76,12 +76,12 @@ impl PollSpec {
 /// When a running pipeline compares its tables with the database.
 #[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct VerifySpec {
+pub struct VerifySpec {
     /// The time between comparisons.
     #[serde(with = "duration")]
     #[schemars(with = "String")]
-    pub(crate) interval: Duration,
+    pub interval: Duration,
     /// Whether a table that differs is corrected.
     #[serde(default)]
-    pub(crate) repair: bool,
+    pub repair: bool,
 }

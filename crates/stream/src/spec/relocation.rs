@@ -5,8 +5,7 @@ use std::path::Path;
 use serde_json::Value;
 use tidegate_change::{Error, Result};
 
-use super::PipelineSpec;
-use crate::delta::is_location;
+use super::StreamSpec;
 
 /// A pipeline file whose source has absolute paths.
 #[derive(Debug)]
@@ -15,6 +14,17 @@ pub struct Relocated {
     pub text: String,
     /// Its `env:` references, which the other process may resolve differently.
     pub variables: Vec<String>,
+}
+
+/// Whether a Delta source is a path or URL, instead of the name of a table.
+/// Table names have no slash.
+pub fn is_location(source: &str) -> bool {
+    source.contains('/')
+}
+
+/// The path of a local source, which may be a `file://` URL.
+pub fn local_path(source: &str) -> &Path {
+    Path::new(source.strip_prefix("file://").unwrap_or(source))
 }
 
 /// Resolves a relative path against a directory. URLs of object stores are unchanged.
@@ -26,7 +36,7 @@ pub fn resolve_path(directory: &Path, path: &str) -> String {
     }
 }
 
-impl PipelineSpec {
+impl StreamSpec {
     /// The file, with the paths of its source resolved against a directory.
     ///
     /// # Errors

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use globset::{GlobBuilder, GlobMatcher};
 use serde_json::{Map, Value, json};
-use tidegate_change::spec::{OnTruncate, ResolvedSpec, SOURCE_TABLE, SourceFormat, TableMode};
+use tidegate_change::spec::{
+    OnTruncate, ResolvedSpec, SOURCE_TABLE, ScdType, SourceFormat, TableMode,
+};
 use tidegate_change::{Code, Digest, Error, Result, TableSpec, yaml};
 
-use super::{ExportNames, PipelineSpec, PollSpec, Source, invalid};
+use super::{Content, ExportNames, PollSpec, StreamSpec, invalid};
 use crate::routing::names_its_table;
 
 /// Fields of a table spec.
@@ -28,28 +30,28 @@ pub(super) struct Rule {
 
 /// A table that a source table is written to.
 #[derive(Clone, Debug)]
-pub(crate) struct Target {
-    pub(crate) name: String,
-    pub(crate) transform: Option<String>,
+pub struct Target {
+    pub name: String,
+    pub transform: Option<String>,
     /// The condition of a `filter`, whose query is in `transform`.
-    pub(crate) filter: Option<String>,
-    pub(crate) exports: Option<ExportNames>,
-    pub(crate) poll: Option<PollSpec>,
+    pub filter: Option<String>,
+    pub exports: Option<ExportNames>,
+    pub poll: Option<PollSpec>,
     /// What a truncate in the log of a source database does.
-    pub(crate) on_truncate: OnTruncate,
+    pub on_truncate: OnTruncate,
     /// The source table that the name was derived from; none if the name is literal.
-    pub(crate) derived_from: Option<String>,
+    pub derived_from: Option<String>,
     /// The `merge` setting: whether each row's source is part of its key.
-    pub(crate) merge: Option<bool>,
+    pub merge: Option<bool>,
     /// Whether its `match` describes a family of tables, such as `tenant_*.orders`, that all get this name.
-    pub(crate) expects_several: bool,
+    pub expects_several: bool,
     /// As the entries give them, for a later entry to override.
     given: Fields,
     fields: Fields,
 }
 
 /// Compiles a case-sensitive glob pattern.
-pub(crate) fn pattern(text: &str) -> Result<GlobMatcher> {
+pub fn pattern(text: &str) -> Result<GlobMatcher> {
     let glob = GlobBuilder::new(text).build();
     let glob = glob.map_err(|e| invalid(format!("invalid pattern {text:?}")).with_source(e))?;
     Ok(glob.compile_matcher())
@@ -125,10 +127,16 @@ fn overlay(base: &mut Fields, fields: &Fields) {
     }
 }
 
-impl PipelineSpec {
+impl StreamSpec {
+    /// Whether an invalid record fails a table that has no `on_invalid` of its own.
+    pub fn fails_on_invalid(&self) -> bool {
+        let policy = self.defaults.get("on_invalid").and_then(Value::as_str);
+        policy.is_none_or(|policy| policy == "fail")
+    }
+
     /// The targets of a source table. Entries that give the same name are merged, and later ones win.
-    pub(crate) fn targets(&self, source: &str) -> Vec<Target> {
-        let is_directory = matches!(self.source, Source::Files(_)) && !names_its_table(self.format);
+    pub fn targets(&self, source: &str) -> Vec<Target> {
+        let is_directory = self.source.content() == Content::Files && !names_its_table(self.format);
         let mut targets: Vec<Target> = Vec::new();
         for rule in &self.rules {
             let Some(selected) = rule.select(source, is_directory) else {
@@ -143,7 +151,7 @@ impl PipelineSpec {
     }
 
     /// Lets these existing tables keep a name in which every character beyond ASCII is `_`. Known sources stay.
-    pub(crate) fn keeping_names(
+    pub fn keeping_names(
         mut self,
         tables: impl IntoIterator<Item = (String, BTreeSet<String>)>,
     ) -> Self {
@@ -167,12 +175,12 @@ impl PipelineSpec {
     }
 
     /// Whether an existing table has this source.
-    pub(crate) fn has_table_for(&self, source: &str) -> bool {
+    pub fn has_table_for(&self, source: &str) -> bool {
         self.kept_names.values().any(|own| own.contains(source))
     }
 
     /// Whether a `match` selects a source table without a wildcard in its name.
-    pub(crate) fn names_table(&self, source: &str) -> bool {
+    pub fn names_table(&self, source: &str) -> bool {
         let is_literal = |rule: &Rule| {
             rule.matcher
                 .glob()
@@ -187,7 +195,7 @@ impl PipelineSpec {
     }
 
     /// Whether a `match` selects a source table without a wildcard in its name or its schema.
-    pub(crate) fn names_exactly(&self, source: &str) -> bool {
+    pub fn names_exactly(&self, source: &str) -> bool {
         self.rules.iter().any(|rule| {
             !rule.matcher.glob().glob().contains(['*', '?', '['])
                 && rule.select(source, false).is_some()
@@ -199,7 +207,7 @@ impl PipelineSpec {
         &'a self,
         sources: &'a BTreeSet<String>,
     ) -> impl Iterator<Item = String> + 'a {
-        let is_directory = matches!(self.source, Source::Files(_)) && !names_its_table(self.format);
+        let is_directory = self.source.content() == Content::Files && !names_its_table(self.format);
         let rules = self.rules.iter();
         rules
             .filter(move |rule| {
@@ -211,7 +219,7 @@ impl PipelineSpec {
     }
 
     /// Whether a `match` selects this directory with a part for each of its own.
-    pub(crate) fn spells_out(&self, directory: &str) -> bool {
+    pub fn spells_out(&self, directory: &str) -> bool {
         self.rules.iter().any(|rule| {
             rule.matcher.glob().glob().matches('.').count() == directory.matches('.').count()
                 && rule.matcher.is_match(directory.to_lowercase())
@@ -272,7 +280,7 @@ impl PipelineSpec {
     }
 
     /// Whether any table may be polled.
-    pub(crate) fn polls(&self) -> bool {
+    pub fn polls(&self) -> bool {
         let mut rules = self.rules.iter();
         rules.any(|rule| {
             self.target(rule, "database.schema.table", None)
@@ -282,7 +290,7 @@ impl PipelineSpec {
     }
 
     /// Whether a source table has a target that follows the database's log.
-    pub(crate) fn follows_log(&self, source: &str) -> bool {
+    pub fn follows_log(&self, source: &str) -> bool {
         self.targets(source).iter().any(|own| own.poll.is_none())
     }
 
@@ -326,12 +334,11 @@ impl PipelineSpec {
             }
             self.check_merge(&target)?;
             let spec = parse(&target.fields)?;
-            if self.reads_database() {
-                super::database::check_table(&spec, &target)?;
-            }
-            let reads_exports = matches!(self.source, Source::Files(_) | Source::Unspecified)
-                && !names_its_table(self.format)
-                && spec.mode == TableMode::Snapshot;
+            self.source.check_table(&spec, &target)?;
+            let reads_exports =
+                matches!(self.source.content(), Content::Files | Content::Unspecified)
+                    && !names_its_table(self.format)
+                    && spec.mode == TableMode::Snapshot;
             if rule.exports.is_some() && !reads_exports {
                 return Err(invalid(
                     "tables: version_pattern and scope_by require mode snapshot and a source of plain files",
@@ -370,7 +377,7 @@ fn parse(fields: &Fields) -> Result<TableSpec> {
 
 impl Target {
     /// The error for a table name that placeholders derive from two source tables.
-    pub(crate) fn collision(table: &str, source: &str) -> Error {
+    pub fn collision(table: &str, source: &str) -> Error {
         invalid(format!(
             "table {table}: {source} and another source table both map to this name"
         ))
@@ -378,18 +385,18 @@ impl Target {
     }
 
     /// Whether a new table with so many sources has the source in its key.
-    pub(crate) fn merges(&self, sources: usize) -> bool {
+    pub fn merges(&self, sources: usize) -> bool {
         let has_several = self.expects_several || (sources > 1 && self.derived_from.is_none());
         self.poll.is_none() && self.merge.unwrap_or(has_several)
     }
 
     /// Identifies the settings, so that a table is altered only when the pipeline file changes.
-    pub(crate) fn digest(&self) -> Digest {
+    pub fn digest(&self) -> Digest {
         Digest::of(json!(self.fields).to_string().as_bytes())
     }
 
     /// Identifies the settings that choose and name the source's columns.
-    pub(crate) fn selection(&self) -> u64 {
+    pub fn selection(&self) -> u64 {
         let source = self.fields.get("source");
         let [columns, metadata] = ["columns", "metadata_columns"].map(|name| source?.get(name));
         let settings = json!([
@@ -402,7 +409,7 @@ impl Target {
     }
 
     /// The `keys` setting, in the source's column names.
-    pub(crate) fn source_keys(&self) -> Result<Vec<String>> {
+    pub fn source_keys(&self) -> Result<Vec<String>> {
         if !self.fields.contains_key("keys") {
             return Ok(Vec::new());
         }
@@ -416,13 +423,11 @@ impl Target {
     }
 
     /// Whether it needs every value of an updated row, also those that did not change.
-    pub(crate) fn needs_whole_rows(&self) -> bool {
+    pub fn needs_whole_rows(&self) -> bool {
         // Only an index that has no closed or soft-deleted rows tells whether a row enters a filter.
-        let is_plain = || {
-            parse(&self.fields)
-                .is_ok_and(|spec| crate::database::target::is_plain(&spec) && !self.appends())
-        };
-        (self.transform.is_some() && !(self.filter.is_some() && is_plain()))
+        let has_plain_index =
+            || parse(&self.fields).is_ok_and(|spec| is_plain(&spec) && !self.appends());
+        (self.transform.is_some() && !(self.filter.is_some() && has_plain_index()))
             || self
                 .fields
                 .get("mode")
@@ -430,17 +435,17 @@ impl Target {
     }
 
     /// The fields of a spec that the pipeline file sets.
-    pub(crate) fn settings(&self) -> Result<TableSpec> {
+    pub fn settings(&self) -> Result<TableSpec> {
         parse(&self.fields)
     }
 
     /// Whether it has `mode: append`.
-    pub(crate) fn appends(&self) -> bool {
+    pub fn appends(&self) -> bool {
         self.fields.get("mode").is_some_and(|mode| mode == "append")
     }
 
     /// Whether it learns of deletes only by periodic comparison.
-    pub(crate) fn defers_deletes(&self) -> bool {
+    pub fn defers_deletes(&self) -> bool {
         self.poll.as_ref().is_some_and(|poll| poll.column.is_some())
     }
 
@@ -453,21 +458,13 @@ impl Target {
 
     /// The table's spec: these settings on top of the existing spec, with the source's keys as the default. It
     /// merges sources if they include [`SOURCE_TABLE`].
-    pub(crate) fn spec(
-        &self,
-        existing: Option<&TableSpec>,
-        source_keys: &[String],
-    ) -> Result<TableSpec> {
+    pub fn spec(&self, existing: Option<&TableSpec>, source_keys: &[String]) -> Result<TableSpec> {
         let merges = source_keys.iter().any(|key| key == SOURCE_TABLE);
         self.complete(self.over(existing)?, source_keys, merges)
     }
 
     /// As [`Self::spec`] for an existing table. The settings may call a renamed column by a former name.
-    pub(crate) fn altering(
-        &self,
-        existing: &ResolvedSpec,
-        source_keys: &[String],
-    ) -> Result<TableSpec> {
+    pub fn altering(&self, existing: &ResolvedSpec, source_keys: &[String]) -> Result<TableSpec> {
         let mut spec = self.over(Some(&existing.spec))?;
         let requested = spec.renamed_columns.clone();
         for (former, current) in existing.former_names() {
@@ -512,7 +509,7 @@ impl Target {
 }
 
 /// Whether a table has each row's source in a column.
-pub(crate) fn is_merged(spec: &TableSpec) -> bool {
+pub fn is_merged(spec: &TableSpec) -> bool {
     let is_source = |name: &String| name == SOURCE_TABLE;
     match spec.mode {
         TableMode::Append => {
@@ -534,4 +531,12 @@ fn add_source_column(spec: &mut TableSpec) {
         let columns = &mut spec.source.metadata_columns;
         columns.insert("source_table".to_owned(), SOURCE_TABLE.to_owned());
     }
+}
+
+/// Whether a table holds nothing but the source's current rows.
+pub fn is_plain(spec: &TableSpec) -> bool {
+    spec.stored_as_scd_type == ScdType::One
+        && !spec.is_soft_delete()
+        && spec.mode != TableMode::InsertOnly
+        && spec.truncate_policy() != OnTruncate::Ignore
 }

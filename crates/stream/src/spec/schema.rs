@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tidegate_change::{Result, TableSpec, json_schema};
 
 use super::rules::Fields;
-use super::{Document, PipelineSpec, PollSpec, RegistrySpec, invalid};
+use super::{Document, PollSpec, SourceFields, StreamSpec, invalid};
 
 /// What `defaults` and a table entry have in addition to the fields of a table spec.
 #[derive(JsonSchema)]
@@ -45,15 +45,6 @@ struct EntrySettings {
     scope_by: Option<Vec<String>>,
 }
 
-/// The two forms of `schema_registry`.
-#[derive(JsonSchema)]
-#[schemars(untagged)]
-#[expect(dead_code, reason = "`RegistrySpec` parses both forms")]
-pub(super) enum Registry {
-    Url(String),
-    Mapping(RegistrySpec),
-}
-
 /// The schemas of the fields of `defaults`.
 static DEFAULTS: LazyLock<Fields> = LazyLock::new(|| {
     fields::<TableSpec>()
@@ -70,22 +61,22 @@ static ENTRY: LazyLock<Fields> = LazyLock::new(|| {
     inherited.chain(fields::<EntrySettings>()).collect()
 });
 
-impl PipelineSpec {
+impl StreamSpec {
     /// The JSON Schema of a pipeline file.
     #[must_use]
-    pub fn json_schema() -> Value {
+    pub fn json_schema<S: SourceFields>() -> Value {
         let close = |mapping: &mut Value, fields: &Fields| {
             mapping["properties"] = json!(fields);
             mapping["additionalProperties"] = json!(false);
         };
-        let mut schema = json_schema::of::<Document>();
+        let mut schema = json_schema::of::<Document<S>>();
         close(&mut schema["properties"]["defaults"], &DEFAULTS);
         close(&mut schema["properties"]["tables"]["items"], &ENTRY);
         schema
     }
 }
 
-impl Document {
+impl<S> Document<S> {
     /// Rejects unknown fields in `defaults` and in the table entries.
     pub(super) fn check_fields(&self) -> Result<()> {
         check("defaults", &self.defaults, &DEFAULTS)?;

@@ -8,12 +8,12 @@ use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
 
 use crate::checkpoint::Checkpoint;
-use crate::report::Failure;
+use crate::run::Failure;
 
 /// Current errors by table. `None` stands for the source.
-pub(crate) type Failures = BTreeMap<Option<String>, Failure>;
+pub type Failures = BTreeMap<Option<String>, Failure>;
 
-pub(crate) fn failures(checkpoint: &Checkpoint) -> Failures {
+pub fn failures(checkpoint: &Checkpoint) -> Failures {
     let tables = checkpoint.tables.iter();
     let tables = tables.filter_map(|(name, own)| Some((Some(name.clone()), own.error.clone()?)));
     tables
@@ -40,14 +40,14 @@ pub(crate) fn failures_after(
 }
 
 /// Something that a client requested.
-pub(crate) fn requested(now_ms: i64, kind: Kind, message: &str, by: Option<&str>) -> PipelineEvent {
+pub fn requested(now_ms: i64, kind: Kind, message: &str, by: Option<&str>) -> PipelineEvent {
     PipelineEvent {
         by: by.map(str::to_owned),
         ..PipelineEvent::new(now_ms, kind, message)
     }
 }
 
-pub(crate) fn error(now_ms: i64, table: Option<String>, failure: &Failure) -> PipelineEvent {
+pub fn error(now_ms: i64, table: Option<String>, failure: &Failure) -> PipelineEvent {
     PipelineEvent {
         table,
         code: Some(failure.code.clone()),
@@ -81,7 +81,7 @@ pub(crate) fn error_changes(now_ms: i64, old: &Failures, new: &Failures) -> Vec<
         .collect()
 }
 
-pub(crate) fn seek(
+pub fn seek(
     now_ms: i64,
     request: &v1::SeekPipelineRequest,
     moves: &[v1::PipelineMove],
@@ -140,7 +140,7 @@ pub(crate) fn schema_change(old: Option<&ResolvedSpec>, new: &ResolvedSpec) -> O
 }
 
 /// The events as gRPC messages, oldest first.
-pub(crate) fn messages(history: &PipelineHistory) -> Vec<v1::PipelineEvent> {
+pub fn messages(history: &PipelineHistory) -> Vec<v1::PipelineEvent> {
     let message = |event: PipelineEvent| v1::PipelineEvent {
         occurred_at: Some(timestamp(event.time_ms)),
         kind: event.kind.name().to_owned(),

@@ -1,30 +1,30 @@
 //! The status of a pipeline, derived from its checkpoint and its history.
 
+pub mod history;
+
 use tidegate_change::{Code, Error, Result};
-use tidegate_cluster::metadata::{PipelineHistory, PipelineRecord, State};
-use tidegate_postgres::Retention;
+use tidegate_cluster::metadata::{PipelineChange, PipelineHistory, PipelineRecord, State};
+use tidegate_engine::monitoring::PartitionLagView;
 use tidegate_rpc::time::timestamp;
 use tidegate_rpc::v1;
 use tidegate_rpc::warning::convert_warnings;
-use tidegate_server::extension::PartitionLagView;
 
-use crate::checkpoint::{Checkpoint, TableProgress};
+use crate::checkpoint::{Checkpoint, RetainedLog, TableProgress};
 use crate::host::Host;
-use crate::report::Failure;
-use crate::spec::PipelineSpec;
+use crate::run::Failure;
 
-pub(crate) fn not_found(name: &str) -> Error {
+pub fn not_found(name: &str) -> Error {
     Error::new(Code::NotFound, format!("pipeline {name}: does not exist"))
 }
 
 /// The pipelines that the cluster runs, by name.
-pub(crate) fn stored(state: &State) -> impl Iterator<Item = (&String, &PipelineRecord)> {
+pub fn stored(state: &State) -> impl Iterator<Item = (&String, &PipelineRecord)> {
     let records = state.pipelines.iter();
     records.filter_map(|(name, own)| own.definition.is_some().then_some((name, own.as_ref())))
 }
 
 /// The stored pipelines and the one in the foreground, by name.
-pub(crate) fn listed<'a>(
+pub fn listed<'a>(
     host: &Host,
     state: &'a State,
 ) -> impl Iterator<Item = (&'a String, &'a PipelineRecord)> {
@@ -35,7 +35,8 @@ pub(crate) fn listed<'a>(
     records.filter(|(name, own)| own.definition.is_some() || host.foreground(name).is_some())
 }
 
-pub(crate) struct Status<'a> {
+#[derive(Debug)]
+pub struct Status<'a> {
     name: &'a str,
     checkpoint: Checkpoint,
     history: &'a PipelineHistory,
@@ -48,7 +49,7 @@ pub(crate) struct Status<'a> {
 }
 
 impl<'a> Status<'a> {
-    pub(crate) fn new(
+    pub fn new(
         name: &'a str,
         checkpoint: Checkpoint,
         history: &'a PipelineHistory,
@@ -64,12 +65,14 @@ impl<'a> Status<'a> {
         }
     }
 
-    pub(crate) fn of_record(
+    /// `checkpoint` is that of the record. `describe_source` is called with the stored file, if nothing is running it.
+    pub fn of_record(
         host: &Host,
         name: &'a str,
         record: &'a PipelineRecord,
-    ) -> Result<Self> {
-        let mut checkpoint = Checkpoint::of(record)?;
+        mut checkpoint: Checkpoint,
+        describe_source: impl FnOnce(&str) -> Result<String>,
+    ) -> Self {
         if let Some(event) = &record.failure {
             checkpoint.error = Some(Failure::from(event.as_ref()));
         }
@@ -84,36 +87,33 @@ impl<'a> Status<'a> {
             Some(_) => None,
         };
         if let Some(definition) = record.definition.as_ref().filter(|_| idle.is_some()) {
-            match PipelineSpec::from_yaml(definition) {
-                Ok(spec) => checkpoint.source = spec.source.describe(),
+            match describe_source(definition) {
+                Ok(source) => checkpoint.source = source,
                 Err(error) => checkpoint.error = Some((&error).into()),
             }
         }
         let status = Self::new(name, checkpoint, &record.history, idle);
-        Ok(Self {
+        Self {
             is_measured: status.is_measured || record.is_measured,
             record: Some(record),
             ..status
-        })
+        }
     }
 
-    /// What its replication slot retains, as last measured.
-    pub(crate) fn retention(&self) -> Option<Retention> {
-        self.checkpoint.postgres.log.retention
+    /// What its source's server retains, as last measured.
+    pub fn retention(&self) -> Option<RetainedLog> {
+        let mut sources = self.checkpoint.by_source.iter();
+        sources.find_map(|source| source.retained_log())
     }
 
     /// The progress of a table that is being copied from a database.
-    pub(crate) fn copied_rows(&self, table: &str) -> Option<u64> {
-        let Checkpoint {
-            postgres, mysql, ..
-        } = &self.checkpoint;
-        postgres
-            .copied_rows(table)
-            .or_else(|| mysql.copied_rows(table))
+    pub fn copied_rows(&self, table: &str) -> Option<u64> {
+        let mut sources = self.checkpoint.by_source.iter();
+        sources.find_map(|source| source.copied_rows(table))
     }
 
     /// The status without partitions.
-    pub(crate) fn summary(&self, now_ms: i64) -> v1::Pipeline {
+    pub fn summary(&self, now_ms: i64) -> v1::Pipeline {
         let checkpoint = &self.checkpoint;
         let active = match &checkpoint.error {
             Some(_) => "failed",
@@ -144,30 +144,17 @@ impl<'a> Status<'a> {
     }
 
     /// The status with partitions.
-    pub(crate) fn detailed(&self, now_ms: i64) -> v1::Pipeline {
-        let mut pipeline = self.summary(now_ms);
-        let tables = self.checkpoint.tables.iter();
-        let behind: Vec<_> = tables.filter(|(_, own)| !own.behind.is_empty()).collect();
-        for (name, topic) in &self.checkpoint.topics {
-            for (number, progress) in &topic.partitions {
-                let key = format!("{name}/{number}");
-                let mut partition = v1::PipelinePartition {
-                    topic: name.clone(),
-                    partition: *number,
-                    next_offset: progress.next,
-                    end_offset: self.is_measured.then(|| progress.known_end()),
-                    tables_behind: Vec::new(),
-                };
-                for (table, own) in &behind {
-                    if let Some(next) = own.behind.get(&key) {
-                        partition.next_offset = partition.next_offset.min(*next);
-                        partition.tables_behind.push((*table).clone());
-                    }
-                }
-                pipeline.partitions.push(partition);
-            }
+    pub fn detailed(&self, now_ms: i64) -> v1::Pipeline {
+        let sources = self.checkpoint.by_source.iter();
+        let partitions = sources.flat_map(|source| source.partitions(&self.checkpoint));
+        let partitions = partitions.map(|partition| v1::PipelinePartition {
+            end_offset: partition.end_offset.filter(|_| self.is_measured),
+            ..partition
+        });
+        v1::Pipeline {
+            partitions: partitions.collect(),
+            ..self.summary(now_ms)
         }
-        pipeline
     }
 
     fn table(&self, name: &str, progress: &TableProgress, now_ms: i64) -> v1::PipelineTable {
@@ -183,7 +170,11 @@ impl<'a> Status<'a> {
             },
             pending_count: lag.pending,
             source_position: self.checkpoint.source_position(name),
-            verification: progress.verification.clone().map(Into::into),
+            verification: self
+                .checkpoint
+                .by_source
+                .iter()
+                .find_map(|source| source.verification(progress)),
             error: progress.error.clone().map(Into::into),
             error_since: self.history.failing_since_ms(Some(name)).map(timestamp),
             warnings: Vec::new(),
@@ -191,30 +182,29 @@ impl<'a> Status<'a> {
     }
 
     /// One table's lag in each partition that feeds it, if it is known.
-    pub(crate) fn partitions_of(&self, table: &str) -> Vec<PartitionLagView> {
-        let mut partitions = Vec::new();
-        let Some(table) = self
-            .checkpoint
-            .tables
-            .get(table)
-            .filter(|_| self.is_measured)
-        else {
-            return partitions;
+    pub fn partitions_of(&self, table: &str) -> Vec<PartitionLagView> {
+        let progress = self.checkpoint.tables.get(table);
+        let Some(progress) = progress.filter(|_| self.is_measured) else {
+            return Vec::new();
         };
-        let topics = self.checkpoint.topics.iter();
-        for (name, topic) in topics.filter(|(_, own)| !own.sources.is_disjoint(&table.sources)) {
-            for (number, progress) in &topic.partitions {
-                let behind = table.behind.get(&format!("{name}/{number}"));
-                let (next, end) = (*behind.unwrap_or(&progress.next), progress.known_end());
-                partitions.push(PartitionLagView {
-                    topic: name.clone(),
-                    partition: *number,
-                    next_offset: next,
-                    end_offset: end,
-                    lag: end.max(next).abs_diff(next),
-                });
-            }
-        }
-        partitions
+        let sources = self.checkpoint.by_source.iter();
+        sources
+            .flat_map(|source| source.partition_lags(progress))
+            .collect()
+    }
+}
+
+/// Shows a stored pipeline as failed, for an error that cannot be saved in its checkpoint.
+pub async fn report_failure(host: &Host, name: &str, epoch: u64, error: &Error) {
+    let failure = Failure::from(error);
+    let record = host.sink.local_state().pipelines.get(name).cloned();
+    let known = record.and_then(|record| record.failure.as_deref().map(Failure::from));
+    if known.is_some_and(|known| history::is_repeat(&known, &failure)) {
+        return;
+    }
+    let event = Box::new(history::error(host.now_ms(), None, &failure));
+    let change = PipelineChange::Fail { epoch, event };
+    if let Err(error) = host.sink.change(name, change).await {
+        tracing::warn!(pipeline = name, %error, "failed to save the pipeline's status");
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use arrow::array::Int64Array;
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tidegate_change::{Result, Warning};
 
 use super::target::Tables;
@@ -189,7 +190,6 @@ impl TableCopy for Reading {
     async fn close(self: Box<Self>) {}
 }
 
-#[async_trait]
 impl Database for Fake {
     type Target = Tables;
     type Address = World;
@@ -229,36 +229,44 @@ impl Database for Fake {
         &mut target.capture
     }
 
-    async fn open(target: &mut Tables, world: World, directory: &Path) -> Result<Self> {
-        target.capture.position.get_or_insert(world.step()?.end());
-        let mut database = Self {
-            world,
-            directory: directory.to_owned(),
-            spool: Lsn(0)..Lsn(0),
-        };
-        let position = target.capture.needed();
-        database.seek(target, position).await.map(|()| database)
+    fn open<'a>(
+        target: &'a mut Tables,
+        world: World,
+        directory: &'a Path,
+    ) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            target.capture.position.get_or_insert(world.step()?.end());
+            let mut database = Self {
+                world,
+                directory: directory.to_owned(),
+                spool: Lsn(0)..Lsn(0),
+            };
+            let position = target.capture.needed();
+            database.seek(target, position).await.map(|()| database)
+        })
     }
 
-    async fn seek(&mut self, _: &mut Tables, position: Lsn) -> Result<()> {
-        assert!(
-            position >= self.world.step()?.confirmed,
-            "the log was released too early"
-        );
-        self.spool = position..position;
-        Ok(())
+    fn seek<'a>(&'a mut self, _: &'a mut Tables, position: Lsn) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            assert!(
+                position >= self.world.step()?.confirmed,
+                "the log was released too early"
+            );
+            self.spool = position..position;
+            Ok(())
+        })
     }
 
-    async fn close(self) -> Result<()> {
-        Ok(())
+    fn close(self) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move { Ok(()) })
     }
 
-    async fn is_usable(&mut self) -> bool {
-        true
+    fn is_usable(&mut self) -> BoxFuture<'_, bool> {
+        Box::pin(async move { true })
     }
 
-    async fn mark(&mut self) -> Result<Lsn> {
-        Ok(self.world.step()?.end())
+    fn mark(&mut self) -> BoxFuture<'_, Result<Lsn>> {
+        Box::pin(async move { Ok(self.world.step()?.end()) })
     }
 
     fn end((): &()) -> Lsn {
@@ -269,152 +277,171 @@ impl Database for Fake {
         self.spool.end
     }
 
-    async fn ready(&mut self, until: Option<Lsn>) {
-        if until.is_none() {
-            std::future::pending::<()>().await;
-        }
-    }
-
-    async fn cut(&mut self) -> Result<Span> {
-        tokio::task::yield_now().await;
-        let (mut state, start) = (self.world.step()?, self.spool.end);
-        let end = state.end().min(Lsn(start.0 + 1 + state.below(80) as i64));
-        self.spool = start..end;
-        let has_ddl = state.log[start.0 as usize - 1..end.0 as usize - 1]
-            .iter()
-            .any(|(_, old, new)| old.or(*new).is_none());
-        Ok(Span {
-            start,
-            end,
-            times_ms: (start < end).then_some((0, 0)),
-            has_ddl,
-            is_full: end < state.end(),
+    fn ready(&mut self, until: Option<Lsn>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if until.is_none() {
+                std::future::pending::<()>().await;
+            }
         })
     }
 
-    async fn record(&mut self, _: &mut Tables) -> Result<()> {
-        self.world.step().map(drop)
+    fn cut(&mut self) -> BoxFuture<'_, Result<Span>> {
+        Box::pin(async move {
+            tokio::task::yield_now().await;
+            let (mut state, start) = (self.world.step()?, self.spool.end);
+            let end = state.end().min(Lsn(start.0 + 1 + state.below(80) as i64));
+            self.spool = start..end;
+            let has_ddl = state.log[start.0 as usize - 1..end.0 as usize - 1]
+                .iter()
+                .any(|(_, old, new)| old.or(*new).is_none());
+            Ok(Span {
+                start,
+                end,
+                times_ms: (start < end).then_some((0, 0)),
+                has_ddl,
+                is_full: end < state.end(),
+            })
+        })
     }
 
-    async fn translate(
-        &mut self,
-        _: &Tables,
-        mirrors: Vec<(Mirror<Tracked>, Option<&Table>)>,
-    ) -> Result<Vec<(Changes, Option<Self::Lookups>)>> {
-        let (mut state, mut all) = (self.world.step()?, Vec::new());
-        state
-            .translated
-            .extend(mirrors.iter().map(|(own, _)| own.source.shape.name));
-        for (mirror, source) in mirrors {
-            let (shape, reference) = (&mirror.source.shape, source.unwrap().references().pop());
-            let ancestor = shape
-                .parent
-                .and_then(|(parent, _)| state.tables[parent].shape.parent);
-            let mut changes = Changes::new(shape.layout(), mirror.epoch, &self.directory);
-            for lsn in (mirror
-                .next
-                .max(mirror.source.snapshot.unwrap_or_default())
-                .0..self.spool.end.0)
-                .map(Lsn)
-            {
-                let (name, old, new) = state.log[lsn.0 as usize - 1];
-                if name == shape.name && old.or(new).is_some() {
-                    let [old, new] = [old, new].map(|row| row.map(|row| texts(row, shape)));
-                    let (old, new) = (old.as_deref().map(cells), new.as_deref().map(cells));
-                    changes.change(
-                        Stamp {
-                            lsn,
-                            ordinal: 1,
-                            ..Stamp::default()
-                        },
-                        old.as_deref(),
-                        new.as_deref(),
-                        old.is_some(),
-                    )?;
-                }
-                if let (Some(reference), Some(old), None) = (&reference, old, new) {
-                    if reference.parent == name {
-                        changes
-                            .parents
-                            .add(reference, &[Arc::new(Int64Array::from(vec![old.id]))])?;
+    fn record<'a>(&'a mut self, _: &'a mut Tables) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { self.world.step().map(drop) })
+    }
+
+    fn translate<'a>(
+        &'a mut self,
+        _: &'a Tables,
+        mirrors: Vec<(Mirror<Tracked>, Option<&'a Table>)>,
+    ) -> BoxFuture<'a, Result<Vec<(Changes, Option<Self::Lookups>)>>> {
+        Box::pin(async move {
+            let (mut state, mut all) = (self.world.step()?, Vec::new());
+            state
+                .translated
+                .extend(mirrors.iter().map(|(own, _)| own.source.shape.name));
+            for (mirror, source) in mirrors {
+                let (shape, reference) = (&mirror.source.shape, source.unwrap().references().pop());
+                let ancestor = shape
+                    .parent
+                    .and_then(|(parent, _)| state.tables[parent].shape.parent);
+                let mut changes = Changes::new(shape.layout(), mirror.epoch, &self.directory);
+                for lsn in (mirror
+                    .next
+                    .max(mirror.source.snapshot.unwrap_or_default())
+                    .0..self.spool.end.0)
+                    .map(Lsn)
+                {
+                    let (name, old, new) = state.log[lsn.0 as usize - 1];
+                    if name == shape.name && old.or(new).is_some() {
+                        let [old, new] = [old, new].map(|row| row.map(|row| texts(row, shape)));
+                        let (old, new) = (old.as_deref().map(cells), new.as_deref().map(cells));
+                        changes.change(
+                            Stamp {
+                                lsn,
+                                ordinal: 1,
+                                ..Stamp::default()
+                            },
+                            old.as_deref(),
+                            new.as_deref(),
+                            old.is_some(),
+                        )?;
                     }
-                    changes
-                        .parents
-                        .indirect
-                        .extend((ancestor == Some((name, true))).then(|| reference.parent.clone()));
+                    if let (Some(reference), Some(old), None) = (&reference, old, new) {
+                        if reference.parent == name {
+                            changes
+                                .parents
+                                .add(reference, &[Arc::new(Int64Array::from(vec![old.id]))])?;
+                        }
+                        changes.parents.indirect.extend(
+                            (ancestor == Some((name, true))).then(|| reference.parent.clone()),
+                        );
+                    }
                 }
+                all.push((changes, None));
             }
-            all.push((changes, None));
-        }
-        Ok(all)
+            Ok(all)
+        })
     }
 
-    async fn look_up(
-        &mut self,
+    fn look_up<'a>(
+        &'a mut self,
         lookups: Self::Lookups,
-        _: &Table,
-        _: &mut Changes,
-    ) -> Result<bool> {
-        match lookups {}
+        _: &'a Table,
+        _: &'a mut Changes,
+    ) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move { match lookups {} })
     }
 
     fn confirm(&self, position: Lsn) {
         self.world.lock().confirmed = position;
     }
 
-    async fn read_tables(&mut self, _: &mut Tables) -> Result<Vec<Table>> {
-        Ok(self.world.step()?.tables.values().cloned().collect())
+    fn read_tables<'a>(&'a mut self, _: &'a mut Tables) -> BoxFuture<'a, Result<Vec<Table>>> {
+        Box::pin(async move { Ok(self.world.step()?.tables.values().cloned().collect()) })
     }
 
-    async fn describe(&mut self, _: &Tables, tables: &[&Table]) -> Result<Vec<Table>> {
-        let state = self.world.step()?;
-        Ok(tables
-            .iter()
-            .map(|table| state.tables[table.shape.name].clone())
-            .collect())
-    }
-
-    async fn adapt(_: &Tables, _: &str, source: Table) -> Result<Table> {
-        Ok(source)
-    }
-
-    async fn follow(&mut self, mirror: &mut Mirror<Tracked>, source: &Table) -> Result<Followed> {
-        let known = std::mem::replace(&mut mirror.source.shape, source.shape.clone());
-        let verdict = if known.retypes != source.shape.retypes {
-            Verdict::Recopy("a column changed its type".to_owned())
-        } else if known != source.shape {
-            Verdict::Alter {
-                renames: Vec::new(),
-                fills: BTreeMap::new(),
-            }
-        } else {
-            Verdict::Same
-        };
-        let dropped =
-            &source.dropped[std::mem::replace(&mut mirror.source.dropped, source.dropped.len())..];
-        let range = |(from, to): &(i64, i64)| ValueRange {
-            from: Some(from.to_string()),
-            to: Some(to.to_string()),
-            has_end: false,
-        };
-        let ranges = Ranges {
-            column: "id".to_owned(),
-            ranges: dropped.iter().map(range).collect(),
-            adds_rows: false,
-            is_rewritten: false,
-        };
-        Ok(Followed {
-            verdict,
-            has_lost_cascades: false,
-            suspicion: None,
-            unlogged: (!dropped.is_empty())
-                .then_some((Scope::Ranges(ranges), "a range was dropped")),
+    fn describe<'a>(
+        &'a mut self,
+        _: &'a Tables,
+        tables: &'a [&'a Table],
+    ) -> BoxFuture<'a, Result<Vec<Table>>> {
+        Box::pin(async move {
+            let state = self.world.step()?;
+            Ok(tables
+                .iter()
+                .map(|table| state.tables[table.shape.name].clone())
+                .collect())
         })
     }
 
-    async fn is_visible(&mut self) -> Result<bool> {
-        let mut state = self.world.step()?;
-        Ok(!state.has_faults || state.below(30) > 0)
+    fn adapt<'a>(_: &'a Tables, _: &'a str, source: Table) -> BoxFuture<'a, Result<Table>> {
+        Box::pin(async move { Ok(source) })
+    }
+
+    fn follow<'a>(
+        &'a mut self,
+        mirror: &'a mut Mirror<Tracked>,
+        source: &'a Table,
+    ) -> BoxFuture<'a, Result<Followed>> {
+        Box::pin(async move {
+            let known = std::mem::replace(&mut mirror.source.shape, source.shape.clone());
+            let verdict = if known.retypes != source.shape.retypes {
+                Verdict::Recopy("a column changed its type".to_owned())
+            } else if known != source.shape {
+                Verdict::Alter {
+                    renames: Vec::new(),
+                    fills: BTreeMap::new(),
+                }
+            } else {
+                Verdict::Same
+            };
+            let dropped = &source.dropped
+                [std::mem::replace(&mut mirror.source.dropped, source.dropped.len())..];
+            let range = |(from, to): &(i64, i64)| ValueRange {
+                from: Some(from.to_string()),
+                to: Some(to.to_string()),
+                has_end: false,
+            };
+            let ranges = Ranges {
+                column: "id".to_owned(),
+                ranges: dropped.iter().map(range).collect(),
+                adds_rows: false,
+                is_rewritten: false,
+            };
+            Ok(Followed {
+                verdict,
+                has_lost_cascades: false,
+                suspicion: None,
+                unlogged: (!dropped.is_empty())
+                    .then_some((Scope::Ranges(ranges), "a range was dropped")),
+            })
+        })
+    }
+
+    fn is_visible(&mut self) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let mut state = self.world.step()?;
+            Ok(!state.has_faults || state.below(30) > 0)
+        })
     }
 
     fn track(&self, source: &Table) -> Tracked {
@@ -425,44 +452,50 @@ impl Database for Fake {
         }
     }
 
-    async fn copy(
-        &mut self,
+    fn copy<'a>(
+        &'a mut self,
         source: Table,
         plan: CopyPlan,
-        tracking: &mut Tracked,
-    ) -> Result<Box<dyn TableCopy>> {
-        let end = self.world.step()?.end();
-        tracking.snapshot = plan.is_exact.then_some(end);
-        Ok(Box::new(Reading::new(
-            &self.world,
-            source.shape,
-            plan,
-            |_| true,
-        )))
+        tracking: &'a mut Tracked,
+    ) -> BoxFuture<'a, Result<Box<dyn TableCopy>>> {
+        Box::pin(async move {
+            let end = self.world.step()?.end();
+            tracking.snapshot = plan.is_exact.then_some(end);
+            Ok(Box::new(Reading::new(
+                &self.world,
+                source.shape,
+                plan,
+                |_| true,
+            )))
+        })
     }
 
-    async fn read_rows(
-        &mut self,
-        source: &Table,
+    fn read_rows<'a>(
+        &'a mut self,
+        source: &'a Table,
         plan: CopyPlan,
-        wanted: &[RowsWith],
-    ) -> Result<Option<Vec<Staged>>> {
-        drop(self.world.step()?);
-        let is_wanted = |row: &Row| wanted[0].values.contains(&vec![KeyValue::Integer(row.id)]);
-        let mut reading = Reading::new(
-            &self.world,
-            source.shape.clone(),
-            CopyPlan {
-                rows_max: usize::MAX,
-                ..plan
-            },
-            is_wanted,
-        );
-        Ok(Some(reading.next_chunk().await?.files))
+        wanted: &'a [RowsWith],
+    ) -> BoxFuture<'a, Result<Option<Vec<Staged>>>> {
+        Box::pin(async move {
+            drop(self.world.step()?);
+            let is_wanted = |row: &Row| wanted[0].values.contains(&vec![KeyValue::Integer(row.id)]);
+            let mut reading = Reading::new(
+                &self.world,
+                source.shape.clone(),
+                CopyPlan {
+                    rows_max: usize::MAX,
+                    ..plan
+                },
+                is_wanted,
+            );
+            Ok(Some(reading.next_chunk().await?.files))
+        })
     }
 
-    async fn is_awaited(&mut self, _: &Tracked) -> Result<bool> {
-        let mut state = self.world.step()?;
-        Ok(state.has_faults && state.below(50) == 0)
+    fn is_awaited<'a>(&'a mut self, _: &'a Tracked) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let mut state = self.world.step()?;
+            Ok(state.has_faults && state.below(50) == 0)
+        })
     }
 }

@@ -7,7 +7,7 @@ mod world;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tidegate_change::{Code, Result};
 
 use self::database::Fake;
@@ -17,14 +17,15 @@ use super::{Background, run};
 
 struct Idle;
 
-#[async_trait]
 impl Background<Tables> for Idle {
-    async fn step(&mut self, _: &mut Tables) -> Result<bool> {
-        Ok(false)
+    fn step<'a>(&'a mut self, _: &'a mut Tables) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move { Ok(false) })
     }
 
-    async fn ready(&self, _: Duration) {
-        std::future::pending::<()>().await;
+    fn ready(&self, _: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            std::future::pending::<()>().await;
+        })
     }
 
     fn has_caught_up(&self, _: &Tables) -> bool {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray};
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
-use async_trait::async_trait;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
@@ -210,7 +209,6 @@ impl Tables {
     }
 }
 
-#[async_trait]
 impl Target for Tables {
     fn options(&self) -> Options {
         let (interval, compare_interval) = (Duration::from_secs(1), Duration::from_secs(3600));
@@ -240,8 +238,8 @@ impl Target for Tables {
         Ok(TempDir::new().unwrap())
     }
 
-    async fn refresh(&mut self) -> Result<Refreshed> {
-        self.world.step().map(|_| Refreshed::default())
+    fn refresh(&mut self) -> BoxFuture<'_, Result<Refreshed>> {
+        Box::pin(async move { self.world.step().map(|_| Refreshed::default()) })
     }
 
     /// Each table whose changes are in the log has exactly the rows that the world had at that position.
@@ -266,22 +264,26 @@ impl Target for Tables {
         true
     }
 
-    async fn save(&mut self) -> Result<()> {
-        drop(self.world.step()?);
-        self.saved = self.capture.clone();
-        Ok(())
+    fn save(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            drop(self.world.step()?);
+            self.saved = self.capture.clone();
+            Ok(())
+        })
     }
 
     fn report(&mut self, news: News<'_>) {
         self.news.push(format!("{news:?}"));
     }
 
-    async fn warn(&mut self, table: &str, warning: Warning) -> Result<()> {
-        panic!("{table}: {warning}");
+    fn warn<'a>(&'a mut self, table: &'a str, warning: Warning) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            panic!("{table}: {warning}");
+        })
     }
 
-    async fn withdraw(&mut self, _: &str, _: &[WarningCode]) -> Result<()> {
-        self.world.step().map(drop)
+    fn withdraw<'a>(&'a mut self, _: &'a str, _: &'a [WarningCode]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { self.world.step().map(drop) })
     }
 
     fn tables(&self) -> Vec<String> {
@@ -349,107 +351,142 @@ impl Target for Tables {
         false
     }
 
-    async fn profile(&self, _: &str) -> Result<Profile> {
-        Ok(Profile {
-            is_faithful: true,
-            filters_rows: false,
-            can_compare: true,
-            keeps_history: true,
+    fn profile<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Profile>> {
+        Box::pin(async move {
+            Ok(Profile {
+                is_faithful: true,
+                filters_rows: false,
+                can_compare: true,
+                keeps_history: true,
+            })
         })
     }
 
-    async fn prepare(&mut self, table: &str, layout: &Layout, _: bool) -> Result<Prepared> {
-        drop(self.world.step()?);
-        let replaces = self.stored.contains_key(table);
-        let stored = self
-            .stored
-            .entry(table.to_owned())
-            .or_insert_with(|| Stored {
-                layout: layout.clone(),
-                events: BTreeMap::new(),
-                truncated: [0; 3],
-                positions: BTreeMap::new(),
-                version: 0,
-                was_whole: false,
-            });
-        Ok(Prepared {
-            replaces,
-            needs_snapshot: false,
-            is_atomic: replaces && (stored.layout != *layout || !layout.has_key),
-            is_joint: false,
+    fn prepare<'a>(
+        &'a mut self,
+        table: &'a str,
+        layout: &'a Layout,
+        _: bool,
+    ) -> BoxFuture<'a, Result<Prepared>> {
+        Box::pin(async move {
+            drop(self.world.step()?);
+            let replaces = self.stored.contains_key(table);
+            let stored = self
+                .stored
+                .entry(table.to_owned())
+                .or_insert_with(|| Stored {
+                    layout: layout.clone(),
+                    events: BTreeMap::new(),
+                    truncated: [0; 3],
+                    positions: BTreeMap::new(),
+                    version: 0,
+                    was_whole: false,
+                });
+            Ok(Prepared {
+                replaces,
+                needs_snapshot: false,
+                is_atomic: replaces && (stored.layout != *layout || !layout.has_key),
+                is_joint: false,
+            })
         })
     }
 
-    async fn alter(
-        &mut self,
-        table: &str,
+    fn alter<'a>(
+        &'a mut self,
+        table: &'a str,
         Alteration { layout, .. }: Alteration,
-    ) -> Result<BoxFuture<'static, Result<Altered>>> {
-        let duration = Duration::from_secs(self.world.step()?.below(6));
-        self.stored.get_mut(table).unwrap().layout = layout;
-        Ok(sleep(duration).map(|()| Ok(Altered::default())).boxed())
+    ) -> BoxFuture<'a, Result<BoxFuture<'static, Result<Altered>>>> {
+        Box::pin(async move {
+            let duration = Duration::from_secs(self.world.step()?.below(6));
+            self.stored.get_mut(table).unwrap().layout = layout;
+            Ok(sleep(duration).map(|()| Ok(Altered::default())).boxed())
+        })
     }
 
-    async fn describe_members(&mut self, table: &str, _: BTreeMap<String, Layout>) -> Merged {
-        panic!("{table} has one source")
+    fn describe_members<'a>(
+        &'a mut self,
+        table: &'a str,
+        _: BTreeMap<String, Layout>,
+    ) -> BoxFuture<'a, Merged> {
+        Box::pin(async move { panic!("{table} has one source") })
     }
 
-    async fn remove_unused_columns(&mut self, table: &str) -> Result<()> {
-        panic!("{table} has one source")
+    fn remove_unused_columns<'a>(&'a mut self, table: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { panic!("{table} has one source") })
     }
 
-    async fn convert(&self, _: &str, _: &Layout, file: Staged, _: bool) -> Result<Option<Staged>> {
-        Ok(Some(file))
+    fn convert<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a Layout,
+        file: Staged,
+        _: bool,
+    ) -> BoxFuture<'a, Result<Option<Staged>>> {
+        Box::pin(async move { Ok(Some(file)) })
     }
 
-    async fn stored_rows(
-        &self,
-        table: &str,
-        columns: &[String],
-        _: Option<&Ranges>,
-    ) -> Result<Option<BoxStream<'static, Result<RecordBatch>>>> {
-        let rows = || self.stored[table].rows();
-        let column = |name: &String| -> ArrayRef {
-            match name.as_str() {
-                "id" => Arc::new(Int64Array::from_iter_values(rows().map(|(_, row)| row.id))),
-                "parent" => Arc::new(Int64Array::from_iter(rows().map(|(_, row)| row.parent))),
-                _ => Arc::new(StringArray::from_iter_values(Vec::from_iter(
-                    rows().map(|(key, _)| key),
-                ))),
-            }
-        };
-        let batch =
-            RecordBatch::try_from_iter(columns.iter().map(|name| (name, column(name)))).unwrap();
-        Ok(Some(futures::stream::iter([Ok(batch)]).boxed()))
-    }
-
-    async fn comparer(&self, table: &str, _: &Layout, plan: &CopyPlan) -> Result<Comparer> {
-        let (stored, plan) = (self.stored[table].clone(), plan.clone());
-        let duration = Duration::from_secs(self.world.step()?.below(4));
-        Ok(Box::new(move |files| {
-            sleep(duration)
-                .map(move |()| stored.corrections(&files, &plan))
-                .boxed()
-        }))
-    }
-
-    async fn commit(&mut self, deliveries: BTreeMap<String, Delivery>) -> Result<BTreeSet<String>> {
-        let mut committed = BTreeSet::new();
-        for (table, delivery) in deliveries {
-            let fails = {
-                let mut state = self.world.lock();
-                state.has_faults && state.below(40) == 0
+    fn stored_rows<'a>(
+        &'a self,
+        table: &'a str,
+        columns: &'a [String],
+        _: Option<&'a Ranges>,
+    ) -> BoxFuture<'a, Result<Option<BoxStream<'static, Result<RecordBatch>>>>> {
+        Box::pin(async move {
+            let rows = || self.stored[table].rows();
+            let column = |name: &String| -> ArrayRef {
+                match name.as_str() {
+                    "id" => Arc::new(Int64Array::from_iter_values(rows().map(|(_, row)| row.id))),
+                    "parent" => Arc::new(Int64Array::from_iter(rows().map(|(_, row)| row.parent))),
+                    _ => Arc::new(StringArray::from_iter_values(Vec::from_iter(
+                        rows().map(|(key, _)| key),
+                    ))),
+                }
             };
-            if fails {
-                self.fail(&table, &Error::new(Code::Io, "the store failed"));
-                continue;
+            let batch = RecordBatch::try_from_iter(columns.iter().map(|name| (name, column(name))))
+                .unwrap();
+            Ok(Some(futures::stream::iter([Ok(batch)]).boxed()))
+        })
+    }
+
+    fn comparer<'a>(
+        &'a self,
+        table: &'a str,
+        _: &'a Layout,
+        plan: &'a CopyPlan,
+    ) -> BoxFuture<'a, Result<Comparer>> {
+        Box::pin(async move {
+            let (stored, plan) = (self.stored[table].clone(), plan.clone());
+            let duration = Duration::from_secs(self.world.step()?.below(4));
+            Ok(Box::new(move |files| {
+                sleep(duration)
+                    .map(move |()| stored.corrections(&files, &plan))
+                    .boxed()
+            }))
+        })
+    }
+
+    fn commit(
+        &mut self,
+        deliveries: BTreeMap<String, Delivery>,
+    ) -> BoxFuture<'_, Result<BTreeSet<String>>> {
+        Box::pin(async move {
+            let mut committed = BTreeSet::new();
+            for (table, delivery) in deliveries {
+                let fails = {
+                    let mut state = self.world.lock();
+                    state.has_faults && state.below(40) == 0
+                };
+                if fails {
+                    self.fail(&table, &Error::new(Code::Io, "the store failed"));
+                    continue;
+                }
+                let stored = self.stored.get_mut(&table).unwrap();
+                stored.apply(&delivery);
+                stored.check(&table, &self.world);
+                self.succeed(&table);
+                committed.insert(table);
             }
-            let stored = self.stored.get_mut(&table).unwrap();
-            stored.apply(&delivery);
-            stored.check(&table, &self.world);
-            self.succeed(&table);
-            committed.insert(table);
-        }
-        self.world.step().map(|_| committed)
+            self.world.step().map(|_| committed)
+        })
     }
 }

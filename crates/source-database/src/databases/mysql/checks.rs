@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use tidegate_capture::{Address, Lsn, Problem};
 use tidegate_change::Result;
 use tidegate_mysql::{self as my, Connection, Name, Preflight, Table, table_problems};
-
-use crate::spec::PipelineSpec;
+use tidegate_stream::spec::StreamSpec;
 
 /// The table that gh-ost or pt-online-schema-change would be altering with one of this name.
 fn shadowed(name: &str) -> Option<&str> {
@@ -25,7 +24,7 @@ fn shadowed(name: &str) -> Option<&str> {
 /// The tables that the pipeline file selects, and the names of the others.
 pub(super) async fn select(
     connection: &mut Connection,
-    spec: &PipelineSpec,
+    spec: &StreamSpec,
 ) -> Result<(Vec<Table>, Vec<String>)> {
     let mut names = my::list(connection).await?;
     names.retain(|name| !name.is_view);
@@ -62,7 +61,7 @@ pub(super) fn check(preflight: &Preflight, reached: Option<Lsn>, tables: &[Table
 /// Runs all checks. Returns the selected tables, and the names of the others.
 pub(crate) async fn survey(
     address: &Address,
-    spec: &PipelineSpec,
+    spec: &StreamSpec,
 ) -> Result<(Vec<Table>, Vec<String>)> {
     let mut connection = Connection::open(address).await?;
     let preflight = Preflight::read(&mut connection, address.database()).await?;

@@ -6,28 +6,30 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use serde::{Deserialize, Serialize};
+use futures::future::BoxFuture;
 use tidegate_capture::mirror::{
-    self, Database, Distances, Followed, Mirror, News, Span, TableCopy, Tracking, Verdict,
+    self, Database, Distances, Followed, Mirror, News, Span, TableCopy, Verdict,
 };
 use tidegate_capture::{
-    Address, Changes, CopyPlan, Layout, Lsn, PROMPT_SILENCE_MAX, RowsWith, Scope, Staged,
+    Address, Changes, CopyPlan, Lsn, PROMPT_SILENCE_MAX, RowsWith, Scope, Staged,
 };
 use tidegate_change::{Result, Warning, WarningCode};
 use tidegate_mysql::{
-    self as my, Bookmark, Connection, Effect, Former, History, Partitions, Preflight, Reading,
-    Route, Shape, Spool, Stream, Table,
+    self as my, Connection, Effect, History, Preflight, Reading, Route, Spool, Stream, Table,
 };
+use tidegate_stream::checkpoint::parts::json_bytes;
+use tidegate_stream::host::{blocking, sleep};
+use tidegate_stream::run::Event;
+use tidegate_stream::session::Session;
 
-pub(super) use self::checks::survey;
+pub(crate) use self::checks::survey;
+
 use self::checks::{check, select};
 use super::divided::Divider;
-use super::reader::Selection;
-use crate::host::{blocking, sleep};
-use crate::parts::json_bytes;
-use crate::run::Event;
-use crate::session::Session;
+use crate::mirrors::MirrorSession;
+use crate::progress::HasDatabase;
+use crate::progress::mysql::{Capture, Log, Tracked};
+use crate::rows::Selection;
 
 /// How long a cut waits for the stream to reach the end of the binlog, so that the catalog is not ahead of it.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
@@ -35,52 +37,7 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 const VISIBILITY_POLLS: u32 = 10;
 const VISIBILITY_POLL: Duration = Duration::from_millis(20);
 
-pub(crate) type Capture = mirror::Capture<Log, Tracked>;
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Log {
-    /// One for the pipeline's position, and one for each position of a table.
-    bookmarks: Vec<Bookmark>,
-    /// The end of the binlog when it was last measured.
-    pub(crate) end: Lsn,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Tracked {
-    shape: Shape,
-    /// The shape reflects all statements before this.
-    examined: Lsn,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    former: Option<Former>,
-    /// The position of an exact copy's snapshot, until the stream has passed it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    snapshot: Option<Lsn>,
-    /// The end of the binlog when the catalog was found to differ. A statement before it must explain that.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    unexplained: Option<Lsn>,
-    /// Set by releases that did not follow cascades, so that the table is compared once.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    has_hidden_cascades: bool,
-    /// Whether the shape may lack columns that the account cannot see.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    has_column_grants: bool,
-    /// The fingerprints of what is watched for its foreign keys.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    watches: BTreeSet<u32>,
-    #[serde(default, skip_serializing_if = "Partitions::is_empty")]
-    partitions: Partitions,
-    /// The server's id, and when the table was created there.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    created: Option<(u32, i64)>,
-    /// The end of the binlog when another creation time was found. A statement before it must explain that.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    recreated: Option<Lsn>,
-    /// The end of the binlog when a new column was last filled with the default in the catalog.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    defaults_read: Option<Lsn>,
-}
-
-pub(super) struct Mysql {
+pub(crate) struct Mysql {
     address: Address,
     divider: Divider,
     directory: PathBuf,
@@ -96,26 +53,12 @@ pub(super) struct Mysql {
 }
 
 /// Checks that the binlog still has what the pipeline needs, and notes its end.
-pub(super) async fn measure(address: &Address, capture: &mut Capture) -> Result<()> {
+pub(crate) async fn measure(address: &Address, capture: &mut Capture) -> Result<()> {
     let mut connection = Connection::open(address).await?;
     let history = History::read(&mut connection, capture.position).await?;
     connection.close().await;
     capture.log.end = history.end();
     history.check_retains(&capture.log.bookmark(capture.position.unwrap_or_default()))
-}
-
-impl Log {
-    /// The last bookmark that is not after a position.
-    pub(crate) fn bookmark(&self, position: Lsn) -> Bookmark {
-        let earlier = self
-            .bookmarks
-            .iter()
-            .filter(|own| own.position() <= position);
-        earlier
-            .max_by_key(|own| own.position())
-            .cloned()
-            .unwrap_or_default()
-    }
 }
 
 /// Checks the tables, and starts at the end of the binlog.
@@ -134,21 +77,21 @@ async fn begin(
         session.notify(Event::Notice(&advice));
     }
     let bookmark = History::read(connection, None).await?.bookmark();
-    session.checkpoint.mysql = Capture::default();
-    let capture = &mut session.checkpoint.mysql;
+    session.checkpoint.database_mut().mysql = Capture::default();
+    let capture = &mut session.checkpoint.database_mut().mysql;
     (capture.position, capture.log.bookmarks) = (Some(bookmark.position()), vec![bookmark]);
     session.save().await
 }
 
 /// Checks that the binlog continues what was read, and streams it. A table whose changes were purged is copied again.
 async fn open_stream(
-    session: &mut Session,
+    session: &mut MirrorSession,
     address: &Address,
     connection: &mut Connection,
     position: Lsn,
     directory: &Path,
 ) -> Result<Stream> {
-    let capture = &mut session.checkpoint.mysql;
+    let capture = &mut session.checkpoint.database_mut().mysql;
     let read = capture.log.bookmark(capture.position.unwrap_or_default());
     let mut history = History::read(connection, capture.position).await?;
     for attempt in 1..=VISIBILITY_POLLS {
@@ -221,9 +164,8 @@ impl Mysql {
     }
 }
 
-#[async_trait]
 impl Database for Mysql {
-    type Target = Session;
+    type Target = MirrorSession;
     type Address = Address;
     type Log = Log;
     type Tracking = Tracked;
@@ -244,63 +186,82 @@ impl Database for Mysql {
         my::distance(from, to)
     }
 
-    fn capture(session: &Session) -> &Capture {
-        &session.checkpoint.mysql
+    fn capture(session: &MirrorSession) -> &Capture {
+        &session.checkpoint.database().mysql
     }
 
-    fn capture_mut(session: &mut Session) -> &mut Capture {
-        &mut session.checkpoint.mysql
+    fn capture_mut(session: &mut MirrorSession) -> &mut Capture {
+        &mut session.checkpoint.database_mut().mysql
     }
 
-    async fn open(session: &mut Session, address: Address, directory: &Path) -> Result<Self> {
-        let stop = session.options.stop.clone();
-        let mut connection = stop.guard(Connection::open(&address)).await?;
-        let preflight = Preflight::read(&mut connection, address.database()).await?;
-        match session.checkpoint.mysql.position {
-            None => begin(session, &mut connection, &preflight).await?,
-            reached => check(&preflight, reached, &[])?,
-        }
-        connection.silence_max = PROMPT_SILENCE_MAX;
-        let position = session.checkpoint.mysql.needed();
-        let stream = open_stream(session, &address, &mut connection, position, directory).await?;
-        let reading = Reading {
-            server: connection.server,
-            folds_names: preflight.folds_names(),
-            ..Reading::default()
-        };
-        Ok(Self {
-            divider: Divider::new(session, &address),
-            address,
-            directory: directory.to_owned(),
-            connection,
-            reader: None,
-            stream,
-            spool: Spool::default(),
-            end: position,
-            reading,
+    fn open<'a>(
+        session: &'a mut MirrorSession,
+        address: Address,
+        directory: &'a Path,
+    ) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            let stop = session.options.stop.clone();
+            let mut connection = stop.guard(Connection::open(&address)).await?;
+            let preflight = Preflight::read(&mut connection, address.database()).await?;
+            match session.checkpoint.database().mysql.position {
+                None => begin(session, &mut connection, &preflight).await?,
+                reached => check(&preflight, reached, &[])?,
+            }
+            connection.silence_max = PROMPT_SILENCE_MAX;
+            let position = session.checkpoint.database().mysql.needed();
+            let stream =
+                open_stream(session, &address, &mut connection, position, directory).await?;
+            let reading = Reading {
+                server: connection.server,
+                folds_names: preflight.folds_names(),
+                ..Reading::default()
+            };
+            Ok(Self {
+                divider: Divider::new(session, &address),
+                address,
+                directory: directory.to_owned(),
+                connection,
+                reader: None,
+                stream,
+                spool: Spool::default(),
+                end: position,
+                reading,
+            })
         })
     }
 
-    async fn seek(&mut self, session: &mut Session, position: Lsn) -> Result<()> {
-        let (address, connection) = (&self.address, &mut self.connection);
-        self.stream = open_stream(session, address, connection, position, &self.directory).await?;
-        Ok(())
+    fn seek<'a>(
+        &'a mut self,
+        session: &'a mut MirrorSession,
+        position: Lsn,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (address, connection) = (&self.address, &mut self.connection);
+            self.stream =
+                open_stream(session, address, connection, position, &self.directory).await?;
+            Ok(())
+        })
     }
 
-    async fn close(self) -> Result<()> {
-        self.connection.close().await;
-        if let Some(reader) = self.reader {
-            reader.close().await;
-        }
-        Ok(())
+    fn close(self) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            self.connection.close().await;
+            if let Some(reader) = self.reader {
+                reader.close().await;
+            }
+            Ok(())
+        })
     }
 
-    async fn is_usable(&mut self) -> bool {
-        self.connection.is_usable().await
+    fn is_usable(&mut self) -> BoxFuture<'_, bool> {
+        Box::pin(self.connection.is_usable())
     }
 
-    async fn mark(&mut self) -> Result<Lsn> {
-        my::executed(&mut self.connection, Some(self.stream.position)).await
+    fn mark(&mut self) -> BoxFuture<'_, Result<Lsn>> {
+        Box::pin(my::executed(
+            &mut self.connection,
+            Some(self.stream.position),
+        ))
     }
 
     fn end(log: &Log) -> Lsn {
@@ -311,28 +272,32 @@ impl Database for Mysql {
         self.stream.position
     }
 
-    async fn ready(&mut self, until: Option<Lsn>) {
-        self.stream.ready(until).await;
+    fn ready(&mut self, until: Option<Lsn>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.stream.ready(until).await;
+        })
     }
 
-    async fn cut(&mut self) -> Result<Span> {
-        self.end = self.mark().await?;
-        tokio::select! {
-            () = self.stream.ready(Some(self.end)) => {}
-            () = sleep(CATCH_UP_MAX) => {}
-        }
-        self.spool = self.stream.cut().await?;
-        if self.spool.times_ms.is_none() && self.stream.position < self.end {
-            // Setting gtid_purged adds transactions that the stream never delivers.
-            let history = History::read(&mut self.connection, Some(self.end)).await?;
-            history.check_retains(&self.spool.end)?;
-        }
-        Ok(Span {
-            start: self.spool.start,
-            end: self.stream.position,
-            times_ms: self.spool.times_ms,
-            has_ddl: self.spool.has_statements,
-            is_full: self.spool.is_full,
+    fn cut(&mut self) -> BoxFuture<'_, Result<Span>> {
+        Box::pin(async move {
+            self.end = self.mark().await?;
+            tokio::select! {
+                () = self.stream.ready(Some(self.end)) => {}
+                () = sleep(CATCH_UP_MAX) => {}
+            }
+            self.spool = self.stream.cut().await?;
+            if self.spool.times_ms.is_none() && self.stream.position < self.end {
+                // Setting gtid_purged adds transactions that the stream never delivers.
+                let history = History::read(&mut self.connection, Some(self.end)).await?;
+                history.check_retains(&self.spool.end)?;
+            }
+            Ok(Span {
+                start: self.spool.start,
+                end: self.stream.position,
+                times_ms: self.spool.times_ms,
+                has_ddl: self.spool.has_statements,
+                is_full: self.spool.is_full,
+            })
         })
     }
 
@@ -340,174 +305,202 @@ impl Database for Mysql {
         self.spool.touched()
     }
 
-    async fn record(&mut self, session: &mut Session) -> Result<()> {
-        let capture = &mut session.checkpoint.mysql;
-        capture.log.end = self.end;
-        if self.spool.start == self.stream.position
-            && capture.log.bookmark(self.spool.start) == self.spool.end
-        {
-            return Ok(());
-        }
-        let tables = capture.tables.values().map(|mirror| mirror.next);
-        let needed: BTreeSet<_> = tables.chain(capture.position).collect();
-        let (bookmarks, end) = (&mut capture.log.bookmarks, self.stream.position);
-        bookmarks.retain(|own| needed.contains(&own.position()) && own.position() != end);
-        bookmarks.push(self.spool.end.clone());
-        if self.spool.effects.iter().any(Effect::is_write) {
-            let message = "a session logged a write as a statement; the tables that it writes are copied again, but \
-                what it changed through triggers or views is missing; set binlog_format = ROW in that session";
-            session
-                .warn(None, Warning::new(WarningCode::StatementLogged, message))
-                .await?;
-        }
-        // ORDER: a table stores only a count, so the GTIDs behind it are saved before any table commits it.
-        session.save().await
-    }
-
-    async fn translate(
-        &mut self,
-        session: &Session,
-        mirrors: Vec<(Mirror<Tracked>, Option<&Table>)>,
-    ) -> Result<Vec<(Changes, Option<Self::Lookups>)>> {
-        let _turn = session
-            .options
-            .stop
-            .guard(session.host.staging_turn())
-            .await?;
-        let mut routes = Vec::new();
-        for (
-            Mirror {
-                source,
-                epoch,
-                next,
-                ..
-            },
-            live,
-        ) in mirrors
-        {
-            self.reading
-                .charsets
-                .load(&mut self.connection, &source.shape)
-                .await?;
-            routes.push(Route {
-                shape: source.shape,
-                former: source.former,
-                has_column_grants: source.has_column_grants
-                    || live.is_some_and(|own| own.has_column_grants),
-                epoch,
-                watches: live.map(|table| table.watches.clone()).unwrap_or_default(),
-                from: next.max(source.snapshot.unwrap_or_default()),
-            });
-        }
-        let (spool, directory) = (std::mem::take(&mut self.spool), self.directory.clone());
-        let reading = self.reading.clone();
-        let changes = blocking(move || my::translate(spool, routes, &reading, &directory)).await?;
-        Ok(changes.into_iter().map(|own| (own, None)).collect())
-    }
-
-    async fn look_up(
-        &mut self,
-        lookups: Self::Lookups,
-        _: &Table,
-        _: &mut Changes,
-    ) -> Result<bool> {
-        match lookups {}
-    }
-
-    async fn read_tables(&mut self, session: &mut Session) -> Result<Vec<Table>> {
-        let preflight = Preflight::read(&mut self.connection, "").await?;
-        check(&preflight, Some(self.stream.position), &[])?;
-        Ok(select(&mut self.connection, &session.spec).await?.0)
-    }
-
-    async fn describe(&mut self, _: &Session, tables: &[&Table]) -> Result<Vec<Table>> {
-        my::describe(
-            &mut self.connection,
-            &Vec::from_iter(tables.iter().map(|table| table.shape.name())),
-        )
-        .await
-    }
-
-    async fn adapt(session: &Session, table: &str, source: Table) -> Result<Table> {
-        super::adapt::to_table(session, table, source).await
-    }
-
-    async fn follow(&mut self, mirror: &mut Mirror<Tracked>, source: &Table) -> Result<Followed> {
-        let (is_copying, known) = (mirror.is_copying(), &mut mirror.source);
-        let concerns = |own: &&Effect| {
-            own.lsn >= known.examined && own.concerns(&known.shape, self.reading.folds_names)
-        };
-        let effects: Vec<_> = self.spool.effects.iter().filter(concerns).collect();
-        let verdict = my::compare(&known.shape, &effects, source);
-        let has_statements = !effects.is_empty();
-        let adds_cascade = effects.iter().any(|effect| effect.adds_cascade());
-        let emptied = effects.iter().filter_map(|effect| effect.partitions());
-        let emptied = emptied
-            .map(|names| known.partitions.remove(names))
-            .reduce(Scope::join);
-        known.partitions.observe(&source.partitions);
-        known.examined = known.examined.max(self.stream.position);
-        let recopy = |reason: &str| Verdict::Recopy(reason.to_owned());
-        let verdict = match verdict {
-            my::Verdict::Recopy(reason) => Verdict::Recopy(reason),
-            _ if mirror.gone.is_some() => recopy("it was missing for a time"),
-            _ if is_copying && known.shape != source.shape => {
-                recopy("its columns changed during the copy")
-            }
-            my::Verdict::Defaults(first) if Some(first) < known.defaults_read => {
-                recopy("the default of a new column changed before it had caught up")
-            }
-            my::Verdict::Same | my::Verdict::Defaults(_)
-                if self.is_unexplained(known, source).await? =>
+    fn record<'a>(&'a mut self, session: &'a mut MirrorSession) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let capture = &mut session.checkpoint.database_mut().mysql;
+            capture.log.end = self.end;
+            if self.spool.start == self.stream.position
+                && capture.log.bookmark(self.spool.start) == self.spool.end
             {
-                recopy("its definition changed without a statement in the binlog")
+                return Ok(());
             }
-            my::Verdict::Same | my::Verdict::Defaults(_) => Verdict::Same,
-            my::Verdict::Alter { former, .. }
-                if known.former.is_some() || former.starts_before(mirror.complete) =>
-            {
-                recopy("its columns changed again before it had caught up")
+            let tables = capture.tables.values().map(|mirror| mirror.next);
+            let needed: BTreeSet<_> = tables.chain(capture.position).collect();
+            let (bookmarks, end) = (&mut capture.log.bookmarks, self.stream.position);
+            bookmarks.retain(|own| needed.contains(&own.position()) && own.position() != end);
+            bookmarks.push(self.spool.end.clone());
+            if self.spool.effects.iter().any(Effect::is_write) {
+                let message = "a session logged a write as a statement; the tables that it writes are copied again, but \
+                    what it changed through triggers or views is missing; set binlog_format = ROW in that session";
+                session
+                    .warn(None, Warning::new(WarningCode::StatementLogged, message))
+                    .await?;
             }
-            my::Verdict::Alter { renames, former } => {
-                // The catalog may already have shown any statement before this.
-                mirror.complete = self.mark().await?;
-                known.defaults_read = known
-                    .defaults_read
-                    .max(former.reads_defaults.then_some(mirror.complete));
-                let fills = former.fills.clone();
-                (known.shape, known.former, known.unexplained) =
-                    (source.shape.clone(), Some(former), None);
-                Verdict::Alter { renames, fills }
-            }
-        };
-        let watched = std::mem::replace(&mut known.watches, fingerprints(source));
-        let has_lost_cascades = std::mem::take(&mut known.has_hidden_cascades)
-            || !watched.is_subset(&known.watches)
-            || adds_cascade;
-        let unlogged = if self.was_recreated(known, source, has_statements).await? {
-            Some((
-                Scope::Whole,
-                "it was created again without a statement in the binlog",
-            ))
-        } else {
-            emptied.map(|scope| (scope, "partitions were dropped, truncated or reorganized"))
-        };
-        Ok(Followed {
-            verdict,
-            unlogged,
-            suspicion: None,
-            has_lost_cascades,
+            // ORDER: a table stores only a count, so the GTIDs behind it are saved before any table commits it.
+            session.save().await
         })
     }
 
-    async fn is_visible(&mut self) -> Result<bool> {
-        for attempt in 0..VISIBILITY_POLLS {
-            sleep(VISIBILITY_POLL * attempt).await;
-            if self.stream.is_visible(&mut self.connection).await? {
-                return Ok(true);
+    fn translate<'a>(
+        &'a mut self,
+        session: &'a MirrorSession,
+        mirrors: Vec<(Mirror<Tracked>, Option<&'a Table>)>,
+    ) -> BoxFuture<'a, Result<Vec<(Changes, Option<Self::Lookups>)>>> {
+        Box::pin(async move {
+            let _turn = session
+                .options
+                .stop
+                .guard(session.host.staging_turn())
+                .await?;
+            let mut routes = Vec::new();
+            for (
+                Mirror {
+                    source,
+                    epoch,
+                    next,
+                    ..
+                },
+                live,
+            ) in mirrors
+            {
+                self.reading
+                    .charsets
+                    .load(&mut self.connection, &source.shape)
+                    .await?;
+                routes.push(Route {
+                    shape: source.shape,
+                    former: source.former,
+                    has_column_grants: source.has_column_grants
+                        || live.is_some_and(|own| own.has_column_grants),
+                    epoch,
+                    watches: live.map(|table| table.watches.clone()).unwrap_or_default(),
+                    from: next.max(source.snapshot.unwrap_or_default()),
+                });
             }
-        }
-        Ok(false)
+            let (spool, directory) = (std::mem::take(&mut self.spool), self.directory.clone());
+            let reading = self.reading.clone();
+            let changes =
+                blocking(move || my::translate(spool, routes, &reading, &directory)).await?;
+            Ok(changes.into_iter().map(|own| (own, None)).collect())
+        })
+    }
+
+    fn look_up<'a>(
+        &'a mut self,
+        lookups: Self::Lookups,
+        _: &'a Table,
+        _: &'a mut Changes,
+    ) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move { match lookups {} })
+    }
+
+    fn read_tables<'a>(
+        &'a mut self,
+        session: &'a mut MirrorSession,
+    ) -> BoxFuture<'a, Result<Vec<Table>>> {
+        Box::pin(async move {
+            let preflight = Preflight::read(&mut self.connection, "").await?;
+            check(&preflight, Some(self.stream.position), &[])?;
+            Ok(select(&mut self.connection, &session.spec).await?.0)
+        })
+    }
+
+    fn describe<'a>(
+        &'a mut self,
+        _: &'a MirrorSession,
+        tables: &'a [&'a Table],
+    ) -> BoxFuture<'a, Result<Vec<Table>>> {
+        Box::pin(async move {
+            my::describe(
+                &mut self.connection,
+                &Vec::from_iter(tables.iter().map(|table| table.shape.name())),
+            )
+            .await
+        })
+    }
+
+    fn adapt<'a>(
+        session: &'a MirrorSession,
+        table: &'a str,
+        source: Table,
+    ) -> BoxFuture<'a, Result<Table>> {
+        Box::pin(super::adapt::to_table(session, table, source))
+    }
+
+    fn follow<'a>(
+        &'a mut self,
+        mirror: &'a mut Mirror<Tracked>,
+        source: &'a Table,
+    ) -> BoxFuture<'a, Result<Followed>> {
+        Box::pin(async move {
+            let (is_copying, known) = (mirror.is_copying(), &mut mirror.source);
+            let concerns = |own: &&Effect| {
+                own.lsn >= known.examined && own.concerns(&known.shape, self.reading.folds_names)
+            };
+            let effects: Vec<_> = self.spool.effects.iter().filter(concerns).collect();
+            let verdict = my::compare(&known.shape, &effects, source);
+            let has_statements = !effects.is_empty();
+            let adds_cascade = effects.iter().any(|effect| effect.adds_cascade());
+            let emptied = effects.iter().filter_map(|effect| effect.partitions());
+            let emptied = emptied
+                .map(|names| known.partitions.remove(names))
+                .reduce(Scope::join);
+            known.partitions.observe(&source.partitions);
+            known.examined = known.examined.max(self.stream.position);
+            let recopy = |reason: &str| Verdict::Recopy(reason.to_owned());
+            let verdict = match verdict {
+                my::Verdict::Recopy(reason) => Verdict::Recopy(reason),
+                _ if mirror.gone.is_some() => recopy("it was missing for a time"),
+                _ if is_copying && known.shape != source.shape => {
+                    recopy("its columns changed during the copy")
+                }
+                my::Verdict::Defaults(first) if Some(first) < known.defaults_read => {
+                    recopy("the default of a new column changed before it had caught up")
+                }
+                my::Verdict::Same | my::Verdict::Defaults(_)
+                    if self.is_unexplained(known, source).await? =>
+                {
+                    recopy("its definition changed without a statement in the binlog")
+                }
+                my::Verdict::Same | my::Verdict::Defaults(_) => Verdict::Same,
+                my::Verdict::Alter { former, .. }
+                    if known.former.is_some() || former.starts_before(mirror.complete) =>
+                {
+                    recopy("its columns changed again before it had caught up")
+                }
+                my::Verdict::Alter { renames, former } => {
+                    // The catalog may already have shown any statement before this.
+                    mirror.complete = self.mark().await?;
+                    known.defaults_read = known
+                        .defaults_read
+                        .max(former.reads_defaults.then_some(mirror.complete));
+                    let fills = former.fills.clone();
+                    (known.shape, known.former, known.unexplained) =
+                        (source.shape.clone(), Some(former), None);
+                    Verdict::Alter { renames, fills }
+                }
+            };
+            let watched = std::mem::replace(&mut known.watches, fingerprints(source));
+            let has_lost_cascades = std::mem::take(&mut known.has_hidden_cascades)
+                || !watched.is_subset(&known.watches)
+                || adds_cascade;
+            let unlogged = if self.was_recreated(known, source, has_statements).await? {
+                Some((
+                    Scope::Whole,
+                    "it was created again without a statement in the binlog",
+                ))
+            } else {
+                emptied.map(|scope| (scope, "partitions were dropped, truncated or reorganized"))
+            };
+            Ok(Followed {
+                verdict,
+                unlogged,
+                suspicion: None,
+                has_lost_cascades,
+            })
+        })
+    }
+
+    fn is_visible(&mut self) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            for attempt in 0..VISIBILITY_POLLS {
+                sleep(VISIBILITY_POLL * attempt).await;
+                if self.stream.is_visible(&mut self.connection).await? {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })
     }
 
     fn tracked_bytes(source: &Table) -> usize {
@@ -531,95 +524,70 @@ impl Database for Mysql {
         }
     }
 
-    async fn copy(
-        &mut self,
+    fn copy<'a>(
+        &'a mut self,
         source: Table,
         plan: CopyPlan,
-        tracking: &mut Tracked,
-    ) -> Result<Box<dyn TableCopy>> {
-        let (is_exact, selection) = (plan.is_exact, || Selection::Mysql(source.shape.clone()));
-        if let Some(copy) = self.divider.start(&source, selection, &plan).await? {
-            return Ok(copy);
-        }
-        let mut copy = my::TableCopy::open(&self.address, source.shape, plan).await?;
-        if is_exact {
-            tracking.snapshot = Some(copy.take_snapshot(&mut self.connection).await?);
-        }
-        Ok(Box::new(copy))
-    }
-
-    async fn read_rows(
-        &mut self,
-        source: &Table,
-        plan: CopyPlan,
-        wanted: &[RowsWith],
-    ) -> Result<Option<Vec<Staged>>> {
-        let conditions = wanted
-            .iter()
-            .map(|rows| my::conditions(&source.shape, rows));
-        let Some(conditions) = conditions.collect::<Option<Vec<_>>>() else {
-            return Ok(None);
-        };
-        let mut idle = self.reader.take();
-        let is_usable = match &mut idle {
-            Some(connection) => connection.is_usable().await,
-            None => false,
-        };
-        let mut connection = match idle.filter(|_| is_usable) {
-            Some(connection) => connection,
-            None => Connection::open(&self.address).await?,
-        };
-        connection.silence_max = PROMPT_SILENCE_MAX;
-        let mut files = Vec::new();
-        for condition in conditions.concat() {
-            let plan = CopyPlan {
-                filter: Some(condition),
-                ..plan.clone()
-            };
-            let mut copy = my::TableCopy::on(connection, source.shape.clone(), plan);
-            loop {
-                let chunk = copy.next_chunk().await?;
-                files.extend(chunk.files);
-                if chunk.is_last {
-                    break;
-                }
+        tracking: &'a mut Tracked,
+    ) -> BoxFuture<'a, Result<Box<dyn TableCopy>>> {
+        Box::pin(async move {
+            let (is_exact, selection) = (plan.is_exact, || Selection::Mysql(source.shape.clone()));
+            if let Some(copy) = self.divider.start(&source, selection, &plan).await? {
+                return Ok(copy);
             }
-            connection = copy.into_connection();
-        }
-        self.reader = Some(connection);
-        Ok(Some(files))
+            let mut copy = my::TableCopy::open(&self.address, source.shape, plan).await?;
+            if is_exact {
+                tracking.snapshot = Some(copy.take_snapshot(&mut self.connection).await?);
+            }
+            Ok(Box::new(copy))
+        })
     }
 
-    async fn is_awaited(&mut self, tracking: &Tracked) -> Result<bool> {
-        my::is_awaited(&mut self.connection, &tracking.shape).await
+    fn read_rows<'a>(
+        &'a mut self,
+        source: &'a Table,
+        plan: CopyPlan,
+        wanted: &'a [RowsWith],
+    ) -> BoxFuture<'a, Result<Option<Vec<Staged>>>> {
+        Box::pin(async move {
+            let conditions = wanted
+                .iter()
+                .map(|rows| my::conditions(&source.shape, rows));
+            let Some(conditions) = conditions.collect::<Option<Vec<_>>>() else {
+                return Ok(None);
+            };
+            let mut idle = self.reader.take();
+            let is_usable = match &mut idle {
+                Some(connection) => connection.is_usable().await,
+                None => false,
+            };
+            let mut connection = match idle.filter(|_| is_usable) {
+                Some(connection) => connection,
+                None => Connection::open(&self.address).await?,
+            };
+            connection.silence_max = PROMPT_SILENCE_MAX;
+            let mut files = Vec::new();
+            for condition in conditions.concat() {
+                let plan = CopyPlan {
+                    filter: Some(condition),
+                    ..plan.clone()
+                };
+                let mut copy = my::TableCopy::on(connection, source.shape.clone(), plan);
+                loop {
+                    let chunk = copy.next_chunk().await?;
+                    files.extend(chunk.files);
+                    if chunk.is_last {
+                        break;
+                    }
+                }
+                connection = copy.into_connection();
+            }
+            self.reader = Some(connection);
+            Ok(Some(files))
+        })
     }
-}
 
-impl Tracking for Tracked {
-    fn layout(&self) -> Layout {
-        self.shape.layout()
-    }
-
-    fn unrepresentable_rows(&self, positions: &BTreeSet<usize>) -> Option<String> {
-        self.shape.unrepresentable_rows(positions)
-    }
-
-    fn advance(&mut self, next: Lsn, _: bool) {
-        self.former.take_if(|former| former.is_over(next));
-        self.snapshot.take_if(|snapshot| *snapshot <= next);
-    }
-
-    /// Idle tables are compared with each statement too, so `examined` moves with the stream.
-    fn rest(&mut self) -> bool {
-        let awaited = self.snapshot.or(self.unexplained).or(self.recreated);
-        let is_done = awaited.is_none() && self.former.is_none();
-        if is_done {
-            self.examined = Lsn::default();
-        }
-        is_done
-    }
-
-    fn resume(&mut self, next: Lsn) {
-        self.examined = next;
+    fn is_awaited<'a>(&'a mut self, tracking: &'a Tracked) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(my::is_awaited(&mut self.connection, &tracking.shape))
     }
 }

@@ -5,14 +5,15 @@ use tidegate_change::{Code, Error, Result};
 use tidegate_postgres::{
     self as pg, Connection, Descriptions, Preflight, Slot, Table, table_problems,
 };
+use tidegate_stream::spec::StreamSpec;
 
 use super::Capture;
-use crate::spec::PipelineSpec;
+use crate::spec::DatabaseSettings;
 
 /// The tables that the pipeline file selects, and the names of the others.
 pub(super) async fn select(
     connection: &mut Connection,
-    spec: &PipelineSpec,
+    spec: &StreamSpec,
     slot: &Slot,
     known: &mut Descriptions,
 ) -> Result<(Vec<Table>, Vec<String>)> {
@@ -43,7 +44,7 @@ pub(super) async fn select(
 /// Fails with every problem of the server and the tables. Gives a new slot its publication.
 pub(super) async fn check(
     (address, connection): (&Address, &mut Connection),
-    spec: &PipelineSpec,
+    spec: &StreamSpec,
     slot: &mut Slot,
     is_new: bool,
 ) -> Result<(Preflight, Vec<Table>, Vec<String>)> {
@@ -73,7 +74,7 @@ pub(super) async fn check(
 /// Runs all checks. Returns the selected tables, and the names of the others.
 pub(crate) async fn survey(
     address: &Address,
-    spec: &PipelineSpec,
+    spec: &StreamSpec,
     capture: &Capture,
 ) -> Result<(Vec<Table>, Vec<String>)> {
     let (mut connection, mut slot) = (Connection::open(address).await?, capture.log.slot.clone());
@@ -96,7 +97,7 @@ pub(crate) async fn survey(
 /// Checks that a slot that exists can still be read, with the publication that the pipeline file names.
 pub(super) async fn check_again(
     connection: &mut Connection,
-    spec: &PipelineSpec,
+    spec: &StreamSpec,
     slot: &Slot,
 ) -> Result<()> {
     if let Some(name) = spec

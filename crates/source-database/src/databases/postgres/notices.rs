@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use tidegate_postgres::Table;
+use tidegate_stream::run::Event;
+use tidegate_stream::session::Session;
 
-use crate::run::Event;
-use crate::session::Session;
+use crate::progress::HasDatabase;
 
 /// Names that a notice lists.
 const LISTED_MAX: usize = 5;
@@ -42,7 +43,13 @@ pub(super) fn give_notices(
         let names = some_of(&Vec::from_iter(left_out));
         format!("these schemas are not mirrored: {names}; to add one, select it as in --tables 'public.*,SCHEMA.*'")
     });
-    let publication = session.checkpoint.postgres.log.slot.shared_publication();
+    let publication = session
+        .checkpoint
+        .database()
+        .postgres
+        .log
+        .slot
+        .shared_publication();
     let unpublished = Vec::from_iter(
         others
             .iter()
@@ -86,6 +93,7 @@ pub(super) fn give_notices(
         };
         if session
             .checkpoint
+            .database_mut()
             .postgres
             .log
             .notices

@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use serde_json::json;
 use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Error, Result};
-use tidegate_server::memory::ReadBuffer;
+use tidegate_engine::memory::ReadBuffer;
+use tidegate_stream::run::Failure;
 
-use crate::checkpoint::Anchor;
 use crate::log::{
     Assignment, Assignments, Batch, Events, Extent, Log, Offsets, Partition, PartitionBatch,
     Reader, Reading,
 };
-use crate::report::Failure;
+use crate::progress::Anchor;
 use crate::spec::Start;
 
 #[derive(Clone)]
@@ -98,7 +98,6 @@ impl FakeLog {
     }
 }
 
-#[async_trait]
 impl Log for FakeLog {
     fn name(&self) -> &'static str {
         "fake"
@@ -116,34 +115,42 @@ impl Log for FakeLog {
         !self.state().is_exclusive
     }
 
-    async fn probe(&self) -> Result<Extent> {
-        let mut state = self.state();
-        if let Some(left) = state.probes_left {
-            state.probes_left = left.checked_sub(1);
-            if left == 0 {
-                return Err(Error::new(Code::Unavailable, "the log is down"));
+    fn probe(&self) -> BoxFuture<'_, Result<Extent>> {
+        Box::pin(async move {
+            let mut state = self.state();
+            if let Some(left) = state.probes_left {
+                state.probes_left = left.checked_sub(1);
+                if left == 0 {
+                    return Err(Error::new(Code::Unavailable, "the log is down"));
+                }
             }
-        }
-        let partitions = state.partitions.iter();
-        Ok(Extent {
-            ids: state.ids.clone(),
-            ranges: partitions
-                .map(|(p, s)| (p.clone(), s.start..s.end))
-                .collect(),
-            delete_retention_ms: state.delete_retention_ms.clone(),
-            ..Extent::default()
+            let partitions = state.partitions.iter();
+            Ok(Extent {
+                ids: state.ids.clone(),
+                ranges: partitions
+                    .map(|(p, s)| (p.clone(), s.start..s.end))
+                    .collect(),
+                delete_retention_ms: state.delete_retention_ms.clone(),
+                ..Extent::default()
+            })
         })
     }
 
     /// A record's key is also its time.
-    async fn offsets_at(&self, partitions: Vec<Partition>, time_ms: i64) -> Result<Offsets> {
-        let state = self.state();
-        let first = |partition: Partition| {
-            let mut records = state.partitions[&partition].records.iter();
-            let (offset, _) = records.find(|(_, record)| record.id >= time_ms)?;
-            Some((partition, *offset))
-        };
-        Ok(partitions.into_iter().filter_map(first).collect())
+    fn offsets_at(
+        &self,
+        partitions: Vec<Partition>,
+        time_ms: i64,
+    ) -> BoxFuture<'_, Result<Offsets>> {
+        Box::pin(async move {
+            let state = self.state();
+            let first = |partition: Partition| {
+                let mut records = state.partitions[&partition].records.iter();
+                let (offset, _) = records.find(|(_, record)| record.id >= time_ms)?;
+                Some((partition, *offset))
+            };
+            Ok(partitions.into_iter().filter_map(first).collect())
+        })
     }
 
     fn reader(&self) -> Result<Box<dyn Reader>> {
@@ -155,9 +162,11 @@ impl Log for FakeLog {
         Ok(Box::new(FakeReader(self.clone(), Assignments::new())))
     }
 
-    async fn acknowledge(&self, offsets: Offsets, _: bool) -> Result<()> {
-        self.state().acknowledged = offsets;
-        Ok(())
+    fn acknowledge(&self, offsets: Offsets, _: bool) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.state().acknowledged = offsets;
+            Ok(())
+        })
     }
 }
 

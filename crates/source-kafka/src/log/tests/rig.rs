@@ -5,18 +5,40 @@ use std::sync::{Arc, Mutex};
 
 use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
+use schemars::JsonSchema;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tidegate_change::spec::SourceFormat;
 use tidegate_change::{Code, Result, TableVersion};
+use tidegate_cluster::metadata::PipelineChange;
+use tidegate_engine::{Embedded, OpenOptions};
 use tidegate_query::ReadOptions;
 use tidegate_rpc::v1;
-use tidegate_server::{Embedded, OpenOptions};
+use tidegate_stream::checkpoint::Checkpoint;
+use tidegate_stream::checkpoint::published::mark_running;
+use tidegate_stream::host::Host;
+use tidegate_stream::run::{Event, RunOptions};
+use tidegate_stream::session::Session;
+use tidegate_stream::spec::{ReadSettings, SourceChoice, SourceFields, StreamSpec, Unspecified};
 
 use super::fake::FakeLog;
-use crate::host::Host;
-use crate::run::{Event, RunOptions};
-use crate::session::Session;
-use crate::spec::PipelineSpec;
+use crate::progress::LogProgress;
+
+#[derive(Deserialize, JsonSchema)]
+struct FormatOnly {
+    format: SourceFormat,
+}
+
+impl SourceFields for FormatOnly {
+    fn choose(self) -> Result<SourceChoice> {
+        Ok(SourceChoice {
+            section: Arc::new(Unspecified),
+            format: self.format,
+            reading: ReadSettings::default(),
+        })
+    }
+}
 
 pub(super) struct Rig {
     pub(super) log: FakeLog,
@@ -60,10 +82,11 @@ impl Rig {
             observer: Some(Arc::new(observer)),
             ..RunOptions::default()
         };
-        let spec = PipelineSpec::from_yaml(&file.to_string()).unwrap();
+        let spec = StreamSpec::from_yaml::<FormatOnly>(&file.to_string()).unwrap();
         // Creates the directory of the status files, as every run does.
-        crate::local::mark_running(&self.host, &spec).unwrap();
-        let session = Box::pin(Session::claim(self.host.clone(), spec, options));
+        mark_running(&self.host, spec.name(), &file).unwrap();
+        let empty = Checkpoint::new(vec![Box::<LogProgress>::default()]);
+        let session = Box::pin(Session::claim(self.host.clone(), spec, options, empty));
         session.await.unwrap()
     }
 
@@ -102,8 +125,9 @@ impl Rig {
     }
 
     pub(super) async fn lose_checkpoint(&self) {
-        if !crate::names(&self.host).await.unwrap().is_empty() {
-            crate::remove(&self.host, "p").await.unwrap();
+        let sink = &self.host.sink;
+        if !sink.state().await.unwrap().pipelines.is_empty() {
+            sink.change("p", PipelineChange::Drop).await.unwrap();
         }
     }
 

@@ -1,0 +1,52 @@
+//! Reads what a pipeline has saved: in its record, or in the status files of a local data directory.
+
+pub(crate) mod definition;
+pub(crate) mod local;
+pub(crate) mod versions;
+
+use tidegate_change::Result;
+use tidegate_cluster::metadata::{PipelineRecord, TableId};
+use tidegate_engine::{FeedPosition, TableInputs};
+use tidegate_source_delta::feed_position;
+use tidegate_stream::checkpoint::Checkpoint;
+use tidegate_stream::host::Host;
+use tidegate_stream::status::Status;
+
+use crate::spec::{self, empty_checkpoint};
+
+/// Parses a checkpoint without its parts.
+pub(crate) fn parse_head(json: &str) -> Result<Checkpoint> {
+    empty_checkpoint().with_head(json)
+}
+
+/// The status of a pipeline that has a record.
+pub(crate) fn status_of<'a>(
+    host: &Host,
+    name: &'a str,
+    record: &'a PipelineRecord,
+) -> Result<Status<'a>> {
+    let checkpoint = empty_checkpoint().with_record(record)?;
+    let describe_source = |file: &str| Ok(spec::parse(file)?.source.describe());
+    Ok(Status::of_record(
+        host,
+        name,
+        record,
+        checkpoint,
+        describe_source,
+    ))
+}
+
+/// What a pipeline writes to a table, as a [`tidegate_engine::CheckpointReader`]; none if it does not write the table.
+///
+/// # Errors
+/// `CORRUPT`.
+pub fn table_inputs(record: &PipelineRecord, table: &str) -> Result<Option<TableInputs>> {
+    let checkpoint = empty_checkpoint().with_table_part(record.parts.saved(), table)?;
+    Ok(checkpoint.tables.get(table).map(|progress| TableInputs {
+        sources: progress.sources.clone(),
+        feed: feed_position(progress).map(|(source, next_version)| FeedPosition {
+            source: TableId(source.clone()),
+            next_version: *next_version,
+        }),
+    }))
+}

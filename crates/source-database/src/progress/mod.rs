@@ -1,0 +1,256 @@
+//! What the checkpoint holds about a database.
+
+pub(crate) mod mysql;
+pub(crate) mod polled;
+pub(crate) mod postgres;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use tidegate_capture::mirror::CapturePart;
+use tidegate_rpc::time::timestamp;
+use tidegate_rpc::v1;
+use tidegate_stream::checkpoint::{
+    Checkpoint, Lag, Progress, RetainedLog, StoredFields, TableProgress,
+};
+
+use polled::Polled;
+
+/// The progress in the database's log, with the tables that follow it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct DatabaseProgress {
+    #[serde(skip_serializing_if = "postgres::Capture::is_unused")]
+    pub(crate) postgres: postgres::Capture,
+    #[serde(skip_serializing_if = "mysql::Capture::is_unused")]
+    pub(crate) mysql: mysql::Capture,
+}
+
+/// The progress of one target table, apart from its place in the log.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct DatabaseTableProgress {
+    /// Set if it merges the tables of a database. The number is in the names of their positions, and changes with the
+    /// stream, because a position never falls.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) merged: Option<i64>,
+    /// By source: the columns that `except_column_list`, `mask` and `column_list` named last.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) listed: BTreeMap<String, Seen>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) poll: Option<Polled>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) verification: Option<Verification>,
+}
+
+/// The fields that a database adds to the part of a table or member.
+#[derive(Serialize, Deserialize)]
+struct DatabasePart {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    postgres: Option<CapturePart<postgres::Tracked>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mysql: Option<CapturePart<mysql::Tracked>>,
+}
+
+/// How many of a source's columns each of `except_column_list`, `mask` and `column_list` names, and the positions of the
+/// excluded or masked ones.
+///
+/// It is serialized as a tuple to keep the checkpoint small, since there is one entry per tenant.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Seen(
+    pub(crate) usize,
+    pub(crate) usize,
+    pub(crate) usize,
+    #[serde(default)] pub(crate) Vec<usize>,
+);
+
+/// The result of a table's latest scheduled comparison.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Verification {
+    pub(crate) time_ms: i64,
+    pub(crate) status: String,
+    pub(crate) differences: u64,
+    pub(crate) reason: Option<String>,
+}
+
+impl From<Verification> for v1::PipelineVerification {
+    fn from(own: Verification) -> Self {
+        Self {
+            finished_at: Some(timestamp(own.time_ms)),
+            status: own.status,
+            differences_count: own.differences,
+            reason: own.reason,
+        }
+    }
+}
+
+/// Finds the [`DatabaseProgress`] in a `Checkpoint`.
+pub(crate) trait HasDatabase {
+    fn database(&self) -> &DatabaseProgress;
+    fn database_mut(&mut self) -> &mut DatabaseProgress;
+}
+
+impl HasDatabase for Checkpoint {
+    fn database(&self) -> &DatabaseProgress {
+        self.by_source.get()
+    }
+
+    fn database_mut(&mut self) -> &mut DatabaseProgress {
+        self.by_source.get_mut()
+    }
+}
+
+/// Finds the [`DatabaseTableProgress`] in a `TableProgress`.
+pub(crate) trait HasDatabaseTable {
+    fn database(&self) -> &DatabaseTableProgress;
+    fn database_mut(&mut self) -> &mut DatabaseTableProgress;
+}
+
+impl HasDatabaseTable for TableProgress {
+    fn database(&self) -> &DatabaseTableProgress {
+        self.by_source.get()
+    }
+
+    fn database_mut(&mut self) -> &mut DatabaseTableProgress {
+        self.by_source.get_mut()
+    }
+}
+
+/// An empty checkpoint that has only a database's progress, for reading a stored one.
+pub(crate) fn read_only_checkpoint() -> Checkpoint {
+    Checkpoint::new(vec![Box::<DatabaseProgress>::default()])
+}
+
+/// Whether a table merges several tables of the database.
+pub(crate) fn is_merged(checkpoint: &Checkpoint, table: &str) -> bool {
+    let progress = checkpoint.tables.get(table);
+    progress.is_some_and(|table| table.database().merged.is_some())
+}
+
+/// Has all rows of a table or member compared with the database, and corrected.
+pub(crate) fn request_comparison(checkpoint: &mut Checkpoint, table: &str) {
+    let progress = checkpoint.tables.get_mut(table);
+    if let Some(polled) = progress.and_then(|table| table.database_mut().poll.as_mut()) {
+        polled.request_comparison();
+    }
+    let database = checkpoint.database_mut();
+    database.postgres.request_comparison(table);
+    database.mysql.request_comparison(table);
+}
+
+impl DatabaseProgress {
+    /// Makes one table or member wait for a new copy, or all of them together with the stream.
+    pub(crate) fn reset(&mut self, table: Option<&String>) {
+        self.postgres.reset(table);
+        self.mysql.reset(table);
+    }
+
+    /// Whether the log has all changes of a table; none unless the table follows it and a source of it exists.
+    fn is_logged(&self, table: &str) -> Option<bool> {
+        self.postgres
+            .is_logged(table)
+            .or_else(|| self.mysql.is_logged(table))
+    }
+}
+
+impl Progress for DatabaseProgress {
+    fn new_table(&self) -> Option<Box<dyn StoredFields>> {
+        Some(Box::<DatabaseTableProgress>::default())
+    }
+
+    fn head_json(&self) -> serde_json::Result<String> {
+        serde_json::to_string(&Self {
+            postgres: self.postgres.head(),
+            mysql: self.mysql.head(),
+        })
+    }
+
+    /// Without parts, each table has its own position and lag.
+    fn whole_json(&self) -> serde_json::Result<String> {
+        let mut whole = self.clone();
+        whole.postgres.wake_all();
+        whole.postgres.idle_lag = None;
+        whole.mysql.wake_all();
+        whole.mysql.idle_lag = None;
+        serde_json::to_string(&whole)
+    }
+
+    fn part_json(&self, name: &str) -> serde_json::Result<Option<String>> {
+        let part = DatabasePart {
+            postgres: self.postgres.part(name),
+            mysql: self.mysql.part(name),
+        };
+        let has_fields = part.postgres.is_some() || part.mysql.is_some();
+        has_fields.then(|| serde_json::to_string(&part)).transpose()
+    }
+
+    fn load_part(&mut self, name: &str, json: &str) -> serde_json::Result<()> {
+        let part: DatabasePart = serde_json::from_str(json)?;
+        if let Some(part) = part.postgres {
+            self.postgres.add_part(name, part);
+        }
+        if let Some(part) = part.mysql {
+            self.mysql.add_part(name, part);
+        }
+        Ok(())
+    }
+
+    fn changed_parts<'a>(&'a self, earlier: &'a Checkpoint) -> Vec<&'a String> {
+        let earlier = earlier.database();
+        let postgres = self.postgres.changed(&earlier.postgres);
+        postgres.chain(self.mysql.changed(&earlier.mysql)).collect()
+    }
+
+    fn rewind(&self, table: &mut TableProgress) {
+        let progress = table.database_mut();
+        progress.poll = None;
+        progress.verification = None;
+    }
+
+    fn has_transactions(&self) -> bool {
+        !self.postgres.is_unused() || !self.mysql.is_unused()
+    }
+
+    fn has_left(&self, name: &str, table: &TableProgress) -> bool {
+        self.has_transactions() && table.database().poll.is_none() && self.is_logged(name).is_none()
+    }
+
+    fn is_exact(&self, name: &str) -> bool {
+        self.is_logged(name) == Some(true)
+    }
+
+    /// Idle tables share one lag. A merged table keeps its own while another of its members is behind.
+    fn lag(&self, name: &str, table: Option<&TableProgress>) -> Option<Lag> {
+        let idle = self
+            .postgres
+            .lag_of(name)
+            .or_else(|| self.mysql.lag_of(name))?;
+        let has_late_member =
+            table.is_some_and(|table| table.database().merged.is_some() && table.lag.pending > 0);
+        (!has_late_member).then_some(idle)
+    }
+
+    fn source_position(&self, name: &str, table: Option<&TableProgress>) -> Option<i64> {
+        let polled = table.and_then(|table| table.database().poll.as_ref()?.position);
+        polled
+            .or_else(|| self.postgres.reached(name))
+            .or_else(|| self.mysql.reached(name))
+    }
+
+    fn copied_rows(&self, name: &str) -> Option<u64> {
+        self.postgres
+            .copied_rows(name)
+            .or_else(|| self.mysql.copied_rows(name))
+    }
+
+    fn verification(&self, table: &TableProgress) -> Option<v1::PipelineVerification> {
+        table.database().verification.clone().map(Into::into)
+    }
+
+    fn retained_log(&self) -> Option<RetainedLog> {
+        self.postgres.log.retention.map(|retention| RetainedLog {
+            retained_bytes: retention.retained_bytes,
+            safe_bytes: retention.safe_bytes,
+        })
+    }
+}

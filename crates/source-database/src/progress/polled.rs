@@ -1,0 +1,57 @@
+//! What the checkpoint holds about a table that is polled.
+
+use serde::{Deserialize, Serialize};
+
+/// What the checkpoint holds about a polled table. If it is lost, the table is compared with its source.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Polled {
+    /// The fingerprint of the table's source when the first read began.
+    pub(crate) fingerprint: u64,
+    pub(crate) watermark: Option<Watermark>,
+    /// Set while a new table is loaded in key ranges.
+    pub(crate) copy: Option<CopyProgress>,
+    /// The database's time before the latest comparison or the copy. None if one is due.
+    pub(crate) compared: Option<i64>,
+    /// The database's time before the latest read. None until all rows have been read once.
+    pub(crate) position: Option<i64>,
+    /// Whether the table was warned that a replica hides its primary's transactions.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_replica_warning: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct CopyProgress {
+    pub(crate) cursor: Option<Vec<String>>,
+    pub(crate) rows: u64,
+    /// The database's time before the first chunk.
+    pub(crate) began: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Sample {
+    pub(crate) value: Option<i64>,
+    /// For a counter: when it was taken.
+    pub(crate) time: Option<i64>,
+    /// The highest id of the transactions that it waits for.
+    pub(crate) writer: Option<i64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Watermark {
+    /// The next poll reads from here, inclusive. None reads all values.
+    pub(crate) from: Option<i64>,
+    pub(crate) pending: Option<Sample>,
+    /// For a local timestamp: its zone is at most this far behind UTC.
+    pub(crate) zone_offset: Option<i64>,
+    /// Whether `from` is a first sample that still waits. Only a comparison finds the commits below it.
+    pub(crate) is_provisional: bool,
+}
+
+impl Polled {
+    pub(crate) fn request_comparison(&mut self) {
+        self.compared = None;
+    }
+}

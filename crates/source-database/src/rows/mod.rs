@@ -1,0 +1,29 @@
+//! Reads rows from the database and from a target table, and converts them for that table.
+//!
+//! - `reader` reads either database with `SELECT`, and `events` reads and writes files of events.
+//! - `filter` and `transform` apply those settings of a table entry.
+//! - `union` decides the columns of a merged table, and `member_events` converts the events of one of its sources.
+//! - `compared` decides what can be compared with the source, and `corrections` turns differences into events.
+
+mod compared;
+mod corrections;
+pub(crate) mod events;
+mod filter;
+mod member_events;
+mod reader;
+mod transform;
+pub(crate) mod union;
+
+use tidegate_change::TableSpec;
+
+pub(crate) use compared::{Columns, explain_duplicate, filter_of, masked};
+pub(crate) use corrections::{Corrector, Stored, row_filter};
+pub(crate) use filter::RowFilter;
+pub(crate) use member_events::MemberEvents;
+pub(crate) use reader::{Clock, Reader, Relation, Selection};
+pub(crate) use transform::Transform;
+
+/// The name that a column of the source has in a table.
+pub(crate) fn renamed<'a>(spec: &'a TableSpec, name: &'a str) -> &'a str {
+    spec.source.columns.get(name).map_or(name, String::as_str)
+}

@@ -1,0 +1,136 @@
+//! Kafka behind the interface of a source.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use tidegate_change::Result;
+use tidegate_change::spec::SourceFormat;
+use tidegate_rpc::v1;
+use tidegate_stream::checkpoint::{Checkpoint, Progress};
+use tidegate_stream::host::Host;
+use tidegate_stream::session::Session;
+use tidegate_stream::source::{Inventory, Source};
+use tidegate_stream::spec::{Content, Section, StreamSpec, check_event_format};
+use tidegate_stream::status::history;
+use tokio::sync::Mutex;
+
+use crate::kafka::{self, Broker, Kafka};
+use crate::log;
+use crate::progress::{HasLog, LogProgress};
+use crate::spec::KafkaSpec;
+
+/// The topics of one Kafka cluster.
+pub struct KafkaSource {
+    spec: KafkaSpec,
+    /// The connection that measures the lag of a paused pipeline, which is kept until it fails.
+    lag_broker: Mutex<Option<Arc<Broker>>>,
+}
+
+impl fmt::Debug for KafkaSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KafkaSource")
+            .field("spec", &self.spec)
+            .finish_non_exhaustive()
+    }
+}
+
+impl KafkaSource {
+    /// The source of a `source.kafka` section. It connects when it is used.
+    #[must_use]
+    pub fn new(spec: KafkaSpec) -> Self {
+        Self {
+            spec,
+            lag_broker: Mutex::default(),
+        }
+    }
+
+    fn connect(&self, session: &Session) -> Result<Kafka> {
+        Kafka::connect(&session.host, &session.spec, &self.spec)
+    }
+
+    async fn follow(&self, session: &mut Session) -> Result<()> {
+        let kafka = self.connect(session)?;
+        Box::pin(log::run(session, &kafka)).await
+    }
+
+    async fn measure_lag(&self, session: &mut Session, updated: &mut Checkpoint) -> Result<()> {
+        let mut kept = self.lag_broker.lock().await;
+        let broker = match kept.take() {
+            Some(broker) => broker,
+            None => self.connect(session)?.into_broker(),
+        };
+        let extent = kafka::probe(&session.host, &broker).await?;
+        *kept = Some(broker);
+        log::measure_lag(&mut session.checkpoint, &extent, &BTreeMap::new());
+        updated.log_mut().topics = std::mem::take(&mut session.checkpoint.log_mut().topics);
+        Ok(())
+    }
+
+    async fn move_positions(
+        &self,
+        session: &mut Session,
+        request: &v1::SeekPipelineRequest,
+        by: Option<&str>,
+    ) -> Result<Vec<v1::PipelineMove>> {
+        let kafka = self.connect(session)?;
+        let moves = Box::pin(log::seek(session, &kafka, request)).await?;
+        session.note(history::seek(session.host.now_ms(), request, &moves, by));
+        session.save_events().await?;
+        Ok(moves)
+    }
+}
+
+impl Section for KafkaSource {
+    fn content(&self) -> Content {
+        Content::Messages
+    }
+
+    fn describe(&self) -> String {
+        format!("kafka {}", self.spec.topics.join(", "))
+    }
+
+    fn validate(&self, format: SourceFormat) -> Result<()> {
+        check_event_format(format)?;
+        self.spec.validate()
+    }
+}
+
+impl Source for KafkaSource {
+    fn progress() -> Option<Box<dyn Progress>> {
+        Some(Box::<LogProgress>::default())
+    }
+
+    fn run(&self, mut session: Session) -> BoxFuture<'_, (Session, Result<()>)> {
+        Box::pin(async move {
+            let outcome = self.follow(&mut session).await;
+            (session, outcome)
+        })
+    }
+
+    fn discover<'a>(
+        &'a self,
+        host: &'a Host,
+        spec: &'a StreamSpec,
+    ) -> BoxFuture<'a, Result<Inventory>> {
+        Box::pin(kafka::inventory(host, spec, &self.spec))
+    }
+
+    fn measure<'a>(
+        &'a self,
+        session: &'a mut Session,
+        updated: &'a mut Checkpoint,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.measure_lag(session, updated))
+    }
+
+    fn seek<'a>(
+        &'a self,
+        session: &'a mut Session,
+        request: &'a v1::SeekPipelineRequest,
+        by: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Vec<v1::PipelineMove>>> {
+        Box::pin(self.move_positions(session, request, by))
+    }
+}

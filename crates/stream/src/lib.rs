@@ -1,0 +1,27 @@
+//! The core of a pipeline: what all sources share. It imports none of them.
+//!
+//! A module imports only those above it in this list:
+//!
+//! - [`run`] has the options and the report of a run, [`routing`] finds the table of a record, and [`staging`] writes
+//!   rows to temporary files.
+//! - [`spec`] parses the pipeline file.
+//! - [`host`] is the process that runs pipelines.
+//! - [`checkpoint`] is the pipeline's own progress, with that of each source.
+//! - [`status`] presents the checkpoint, and describes events for the pipeline's history.
+//! - [`session`] creates tables and commits rows together with source positions, under a fenced epoch.
+//! - [`source`] is the trait that a source implements.
+
+#![expect(
+    clippy::missing_errors_doc,
+    reason = "sources pass the errors of the core on, and the crate `pipeline` documents those that a user sees"
+)]
+
+pub mod checkpoint;
+pub mod host;
+pub mod routing;
+pub mod run;
+pub mod session;
+pub mod source;
+pub mod spec;
+pub mod staging;
+pub mod status;
