@@ -15,6 +15,7 @@ E2E_OF_CRATE = {
     "mysql": ["mysql"],
     "postgres": ["postgres"],
     "simulation": [],
+    "source-database": ["postgres", "mysql", "privacy"],
     "sql": ["sql", "python"],
 }
 

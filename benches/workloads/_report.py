@@ -31,8 +31,15 @@ def table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
     return "\n".join([head, "|---" * len(header) + "|", *body])
 
 
-def publish(name: str, text: str, record: bool) -> None:
+def profile_of(binary: Path) -> str:
+    """The Cargo profile of a binary, which names the directory that it was built in."""
+    profiles = {"debug": "`dev`", "benchmark": "`benchmark`", "release": "`release`"}
+    return profiles.get(binary.resolve().parent.name, "unknown")
+
+
+def publish(name: str, text: str, binary: Path, record: bool) -> None:
     """Prints results. With `record`, they replace the lines between `<!-- name -->` and `<!-- /name -->`."""
+    text = f"{text}\n\nBuild profile: {profile_of(binary)}."
     print(f"\n{text}\n", flush=True)
     if record:
         page, start, end = DOCS / "benchmarks.md", f"<!-- {name} -->\n", f"<!-- /{name} -->"

@@ -48,7 +48,8 @@ def main() -> None:
         replaced = len(files - set(peer.file_uris()))
         results.append(["delta-rs, `DELETE` and `VACUUM`", time.monotonic() - start, cpu, replaced, len(files), ""])
     header = ["Tool", "Time (s)", "CPU (s)", "Files rewritten", "Files", "Peak (MiB)"]
-    publish("erasure", f"The table has {options.rows:,} rows.\n\n{table(header, results)}", options.record)
+    text = f"The table has {options.rows:,} rows.\n\n{table(header, results)}"
+    publish("erasure", text, options.bin, options.record)
 
 
 if __name__ == "__main__":

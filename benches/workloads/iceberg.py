@@ -89,7 +89,7 @@ def main() -> None:
         figures.append(scans(tidegate))
     lines = ([name, without, own, own / without] for name, without, own in figures)
     header = [f"CPU seconds on {options.rows:,} rows", "Delta", "Iceberg", "Ratio"]
-    publish("iceberg", table(header, lines), options.record)
+    publish("iceberg", table(header, lines), options.bin, options.record)
 
 
 if __name__ == "__main__":

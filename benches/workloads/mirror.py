@@ -277,7 +277,7 @@ def main() -> None:
     size = f"{options.rows:,} rows are copied, and the backlog has {4 * transactions:,} changes."
     cost_table = table(["Database", "Phase", "Tool", "CPU (s)", "Source's CPU (s)", "Peak (MiB)"], costs)
     delay_table = table(["Database", "Commit to commit, p50 (s)", "p99 (s)"], delays)
-    publish("mirror", f"{size}\n\n{cost_table}\n\n{delay_table}", options.record)
+    publish("mirror", f"{size}\n\n{cost_table}\n\n{delay_table}", Path(options.bin), options.record)
 
 
 if __name__ == "__main__":

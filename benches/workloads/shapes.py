@@ -175,10 +175,10 @@ def main() -> None:
     failures = [failure for results in sizes.values() for result in results.values() for failure in result.failures]
     record = options.record and not failures
     if len(sizes) > 1:
-        publish("scaling", growth(sizes), record)
+        publish("scaling", growth(sizes), options.bin, record)
     else:
         ((rows, results),) = sizes.items()
-        publish("shapes", comparison(rows, results), record)
+        publish("shapes", comparison(rows, results), options.bin, record)
         charted = ("tidegate", "delta-rs")
         if record and set(charted) <= set(options.engines):
             bars = {

@@ -111,7 +111,7 @@ def main() -> None:
                     results.append([count, *measure(running, mirror, directory, options.seconds)])
     header = ["Tables", "Copy (CPU ms per table)", "Change (CPU ms per table)", "One busy table (% of a core)"]
     header += ["Idle (% of a core)", "Idle, in PostgreSQL (% of a core)", "Peak (MiB)"]
-    publish("tables", table(header, results), options.record)
+    publish("tables", table(header, results), options.bin, options.record)
 
 
 if __name__ == "__main__":
