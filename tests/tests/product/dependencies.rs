@@ -135,6 +135,18 @@ fn the_tests_reuse_every_dependency_of_the_demo() -> Result<()> {
         !demo.is_empty() && rebuilt.is_empty(),
         "tests add features to {rebuilt:?}; enable them in tests/features/Cargo.toml too"
     );
+
+    // A dependency of macros or build scripts gets other compiler flags once a test links it with the same features.
+    let built = workspace::built_features(&["--package=tidegate-cli", "--edges=normal,build"])?;
+    let linked =
+        workspace::built_features(&["--package=tidegate-cli", "--edges=normal,no-proc-macro"])?;
+    let linked_by_tests =
+        workspace::built_features(&["--workspace", "--edges=normal,dev,no-proc-macro"])?;
+    let shared = &(&built - &linked) & &linked_by_tests;
+    ensure!(
+        shared.is_empty(),
+        "tests link {shared:?}, which the demo only builds for macros"
+    );
     Ok(())
 }
 
