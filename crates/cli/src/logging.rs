@@ -23,6 +23,7 @@ const SPLIT_CRATES: &[(&str, &str)] = &[
     ("tidegate_server", "tidegate_engine"),
     ("tidegate_pipeline", "tidegate_stream"),
     ("tidegate_pipeline", "tidegate_source"),
+    ("tidegate_pipeline", "tidegate_source_kafka"),
 ];
 
 /// Unless `TIDEGATE_LOG` is set, commands other than `serve` log only failures of background work.
@@ -59,7 +60,8 @@ pub(crate) fn start(command: &Command) -> Result<()> {
     Ok(())
 }
 
-/// Repeats each directive about a crate that was split for its parts, so that existing filters select the same records.
+/// Repeats each directive about a crate that was split for its parts, so that a filter for the whole crate selects the
+/// same records. One for a module does so only if the module has the same path in its new crate.
 fn with_split_crates(filter: &str) -> String {
     let mut directives = Vec::new();
     for directive in filter.split(',') {
@@ -77,6 +79,12 @@ fn with_split_crates(filter: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_directive_for_kafka_selects_its_crate() {
+        let filter = with_split_crates("tidegate_pipeline::kafka=debug");
+        assert!(filter.contains(",tidegate_source_kafka::kafka=debug,"));
+    }
 
     #[test]
     fn a_directive_for_the_server_also_selects_the_engine() {

@@ -51,6 +51,14 @@ impl Pipelines {
         })
     }
 
+    /// Reads the checkpoints that list a table's consumers, so that an erasure fails before it deletes any row.
+    pub(super) fn check_readable(&self, table: &str) -> Result<()> {
+        if let Some((id, _)) = self.state.table_named(table) {
+            self.of_feed(id, 0)?;
+        }
+        self.of_same_source(table).map(drop)
+    }
+
     /// The readers of a table's feed. Those that have not come to version `needed` are behind.
     pub(super) fn of_feed(&self, source: &TableId, needed: u64) -> Result<Vec<Consumer>> {
         let suffix = format!(":delta/{source}");

@@ -137,8 +137,7 @@ impl Embedded {
     ) -> BoxFuture<'a, Result<Order>> {
         Box::pin(async move {
             Feature::ERASURES.require(self.member().protocol())?;
-            // Fail before any row is deleted if the consumers cannot be listed.
-            self.pipelines()?;
+            self.pipelines()?.check_readable(table)?;
             let parse = |(key, number): (&String, u64)| {
                 key.parse().map_err(|e| {
                     Error::new(
