@@ -461,12 +461,9 @@ impl Database for Fake {
         Box::pin(async move {
             let end = self.world.step()?.end();
             tracking.snapshot = plan.is_exact.then_some(end);
-            Ok(Box::new(Reading::new(
-                &self.world,
-                source.shape,
-                plan,
-                |_| true,
-            )))
+            let reading: Box<dyn TableCopy> =
+                Box::new(Reading::new(&self.world, source.shape, plan, |_| true));
+            Ok(reading)
         })
     }
 

@@ -457,11 +457,12 @@ impl Target for Tables {
         Box::pin(async move {
             let (stored, plan) = (self.stored[table].clone(), plan.clone());
             let duration = Duration::from_secs(self.world.step()?.below(4));
-            Ok(Box::new(move |files| {
+            let comparer: Comparer = Box::new(move |files| {
                 sleep(duration)
                     .map(move |()| stored.corrections(&files, &plan))
                     .boxed()
-            }))
+            });
+            Ok(comparer)
         })
     }
 
